@@ -69,6 +69,7 @@ async fn send_rest(node: &Shared, connection: &mut Connection) -> io::Result<()>
         let lines = connection.outbox.lines(&mut spare);
         {
             let mut node = node.lock();
+            node.write_journal(now());
             let crowd = crowd(node.yielding);
             let Node {
                 engine, counters, ..

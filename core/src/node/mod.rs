@@ -24,6 +24,7 @@ mod descriptors;
 mod entrants;
 mod error;
 mod farewell;
+mod gather;
 pub mod journal;
 mod lines;
 mod listing;

@@ -1,5 +1,6 @@
 //! One task for each connection: waits until there is something to read, handles it, writes what came
-//! of it. In this order: what others are told, then the own replies, in one write each.
+//! of it. In this order: what others are told, then the own replies, in one write each. With a journal
+//! these may be [gathered](super::gather) first.
 //!
 //! A connection is read only while all its replies have been taken. The task itself holds nothing but
 //! the name of the connection; everything else stands in the [`Node`].
@@ -125,6 +126,12 @@ impl Node {
             if connection.waker.is_none() {
                 connection.waker = Some(cx.waker().clone());
             }
+            if connection.touched {
+                // Its replies were gathered, and all who were ready then have had their turn.
+                self.flush_others(now());
+                self.rearm();
+                continue;
+            }
             if !connection.outbox.is_empty() {
                 match connection.stream.poll_writable(cx) {
                     Poll::Pending => {
@@ -155,17 +162,18 @@ impl Node {
             }
             if connection.listing.is_some() {
                 let now = now();
+                self.serving = Some(id);
                 self.append_rows(now, id);
-                if !self.write_replies(now, id) {
+                if !self.end_turn(now, id) {
                     return Step::Over;
                 }
                 return self.yield_to_others(id, cx);
             }
             if let Some(line) = connection.take_handed_back() {
                 let now = now();
-                let answer = |node: &mut Node| node.answer_handed_back(now, id, &line);
-                let ((), goes_on) = self.take_turn(now, id, answer);
-                return match goes_on {
+                self.begin_turn(now, id);
+                self.answer_handed_back(now, id, &line);
+                return match self.end_turn(now, id) {
                     true => self.yield_to_others(id, cx),
                     false => Step::Over,
                 };
@@ -179,7 +187,12 @@ impl Node {
                 }
             }
             match self.read(id, cx, &mut may_read) {
-                Read::Handled => {}
+                Read::Handled if self.touched.is_empty() => {}
+                Read::Handled => {
+                    // Behind those that are ready, and before the sockets are asked who else is.
+                    cx.waker().wake_by_ref();
+                    return Step::Wait;
+                }
                 Read::Full => return self.yield_to_others(id, cx),
                 Read::Step(step) => return step,
             }
@@ -250,9 +263,10 @@ impl Node {
     /// Handles lines, tells others and then the connection what came of it. Returns the next step
     /// where the connection does not go on as before.
     fn batch(&mut self, now: Time, id: ConnectionId, bytes: &[u8]) -> Option<Step> {
-        let handle = |node: &mut Node| node.handle_lines(now, id, bytes);
-        let ((stop, used), goes_on) = self.take_turn(now, id, handle);
-        if !goes_on {
+        self.begin_turn(now, id);
+        let (stop, used) = self.handle_lines(now, id, bytes);
+        let gathered = matches!(stop, Stop::Partial) && self.gather(now, id, used);
+        if !gathered && !self.end_turn(now, id) {
             return Some(Step::Over);
         }
         match stop {
@@ -271,20 +285,17 @@ impl Node {
         None
     }
 
-    /// Does something for a connection, tells others and then itself what came of it. Returns that, and false if the connection
-    /// is gone.
+    /// From now on what the connection is told is among its replies.
     #[inline(always)]
-    fn take_turn<T>(
-        &mut self,
-        now: Time,
-        id: ConnectionId,
-        handle: impl FnOnce(&mut Node) -> T,
-    ) -> (T, bool) {
+    fn begin_turn(&mut self, now: Time, id: ConnectionId) {
         self.look_at_clock(now);
         // What ends now and concerns this connection goes before its replies, in the same write.
         self.serving = Some(id);
         self.expire_due(now);
-        let handled = handle(self);
+    }
+
+    /// Tells others and then the connection what came of its turn; false if it is gone.
+    fn end_turn(&mut self, now: Time, id: ConnectionId) -> bool {
         self.flush_others(now);
         self.rearm();
         self.serving = None;
@@ -292,7 +303,7 @@ impl Node {
         if self.hands_over() {
             self.count_hand_overs(now);
         }
-        (handled, goes_on)
+        goes_on
     }
 
     /// Counts what is kept for a client that does not read its replies; false if that cuts it off.

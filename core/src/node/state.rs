@@ -124,6 +124,8 @@ pub(crate) struct Node {
     pub(crate) yielding: u32,
     /// Connections with something in their outboxes that is to be sent at the end of this step.
     pub(super) touched: Vec<ConnectionId>,
+    /// How many bytes of requests have been [gathered](super::gather) since the outboxes were last flushed.
+    pub(super) gathered: usize,
     /// Grants to waiting requests that are to be sent at the end of this step.
     handing_over: u32,
     /// Buffers for outboxes.
@@ -183,6 +185,7 @@ impl Node {
             serving: None,
             yielding: 0,
             touched: Vec::new(),
+            gathered: 0,
             handing_over: 0,
             spare: Vec::new(),
             max_lease,
@@ -240,7 +243,7 @@ impl Node {
 
     /// Hands what the engine wants to be told to the outboxes. Has to follow every call that changes
     /// something, and [`Node::flush_others`] has to follow at the end of the step.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn deliver(&mut self) {
         // Most requests are nobody else's business.
         if self.engine.has_effects() {
@@ -248,6 +251,7 @@ impl Node {
         }
     }
 
+    #[inline(never)]
     fn deliver_effects(&mut self) {
         while let Some(effect) = self.engine.poll_effect() {
             match &effect {
@@ -342,7 +346,7 @@ impl Node {
         }
     }
 
-    /// Puts the replies to a connection that is not being read behind what it has been told.
+    /// Puts the replies to a connection behind what it has been told, to be sent with that.
     pub(crate) fn put_replies(&mut self, id: ConnectionId) {
         if let Some(connection) = self.connections.get_mut(id)
             && !self.replies.is_empty()
@@ -357,7 +361,8 @@ impl Node {
         self.replies.clear();
     }
 
-    /// Sends what others than the served connection have been told in this step, which began at `now`.
+    /// Sends what others than the served connection have been told in this step, which began at `now`, and what
+    /// was [gathered](super::gather) before.
     pub(crate) fn flush_others(&mut self, now: Time) {
         if !self.leaves_all_to_links() {
             self.write_journal(now);
@@ -386,6 +391,7 @@ impl Node {
             }
         }
         self.touched.clear();
+        self.gathered = 0;
         if self.handing_over > 0 && self.serving.is_none() {
             self.count_hand_overs(now);
         }

@@ -1,0 +1,60 @@
+//! One write of the journal for all connections that are ready together. Nothing leaves the node before the journal
+//! has it, and a write costs as much as several requests, however little it holds.
+//!
+//! ```text
+//! each by itself   read a · journal · reply a · read b · journal · reply b · read c · journal · reply c
+//! gathered         read a · read b · read c · journal · reply a · reply b · reply c
+//! ```
+//!
+//! Gathered replies lie in their outboxes, and the task of their connection goes behind those that are ready. They
+//! leave with the next [`Node::flush_others`], whoever calls it: that task at the latest. So no reply ever waits for a
+//! timer or for a request that has not come yet, and a hand-over waits for nothing at all.
+
+use super::state::Node;
+use crate::engine::{ConnectionId, Time};
+use crate::protocol::Millis;
+
+/// The replies to so many connections are gathered at most.
+const CONNECTIONS: usize = 32;
+/// And to so many bytes of requests. With more, clients that pipeline have nothing to do meanwhile.
+const REQUEST_BYTES: usize = 4096;
+/// No longer replies to one connection are gathered: they are worth a write of their own.
+const REPLY_BYTES: usize = 4096;
+/// A change of which nobody hears, such as a new place in a queue, goes to the journal with the next one that somebody
+/// does hear of, or after this time. To its client that is as if the request had been longer on its way.
+const UNHEARD: Millis = Millis(1);
+
+impl Node {
+    /// Ends the turn of a connection without writing anything, if that may save the journal a write. `read` is how many
+    /// bytes of requests were handled. Returns whether it has.
+    #[inline]
+    pub(super) fn gather(&mut self, now: Time, id: ConnectionId, read: usize) -> bool {
+        let may_wait = self.engine.has_news_for_journal()
+            && !self.hands_over()
+            && self.touched.len() < CONNECTIONS
+            && self.gathered + read <= REQUEST_BYTES
+            && self.replies.len() <= REPLY_BYTES;
+        if !may_wait {
+            return false;
+        }
+        if !self.replies.is_empty() {
+            self.put_replies(id);
+        } else if self.touched.is_empty() && !self.holds_back {
+            self.timer.wake_before(Some(now.after(UNHEARD)));
+        } else {
+            return false;
+        }
+        self.gathered += read;
+        self.serving = None;
+        self.rearm();
+        true
+    }
+
+    /// For a step that may replace the state, and with it what the journal has not heard yet: gathered replies tell of
+    /// the state as it is.
+    pub(super) fn write_journal_for_gathered(&mut self, now: Time) {
+        if !self.touched.is_empty() {
+            self.write_journal(now);
+        }
+    }
+}
