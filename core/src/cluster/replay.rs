@@ -41,8 +41,12 @@ pub fn spell_whole(out: &mut Vec<u8>) {
 /// Appends the body of a frame with the next changes that an engine has for its journal, numbered from
 /// `first`. Returns how many there are, and whether there are more for another frame.
 pub fn spell_news(now: Time, first: u64, engine: &mut Engine, out: &mut Vec<u8>) -> (u32, bool) {
-    let mut news = NewsWriter::begin(now, (OWN, first), out);
-    let more = engine.tell_journal(SURELY_FIT, |told| news.news(told));
+    let mut news = NewsWriter::begin(now, (OWN, first), out).terse();
+    let more = engine.tell_journal(
+        SURELY_FIT,
+        #[inline(always)]
+        |told| news.news(told),
+    );
     (news.end(), more)
 }
 

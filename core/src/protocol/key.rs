@@ -48,6 +48,13 @@ impl<'a> KeyRef<'a> {
         self.0
     }
 
+    /// Its first 24 bytes as words, the first byte lowest, with zeros behind its end.
+    #[cfg(feature = "server")]
+    #[inline(always)]
+    pub(crate) fn first_words(self) -> [u64; 3] {
+        word::three(self.0).map(u64::from_le_bytes)
+    }
+
     /// The bytes that the user called the key.
     #[must_use]
     pub fn decode(self) -> Vec<u8> {
@@ -68,23 +75,23 @@ impl fmt::Debug for KeyRef<'_> {
     }
 }
 
-/// The number of bytes of a short key, 0 to 22; an enum so that [`Key`] finds room for its own
+/// The number of bytes of a short key, 0 to 23; an enum so that [`Key`] finds room for its own
 /// discriminant in the unused values and stays at 24 bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[repr(u16)]
+#[repr(u8)]
 #[rustfmt::skip]
 enum Length {
     L0, L1, L2, L3, L4, L5, L6, L7, L8, L9, L10, L11,
-    L12, L13, L14, L15, L16, L17, L18, L19, L20, L21, L22,
+    L12, L13, L14, L15, L16, L17, L18, L19, L20, L21, L22, L23,
 }
 
 impl Length {
     #[rustfmt::skip]
-    const ALL: [Length; 23] = {
+    const ALL: [Length; 24] = {
         use Length::*;
         [
             L0, L1, L2, L3, L4, L5, L6, L7, L8, L9, L10, L11,
-            L12, L13, L14, L15, L16, L17, L18, L19, L20, L21, L22,
+            L12, L13, L14, L15, L16, L17, L18, L19, L20, L21, L22, L23,
         ]
     };
 }
@@ -95,16 +102,15 @@ enum Repr {
     Long(Box<[u8]>),
 }
 
-/// In this order and of these sizes, so that no byte is moved twice: 23 bytes are moved in pieces that overlap, and to read those again at
-/// once takes as long as a good part of a request.
+/// In this order, so that the bytes are whole words.
 #[derive(Clone, Copy)]
 #[repr(C)]
 struct Short {
-    bytes: [u8; 22],
+    bytes: [u8; 23],
     length: Length,
 }
 
-/// A key in its wire spelling, owned: 24 bytes, with no allocation for spellings of up to 22 bytes.
+/// A key in its wire spelling, owned: 24 bytes, with no allocation for spellings of up to 23 bytes.
 #[derive(Clone)]
 pub struct Key(Repr);
 
@@ -135,11 +141,11 @@ impl Key {
     fn from_spelling(spelling: &[u8]) -> Key {
         match Length::ALL.get(spelling.len()) {
             Some(length) => {
-                let mut bytes = [0; 22];
+                let mut bytes = [0; 23];
                 let [first, second, third] = word::three(spelling);
                 bytes[..8].copy_from_slice(&first);
                 bytes[8..16].copy_from_slice(&second);
-                bytes[16..].copy_from_slice(&third[..6]);
+                bytes[16..].copy_from_slice(&third[..7]);
                 Key(Repr::Short(Short {
                     bytes,
                     length: *length,

@@ -6,18 +6,33 @@
 //! 10  claim  key  token − the one before  tag's number    the same, its first attempt
 //! 11  claim  low half of the token                        released; the high half as before
 //! ```
+//!
+//! A byte of a file costs the system several times as much as one of a link, so a journal has *terse* forms beside these.
+//! They have three bytes for the claim, and leave out what a key begins with like the one before:
+//!
+//! ```text
+//! 12  claim  bytes in common  rest of the key                as 9, with the next token
+//! 13  claim  bytes in common  rest of the key  tag's number  as 10, with the next token
+//! 14  claim  token − the one released before                 released
+//! ```
 
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{FrameError, Stream};
-use crate::engine::{Change, Holding, News, Owner, Time};
-use crate::protocol::{Millis, Tag, Token};
+use crate::engine::{Change, ClaimId, Holding, News, Owner, Time};
+use crate::protocol::{Key, KeyRef, Millis, Tag, Token};
 use std::ptr;
 use std::sync::Arc;
 
 pub(super) const GRANTED: u8 = 9;
 pub(super) const GRANTED_WITH_TAG: u8 = 10;
 pub(super) const RELEASED: u8 = 11;
+const TERSE_GRANTED: u8 = 12;
+const TERSE_GRANTED_WITH_TAG: u8 = 13;
+const TERSE_RELEASED: u8 = 14;
+
+/// The claims that fit into a terse form.
+const TERSE_CLAIMS: u32 = 1 << 24;
 
 /// Where the number of changes stands in a frame of them: behind its kind, the stream, and the first number.
 const COUNT_AT: usize = 1 + 5 + 8;
@@ -34,6 +49,10 @@ pub(crate) struct NewsWriter<'a> {
     left: u64,
     /// The high half of the last token.
     high: u64,
+    /// Whether the terse forms are used. For them: how the key of the last grant begins, and the last token released.
+    terse: bool,
+    key: [u64; 3],
+    released: u64,
 }
 
 impl<'a> NewsWriter<'a> {
@@ -57,6 +76,17 @@ impl<'a> NewsWriter<'a> {
             lease: Millis(0),
             left: 0,
             high: 0,
+            terse: false,
+            key: [0; 3],
+            released: 0,
+        }
+    }
+
+    /// For a journal.
+    pub(crate) fn terse(self) -> NewsWriter<'a> {
+        NewsWriter {
+            terse: true,
+            ..self
         }
     }
 
@@ -120,13 +150,29 @@ impl<'a> NewsWriter<'a> {
             && key.len() < 256;
         self.token = token;
         self.high = token >> 32;
-        match number {
-            Some(number) if like_before => {
+        let claim = held.claim.number();
+        let common = self.terse.then(|| self.note_key(held.key));
+        match (number, common) {
+            (Some(number), Some(common)) if like_before && ahead == 1 && claim < TERSE_CLAIMS => {
+                let kind = match held.tag {
+                    None => TERSE_GRANTED,
+                    Some(_) => TERSE_GRANTED_WITH_TAG,
+                };
+                let [a, b, c, _] = claim.to_le_bytes();
+                let rest = &key[common..];
+                let head = [kind, a, b, c, common as u8, rest.len() as u8];
+                self.to.out.extend_from_slice(&head);
+                self.to.out.extend_from_slice(rest);
+                if held.tag.is_some() {
+                    self.to.u32(number);
+                }
+            }
+            (Some(number), _) if like_before => {
                 let kind = match held.tag {
                     None => GRANTED,
                     Some(_) => GRANTED_WITH_TAG,
                 };
-                let [a, b, c, d] = held.claim.number().to_le_bytes();
+                let [a, b, c, d] = claim.to_le_bytes();
                 let head = [kind, a, b, c, d, key.len() as u8];
                 let [e, f, g, h] = number.to_le_bytes();
                 let tail = [ahead as u8, e, f, g, h];
@@ -137,27 +183,49 @@ impl<'a> NewsWriter<'a> {
                     Some(_) => self.to.out.extend_from_slice(&tail),
                 }
             }
-            _ => self.granted_at_length(held, left),
+            _ => self.granted_at_length(*held, left),
         }
     }
 
+    /// Returns how many of its first bytes a key has in common with the one before, at most 24.
+    #[inline(always)]
+    fn note_key(&mut self, key: KeyRef<'_>) -> usize {
+        let before = std::mem::replace(&mut self.key, key.first_words());
+        let differs = |word: usize| before[word] ^ self.key[word];
+        let bits = match (differs(0), differs(1), differs(2)) {
+            (0, 0, third) => 128 + third.trailing_zeros(),
+            (0, second, _) => 64 + second.trailing_zeros(),
+            (first, ..) => first.trailing_zeros(),
+        };
+        // No spelling has a zero in it, so only the same key goes on alike behind its end.
+        key.spelling().len().min(bits as usize / 8)
+    }
+
     #[inline(never)]
-    fn granted_at_length(&mut self, held: &Holding<'_>, left: u64) {
+    fn granted_at_length(&mut self, held: Holding<'_>, left: u64) {
         self.owner = Arc::as_ptr(held.owner);
         (self.lease, self.left) = (held.lease, left);
-        self.to.holding(held);
+        self.to.holding(&held);
     }
 
     #[inline(always)]
     fn released(&mut self, claim: u32, token: Token) {
         let token = token.get();
         let [a, b, c, d] = claim.to_le_bytes();
-        if token >> 32 == self.high {
+        let ahead = token.wrapping_sub(std::mem::replace(&mut self.released, token));
+        let high = std::mem::replace(&mut self.high, token >> 32);
+        if self.terse
+            && claim < TERSE_CLAIMS
+            && let Ok(ahead) = i16::try_from(ahead.cast_signed())
+        {
+            let [e, f] = ahead.to_le_bytes();
+            let fields = [TERSE_RELEASED, a, b, c, e, f];
+            self.to.out.extend_from_slice(&fields);
+        } else if high == self.high {
             let [e, f, g, h] = (token as u32).to_le_bytes();
             let fields = [RELEASED, a, b, c, d, e, f, g, h];
             self.to.out.extend_from_slice(&fields);
         } else {
-            self.high = token >> 32;
             let [e, f, g, h, i, j, k, l] = token.to_le_bytes();
             let fields = [1, a, b, c, d, e, f, g, h, i, j, k, l];
             self.to.out.extend_from_slice(&fields);
@@ -169,6 +237,8 @@ impl<'a> NewsWriter<'a> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Before {
     granted: Option<(Arc<Owner>, Token, Millis, Time)>,
+    key: Option<Key>,
+    released: u64,
     high: u64,
 }
 
@@ -177,6 +247,7 @@ impl Before {
     pub(super) fn note(&mut self, change: &Change) {
         match change {
             Change::Granted {
+                key,
                 owner,
                 token,
                 lease,
@@ -184,9 +255,10 @@ impl Before {
                 ..
             } => {
                 self.granted = Some((owner.clone(), *token, *lease, *ends));
+                self.key = Some(key.clone());
                 self.high = token.get() >> 32;
             }
-            Change::Released { token, .. } => self.high = token.get() >> 32,
+            Change::Released { token, .. } => self.note_released(*token),
             Change::Expired { .. }
             | Change::Kept { .. }
             | Change::Enqueued { .. }
@@ -195,6 +267,11 @@ impl Before {
             | Change::AttemptRemembered { .. }
             | Change::TermOpened { .. } => {}
         }
+    }
+
+    fn note_released(&mut self, token: Token) {
+        self.released = token.get();
+        self.high = token.get() >> 32;
     }
 }
 
@@ -206,37 +283,76 @@ impl Reader<'_> {
                 let claim = self.claim()?;
                 let length = self.u8()?;
                 let key = self.key_of(length.into())?;
-                let ahead = u64::from(self.u8()?);
-                let tag = match kind {
-                    GRANTED => None,
-                    _ => Some(Tag {
-                        number: self.u32()?.into(),
-                        attempt: 0,
-                    }),
-                };
-                let granted = self.before.granted.as_mut();
-                let (owner, before, lease, ends) = granted.ok_or(FrameError::Field("change"))?;
-                let token = before.get().checked_add(ahead).and_then(Token::new);
-                let token = token.ok_or(FrameError::Field("token"))?;
-                *before = token;
-                self.before.high = token.get() >> 32;
-                Ok(Change::Granted {
-                    claim,
-                    key,
-                    token,
-                    owner: owner.clone(),
-                    tag,
-                    lease: *lease,
-                    ends: *ends,
-                })
+                let ahead = self.u8()?;
+                self.granted_as_before(claim, key, ahead, kind == GRANTED_WITH_TAG)
+            }
+            TERSE_GRANTED | TERSE_GRANTED_WITH_TAG => {
+                let claim = self.terse_claim()?;
+                let key = self.terse_key()?;
+                self.granted_as_before(claim, key, 1, kind == TERSE_GRANTED_WITH_TAG)
             }
             RELEASED => {
                 let claim = self.claim()?;
                 let token = self.before.high << 32 | u64::from(self.u32()?);
-                let token = Token::new(token).ok_or(FrameError::Field("token"))?;
-                Ok(Change::Released { claim, token })
+                self.released(claim, token)
+            }
+            TERSE_RELEASED => {
+                let claim = self.terse_claim()?;
+                let ahead = i16::from_le_bytes(self.array()?);
+                let token = self.before.released.wrapping_add_signed(ahead.into());
+                self.released(claim, token)
             }
             _ => Err(FrameError::Field("change")),
         }
+    }
+
+    fn terse_claim(&mut self) -> Result<ClaimId, FrameError> {
+        let [a, b, c] = self.array()?;
+        ClaimId::from_number(u32::from_le_bytes([a, b, c, 0])).ok_or(FrameError::Field("claim"))
+    }
+
+    fn terse_key(&mut self) -> Result<Key, FrameError> {
+        let [common, rest] = self.array()?;
+        let rest = self.bytes(rest.into())?;
+        let before = self.before.key.as_ref();
+        let common = before.and_then(|key| key.spelling().get(..common.into()));
+        let spelling = [common.ok_or(FrameError::Field("key"))?, rest].concat();
+        Reader::new(&spelling, self.now).key_of(spelling.len())
+    }
+
+    /// Reads the tag, if it has one, of a grant whose token is so far `ahead` of the one before.
+    fn granted_as_before(
+        &mut self,
+        claim: ClaimId,
+        key: Key,
+        ahead: u8,
+        has_tag: bool,
+    ) -> Result<Change, FrameError> {
+        let tag = match has_tag {
+            false => None,
+            true => Some(Tag::first(self.u32()?.into())),
+        };
+        let granted = self.before.granted.as_mut();
+        let (owner, before, lease, ends) = granted.ok_or(FrameError::Field("change"))?;
+        let token = before.get().checked_add(ahead.into()).and_then(Token::new);
+        let token = token.ok_or(FrameError::Field("token"))?;
+        *before = token;
+        self.before.high = token.get() >> 32;
+        self.before.key = Some(key.clone());
+        Ok(Change::Granted {
+            claim,
+            key,
+            token,
+            owner: owner.clone(),
+            tag,
+            lease: *lease,
+            ends: *ends,
+        })
+    }
+
+    fn released(&mut self, claim: ClaimId, token: u64) -> Result<Change, FrameError> {
+        let token = Token::new(token).ok_or(FrameError::Field("token"))?;
+        self.before.note_released(token);
+        Ok(Change::Released { claim, token })
     }
 }

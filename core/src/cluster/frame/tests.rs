@@ -276,6 +276,7 @@ fn news_of_a_journal_mean_the_same_as_changes_told_at_length() {
                 changes: changes.to_vec(),
             };
             assert_eq!(frame, expected);
+            tersely(&changes);
             // In brief they say the same, where that is enough to know of each.
             let briefs: Option<Vec<_>> = changes.iter().map(Brief::of).collect();
             let expected = briefs.map(|briefs| ((stream, 9), briefs));
@@ -286,6 +287,77 @@ fn news_of_a_journal_mean_the_same_as_changes_told_at_length() {
             body.push(0);
             assert_eq!(Frame::in_brief(&body), None);
         }
+    }
+}
+
+/// How long changes are for a journal, which has to read them as they were.
+fn tersely(changes: &[Change]) -> usize {
+    let (stream, first, mut body) = (Stream::default(), 1, Vec::new());
+    let mut news = NewsWriter::begin(NOW, (stream, first), &mut body).terse();
+    for change in changes {
+        news.news(crate::engine::News::Change(change));
+    }
+    news.end();
+    let changes = changes.to_vec();
+    let expected = Frame::Changes {
+        stream,
+        first,
+        changes,
+    };
+    assert_eq!(Frame::decode(&body, NOW), Ok(expected));
+    body.len()
+}
+
+/// Method: keys that part or end at every place, also within an escape, each behind each.
+#[test]
+fn a_journal_leaves_out_what_a_key_has_in_common_with_the_one_before() {
+    let owner = owner();
+    let granted = |claim, key: &Key, token| Change::Granted {
+        claim: ClaimId::from_number(claim).expect("a claim"),
+        key: key.clone(),
+        token: Token::new(token).expect("a token"),
+        owner: Arc::clone(&owner),
+        tag: (token > 2).then_some(Tag::first(token)),
+        lease: Millis(1000),
+        ends: NOW,
+    };
+    let keys: Vec<Key> = (0..28)
+        .flat_map(|length| ["k", "x", " ", "%"].map(|end| "k".repeat(length) + end))
+        .map(|key| Key::encode(key.as_bytes()).expect("a key"))
+        .collect();
+    for one in &keys {
+        for other in &keys {
+            let changes = [
+                granted(0, one, 1),
+                granted((1 << 24) - 1, other, 2),
+                granted(1 << 24, one, 3),
+                granted(1, other, 4),
+            ];
+            tersely(&changes);
+            let pairs = one.spelling().iter().zip(other.spelling());
+            let common = pairs.take_while(|(a, b)| a == b).count().min(24);
+            let second = tersely(&changes[..2]) - tersely(&changes[..1]);
+            assert_eq!(second, 6 + other.spelling().len() - common);
+        }
+    }
+}
+
+#[test]
+fn a_journal_has_a_release_tersely_where_its_token_is_near_the_one_before() {
+    let released = |claim, ahead| Change::Released {
+        claim: ClaimId::from_number(claim).expect("a claim"),
+        token: Token::new((7_u64 << 32).wrapping_add_signed(ahead)).expect("a token"),
+    };
+    for (claim, ahead, bytes) in [
+        (1, 32_767, 6),
+        (1, 32_768, 9),
+        (1, -32_768, 6),
+        (1, -32_769, 13),
+        (1 << 24, 1, 9),
+    ] {
+        let changes = [released(0, 0), released(claim, ahead), released(2, 1 << 20)];
+        tersely(&changes);
+        assert_eq!(tersely(&changes[..2]) - tersely(&changes[..1]), bytes);
     }
 }
 
