@@ -8,7 +8,7 @@
 //!
 //! Gathered replies lie in their outboxes, and the task of their connection goes behind those that are ready. They
 //! leave with the next [`Node::flush_others`], whoever calls it: that task at the latest. So no reply ever waits for a
-//! timer or for a request that has not come yet, and a hand-over waits for nothing at all.
+//! timer or for a request that has not come yet, and a hand-over ends the gathering at once.
 
 use super::state::Node;
 use crate::engine::{ConnectionId, Time};

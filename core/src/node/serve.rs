@@ -430,11 +430,22 @@ pub(super) mod tests {
     pub(in crate::node) async fn connected_with(
         settings: Settings,
     ) -> (Node, ConnectionId, TcpStream) {
+        let mut node = serving_node(settings);
+        let (id, client) = connect(&mut node).await;
+        (node, id, client)
+    }
+
+    pub(in crate::node) fn serving_node(settings: Settings) -> Node {
         let mut engine = Engine::new(engine_settings(&settings), 1);
         engine.open_term(1, 0, 0).expect("the first term");
         let mut node = Node::new(settings, None, engine, Terms::new(None, 1));
         node.role = Role::Active;
         (node.serves, node.timers_run) = (true, true);
+        node
+    }
+
+    /// One more connection, and the client's end of it.
+    pub(in crate::node) async fn connect(node: &mut Node) -> (ConnectionId, TcpStream) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
         let listener = listener.expect("a free port");
         let client = TcpStream::connect(listener.local_addr().expect("bound"));
@@ -444,7 +455,7 @@ pub(super) mod tests {
         writable.expect("it lives");
         node.open += 1;
         let id = node.connect(Connection::new(stream, now()), &address.to_string());
-        (node, id, client.expect("it listens"))
+        (id, client.expect("it listens"))
     }
 
     pub(in crate::node) fn stream(node: &mut Node, id: ConnectionId) -> &mut Stream {

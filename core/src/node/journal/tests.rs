@@ -4,6 +4,7 @@
 
 mod anew;
 mod crashes;
+mod gathering;
 mod reading;
 mod telling;
 
