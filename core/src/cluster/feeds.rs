@@ -168,13 +168,17 @@ impl Feeds {
             self.spelled.clear();
             let first = self.sequence + 1;
             let mut news = NewsWriter::begin(now, (self.stream, first), &mut self.spelled);
-            more = engine.tell_standbys(SURELY_FIT, |told| {
-                self.sequence += 1;
-                note(self.sequence, &told);
-                if !self.feeds.is_empty() {
-                    news.news(told);
-                }
-            });
+            more = engine.tell_standbys(
+                SURELY_FIT,
+                #[inline(always)]
+                |told| {
+                    self.sequence += 1;
+                    note(self.sequence, &told);
+                    if !self.feeds.is_empty() {
+                        news.news(told);
+                    }
+                },
+            );
             if news.end() > 0 {
                 out.body_to_all(self.feeds.iter().map(|feed| feed.to), &self.spelled);
             }

@@ -52,6 +52,7 @@ impl HeldBack {
     }
 
     /// Keeps a grant until a change is confirmed whose number [comes](HeldBack::told) later.
+    #[inline(always)]
     pub fn hold(&mut self, now: Time, grant: HeldGrant) {
         self.queue.push_back(grant);
         match self.groups.back_mut() {

@@ -46,9 +46,8 @@ impl Releases {
     /// All standbys have confirmed this number.
     pub(super) fn confirm(&mut self, number: u64) {
         let told = |(told, _): &(u64, Token)| *told <= number;
-        while self.unconfirmed.front().is_some_and(told) {
-            self.unconfirmed.pop_front();
-        }
+        let count = self.unconfirmed.partition_point(told);
+        self.unconfirmed.drain(..count);
     }
 
     /// A standby is told of nothing any more, and what it was told last may not have reached it. Others

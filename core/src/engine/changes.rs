@@ -135,34 +135,39 @@ impl Changes {
         &mut self.journal
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, change: Change) {
+        match change {
+            Change::Released { claim, token } => self.push_released(claim, token),
+            other => self.push_other(other),
+        }
+    }
+
+    #[inline(always)]
+    fn push_released(&mut self, claim: ClaimId, token: Token) {
+        if self.journal.on {
+            self.journal.push_released(claim, token);
+        }
+        if self.tells_standbys() && !self.undo(claim, token) {
+            self.queue.entries.push(Entry::Released(claim, token));
+            self.waiting += 1;
+        }
+    }
+
+    #[inline(never)]
+    fn push_other(&mut self, change: Change) {
         if self.journal.on {
             if !self.tells_standbys() {
-                return self.journal.push(change);
+                return self.journal.push_other(change);
             }
-            self.journal.push(change.clone());
+            self.journal.push_other(change.clone());
         }
         if self.tells_standbys() {
             self.tell_standbys(change);
         }
     }
 
-    #[inline]
     fn tell_standbys(&mut self, change: Change) {
-        match change {
-            Change::Released { claim, token } => {
-                if !self.undo(claim, token) {
-                    self.queue.entries.push(Entry::Released(claim, token));
-                    self.waiting += 1;
-                }
-            }
-            other => self.tell_standbys_at_length(other),
-        }
-    }
-
-    #[inline(never)]
-    fn tell_standbys_at_length(&mut self, change: Change) {
         let untold = match &change {
             Change::Expired { claim, token } => self.undo(*claim, *token),
             // It is spelled as it is when it is told.

@@ -218,12 +218,18 @@ impl Engine {
         }
     }
 
+    #[inline]
     pub(super) fn release_owner(&mut self, owner: u32) {
         let shared = &mut self.owners[owner];
         shared.uses -= 1;
         if shared.uses == 0 {
-            self.owners.remove(owner);
+            self.forget_owner(owner);
         }
+    }
+
+    #[cold]
+    fn forget_owner(&mut self, owner: u32) {
+        self.owners.remove(owner);
     }
 
     /// Puts a claim that nothing ties among those that wait on `connection`.

@@ -57,15 +57,13 @@ impl ForJournal {
     }
 
     #[inline]
-    pub(super) fn push(&mut self, change: Change) {
-        match change {
-            Change::Released { claim, token } => self.entries.push(Entry::Released(claim, token)),
-            other => self.push_other(other),
-        }
+    pub(super) fn push_released(&mut self, claim: ClaimId, token: Token) {
+        self.entries.push(Entry::Released(claim, token));
     }
 
+    /// Any change but a release.
     #[inline(never)]
-    fn push_other(&mut self, change: Change) {
+    pub(super) fn push_other(&mut self, change: Change) {
         if self.quiet {
             return;
         }
@@ -240,7 +238,7 @@ impl Engine {
     pub(super) fn record_forgotten(&mut self, claim: u32) {
         if self.changes.journal().on {
             let (token, claim) = (self.claims[claim].token(), ClaimId(claim));
-            self.changes.journal_mut().push(match token {
+            self.changes.journal_mut().push_other(match token {
                 Some(token) => Change::Expired { claim, token },
                 None => Change::Left { claim },
             });

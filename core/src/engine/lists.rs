@@ -9,7 +9,7 @@ use super::{Engine, NIL, SharedOwner};
 use crate::protocol::{ClientId, KeyRef, Token};
 
 impl Engine {
-    #[inline]
+    #[inline(always)]
     pub(super) fn find_lock(&self, hash: u64, key: KeyRef<'_>) -> Option<u32> {
         let spelling = key.spelling();
         self.keys

@@ -83,7 +83,7 @@ impl<T> Slab<T> {
 
     /// Removes a value of which whoever needed something has read it. Moving a value that was stored in
     /// pieces makes the processor wait until they have come together.
-    #[inline]
+    #[inline(always)]
     pub(super) fn discard(&mut self, number: u32) {
         let place = self.place(number);
         assert!(place.is_some(), "a number is removed once");
@@ -99,18 +99,23 @@ impl<T> Slab<T> {
     }
 
     /// Notes that a number is free again.
-    #[inline]
+    #[inline(always)]
     fn free_up(&mut self, number: u32) {
         let chunk = number as usize >> CHUNK_BITS;
         self.used[chunk] -= 1;
         self.len -= 1;
         if self.used[chunk] == 0 {
-            self.spare = self.chunks[chunk].take();
+            self.set_aside(chunk);
         }
         if self.recent.len() == RECENT {
             self.sort_in_older();
         }
         self.recent.push(number);
+    }
+
+    #[inline(never)]
+    fn set_aside(&mut self, empty_chunk: usize) {
+        self.spare = self.chunks[empty_chunk].take();
     }
 
     /// Makes room for further recent numbers.

@@ -7,7 +7,7 @@ use super::listing::{self, Listing};
 use super::state::{Node, millis};
 use super::users::Admission;
 use crate::cluster::Event;
-use crate::engine::{Answer, ConnectionId, Inspection, Refusal, Time};
+use crate::engine::{Answer, ConnectionId, Grant, Inspection, Refusal, Time};
 use crate::protocol::{
     AddressList, Code, Hello, HelloReply, KeyRef, Millis, Operation, Reply, Request, Role,
     StatusReply, Tag, Wait,
@@ -104,6 +104,7 @@ impl Node {
     }
 
     /// Does what a request asks for.
+    #[inline(always)]
     pub(crate) fn handle_request(
         &mut self,
         now: Time,
@@ -128,6 +129,16 @@ impl Node {
                 }
                 self.answer(&Reply::Released { key, ok, tag });
             }
+            rarer => return self.handle_rarer(now, id, rarer),
+        }
+        Flow::On
+    }
+
+    /// What is not on the way of every lock, and so stands aside of it.
+    #[inline(never)]
+    fn handle_rarer(&mut self, now: Time, id: ConnectionId, request: Request<'_>) -> Flow {
+        match request {
+            Request::Acquire { .. } | Request::Release { .. } => {}
             Request::Keep {
                 key,
                 token,
@@ -199,6 +210,7 @@ impl Node {
         reply.encode_with(&mut self.spelled, &mut self.replies);
     }
 
+    #[inline(always)]
     fn acquire(
         &mut self,
         now: Time,
@@ -223,11 +235,9 @@ impl Node {
                 self.hold_back(now, id, key, grant, tag);
                 return self.deliver();
             }
-            Answer::Granted(grant) => Reply::Granted {
-                key,
-                token: grant.token,
-                tag,
-            },
+            Answer::Granted(Grant { token, .. }) => {
+                return self.answer(&Reply::Granted { key, token, tag });
+            }
             Answer::NotHad => Reply::TimedOut { key, tag },
             Answer::Queued | Answer::Dropped => return,
             Answer::Refused(refusal) => {

@@ -46,17 +46,11 @@ impl Node {
         let enough_replies = ENOUGH_REPLIES / crowd(self.yielding);
         let mut used = 0;
         loop {
-            if self.serves
-                && !(first | limited)
-                && let Some((request, length)) = Request::parse_ahead(&bytes[used..])
-            {
-                used += length;
-                self.counters.lines += 1;
-                self.handle_request(now, id, &request);
-                if self.replies.len() >= enough_replies {
+            if self.serves && !(first | limited) {
+                used += self.handle_ahead(now, id, &bytes[used..], enough_replies);
+                if used > 0 && self.replies.len() >= enough_replies {
                     return (Stop::Pause, used);
                 }
-                continue;
             }
             match split(&bytes[used..]) {
                 Split::Line { line, used: length } => {
@@ -104,6 +98,28 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Handles the plain acquires and releases that `bytes` begin with, until there are `enough_replies`. Returns how
+    /// many bytes that were. Nearly all requests go this way, so it is a loop of its own.
+    #[inline(never)]
+    fn handle_ahead(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        bytes: &[u8],
+        enough_replies: usize,
+    ) -> usize {
+        let mut rest = bytes;
+        while let Some((request, length)) = Request::parse_ahead(rest) {
+            rest = &rest[length..];
+            self.counters.lines += 1;
+            self.handle_request(now, id, &request);
+            if self.replies.len() >= enough_replies {
+                break;
+            }
+        }
+        bytes.len() - rest.len()
     }
 
     /// Makes rows of the list under way.

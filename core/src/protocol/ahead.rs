@@ -13,6 +13,7 @@ impl<'a> Request<'a> {
     /// The acquire or release that `bytes` begin with, and the length of its line with the end, if it
     /// can be read in one go. `None` says nothing about the line: then read it the careful way.
     #[must_use]
+    #[inline(always)]
     pub fn parse_ahead(bytes: &'a [u8]) -> Option<(Request<'a>, usize)> {
         let [letter @ (b'A' | b'R'), b' ', ..] = bytes else {
             return None;

@@ -2,6 +2,7 @@
 //! is marked in all eight at once, and the first mark tells its place.
 
 const ONES: u64 = 0x0101_0101_0101_0101;
+const ZEROS: u64 = ONES * b'0' as u64;
 const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
 
 /// The first byte at or behind `at` that has to be escaped, a space included; or the end of the line.
@@ -22,22 +23,26 @@ pub(super) fn text_end(line: &[u8], mut at: usize) -> usize {
 /// always fit.
 #[inline(always)]
 pub(super) fn number(line: &[u8], at: usize) -> (u64, usize) {
-    let (first, count) = digits(word(line, at));
-    if count < 8 {
-        return (first, at + count);
-    }
-    long_number(first, line, at + 8)
-}
-
-#[inline(never)]
-fn long_number(first: u64, line: &[u8], at: usize) -> (u64, usize) {
-    let (second, count) = digits(word(line, at));
-    let number = first * POWERS[count] + second;
-    if count < 8 {
+    if no_digits(word(line, at)) != 0 {
+        let (number, count) = digits(word(line, at));
         return (number, at + count);
     }
-    let (third, count) = digits(word(line, at + 8) & 0xFF_FFFF);
-    (number * POWERS[count] + third, at + 8 + count)
+    long_number(line, at)
+}
+
+/// Of at least eight digits. A token has more than sixteen, so that these need not be counted.
+#[inline(never)]
+fn long_number(line: &[u8], at: usize) -> (u64, usize) {
+    let (first, second) = (join_digits(word(line, at) ^ ZEROS), word(line, at + 8));
+    let (high, last, at) = match no_digits(second) {
+        0 => {
+            let sixteen = first * POWERS[8] + join_digits(second ^ ZEROS);
+            (sixteen, word(line, at + 16) & 0xFF_FFFF, at + 16)
+        }
+        _ => (first, second, at + 8),
+    };
+    let (low, count) = digits(last);
+    (high * POWERS[count] + low, at + count)
 }
 
 /// The first byte `wanted` at or behind `at`.
@@ -75,7 +80,7 @@ pub(super) fn eight_digits(number: u64) -> (u64, usize) {
     let tens = ((pairs * 103) >> 10) & 0x000F_000F_000F_000F;
     let digits = tens | ((pairs - 10 * tens) << 8);
     let zeros = first_mark(digits | (1 << 56));
-    (digits | (ONES * b'0' as u64), zeros)
+    (digits | ZEROS, zeros)
 }
 
 const POWERS: [u64; 9] = [
@@ -131,18 +136,27 @@ fn first_mark(marks: u64) -> usize {
 /// The number that the digits at the beginning of `word` spell, and how many they are.
 #[inline(always)]
 fn digits(word: u64) -> (u64, usize) {
-    let values = word ^ (ONES * b'0' as u64);
-    let no_digits = (values.wrapping_add(ONES * 0x76) | values) & HIGH_BITS;
-    let count = first_mark(no_digits);
-    if count == 0 {
-        return (0, 0);
+    match first_mark(no_digits(word)) {
+        0 => (0, 0),
+        // With zeros in front of them.
+        count => (join_digits((word ^ ZEROS) << (64 - 8 * count)), count),
     }
-    // Zeros in front of the digits, then pairs, fours and eights of them are put together.
-    let values = values << (64 - 8 * count);
+}
+
+/// Marks bytes that are no digits.
+#[inline(always)]
+fn no_digits(word: u64) -> u64 {
+    let values = word ^ ZEROS;
+    (values.wrapping_add(ONES * 0x76) | values) & HIGH_BITS
+}
+
+/// The number whose eight digits have these values: pairs, fours and eights of them are put together.
+#[inline(always)]
+fn join_digits(values: u64) -> u64 {
     let pairs = values.wrapping_mul(10).wrapping_add(values >> 8);
     let high = (pairs & 0x0000_00FF_0000_00FF).wrapping_mul(100 + (1_000_000 << 32));
     let low = (pairs >> 16 & 0x0000_00FF_0000_00FF).wrapping_mul(1 + (10_000 << 32));
-    (high.wrapping_add(low) >> 32, count)
+    high.wrapping_add(low) >> 32
 }
 
 #[cfg(test)]

@@ -153,9 +153,8 @@ impl Member {
         }
         if let Some(confirmed) = self.feeds.confirmed_by(1) {
             let is_confirmed = |grant: &Unconfirmed| grant.number <= confirmed;
-            while self.unconfirmed.front().is_some_and(is_confirmed) {
-                self.unconfirmed.pop_front();
-            }
+            let count = self.unconfirmed.partition_point(is_confirmed);
+            self.unconfirmed.drain(..count);
         }
     }
 

@@ -13,7 +13,7 @@ use crate::protocol::{Code, KeyRef, Operation, Reply, Tag};
 
 impl Node {
     /// A grant was made, or asked for again, on a node whose replies wait for standbys.
-    #[cold]
+    #[inline(never)]
     pub(crate) fn hold_back(
         &mut self,
         now: Time,
@@ -54,6 +54,7 @@ impl Node {
         for_standbys.or_else(|| self.journal.as_mut()?.pop_held())
     }
 
+    #[inline(always)]
     fn hold_for_standbys(&mut self, now: Time, grant: HeldGrant) {
         let wanted = self.settings.sync_standbys as usize;
         let Some(cluster) = self.cluster.as_mut().filter(|_| wanted > 0) else {

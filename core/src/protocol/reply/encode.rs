@@ -14,6 +14,7 @@ impl Reply<'_> {
             Reply::Granted { key, token, tag } => {
                 push_granted(key, spelled.spell(token), tag, out);
             }
+            Reply::Released { key, ok, tag } => push_released(key, ok, tag, out),
             _ => self.encode(out),
         }
     }
@@ -25,12 +26,7 @@ impl Reply<'_> {
             Reply::Granted { key, token, tag } => {
                 return push_granted(key, SpelledToken::new().spell(token), tag, out);
             }
-            Reply::Released { key, ok, tag } => {
-                out.extend_from_slice(b"R ");
-                out.extend_from_slice(key.spelling());
-                out.extend_from_slice(if ok { b" ok" } else { b" stale" });
-                push_tag(tag, out);
-            }
+            Reply::Released { key, ok, tag } => return push_released(key, ok, tag, out),
             _ => self.encode_rarer(out),
         }
         out.push(b'\n');
@@ -160,7 +156,20 @@ fn ok_or_stale(ok: bool) -> &'static [u8] {
     if ok { b"ok" } else { b"stale" }
 }
 
-#[inline]
+#[inline(always)]
+fn push_released(key: KeyRef<'_>, ok: bool, tag: Option<Tag>, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"R ");
+    out.extend_from_slice(key.spelling());
+    // Each of a length that is known here, so that nothing is called to copy it.
+    match ok {
+        true => out.extend_from_slice(b" ok"),
+        false => out.extend_from_slice(b" stale"),
+    }
+    push_tag(tag, out);
+    out.push(b'\n');
+}
+
+#[inline(always)]
 fn push_granted(key: KeyRef<'_>, token: &[u8], tag: Option<Tag>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"A ");
     out.extend_from_slice(key.spelling());
