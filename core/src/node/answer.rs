@@ -138,7 +138,7 @@ impl Node {
     #[inline(never)]
     fn handle_rarer(&mut self, now: Time, id: ConnectionId, request: Request<'_>) -> Flow {
         match request {
-            Request::Acquire { .. } | Request::Release { .. } => {}
+            Request::Acquire { .. } | Request::Release { .. } => unreachable!("these are not rare"),
             Request::Keep {
                 key,
                 token,

@@ -8,7 +8,7 @@
 //!
 //! Gathered replies lie in their outboxes, and the task of their connection goes behind those that are ready. They
 //! leave with the next [`Node::flush_others`], whoever calls it: that task at the latest. So no reply ever waits for a
-//! timer or for a request that has not come yet, and a hand-over ends the gathering at once.
+//! timer or for a request that has not come yet, and a grant that is told to a waiter ends the gathering at once.
 
 use super::state::Node;
 use crate::engine::{ConnectionId, Time};
@@ -32,19 +32,20 @@ impl Node {
         let may_wait = self.engine.has_news_for_journal()
             && !self.hands_over()
             && self.touched.len() < CONNECTIONS
-            && self.gathered + read <= REQUEST_BYTES
+            && self.gathered_bytes + read <= REQUEST_BYTES
             && self.replies.len() <= REPLY_BYTES;
         if !may_wait {
             return false;
         }
-        if !self.replies.is_empty() {
+        if !self.replies.is_empty() || !self.touched.is_empty() {
             self.put_replies(id);
-        } else if self.touched.is_empty() && !self.holds_back {
-            self.timer.wake_before(Some(now.after(UNHEARD)));
-        } else {
+        } else if self.holds_back {
+            // There is no reply yet, but grants may wait for this very write.
             return false;
+        } else {
+            self.timer.wake_before(Some(now.after(UNHEARD)));
         }
-        self.gathered += read;
+        self.gathered_bytes += read;
         self.serving = None;
         self.rearm();
         true

@@ -122,10 +122,10 @@ pub(crate) struct Node {
     pub(crate) serving: Option<ConnectionId>,
     /// How many connections have more to do, and wait for their next turn.
     pub(crate) yielding: u32,
-    /// Connections with something in their outboxes that is to be sent at the end of this step.
+    /// Connections whose outboxes are sent by the next [`Node::flush_others`].
     pub(super) touched: Vec<ConnectionId>,
     /// How many bytes of requests have been [gathered](super::gather) since the outboxes were last flushed.
-    pub(super) gathered: usize,
+    pub(super) gathered_bytes: usize,
     /// Grants to waiting requests that are to be sent at the end of this step.
     handing_over: u32,
     /// Buffers for outboxes.
@@ -185,7 +185,7 @@ impl Node {
             serving: None,
             yielding: 0,
             touched: Vec::new(),
-            gathered: 0,
+            gathered_bytes: 0,
             handing_over: 0,
             spare: Vec::new(),
             max_lease,
@@ -348,9 +348,7 @@ impl Node {
 
     /// Puts the replies to a connection behind what it has been told, to be sent with that.
     pub(crate) fn put_replies(&mut self, id: ConnectionId) {
-        if let Some(connection) = self.connections.get_mut(id)
-            && !self.replies.is_empty()
-        {
+        if let Some(connection) = self.connections.get_mut(id) {
             let lines = connection.outbox.lines(&mut self.spare);
             lines.extend_from_slice(&self.replies);
             if !connection.touched {
@@ -391,7 +389,7 @@ impl Node {
             }
         }
         self.touched.clear();
-        self.gathered = 0;
+        self.gathered_bytes = 0;
         if self.handing_over > 0 && self.serving.is_none() {
             self.count_hand_overs(now);
         }

@@ -102,7 +102,7 @@ enum Repr {
     Long(Box<[u8]>),
 }
 
-/// In this order, so that the bytes are whole words.
+/// In this order, so that the bytes begin where a word does.
 #[derive(Clone, Copy)]
 #[repr(C)]
 struct Short {

@@ -123,6 +123,26 @@ fn the_first_of_a_crowd_do_not_wait_for_the_last() {
 }
 
 #[test]
+fn who_only_queues_shares_the_write_too() {
+    run(async {
+        let round = Round::of("queues", &["A a 60 0\n", "A a 60 0\n", "A b 60 0\n"]).await;
+        until(|| round.clients[2].peek(&mut [0]).is_ok()).await;
+        assert_eq!(*round.answered.borrow(), [0]);
+    });
+}
+
+#[test]
+fn a_hand_over_waits_for_nobody_behind_it() {
+    run(async {
+        let release = format!("R a {}\n", (7_u64 << 32) + 1);
+        let requests = ["A a 60 0\n", "A a 60 0\n", &release, "A b 60 0\n"];
+        let round = Round::of("hand-over", &requests).await;
+        assert_eq!(round.letters().await, "AARA");
+        assert!(matches!(round.answered.borrow()[..], [0, 1..=3]));
+    });
+}
+
+#[test]
 fn a_place_in_a_queue_is_written_although_nobody_hears_of_it() {
     run(async {
         let round = Round::of("unheard", &["A a 60 0\n"]).await;
