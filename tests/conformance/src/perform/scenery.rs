@@ -158,8 +158,10 @@ impl Performance<'_> {
                 return Err(Wrong("the client has not greeted each node".to_owned()));
             }
         }
-        for node in &mut self.nodes {
-            node.connects.clear();
+        // A node that only a hello has named may have its connection by now, or not yet: that is the play's to see.
+        for name in nodes {
+            let node = self.node(name)?;
+            self.nodes[node].connects.clear();
         }
         thread::sleep(SETTLE);
         self.last = Instant::now();
