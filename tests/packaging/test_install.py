@@ -98,8 +98,10 @@ def complete_in_zsh(installed, line):
         zmodload zsh/zpty
         zpty -b inner {zsh} -f -i
         zpty -w inner 'PROMPT=; RPROMPT=; fpath=({installed}/usr/share/zsh/site-functions $fpath); autoload -U compinit; compinit -u -D'
-        zpty -w inner 'compadd() {{ local -a it; builtin compadd -O it "$@"; print -rl -- "<<"${{^it}}">>"; builtin compadd "$@" }}; stty -echo; print READY'
-        zpty -r -m inner out '*READY*READY*' || zpty -r -m inner out '*READY*'
+        zpty -w inner 'compadd() {{ local -a it; builtin compadd -O it "$@"; print -rl -- "<<"${{^it}}">>"; builtin compadd "$@" }}; stty -echo'
+        # The line editor itself says when it reads: before that the terminal would clear the line, tab and all.
+        zpty -w inner 'zle-line-init() {{ print REA""DY }}; zle -N zle-line-init'
+        zpty -r -m inner out '*READY*'
         zpty -w -n inner $'{line}\\t'
         # What comes after the completion is read after it: the line is cleared, and a word tells the end.
         zpty -w inner $'\\x15print EN""D'
