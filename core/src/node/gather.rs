@@ -10,7 +10,7 @@
 //! leave with the next [`Node::flush_others`], whoever calls it: that task at the latest. So no reply ever waits for a
 //! timer or for a request that has not come yet, and a grant that is told to a waiter ends the gathering at once.
 
-use super::state::Node;
+use super::state::{Node, now};
 use crate::engine::{ConnectionId, Time};
 use crate::protocol::Millis;
 
@@ -52,10 +52,10 @@ impl Node {
     }
 
     /// For a step that may replace the state, and with it what the journal has not heard yet: gathered replies tell of
-    /// the state as it is.
-    pub(super) fn write_journal_for_gathered(&mut self, now: Time) {
+    /// the state as it is. A write can stand still, so the step looks at the clock after this.
+    pub(super) fn write_journal_for_gathered(&mut self) {
         if !self.touched.is_empty() {
-            self.write_journal(now);
+            self.write_journal(now());
         }
     }
 }

@@ -150,9 +150,8 @@ impl Node {
     /// Handles the whole frames at the beginning of `bytes`: how many bytes that were, or why the link
     /// cannot be used any more.
     fn take_frames(&mut self, id: LinkId, bytes: &[u8]) -> Result<usize, String> {
-        let now = now();
-        self.write_journal_for_gathered(now);
-        self.look_at_clock(now);
+        self.write_journal_for_gathered();
+        self.look_at_clock(now());
         let mut used = 0;
         loop {
             match split_frame(&bytes[used..]) {

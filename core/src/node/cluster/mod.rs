@@ -400,10 +400,9 @@ impl Node {
 
     /// Lets the member know of something, and does what comes of it.
     pub(crate) fn cluster_event(&mut self, event: Event) {
-        let now = clock::now();
-        self.write_journal_for_gathered(now);
+        self.write_journal_for_gathered();
         // Whatever task comes first after a standstill, its news are not weighed before that is known.
-        self.look_at_clock(now);
+        self.look_at_clock(clock::now());
         if let Some(cluster) = &mut self.cluster {
             cluster.member.handle(present(), event, &mut self.engine);
             self.settle_cluster();
