@@ -6,6 +6,8 @@ use fairlock::{Client, Role, Server};
 use std::net::TcpListener;
 use std::time::Duration;
 
+const DISCOVERY: Duration = Duration::from_millis(500);
+
 /// Addresses of two nodes that were free a moment ago.
 fn addresses() -> [String; 2] {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
@@ -18,7 +20,7 @@ fn node(world: &World, addresses: &[String; 2], own: usize, identity: &str) -> S
     settings.peers = Some(addresses.join(","));
     settings.node = Some(addresses[own].clone());
     settings.ephemeral = true;
-    settings.discovery_timeout = Duration::from_millis(500);
+    settings.discovery_timeout = DISCOVERY;
     settings.preempt_delay = Duration::from_millis(200);
     let [certificate, key] = world.identity(identity);
     Server::builder()
@@ -61,20 +63,26 @@ fn a_lock_is_copied_and_handed_over_through_records() {
     second.stop_blocking().expect("it stops");
 }
 
+/// Goal: a wrong certificate does not make a second active node. Method: a request waits at that node for three times as long
+/// as it would wait for a peer that is silent.
 #[test]
-fn a_node_of_another_ca_is_no_peer() {
+fn a_node_of_another_ca_is_no_peer_and_does_not_serve_beside_one_that_refuses_it() {
     let world = World::new();
     let addresses = addresses();
-    let _first = node(&world, &addresses, 0, "server");
-    let _second = node(&world, &addresses, 1, "stranger");
-    let ends = [
-        client(&world, &addresses[0], "ca.pem"),
-        client(&world, &addresses[1], "other-ca.pem"),
-    ];
-    for client in ends {
+    let serves_alone = |client: &Client| {
         eventually("it serves alone", || {
             matches!(client.status().call(), Ok(status)
                 if status.role == Role::Active && status.standbys.is_empty())
         });
-    }
+    };
+    let first = node(&world, &addresses, 0, "server");
+    let of_first = client(&world, &addresses[0], "ca.pem");
+    serves_alone(&of_first);
+    let _second = node(&world, &addresses, 1, "stranger");
+    let of_second = client(&world, &addresses[1], "other-ca.pem");
+    let asked = of_second.acquire("k").wait(3 * DISCOVERY).call();
+    assert!(asked.is_err(), "both nodes grant");
+    serves_alone(&of_first);
+    first.stop_blocking().expect("it stops");
+    serves_alone(&of_second);
 }

@@ -67,8 +67,12 @@ pub(super) async fn dial(
         if let Some(connector) = connector {
             stream = secure(stream, connector, address).await?;
         }
-        let line = introduce(&mut stream, greeting).await?;
-        Ok((stream, line))
+        match (introduce(&mut stream, greeting).await, connector) {
+            (Ok(line), _) => Ok((stream, line)),
+            // In TLS 1.3 who calls is done with the handshake before its own certificate is looked at.
+            (Err(error), Some(connector)) => Err(failure_with_tls(error, connector)),
+            (Err(error), None) => Err(error.into()),
+        }
     });
     let (stream, line) = answer.await.unwrap_or(Err(Failure::Silent))?;
     if is_welcome(&line) {
@@ -88,16 +92,19 @@ async fn secure(
     let mut channel = Box::new(connector.channel(address).map_err(Failure::Rejected)?);
     match handshake(&mut channel, stream.socket_mut()).await {
         Ok(()) => Ok(stream.secured(channel)),
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            Err(Failure::Rejected(match connector.complaint() {
-                Some(complaint) => {
-                    format!("{error} (and a changed file is not used: {complaint})")
-                }
-                None => error.to_string(),
-            }))
-        }
-        Err(error) => Err(error.into()),
+        Err(error) => Err(failure_with_tls(error, connector)),
     }
+}
+
+/// Where TLS itself says no, somebody is there: that is not silence.
+fn failure_with_tls(error: io::Error, connector: &Connector) -> Failure {
+    if error.kind() != io::ErrorKind::InvalidData {
+        return error.into();
+    }
+    Failure::Rejected(match connector.complaint() {
+        Some(complaint) => format!("{error} (and a changed file is not used: {complaint})"),
+        None => error.to_string(),
+    })
 }
 
 /// The first connection that is made, of several that are tried one after the other.
