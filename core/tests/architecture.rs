@@ -126,7 +126,7 @@ const LINES_WITHOUT_A_GATE: [(&str, usize); 14] = [
     ("node/journal/mod.rs", 5),
     ("node/journal/anew.rs", 1),
     ("node/journal/node.rs", 1),
-    ("node/journal/recovery.rs", 1),
+    ("node/journal/recovery.rs", 2),
     // The gate itself.
     ("node/log.rs", 2),
 ];

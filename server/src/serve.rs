@@ -18,6 +18,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Runs a server until it is told to stop.
 pub(crate) fn serve(given: &Given) -> Result<u8, Failure> {
     memory::give_back_what_is_freed();
+    fairlock::node::journal::allow_mapped_journals();
     let (settings, overruled) = given.settings()?;
     start_log(settings.log_format, settings.log_level);
     for line in overruled {

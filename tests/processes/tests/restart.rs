@@ -8,6 +8,7 @@ use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -140,6 +141,62 @@ fn a_journal_that_is_begun_anew_under_load_keeps_what_is_held() {
     waiter.say("A held 600 0 #1.2");
     assert_eq!(peer.ask(&format!("R held {held}")), "R held ok");
     assert!(token(&waiter.hear()) > last);
+}
+
+/// Goal: what a busy node has in the tail of its journal is there after a kill, and gets into the journal itself without a
+/// further request.
+#[test]
+fn the_last_grant_of_a_busy_node_outlasts_a_kill_and_reaches_the_journal_by_itself() {
+    let alone = Alone::new("restart-tail", &[]);
+    let is_in_journal = |key: &str| {
+        let journal = fs::read(alone.journal()).expect("there is one");
+        String::from_utf8_lossy(&journal).contains(key)
+    };
+    let begin = Instant::now();
+    let mut keys = (0..).map(|number| format!("key-{number}-"));
+    let mut grant_into_tail = |node: &Node| {
+        let mut peer = node.connect();
+        loop {
+            assert!(begin.elapsed() < LIMIT, "no tail is used");
+            let grants = keys.by_ref().take(50);
+            let grants = grants.map(|key| (peer.acquire(&format!("A {key} 600 5")), key));
+            if let Some(last) = grants.last().filter(|(_, key)| !is_in_journal(key)) {
+                return last;
+            }
+        }
+    };
+    let (token, key) = loop {
+        let mut node = alone.start();
+        let (token, key) = grant_into_tail(&node);
+        node.kill();
+        if !is_in_journal(&key) {
+            break (token, key);
+        }
+    };
+    let node = alone.start();
+    let reply = node.connect().ask(&format!("I {key}"));
+    assert!(
+        reply.starts_with(&format!("I {key} held {token} ")),
+        "{reply}"
+    );
+    let (_, key) = grant_into_tail(&node);
+    while !is_in_journal(&key) {
+        assert!(begin.elapsed() < LIMIT, "it stays in the tail");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn a_bus_error_that_is_none_of_the_journal_ends_the_node() {
+    let alone = Alone::new("restart-bus", &[]);
+    let mut node = alone.start();
+    let none = Rlimit {
+        current: Some(0),
+        maximum: Some(0),
+    };
+    prlimit(Some(node.pid()), Resource::Core, none).expect("a limit may be lowered");
+    node.signal(Signal::BUS);
+    assert_eq!(node.wait().signal(), Some(Signal::BUS.as_raw()));
 }
 
 #[test]

@@ -12,6 +12,8 @@ pub(super) enum Step<'a> {
     Append(u64, &'a [u8]),
     /// Of the file with this number.
     Sync(u64),
+    /// Not about to be, but just done: a copy to a mapped file.
+    Copied,
     /// A file is made, renamed or removed.
     Names,
     /// The folder is made lasting.
@@ -58,6 +60,10 @@ pub(super) fn append(file: &File, bytes: &[u8]) -> io::Result<()> {
 
 pub(super) fn sync(file: &File) -> io::Result<()> {
     tell(Step::Sync(number(file)))
+}
+
+pub(super) fn copied() -> io::Result<()> {
+    tell(Step::Copied)
 }
 
 pub(super) fn names() -> io::Result<()> {

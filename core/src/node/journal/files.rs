@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 pub(super) const NAME: &str = "journal";
 /// One that has been begun since: the first of these names, unless it is just being renamed.
 pub(super) const NEW_NAMES: [&str; 2] = ["journal.new", "journal.newer"];
+/// What the journal [goes on with](super::tail).
+pub(super) const TAIL_NAME: &str = "journal.tail";
 
 /// In tests, somebody looks on before each change of the disk, and may make it fail.
 #[cfg(not(test))]
@@ -45,16 +47,20 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Goes on with the journal that is there; what is behind its good part goes.
-    pub(super) fn resume(dir: &DataDir, length: u64) -> io::Result<Log> {
+    /// Goes on with the journal that is there, whose good part has this length together with what it lacks of its tail.
+    /// What is behind that goes.
+    pub(super) fn resume(dir: &DataDir, length: u64, lacking: &[u8]) -> io::Result<Log> {
+        let length = length - lacking.len() as u64;
         let mut file = OpenOptions::new().write(true).open(dir.file(NAME))?;
         file.set_len(length)?;
         file.seek(SeekFrom::Start(length))?;
-        Ok(Log {
+        let mut log = Log {
             file: Arc::new(file),
             length,
             name: NAME,
-        })
+        };
+        log.append(lacking)?;
+        Ok(log)
     }
 
     /// A new one, which nobody believes before it is whole.
@@ -80,6 +86,13 @@ impl Log {
     pub(super) fn sync(&self) -> io::Result<()> {
         sync(&self.file)
     }
+}
+
+/// An empty file that can be mapped.
+#[cold]
+pub(super) fn create_tail(dir: &DataDir) -> io::Result<File> {
+    remove(dir, TAIL_NAME)?;
+    File::create_new(dir.file(TAIL_NAME))
 }
 
 /// Takes a file away, because it must not be believed, or is of no use.

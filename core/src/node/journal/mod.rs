@@ -21,19 +21,25 @@
 //! From "whole" on the new file is made lasting away from the node's thread, and then renamed: between the
 //! two a power cut, but not the end of the process, can bring the old file back. Where grants wait for the
 //! disk they wait for this too.
+//!
+//! While it is only following, and no grant waits for the disk, the newest changes of a busy node are in a
+//! third file, `journal.tail`, which a start reads as the end of `journal`.
 
 mod anew;
 #[cfg(test)]
 mod fake_disk;
 mod files;
 mod format;
+mod mapped;
 mod node;
 mod recovery;
+mod tail;
 #[cfg(test)]
 mod tests;
 
 use files::{Done, Renaming, Work};
 pub use format::Problem;
+pub use mapped::allow_mapped_journals;
 pub(crate) use node::work;
 pub(crate) use recovery::{ALONE, Found, find};
 pub use recovery::{Recovered, recover};
@@ -44,13 +50,14 @@ use crate::cluster::{self, HeldBack, HeldGrant, Spelled};
 use crate::engine::{Change, ConnectionId, Engine, Time};
 use crate::protocol::Millis;
 use anew::{Begun, Leaving, Stage};
-use files::{Log, NAME, NEW_NAMES};
+use files::{Log, NAME, NEW_NAMES, TAIL_NAME};
 use format::Stamp;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
+use tail::Tail;
 use tokio::sync::Notify;
 
 /// A journal that is shorter is never begun anew.
@@ -78,6 +85,8 @@ pub(crate) struct Journal {
     followed: Option<Log>,
     /// How long it was when it had the state as it was then.
     whole: u64,
+    /// What it goes on with. Empty unless that file is followed and no other one is begun.
+    tail: Tail,
     begun: Option<Begun>,
     /// A new file that was given up while it was being renamed.
     leaving: Option<Leaving>,
@@ -125,6 +134,7 @@ impl Journal {
         {
             tracing::warn!("keep_state is off: the journal of the last start is removed");
             files::remove(dir, NAME)?;
+            files::remove(dir, TAIL_NAME)?;
         }
         for name in NEW_NAMES {
             if let Some(file) = Journal::open(dir, name)?
@@ -157,14 +167,14 @@ impl Journal {
         {
             files::install(&file, &dir, found.name)?;
         }
-        for name in NEW_NAMES {
+        let followed = found
+            .map(|found| Log::resume(&dir, found.recovered.length, &found.lacking))
+            .transpose()?;
+        for name in NEW_NAMES.into_iter().chain([TAIL_NAME]) {
             files::remove(&dir, name)?;
         }
         files::sync_names(&dir)?;
         let recovered = found.map(|found| found.recovered);
-        let followed = recovered
-            .map(|recovered| Log::resume(&dir, recovered.length))
-            .transpose()?;
         let last = recovered.map_or(0, |recovered| recovered.wall);
         Ok(Journal {
             ahead: wall().max(last).saturating_sub(clock::now().0),
@@ -172,6 +182,7 @@ impl Journal {
             header: format::header(node),
             followed,
             whole: 0,
+            tail: Tail::new(tail::FEW_WRITES),
             begun: None,
             leaving: None,
             number: recovered.map_or(0, |recovered| recovered.number),
@@ -246,13 +257,16 @@ impl Journal {
         whole: bool,
     ) {
         if engine.was_replaced() {
+            self.empty_tail(now);
             self.be_replaced();
             self.begin_with_nothing(now, position);
         }
         if self.listens() && engine.has_news_for_journal() {
             self.spell(now, engine, position);
             self.writes += 1;
-            self.append(now, true);
+            if !self.keep_in_tail(now) {
+                self.append(now, true);
+            }
         }
         if whole && self.waits_to_be_whole() {
             self.bytes.clear();
@@ -296,9 +310,28 @@ impl Journal {
         self.number += u64::from(spelled.count);
     }
 
+    /// Returns whether the changes that have been spelled need no write.
+    fn keep_in_tail(&mut self, now: Time) -> bool {
+        match &self.followed {
+            Some(log) if self.begun.is_none() && !self.syncs => {
+                self.tail.keep(now, &self.dir, log, &self.bytes)
+            }
+            _ => false,
+        }
+    }
+
+    fn empty_tail(&mut self, now: Time) {
+        if let Some(log) = &mut self.followed
+            && let Err(error) = self.tail.empty_into(now, &self.dir, log)
+        {
+            self.stop_following(now, &error);
+        }
+    }
+
     /// Appends what has been spelled to the file that has been begun, and where it is a change to the one
     /// that is followed too.
     fn append(&mut self, now: Time, is_change: bool) {
+        self.empty_tail(now);
         if is_change
             && let Some(log) = &mut self.followed
             && let Err(error) = log.append(&self.bytes)
@@ -413,13 +446,15 @@ impl Journal {
     }
 
     /// The node ends in order: what has been written outlasts a power cut from here on.
-    pub(crate) fn end(&mut self) -> io::Result<()> {
+    pub(crate) fn end(&mut self, now: Time) -> io::Result<()> {
+        self.empty_tail(now);
+        self.tail = Tail::new(tail::FEW_WRITES);
         self.remove_stale();
         let begun = self.begun.as_ref().map(|begun| &begun.log);
         for log in self.followed.iter().chain(begun) {
             log.sync()?;
         }
-        Ok(())
+        files::remove(&self.dir, TAIL_NAME)
     }
 
     /// Keeps a grant back until what was written with it, or will be, is on disk.

@@ -23,6 +23,7 @@ impl Node {
             journal.write(now, &mut self.engine, position, whole);
             self.counters.journal_failures = journal.failures();
             self.timer.wake_before(journal.next_step(whole));
+            self.timer.wake_before(journal.tail.due());
             self.tell_lasting();
         }
     }
@@ -53,7 +54,7 @@ impl Node {
         }
     }
 
-    /// Begins a journal anew where that is due, a bounded part at a time. Returns whether there is more.
+    /// Empties the tail and begins a journal anew where these are due, a bounded part at a time. Returns whether there is more.
     pub(crate) fn step_journal(&mut self, now: Time) -> bool {
         if self.journal.is_none() {
             return false;
@@ -76,6 +77,9 @@ impl Node {
         let Some(journal) = &mut self.journal else {
             return false;
         };
+        if journal.tail.due().is_some_and(|at| at <= now) {
+            journal.empty_tail(now);
+        }
         let more = journal.step(now, &mut self.engine, position, whole);
         self.counters.journal_failures = journal.failures();
         more
@@ -84,7 +88,11 @@ impl Node {
     /// When [`Node::step_journal`] has something to do.
     pub(crate) fn next_journal_step(&self) -> Option<Time> {
         let journal = self.journal.as_ref()?;
-        let moments = [journal.next_step(self.kept().1), journal.hangs_at()];
+        let moments = [
+            journal.next_step(self.kept().1),
+            journal.hangs_at(),
+            journal.tail.due(),
+        ];
         moments.into_iter().flatten().min()
     }
 
@@ -103,7 +111,7 @@ impl Node {
     /// Writes and syncs what is left, when everything else is over.
     pub(crate) fn end_journal(&mut self) {
         self.write_journal(now());
-        if let Some(Err(error)) = self.journal.as_mut().map(Journal::end) {
+        if let Some(Err(error)) = self.journal.as_mut().map(|journal| journal.end(now())) {
             tracing::error!("cannot make the journal lasting: {error}");
         }
     }

@@ -9,10 +9,12 @@
 //! behind it
 //! another node, a newer version           refused
 //! ```
+//!
+//! A [tail] counts only if the journal is good from end to end with it. Anything else is what a power cut leaves.
 
-use super::Journal;
-use super::files::{NAME, NEW_NAMES};
+use super::files::{NAME, NEW_NAMES, TAIL_NAME};
 use super::format::{Next, Problem, Records, Stamp};
+use super::{Journal, tail};
 use crate::cluster::{Copy, Replay};
 use crate::engine::{Engine, Time};
 use crate::node::data_dir::DataDir;
@@ -45,6 +47,8 @@ pub(crate) struct Found {
     /// The file that has it.
     pub(super) name: &'static str,
     pub(crate) path: PathBuf,
+    /// The last of its good bytes, which are only in the tail.
+    pub(super) lacking: Vec<u8>,
 }
 
 /// Reads what a node has on its disk and takes the file that goes further, as the [module](super) says;
@@ -58,12 +62,12 @@ pub(crate) fn find(
     present: (Time, u64),
     fresh: impl Fn() -> Engine,
 ) -> Result<Option<Found>, (PathBuf, Problem)> {
-    let look = |name: &'static str| -> Result<Option<Found>, (PathBuf, Problem)> {
+    let look = |name: &'static str, lacking: &[u8]| -> Result<Option<Found>, (PathBuf, Problem)> {
         let path = dir.file(name);
         let mut engine = fresh();
         match Journal::open(dir, name).map_err(Problem::Read) {
             Ok(None) => Ok(None),
-            Ok(Some(file)) => recover(file, node, present, &mut engine).map(Some),
+            Ok(Some(file)) => recover(file.chain(lacking), node, present, &mut engine).map(Some),
             Err(problem) => Err(problem),
         }
         .map_err(|problem| (path.clone(), problem))
@@ -73,18 +77,33 @@ pub(crate) fn find(
                 recovered,
                 name,
                 path,
+                lacking: lacking.to_vec(),
             })
         })
     };
     let mut new = Vec::new();
     for name in NEW_NAMES {
-        match look(name) {
+        match look(name, &[]) {
             // It is not whole yet, or a power cut has taken a part of it.
             Err((_, Problem::NoJournal | Problem::Damaged(..))) => {}
             other => new.extend(other?),
         }
     }
-    let old = match look(NAME) {
+    let length = dir.file(NAME).metadata().map_or(0, |file| file.len());
+    let tail = dir.file(TAIL_NAME);
+    let lacking = tail::lacking(dir, length).map_err(|error| (tail.clone(), error.into()))?;
+    let mut old = look(NAME, &lacking);
+    let is_flawed = match &old {
+        Ok(found) => found.as_ref().is_some_and(|found| found.recovered.cut > 0),
+        Err((_, problem)) => matches!(problem, Problem::Damaged(..)),
+    };
+    if is_flawed && !lacking.is_empty() {
+        let (tail, bytes) = (tail.display(), lacking.len());
+        tracing::warn!("{tail} does not follow the journal; its {bytes} bytes are left out");
+        drop(old);
+        old = look(NAME, &[]);
+    }
+    let old = match old {
         Err((path, problem @ (Problem::NoJournal | Problem::Damaged(..)))) if !new.is_empty() => {
             tracing::warn!(
                 "journal {}: {problem}; a newer one is whole",

@@ -6,6 +6,8 @@ mod anew;
 mod crashes;
 mod gathering;
 mod reading;
+#[cfg(target_os = "linux")]
+mod tails;
 mod telling;
 
 use super::format::{self, Stamp};
@@ -75,6 +77,14 @@ impl Life {
             whole: true,
         };
         (0..4).for_each(|_| life.connect());
+        life
+    }
+
+    /// One that uses its tail from the first write on.
+    fn busy(folder: &Folder) -> Life {
+        allow_mapped_journals();
+        let mut life = Life::new(folder);
+        life.journal.tail = Tail::new(0);
         life
     }
 

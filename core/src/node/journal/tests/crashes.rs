@@ -28,15 +28,18 @@ impl Scratch {
         }
     }
 
+    fn put(&self, name: &str, bytes: Option<&[u8]>) {
+        let path = self.dir.file(name);
+        let _ = fs::remove_file(&path);
+        if let Some(bytes) = bytes {
+            fs::write(path, bytes).expect("it is ours");
+        }
+    }
+
     /// The state that a start finds in these files, and the number of its last change.
     fn found(&self, old: Option<&[u8]>, new: Option<&[u8]>, now: Time) -> Option<Vec<String>> {
-        for (name, bytes) in [(NAME, old), (NEW_NAME, new)] {
-            let path = self.dir.file(name);
-            match bytes {
-                Some(bytes) => fs::write(path, bytes).expect("it is ours"),
-                None => drop(fs::remove_file(path)),
-            }
-        }
+        self.put(NAME, old);
+        self.put(NEW_NAME, new);
         let fresh = || Engine::new(EngineSettings::default(), 2);
         let found = find(&self.dir, NODE, (now, now.0 + AHEAD), fresh);
         let found = found.expect("whatever a crash leaves, a start goes on");
@@ -109,6 +112,7 @@ fn look_on(folder: &Folder, scratch: Scratch, allowed: &Rc<RefCell<Allowed>>) {
     watch(move |step| {
         let read = |name| fs::read(path.join(name)).ok();
         let inode = |name| fs::metadata(path.join(name)).ok().map(|found| found.ino());
+        scratch.put(TAIL_NAME, read(TAIL_NAME).as_deref());
         let mut moments = vec![(read(NAME), read(NEW_NAME))];
         if let Step::Append(number, bytes) = step {
             let (mut old, mut new) = moments[0].clone();
@@ -142,8 +146,13 @@ fn look_on(folder: &Folder, scratch: Scratch, allowed: &Rc<RefCell<Allowed>>) {
 
 #[test]
 fn a_kill_between_any_two_steps_leaves_what_clients_were_told() {
+    kill_between_any_two_steps(Life::new);
+    kill_between_any_two_steps(Life::busy);
+}
+
+fn kill_between_any_two_steps(life: fn(&Folder) -> Life) {
     let (folder, other) = (Folder::new("kill"), Folder::new("kill-other"));
-    let (mut life, mut source) = (Life::new(&folder), Life::new(&other));
+    let (mut life, mut source) = (life(&folder), Life::new(&other));
     life.journal.grown = 3000;
     let allowed = Rc::new(RefCell::new(Allowed::default()));
     look_on(&folder, Scratch::new("kill-scratch"), &allowed);
@@ -160,6 +169,9 @@ fn a_kill_between_any_two_steps_leaves_what_clients_were_told() {
             if life.below(3) == 0 {
                 let (now, position) = (life.now, life.position());
                 life.journal.step(now, &mut life.engine, position, true);
+            }
+            if life.journal.tail.due().is_some() && life.below(4) == 0 {
+                life.journal.empty_tail(life.now);
             }
             if life.below(12) == 0 {
                 life.work();
@@ -209,27 +221,36 @@ fn a_kill_between_any_two_steps_leaves_what_clients_were_told() {
 /// be written what the node had before it.
 #[test]
 fn a_kill_after_a_failure_finds_nothing_rather_than_what_is_not_true() {
+    kill_after_failures(Life::new);
+    kill_after_failures(Life::busy);
+}
+
+fn kill_after_failures(life: fn(&Folder) -> Life) {
     let (folder, other) = (Folder::new("failing"), Folder::new("failing-other"));
-    let (mut life, mut source) = (Life::new(&folder), Life::new(&other));
+    let (mut life, mut source) = (life(&folder), Life::new(&other));
     life.journal.grown = 3000;
     let allowed = Rc::new(RefCell::new(Allowed::default()));
     look_on(&folder, Scratch::new("failing-scratch"), &allowed);
     // Each so many writes one fails, having written a part.
     let inner = super::super::fake_disk::take().expect("it was set");
     let mut inner = inner;
-    let mut count = 0_u32;
+    let (mut writes, mut copies) = (0_u32, 0_u32);
     watch(move |step| {
         inner(step)?;
-        let may_fail = matches!(step, Step::Append(..) | Step::Sync(_));
-        count += u32::from(may_fail);
-        if may_fail && count.is_multiple_of(47) {
+        let (count, each) = match step {
+            Step::Append(..) | Step::Sync(_) => (&mut writes, 47),
+            Step::Copied => (&mut copies, 71),
+            Step::Names | Step::SyncNames => return Ok(()),
+        };
+        *count += 1;
+        if count.is_multiple_of(each) {
             return Err(io::Error::other("a disk that fails"));
         }
         Ok(())
     });
     let mut before = None;
     let mut told = state(&life.engine);
-    for round in 0..15 {
+    for round in 0..24 {
         for _ in 0..40 {
             life.step();
             let next = state(&life.engine);
@@ -357,7 +378,7 @@ fn what_was_answered_with_journal_sync_outlasts_a_power_cut_at_any_step() {
                     let length = disk.written.get(&number).map_or(0, Vec::len);
                     disk.synced.insert(number, length);
                 }
-                Step::Names => {}
+                Step::Names | Step::Copied => {}
                 Step::SyncNames => disk.names = vec![present],
             }
             Ok(())
