@@ -1,5 +1,5 @@
 //! One write of the journal for all connections that are ready together. Nothing leaves the node before the journal
-//! has it, and a write costs as much as several requests, however little it holds.
+//! has it, and each write has its price, however little it holds: a record, and without a tail a system call.
 //!
 //! ```text
 //! each by itself   read a · journal · reply a · read b · journal · reply b · read c · journal · reply c
@@ -11,8 +11,7 @@
 //! timer or for a request that has not come yet, and a grant that is told to a waiter ends the gathering at once.
 
 use super::state::{Node, now};
-use crate::engine::{ConnectionId, Time};
-use crate::protocol::Millis;
+use crate::engine::ConnectionId;
 
 /// The replies to so many connections are gathered at most.
 const CONNECTIONS: usize = 32;
@@ -20,16 +19,16 @@ const CONNECTIONS: usize = 32;
 const REQUEST_BYTES: usize = 4096;
 /// No longer replies to one connection are gathered: they are worth a write of their own.
 const REPLY_BYTES: usize = 4096;
-/// A change of which nobody hears, such as a new place in a queue, goes to the journal with the next one that somebody
-/// does hear of, or after this time. To its client that is as if the request had been longer on its way.
-const UNHEARD: Millis = Millis(1);
 
 impl Node {
     /// Ends the turn of a connection without writing anything, if that may save the journal a write. `read` is how many
     /// bytes of requests were handled. Returns whether it has.
     #[inline]
-    pub(super) fn gather(&mut self, now: Time, id: ConnectionId, read: usize) -> bool {
+    pub(super) fn gather(&mut self, id: ConnectionId, read: usize) -> bool {
+        // Where nobody has a reply, no task would come back for the write.
+        let has_replies = !self.replies.is_empty() || !self.touched.is_empty();
         let may_wait = self.engine.has_news_for_journal()
+            && has_replies
             && !self.hands_over()
             && self.touched.len() < CONNECTIONS
             && self.gathered_bytes + read <= REQUEST_BYTES
@@ -37,14 +36,7 @@ impl Node {
         if !may_wait {
             return false;
         }
-        if !self.replies.is_empty() || !self.touched.is_empty() {
-            self.put_replies(id);
-        } else if self.holds_back {
-            // There is no reply yet, but grants may wait for this very write.
-            return false;
-        } else {
-            self.timer.wake_before(Some(now.after(UNHEARD)));
-        }
+        self.put_replies(id);
         self.gathered_bytes += read;
         self.serving = None;
         self.rearm();

@@ -265,7 +265,7 @@ impl Node {
     fn batch(&mut self, now: Time, id: ConnectionId, bytes: &[u8]) -> Option<Step> {
         self.begin_turn(now, id);
         let (stop, used) = self.handle_lines(now, id, bytes);
-        let gathered = matches!(stop, Stop::Partial) && self.gather(now, id, used);
+        let gathered = matches!(stop, Stop::Partial) && self.gather(id, used);
         if !gathered && !self.end_turn(now, id) {
             return Some(Step::Over);
         }
