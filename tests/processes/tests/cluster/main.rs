@@ -5,6 +5,7 @@ mod disks;
 mod doors;
 mod failures;
 mod journals;
+mod late_disks;
 mod names;
 mod networks;
 mod stops;
