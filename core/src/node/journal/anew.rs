@@ -301,6 +301,8 @@ impl Journal {
         if self.stale && !good && files::remove(&self.dir, NAME).is_ok() {
             // One that is being renamed will be there again.
             self.stale = self.leaving.is_some();
+            // One that stays follows no other journal, and only takes room.
+            let _ = self.tail.remove(&self.dir);
             self.unsynced_names = true;
         }
     }

@@ -47,20 +47,16 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Goes on with the journal that is there, whose good part has this length together with what it lacks of its tail.
-    /// What is behind that goes.
-    pub(super) fn resume(dir: &DataDir, length: u64, lacking: &[u8]) -> io::Result<Log> {
-        let length = length - lacking.len() as u64;
+    /// Goes on with the journal that is there; what is behind its good part goes.
+    pub(super) fn resume(dir: &DataDir, length: u64) -> io::Result<Log> {
         let mut file = OpenOptions::new().write(true).open(dir.file(NAME))?;
         file.set_len(length)?;
         file.seek(SeekFrom::Start(length))?;
-        let mut log = Log {
+        Ok(Log {
             file: Arc::new(file),
             length,
             name: NAME,
-        };
-        log.append(lacking)?;
-        Ok(log)
+        })
     }
 
     /// A new one, which nobody believes before it is whole.
@@ -86,13 +82,6 @@ impl Log {
     pub(super) fn sync(&self) -> io::Result<()> {
         sync(&self.file)
     }
-}
-
-/// An empty file that can be mapped.
-#[cold]
-pub(super) fn create_tail(dir: &DataDir) -> io::Result<File> {
-    remove(dir, TAIL_NAME)?;
-    File::create_new(dir.file(TAIL_NAME))
 }
 
 /// Takes a file away, because it must not be believed, or is of no use.

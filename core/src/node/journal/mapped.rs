@@ -1,5 +1,5 @@
 //! A small file that is written by copying to memory. What has been copied is the system's, as after a `write`: it
-//! outlasts the process. Nothing is ever read from that memory, and no reference to it is made, so it cannot harm
+//! outlasts the process. Nothing is ever read from that memory, and no reference to it is handed out, so it cannot harm
 //! the process what others do to the file.
 //!
 //! Where a `write` returns an error (a disk that is full or broken, a file cut short) such a copy raises `SIGBUS`. The
@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::ptr;
 use std::sync::atomic::Ordering::{Release, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicPtr, compiler_fence, fence};
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, compiler_fence};
 
 /// How long such a file is: whole pages of every usual size.
 pub(super) const BYTES: usize = 64 << 10;
@@ -57,7 +57,7 @@ pub fn allow_mapped_journals() {
     let outcome = unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handle_fault as *const () as usize;
-        action.sa_flags = libc::SA_SIGINFO;
+        action.sa_flags = libc::SA_SIGINFO | libc::SA_NODEFER;
         libc::sigaction(libc::SIGBUS, &raw const action, ptr::null_mut())
     };
     ALLOWED.store(outcome == 0, SeqCst);
@@ -74,6 +74,9 @@ pub(super) struct Mapped(&'static Watch);
 impl Mapped {
     /// Fills an empty file with zeros and maps it. Only where that [is allowed](is_allowed).
     pub(super) fn new(mut file: &File) -> io::Result<Mapped> {
+        assert!(is_allowed());
+        #[cfg(test)]
+        super::fake_disk::append(file, &[])?;
         file.write_all(&vec![0; BYTES])?;
         let (nowhere, file) = (ptr::null_mut(), file.as_raw_fd());
         // SAFETY: the system chooses a place where nothing else is.
@@ -108,9 +111,8 @@ impl Mapped {
     pub(super) fn write_at_once(&mut self, at: usize, number: u32) -> io::Result<()> {
         let to = self.place(at, size_of::<u32>()).cast::<u32>();
         assert!(to.is_aligned());
-        fence(Release);
-        // SAFETY: the place is within the mapping, and aligned.
-        unsafe { to.write_volatile(number.to_le()) };
+        // SAFETY: the place is within the mapping, and aligned, and no other thread has it.
+        unsafe { AtomicU32::from_ptr(to) }.store(number.to_le(), Release);
         self.outcome()
     }
 
@@ -124,7 +126,7 @@ impl Mapped {
     fn outcome(&self) -> io::Result<()> {
         #[cfg(test)]
         super::fake_disk::copied()?;
-        // The handler runs on this thread, in the middle of the copy.
+        // A fault and a kill both interrupt this very thread, so the compiler alone could let them see another order.
         compiler_fence(SeqCst);
         match self.0.failed.load(SeqCst) {
             false => Ok(()),
@@ -158,9 +160,11 @@ extern "C" fn handle_fault(signal: c_int, info: *mut siginfo_t, _: *mut c_void) 
             return watch.failed.store(true, SeqCst);
         }
     }
-    // SAFETY: both may be called in a handler. The process ends when this one returns.
+    // SAFETY: all of these may be called in a handler.
     unsafe {
         libc::signal(signal, libc::SIG_DFL);
         libc::raise(signal);
+        // The first process of a container is not ended by that.
+        libc::_exit(128 + signal);
     }
 }

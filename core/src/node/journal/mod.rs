@@ -167,16 +167,16 @@ impl Journal {
         {
             files::install(&file, &dir, found.name)?;
         }
-        let followed = found
-            .map(|found| Log::resume(&dir, found.recovered.length, &found.lacking))
-            .transpose()?;
-        for name in NEW_NAMES.into_iter().chain([TAIL_NAME]) {
+        for name in NEW_NAMES {
             files::remove(&dir, name)?;
         }
-        files::sync_names(&dir)?;
         let recovered = found.map(|found| found.recovered);
+        let lacking = found.map_or(Vec::new(), |found| found.lacking.clone());
+        let followed = recovered
+            .map(|recovered| Log::resume(&dir, recovered.length - lacking.len() as u64))
+            .transpose()?;
         let last = recovered.map_or(0, |recovered| recovered.wall);
-        Ok(Journal {
+        let mut journal = Journal {
             ahead: wall().max(last).saturating_sub(clock::now().0),
             dir,
             header: format::header(node),
@@ -201,8 +201,12 @@ impl Journal {
             busy: false,
             grown: GROWN_BYTES,
             part: Vec::new(),
-            bytes: Vec::new(),
-        })
+            bytes: lacking,
+        };
+        journal.append(clock::now(), true);
+        journal.tail.remove(&journal.dir)?;
+        files::sync_names(&journal.dir)?;
+        Ok(journal)
     }
 
     /// Whether it tells of the present state, so that it has to hear of every change.
@@ -448,13 +452,12 @@ impl Journal {
     /// The node ends in order: what has been written outlasts a power cut from here on.
     pub(crate) fn end(&mut self, now: Time) -> io::Result<()> {
         self.empty_tail(now);
-        self.tail = Tail::new(tail::FEW_WRITES);
         self.remove_stale();
         let begun = self.begun.as_ref().map(|begun| &begun.log);
         for log in self.followed.iter().chain(begun) {
             log.sync()?;
         }
-        files::remove(&self.dir, TAIL_NAME)
+        self.tail.remove(&self.dir)
     }
 
     /// Keeps a grant back until what was written with it, or will be, is on disk.

@@ -79,6 +79,7 @@ impl Node {
         };
         if journal.tail.due().is_some_and(|at| at <= now) {
             journal.empty_tail(now);
+            journal.assign_work();
         }
         let more = journal.step(now, &mut self.engine, position, whole);
         self.counters.journal_failures = journal.failures();

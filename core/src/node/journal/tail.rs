@@ -21,9 +21,10 @@ use crate::engine::Time;
 use crate::node::data_dir::DataDir;
 use crate::node::log::now_and_then;
 use crate::protocol::Millis;
+use std::fs::File;
 use std::io::{self, Read};
 
-/// No record stays longer.
+/// It is emptied at the end of each such time.
 pub(super) const PERIOD: Millis = Millis(50);
 /// So many writes of a period go straight to the journal: a node with little to do has no tail.
 pub(super) const FEW_WRITES: u32 = 16;
@@ -83,7 +84,7 @@ impl Tail {
     fn write(&mut self, dir: &DataDir, at: u64, records: &[u8]) -> io::Result<()> {
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(Mapped::new(&files::create_tail(dir)?)?),
+            none => none.insert(create(dir)?),
         };
         let length = self.records.len();
         if length == 0 {
@@ -113,7 +114,7 @@ impl Tail {
         (!self.records.is_empty()).then_some(self.period_ends)
     }
 
-    /// Appends what it has to the journal. After an error that has missed it.
+    /// Appends what it has to the journal. After an error the journal must not be believed.
     pub(super) fn empty_into(&mut self, now: Time, dir: &DataDir, log: &mut Log) -> io::Result<()> {
         if self.records.is_empty() {
             return Ok(());
@@ -130,6 +131,21 @@ impl Tail {
         }
         appended
     }
+
+    /// Gives the room of its file back, once it has been emptied.
+    pub(super) fn remove(&mut self, dir: &DataDir) -> io::Result<()> {
+        debug_assert!(self.records.is_empty());
+        self.file = None;
+        files::remove(dir, TAIL_NAME)
+    }
+}
+
+/// Where it fails it leaves nothing: the last room on a disk is the journal's.
+#[cold]
+fn create(dir: &DataDir) -> io::Result<Mapped> {
+    files::remove(dir, TAIL_NAME)?;
+    let file = File::create_new(dir.file(TAIL_NAME))?;
+    Mapped::new(&file).inspect_err(|_| drop(files::remove(dir, TAIL_NAME)))
 }
 
 /// What the tail in a data dir has behind the end of a journal of this length. Whether it is to be believed, only

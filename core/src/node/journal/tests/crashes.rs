@@ -57,6 +57,7 @@ struct Allowed {
     now: Time,
     crashes: usize,
     by_new_file: usize,
+    after_copies: usize,
 }
 
 impl Life {
@@ -125,6 +126,7 @@ fn look_on(folder: &Folder, scratch: Scratch, allowed: &Rc<RefCell<Allowed>>) {
             moments.push((old, new));
         }
         let mut allowed = allowed.borrow_mut();
+        allowed.after_copies += usize::from(step == Step::Copied);
         for (old, new) in moments {
             let found = scratch.found(old.as_deref(), new.as_deref(), allowed.now);
             allowed.crashes += 1;
@@ -147,10 +149,11 @@ fn look_on(folder: &Folder, scratch: Scratch, allowed: &Rc<RefCell<Allowed>>) {
 #[test]
 fn a_kill_between_any_two_steps_leaves_what_clients_were_told() {
     kill_between_any_two_steps(Life::new);
-    kill_between_any_two_steps(Life::busy);
+    assert!(kill_between_any_two_steps(Life::busy) > 100 || !mapped::is_allowed());
 }
 
-fn kill_between_any_two_steps(life: fn(&Folder) -> Life) {
+/// Returns how many of the kills came while the tail was written.
+fn kill_between_any_two_steps(life: fn(&Folder) -> Life) -> usize {
     let (folder, other) = (Folder::new("kill"), Folder::new("kill-other"));
     let (mut life, mut source) = (life(&folder), Life::new(&other));
     life.journal.grown = 3000;
@@ -214,6 +217,7 @@ fn kill_between_any_two_steps(life: fn(&Folder) -> Life) {
     );
     assert!(allowed.crashes > 1200, "{}", allowed.crashes);
     assert!(allowed.by_new_file > 5, "{}", allowed.by_new_file);
+    allowed.after_copies
 }
 
 /// Goal: a disk that fails now and then costs the journal and never leads to what is not true. Method: as above,
@@ -222,10 +226,11 @@ fn kill_between_any_two_steps(life: fn(&Folder) -> Life) {
 #[test]
 fn a_kill_after_a_failure_finds_nothing_rather_than_what_is_not_true() {
     kill_after_failures(Life::new);
-    kill_after_failures(Life::busy);
+    assert!(kill_after_failures(Life::busy) > 100 || !mapped::is_allowed());
 }
 
-fn kill_after_failures(life: fn(&Folder) -> Life) {
+/// Returns how many of the kills came while the tail was written.
+fn kill_after_failures(life: fn(&Folder) -> Life) -> usize {
     let (folder, other) = (Folder::new("failing"), Folder::new("failing-other"));
     let (mut life, mut source) = (life(&folder), Life::new(&other));
     life.journal.grown = 3000;
@@ -302,6 +307,7 @@ fn kill_after_failures(life: fn(&Folder) -> Life) {
     }
     unwatch();
     assert!(life.journal.failures() > 5, "{}", life.journal.failures());
+    allowed.borrow().after_copies
 }
 
 /// What is on a disk whose power fails: of a file what was synced, and of what was written since any part from

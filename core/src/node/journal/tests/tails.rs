@@ -43,6 +43,15 @@ fn ten_in_the_tail(name: &str) -> (Folder, Life) {
     (folder, life)
 }
 
+fn fail_next_write() {
+    let mut error = Some(io::Error::other("a full disk"));
+    watch(move |step| {
+        error
+            .take_if(|_| matches!(step, Step::Append(..)))
+            .map_or(Ok(()), Err)
+    });
+}
+
 #[test]
 fn only_a_busy_journal_has_a_tail_and_only_for_a_period() {
     allow_mapped_journals();
@@ -121,14 +130,36 @@ fn a_tail_that_cannot_be_written_costs_nothing_but_itself() {
 }
 
 #[test]
+fn a_tail_that_finds_no_room_leaves_what_there_is_to_the_journal() {
+    let folder = Folder::new("tail-no-room");
+    let mut life = Life::busy(&folder);
+    fail_next_write();
+    life.hold_more(10);
+    assert_eq!(life.held_by_the_journal_alone(&folder), 10);
+    assert!(!folder.0.join(TAIL_NAME).exists());
+}
+
+#[test]
+fn a_start_that_finds_no_room_for_the_tail_goes_on_without_a_journal() {
+    let (_folder, life) = ten_in_the_tail("tail-start-full");
+    fail_next_write();
+    let started = Journal::new(life.journal.dir.clone(), NODE, life.found().as_ref(), false);
+    assert!(!started.expect("it starts").keeps() && life.found().is_none());
+}
+
+#[test]
+fn who_keeps_no_state_leaves_no_tail() {
+    let (folder, life) = ten_in_the_tail("tail-forget");
+    Journal::forget(&life.journal.dir, NODE).expect("the disk works");
+    assert!(!folder.0.join(TAIL_NAME).exists());
+}
+
+#[test]
 fn a_journal_that_has_missed_its_tail_is_not_believed() {
-    let (_folder, mut life) = ten_in_the_tail("tail-missed");
-    watch(|step| match step {
-        Step::Append(..) => Err(io::Error::other("a full disk")),
-        _ => Ok(()),
-    });
+    let (folder, mut life) = ten_in_the_tail("tail-missed");
+    fail_next_write();
     life.journal.empty_tail(life.now);
-    unwatch();
+    assert!(!folder.0.join(TAIL_NAME).exists());
     assert!(!life.journal.keeps() && life.found().is_none());
 }
 
