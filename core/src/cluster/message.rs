@@ -1,7 +1,7 @@
 //! What nodes say to each other about themselves: who lives, who is active, who could be.
 
 use super::members::Slot;
-use crate::protocol::{Millis, Token};
+use crate::protocol::Millis;
 
 /// Names the changes that one active node made in one period of being active. A later period has a
 /// higher term, and two nodes that are active at once differ in the slot.
@@ -37,24 +37,6 @@ impl Copy {
     pub(super) fn position(&self) -> (Stream, u64) {
         (self.stream, self.sequence)
     }
-}
-
-/// How far a state had come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Progress {
-    /// As that of a [copy](Copy::position).
-    pub(super) position: (Stream, u64),
-    /// The highest token that it knew of.
-    pub(super) highest: Option<Token>,
-}
-
-/// What the state of a cluster may lack, because not every disk was there when it began to serve.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Missed {
-    /// What it began with, or has been given since.
-    pub(super) after: Progress,
-    /// The term that it began with.
-    pub(super) before: u32,
 }
 
 /// What a node is, as its peers need to know it.

@@ -214,7 +214,7 @@ impl World {
             }
             Note::CannotWrite(_) => self.coverage.count("term not written"),
             Note::HandoffFailed(_) => self.coverage.count("handoff failed"),
-            Note::Stage(..) | Note::TermsUsedUp | Note::CameLate(_) => {}
+            Note::Stage(..) | Note::TermsUsedUp => {}
         }
     }
 }

@@ -12,7 +12,7 @@ mod reader;
 mod tests;
 mod writer;
 
-use super::message::{Message, Missed, Progress, Stage, Stream};
+use super::message::{Message, Stage, Stream};
 use crate::engine::{Change, GivenBack, Time};
 use crate::protocol::{Key, limits};
 pub(super) use brief::Brief;
@@ -75,7 +75,7 @@ pub(super) enum Frame {
         /// The number of the last change.
         sequence: u64,
     },
-    /// To the active node, of one that gives up its place or comes late with a newer disk: grants that the other may not have.
+    /// One that gives up its place to the one that keeps it: grants that the other may not have.
     Given {
         /// Each a grant.
         grants: Vec<Change>,
@@ -85,10 +85,6 @@ pub(super) enum Frame {
         /// They.
         tokens: Vec<GivenBack>,
     },
-    /// Active to standby, before the whole state and when it has become less: what that may lack.
-    Missed(Missed),
-    /// To the active node: the grants given before this are all that it lacked of a state that had come so far.
-    GivenUpTo(Progress),
 }
 
 /// Why bytes are no frame.
@@ -188,15 +184,6 @@ impl Frame {
                     to.text(key.as_ref().map_or(b"", Key::spelling));
                 }
             }
-            Frame::Missed(missed) => {
-                to.u8(18);
-                to.progress(missed.after);
-                to.u32(missed.before);
-            }
-            Frame::GivenUpTo(progress) => {
-                to.u8(19);
-                to.progress(*progress);
-            }
         }
     }
 
@@ -232,11 +219,6 @@ impl Frame {
             17 => Frame::Ended {
                 tokens: from.list(10, Reader::given_back)?,
             },
-            18 => Frame::Missed(Missed {
-                after: from.progress()?,
-                before: from.u32()?,
-            }),
-            19 => Frame::GivenUpTo(from.progress()?),
             kind => return Err(FrameError::Kind(kind)),
         };
         if from.rest.is_empty() {

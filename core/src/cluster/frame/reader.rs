@@ -3,7 +3,7 @@
 use super::news::Before;
 use super::{FrameError, STAGES};
 use crate::cluster::members::{MAX_NODES, Slot};
-use crate::cluster::message::{Beat, Copy, Handoff, Message, Progress, Stream};
+use crate::cluster::message::{Beat, Copy, Handoff, Message, Stream};
 use crate::engine::{Change, ClaimId, GivenBack, Owner, Time};
 use crate::protocol::{ClientId, Key, KeyRef, Millis, NameRef, Tag, Token, limits};
 use std::sync::Arc;
@@ -97,13 +97,6 @@ impl<'a> Reader<'a> {
         (slot.index() < MAX_NODES)
             .then_some(slot)
             .ok_or(FrameError::Field("slot"))
-    }
-
-    pub(super) fn progress(&mut self) -> Result<Progress, FrameError> {
-        Ok(Progress {
-            position: (self.stream()?, self.u64()?),
-            highest: Token::new(self.u64()?),
-        })
     }
 
     pub(super) fn stream(&mut self) -> Result<Stream, FrameError> {

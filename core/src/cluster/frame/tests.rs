@@ -123,14 +123,6 @@ fn every_frame() -> Vec<Frame> {
             stream,
             sequence: 9,
         },
-        Frame::Missed(Missed {
-            after: Progress {
-                position: (stream, 10),
-                highest: Token::new(11),
-            },
-            before: 12,
-        }),
-        Frame::GivenUpTo(Progress::default()),
         Frame::Given {
             grants: every_change(),
         },

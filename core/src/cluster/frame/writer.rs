@@ -1,7 +1,7 @@
 //! From what is said to bytes.
 
 use super::STAGES;
-use crate::cluster::message::{Copy, Handoff, Message, Progress, Stage, Stream};
+use crate::cluster::message::{Copy, Handoff, Message, Stage, Stream};
 use crate::engine::{Change, Holding, Owner, Time};
 use crate::protocol::Tag;
 
@@ -48,13 +48,6 @@ impl Writer<'_> {
     /// A moment that was, as what has passed since it.
     pub(super) fn since(&mut self, moment: Time) {
         self.u64(self.now.0.saturating_sub(moment.0));
-    }
-
-    pub(super) fn progress(&mut self, progress: Progress) {
-        let (stream, sequence) = progress.position;
-        self.stream(stream);
-        self.u64(sequence);
-        self.u64(progress.highest.map_or(0, |token| token.get()));
     }
 
     pub(super) fn stream(&mut self, stream: Stream) {

@@ -5,7 +5,7 @@
 use super::{Member, slot_of, term_of};
 use crate::cluster::frame::{BATCH_BYTES, Frame, change_bytes, given_back_bytes};
 use crate::cluster::members::Slot;
-use crate::cluster::message::{Copy, Progress, Stream};
+use crate::cluster::message::{Copy, Stream};
 use crate::cluster::roles::{Event, Now, Stance};
 use crate::engine::{Change, ClaimId, Engine, ForeignGrant, GivenBack, News, Time};
 use crate::mutation::Mutation;
@@ -35,25 +35,16 @@ impl Member {
         } else {
             engine.grants().collect()
         };
-        self.give_grants(now, to, grants);
+        for grants in parts(grants, change_bytes) {
+            self.outgoing.frame(now.time, to, &Frame::Given { grants });
+        }
         if !unconfirmed_only {
             let ended = self.releases.not_known_elsewhere(now.time);
             for tokens in parts(ended, given_back_bytes) {
                 self.outgoing.frame(now.time, to, &Frame::Ended { tokens });
             }
-            let all = Progress {
-                position: (self.feeds.stream(), self.feeds.sequence()),
-                highest: engine.highest_token(),
-            };
-            self.outgoing.frame(now.time, to, &Frame::GivenUpTo(all));
         }
         self.retire(now, engine);
-    }
-
-    pub(super) fn give_grants(&mut self, now: Now, to: Slot, grants: Vec<Change>) {
-        for grants in parts(grants, change_bytes) {
-            self.outgoing.frame(now.time, to, &Frame::Given { grants });
-        }
     }
 
     /// This node is the active one no longer.
@@ -66,7 +57,7 @@ impl Member {
         engine.resign();
     }
 
-    /// Takes what another node has given, which was active too or has come [late](super::late).
+    /// Takes what another node has given, which was active too.
     pub(super) fn given(&mut self, now: Now, engine: &mut Engine, grants: &[Change]) {
         let released = self.releases.not_known_elsewhere(now.time);
         for foreign in grants.iter().filter_map(foreign) {

@@ -13,13 +13,12 @@
 
 mod copying;
 mod giving;
-mod late;
 
 use super::copier::Copier;
 use super::feeds::Feeds;
 use super::frame::{Frame, FrameError};
 use super::members::{Members, Slot};
-use super::message::{Beat, Copy, Message, Missed, Progress, Stage, Stream, Timing};
+use super::message::{Beat, Copy, Message, Stage, Stream, Timing};
 use super::outgoing::Outgoing;
 use super::releases::Releases;
 use super::roles::{Beginning, Effect, Event, Note, Now, Origin, Roles, Stance};
@@ -99,10 +98,6 @@ pub struct Member {
     unconfirmed: VecDeque<Unconfirmed>,
     /// What was given back elsewhere and is to be ended here as soon as the node serves.
     given_back: Vec<GivenBack>,
-    /// How far the state in the engine has come, as long as it is the one that this node was started with.
-    from_disk: Option<Progress>,
-    /// What a node that comes [late] may have beyond the state of the cluster.
-    missed: Missed,
     outputs: VecDeque<Output>,
 }
 
@@ -150,11 +145,6 @@ impl Member {
             copied_up_to: None,
             unconfirmed: VecDeque::new(),
             given_back: Vec::new(),
-            from_disk: Some(Progress {
-                position: beginning.copy.position(),
-                highest: engine.highest_token(),
-            }),
-            missed: Missed::default(),
             outputs: VecDeque::new(),
         };
         member.carry_out(now, engine);
@@ -330,14 +320,10 @@ impl Member {
                     self.note_changes(now, engine);
                 }
                 if self.serves() {
-                    let missed = Frame::Missed(self.missed);
-                    self.outgoing.frame(now.time, from, &missed);
                     self.feeds.join(now.time, engine, &mut self.outgoing, from);
                 }
             }
-            Frame::Missed(missed) if follows => self.hear_missed(now, engine, from, missed),
             Frame::Begin { stream, sequence } if follows => {
-                self.from_disk = None;
                 self.copier.begin(engine, stream, sequence);
                 self.copied(now, engine);
             }
@@ -365,14 +351,11 @@ impl Member {
             Frame::Applied { stream, sequence } => self.applied(from, stream, sequence),
             Frame::Given { grants } if self.serves() => self.given(now, engine, &grants),
             Frame::Ended { tokens } if self.serves() => self.given_back.extend(tokens),
-            Frame::GivenUpTo(given) if self.serves() => self.given_up_to(now, given),
             // What came for another role than this node has by now.
             Frame::Begin { .. }
             | Frame::Dump { .. }
             | Frame::Whole
             | Frame::Changes { .. }
-            | Frame::Missed(_)
-            | Frame::GivenUpTo(_)
             | Frame::Given { .. }
             | Frame::Ended { .. } => {}
         }
@@ -478,12 +461,6 @@ impl Member {
         // What does not fit was not whole, and whoever leads has nothing better.
         let _ = self.copier.settle(now.time, engine);
         self.copier.end();
-        if let Some(after) = self.from_disk.take() {
-            self.missed = Missed {
-                after,
-                before: term,
-            };
-        }
         self.open_term(engine, term);
         self.unconfirmed.clear();
         self.releases.begin();

@@ -213,8 +213,6 @@ pub enum Note {
     Incomplete,
     /// A handoff came to nothing.
     HandoffFailed(Slot),
-    /// Its disk is newer than what the others have begun with, and it has given them so many grants.
-    CameLate(usize),
 }
 
 impl fmt::Display for Note {
@@ -228,10 +226,6 @@ impl fmt::Display for Note {
             Note::Incomplete => {
                 f.write_str("no living node has a complete copy: serving with what is here")
             }
-            Note::CameLate(grants) => write!(
-                f,
-                "this disk is newer than what the cluster began to serve with; grants given to it: {grants}"
-            ),
             Note::HandoffFailed(to) => write!(f, "node {to} did not take over"),
         }
     }

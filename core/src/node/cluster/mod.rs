@@ -566,7 +566,6 @@ impl Node {
                     .map_or("-", |cluster| cluster.public(*to));
                 now_and_then!(warn, "{to} did not take over; this node goes on");
             }
-            Note::CameLate(_) => now_and_then!(warn, "{note}"),
             Note::CannotWrite(_) | Note::TermsUsedUp | Note::Incomplete => {
                 now_and_then!(error, "{note}");
             }

@@ -20,7 +20,7 @@ fn active(cluster: &Cluster, nodes: &[usize]) -> usize {
     }
 }
 
-pub(crate) fn is_held(peer: &mut Peer, key: &str, token: u64) {
+fn is_held(peer: &mut Peer, key: &str, token: u64) {
     let reply = peer.ask(&format!("I {key}"));
     let held = format!("I {key} held {token} ");
     assert!(reply.starts_with(&held), "{reply}, not {held}");

@@ -5,7 +5,6 @@ mod disks;
 mod doors;
 mod failures;
 mod journals;
-mod late_disks;
 mod names;
 mod networks;
 mod stops;
