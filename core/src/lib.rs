@@ -35,9 +35,6 @@ pub mod tls;
 #[doc(hidden)]
 pub use background::Signals;
 #[cfg(feature = "client")]
-#[doc(hidden)]
-pub use client::measure;
-#[cfg(feature = "client")]
 pub use client::{
     Acquire, Call, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT, DEFAULT_LEASE, DEFAULT_ROWS,
     EventLoop, FollowMoves, HeldLock, IntoServers, KeyState, Lock, LockPage, Lost, Pending,

@@ -23,7 +23,6 @@ mod event_loop;
 mod flow;
 mod instance;
 mod lock;
-pub mod measure;
 mod options;
 mod session;
 #[cfg(any(test, not(feature = "tls")))]
