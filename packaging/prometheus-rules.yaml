@@ -129,7 +129,7 @@ groups:
           description: The disk is full or broken. Locks are granted as ever, but while `fairlock_state_kept` is 0 a restart frees them.
       - alert: FairlockLimitReached
         # These two are how the ends of silent clients look, and no lack of anything.
-        expr: increase(fairlock_limits_reached_total{limit!~"hello_timeout|idle_timeout"}[5m]) > 0
+        expr: increase(fairlock_limits_reached_total{limit!~"handshake_timeout|idle_timeout"}[5m]) > 0
         labels:
           severity: warning
         annotations:

@@ -24,7 +24,7 @@ export interface ClientOptions {
   /** How long an acquire goes on trying after its tries are used up. Default: 0. */
   retryForMs?: number
   /** Which addresses to follow when a server says that another one is active: any, or only those in `servers`. Default: `'any'`. */
-  followMoves?: 'any' | 'listed'
+  followRedirects?: 'any' | 'listed'
   /**
    * With TLS, or surely without it. By default there is TLS where `FAIRLOCK_TLS` is `true`, and as soon as one of the next
    * four options is given. With it and without `caFile` the CAs count that the system trusts.
@@ -230,7 +230,7 @@ export interface ServerOptions {
   listen?: string
   dataDir?: string
   ephemeral?: boolean
-  keepState?: boolean
+  journal?: boolean
   journalSync?: 'none' | 'batch'
   restartGraceMs?: number
   advertise?: string
@@ -251,9 +251,9 @@ export interface ServerOptions {
   maxConnections?: number
   maxWaitingPerConnection?: number
   /** A number of bytes, or text such as `'8MiB'`. */
-  maxUnread?: number | string
+  maxOutputBuffer?: number | string
   /** A number of bytes, or text such as `'1GiB'`. */
-  maxUnreadTotal?: number | string
+  maxOutputBufferTotal?: number | string
   maxHandshakes?: number
   /** Of the `fairlock` program; a node inside this process has no log of its own. */
   logFormat?: 'text' | 'json'
@@ -262,9 +262,9 @@ export interface ServerOptions {
   admin?: string
   adminSecret?: string
   adminSecretFile?: string
-  helloTimeoutMs?: number
+  handshakeTimeoutMs?: number
   idleTimeoutMs?: number
-  reattachGraceMs?: number
+  reconnectGraceMs?: number
   /** The nodes of a cluster in the order of their priority; the same list on each of them. As text with commas between them. */
   peers?: string | readonly string[]
   /** Which of them this is. */
@@ -276,8 +276,8 @@ export interface ServerOptions {
   discoveryTimeoutMs?: number
   preempt?: boolean
   preemptDelayMs?: number
-  parkTimeoutMs?: number
-  takeoverGraceMs?: number
+  failoverWaitTimeoutMs?: number
+  failoverGraceMs?: number
   syncStandbys?: number
   syncStrict?: boolean
   drainTimeoutMs?: number

@@ -199,12 +199,12 @@ pub struct Error(Box<Inner>);
 struct Inner {
     kind: ErrorKind,
     text: Cow<'static, str>,
-    wrong_time: Option<WrongTime>,
+    invalid_duration: Option<InvalidDuration>,
 }
 
 /// A time that is out of its limits, for languages that write times in a unit of their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct WrongTime {
+pub struct InvalidDuration {
     /// The option that it was given as.
     pub option: &'static str,
     /// What was given.
@@ -212,7 +212,7 @@ pub struct WrongTime {
     takes: &'static str,
 }
 
-impl WrongTime {
+impl InvalidDuration {
     /// The sentence with the option and the time as a language writes them.
     #[must_use]
     pub fn sentence(&self, option: impl fmt::Display, time: impl fmt::Display) -> String {
@@ -227,7 +227,7 @@ impl Error {
         Error(Box::new(Inner {
             kind,
             text: text.into(),
-            wrong_time: None,
+            invalid_duration: None,
         }))
     }
 
@@ -248,14 +248,18 @@ impl Error {
 
     /// `takes`: which times the option takes.
     #[cfg(feature = "client")]
-    pub(crate) fn wrong_time(option: &'static str, time: Duration, takes: &'static str) -> Error {
-        let wrong = WrongTime {
+    pub(crate) fn invalid_duration(
+        option: &'static str,
+        time: Duration,
+        takes: &'static str,
+    ) -> Error {
+        let wrong = InvalidDuration {
             option,
             time,
             takes,
         };
         let mut error = Error::argument(wrong.sentence(option, format_args!("{time:?}")));
-        error.0.wrong_time = Some(wrong);
+        error.0.invalid_duration = Some(wrong);
         error
     }
 
@@ -303,8 +307,8 @@ impl Error {
 
     /// The time that is out of its limits, if that is what went wrong.
     #[must_use]
-    pub fn time_out_of_limits(&self) -> Option<&WrongTime> {
-        self.0.wrong_time.as_ref()
+    pub fn time_out_of_limits(&self) -> Option<&InvalidDuration> {
+        self.0.invalid_duration.as_ref()
     }
 
     /// Whether the same call may succeed when it is made again later.
@@ -356,8 +360,8 @@ mod tests {
 
     #[cfg(feature = "client")]
     #[test]
-    fn a_wrong_time_can_be_said_in_the_unit_of_each_language() {
-        let error = Error::wrong_time("max_hold", Duration::ZERO, "more");
+    fn a_invalid_duration_can_be_said_in_the_unit_of_each_language() {
+        let error = Error::invalid_duration("max_hold", Duration::ZERO, "more");
         assert_eq!(error.to_string(), "max_hold is 0ns; give more");
         let wrong = error.time_out_of_limits().expect("that it is");
         let sentence = wrong.sentence("maxHoldMs", wrong.time.as_millis());

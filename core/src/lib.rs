@@ -37,11 +37,11 @@ pub use background::Signals;
 #[cfg(feature = "client")]
 pub use client::{
     Acquire, Call, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT, DEFAULT_LEASE, DEFAULT_ROWS,
-    EventLoop, FollowMoves, HeldLock, IntoServers, KeyState, Lock, LockPage, Lost, Pending,
+    EventLoop, FollowRedirects, HeldLock, IntoServers, KeyState, Lock, LockPage, Lost, Pending,
     Running, Status, TryAcquire, Waiter, Waiters, blocking, fork_generation,
     wait_for_background_thread,
 };
-pub use error::{ERRORS, Error, ErrorKind, ErrorRow, LostReason, WrongTime};
+pub use error::{ERRORS, Error, ErrorKind, ErrorRow, InvalidDuration, LostReason};
 pub use fence::Fence;
 pub use protocol::{Role, Token};
 

@@ -404,7 +404,7 @@ fn what_a_callback_owns_may_be_a_lock_of_the_same_client() {
     let (left, inner) = (hold("left"), hold("inner"));
     left.on_lost(move |_| drop(inner));
     in_time("a lock that is left held drops its callback", move || {
-        left.leave_held();
+        left.detach();
     });
     drop(hold("inner"));
     drop(blocked);
@@ -553,7 +553,7 @@ fn dropping_during_everything_is_harmless() {
 fn a_lock_that_is_left_held_stays_so() {
     let server = server();
     let client = client(&server);
-    let token = client.acquire("k").call().expect("free").leave_held();
+    let token = client.acquire("k").call().expect("free").detach();
     drop(client);
     let other = client_of(&server);
     std::thread::sleep(Duration::from_millis(50));

@@ -299,7 +299,7 @@ impl Model {
     }
 
     pub(crate) fn disconnect(&mut self, now: Time, connection: ConnectionId, unsent: &[Grant]) {
-        let until = now.after(self.settings.reattach_grace);
+        let until = now.after(self.settings.reconnect_grace);
         self.connections.retain(|known| known.0 != connection);
         // The engine goes through them from the newest to the oldest; none of it can be seen outside.
         for index in (0..self.claims.len()).rev() {

@@ -175,7 +175,7 @@ spec:
               value: "3000000"
             - name: FAIRLOCK_MAX_WAITERS
               value: "3000000"
-            - name: FAIRLOCK_MAX_UNREAD_TOTAL
+            - name: FAIRLOCK_MAX_OUTPUT_BUFFER_TOTAL
               value: 256MiB
           ports:
             - name: fairlock
@@ -214,7 +214,7 @@ spec:
             # No limit of processor time: one that is used up stops the node for up to a tenth of a second,
             # again and again, and with it every lock; and after `failure_timeout` the others count it as dead.
             limits:
-              # Goes with FAIRLOCK_MAX_KEYS, FAIRLOCK_MAX_WAITERS and FAIRLOCK_MAX_UNREAD_TOTAL above.
+              # Goes with FAIRLOCK_MAX_KEYS, FAIRLOCK_MAX_WAITERS and FAIRLOCK_MAX_OUTPUT_BUFFER_TOTAL above.
               memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false

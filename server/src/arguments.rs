@@ -520,7 +520,7 @@ mod tests {
                 "; perhaps `fairlock run KEY -- COMMAND`, or `fairlock acquire KEY`",
             ),
             ("unlock k 4", "; perhaps `fairlock release KEY TOKEN`"),
-            ("--keep-state false", "; say --keep-state=false"),
+            ("--journal false", "; say --journal=false"),
             ("serve --ephemeral true", "; say --ephemeral=true"),
             ("acquire --wait 1 --no-wait k", "--no-wait"),
             ("run --on-lost explode k -- true", "stop, ignore"),

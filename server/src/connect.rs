@@ -6,7 +6,7 @@ use crate::exit::{Failure, tell};
 use crate::text;
 use crate::values::{self, Wait};
 use fairlock::protocol::limits;
-use fairlock::{Client, ClientBuilder, Error, FollowMoves, KeyState, Lock, Pending};
+use fairlock::{Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock, Pending};
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
@@ -40,7 +40,7 @@ impl Connection {
     /// A client of one server alone, which does not turn to another one when that is down.
     pub(crate) fn client_of(&self, server: &str) -> Result<Client, Failure> {
         let builder = self.builder()?.servers(server).connect_timeout(SOON);
-        Ok(builder.follow_moves(FollowMoves::Listed).build()?)
+        Ok(builder.follow_redirects(FollowRedirects::Listed).build()?)
     }
 
     /// The servers as the user gave them, one by one.

@@ -171,7 +171,7 @@ impl Line<'_> {
         ))
     }
 
-    /// `--keep-state false`: a flag takes its value behind `=`.
+    /// `--journal false`: a flag takes its value behind `=`.
     fn flag_with_a_space(&self, argument: &str) -> Option<String> {
         if !matches!(argument, "true" | "false") {
             return None;

@@ -132,7 +132,7 @@ def test_the_parts_of_the_kubernetes_file_fit_together():
     # By the figures of docs/operations.md (Sizing), with connections and requests that are parked.
     env = {variable["name"]: variable.get("value") for variable in container["env"]}
     admitted = 116 * int(env["FAIRLOCK_MAX_KEYS"]) + 90 * int(env["FAIRLOCK_MAX_WAITERS"]) + 1024 * 100_000
-    admitted += (int(env["FAIRLOCK_MAX_UNREAD_TOTAL"].removesuffix("MiB")) + 256) << 20
+    admitted += (int(env["FAIRLOCK_MAX_OUTPUT_BUFFER_TOTAL"].removesuffix("MiB")) + 256) << 20
     assert container["resources"]["limits"]["memory"] == "2Gi" and admitted < 0.75 * (2 << 30)
 
 

@@ -45,12 +45,12 @@
 #define FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS 3000
 
 /**
- * `follow_moves`: go to any address that a server names.
+ * `follow_redirects`: go to any address that a server names.
  */
 #define FAIRLOCK_FOLLOW_ANY 0
 
 /**
- * `follow_moves`: go only to addresses of the client's own list, compared as text.
+ * `follow_redirects`: go only to addresses of the client's own list, compared as text.
  */
 #define FAIRLOCK_FOLLOW_LISTED 1
 
@@ -235,7 +235,7 @@ typedef struct fairlock_client_options {
   /**
    * FAIRLOCK_FOLLOW_ANY or FAIRLOCK_FOLLOW_LISTED.
    */
-  int follow_moves;
+  int follow_redirects;
   /**
    * FAIRLOCK_TLS_AUTO, FAIRLOCK_TLS_ON or FAIRLOCK_TLS_OFF.
    */
@@ -630,7 +630,7 @@ enum fairlock_status fairlock_release_async(struct fairlock_lock *lock,
  * can release or keep the lock: fairlock_release_token(). It stays held until its lease ends and is
  * no longer renewed. 0 for NULL.
  */
-uint64_t fairlock_lock_leave_held(struct fairlock_lock *lock);
+uint64_t fairlock_lock_detach(struct fairlock_lock *lock);
 
 /**
  * Asks who holds a key: the view has one held lock, or none if the key is free, and the number of

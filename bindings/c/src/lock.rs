@@ -282,14 +282,14 @@ pub unsafe extern "C" fn fairlock_release_async(
 /// can release or keep the lock: fairlock_release_token(). It stays held until its lease ends and is
 /// no longer renewed. 0 for NULL.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_lock_leave_held(lock: *mut fairlock_lock) -> u64 {
+pub unsafe extern "C" fn fairlock_lock_detach(lock: *mut fairlock_lock) -> u64 {
     report::value(0, || {
         // SAFETY: the caller gives the handle back.
         let Some(lock) = (unsafe { take(lock) }) else {
             return Err(Failure::argument("`lock` is NULL"));
         };
         lock.deafen();
-        Ok(lock.lock.leave_held().get())
+        Ok(lock.lock.detach().get())
     })
 }
 
@@ -297,7 +297,7 @@ impl fairlock_lock {
     fn keep(&self, lease_ms: u64) -> Call<()> {
         match lease_ms {
             0 => self.lock.keep(),
-            _ => self.lock.keep_for(Duration::from_millis(lease_ms)),
+            _ => self.lock.renew_for(Duration::from_millis(lease_ms)),
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::argument::{sized, text};
 use crate::callback::fairlock_lost_callback;
 use crate::report::{Failure, Outcome};
-use fairlock::{Client, ClientBuilder, FollowMoves};
+use fairlock::{Client, ClientBuilder, FollowRedirects};
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr;
 use std::time::Duration;
@@ -14,10 +14,10 @@ pub const FAIRLOCK_DEFAULT_LEASE_MS: u64 = 30_000;
 /// How long one try of a connection may take unless the client is told otherwise.
 pub const FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS: u64 = 3_000;
 
-/// `follow_moves`: go to any address that a server names.
+/// `follow_redirects`: go to any address that a server names.
 pub const FAIRLOCK_FOLLOW_ANY: c_int = 0;
 
-/// `follow_moves`: go only to addresses of the client's own list, compared as text.
+/// `follow_redirects`: go only to addresses of the client's own list, compared as text.
 pub const FAIRLOCK_FOLLOW_LISTED: c_int = 1;
 
 /// `tls`: with TLS where `FAIRLOCK_TLS` is `true`, and as soon as one of the files or the name is
@@ -49,7 +49,7 @@ pub struct fairlock_client_options {
     /// How long an acquire goes on trying after its tries are used up.
     pub retry_for_ms: u64,
     /// FAIRLOCK_FOLLOW_ANY or FAIRLOCK_FOLLOW_LISTED.
-    pub follow_moves: c_int,
+    pub follow_redirects: c_int,
     /// FAIRLOCK_TLS_AUTO, FAIRLOCK_TLS_ON or FAIRLOCK_TLS_OFF.
     pub tls: c_int,
     /// A PEM file with the CAs that have to have signed the servers' certificates. NULL:
@@ -73,7 +73,7 @@ const CLIENT_DEFAULTS: fairlock_client_options = fairlock_client_options {
     secret_file: ptr::null(),
     connect_timeout_ms: FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS,
     retry_for_ms: 0,
-    follow_moves: FAIRLOCK_FOLLOW_ANY,
+    follow_redirects: FAIRLOCK_FOLLOW_ANY,
     tls: FAIRLOCK_TLS_AUTO,
     ca_file: ptr::null(),
     cert_file: ptr::null(),
@@ -107,12 +107,12 @@ pub(crate) unsafe fn client(
     let mut builder = Client::builder()
         .connect_timeout(Duration::from_millis(options.connect_timeout_ms))
         .retry_for(Duration::from_millis(options.retry_for_ms))
-        .follow_moves(match options.follow_moves {
-            FAIRLOCK_FOLLOW_ANY => FollowMoves::Any,
-            FAIRLOCK_FOLLOW_LISTED => FollowMoves::Listed,
+        .follow_redirects(match options.follow_redirects {
+            FAIRLOCK_FOLLOW_ANY => FollowRedirects::Any,
+            FAIRLOCK_FOLLOW_LISTED => FollowRedirects::Listed,
             other => {
                 return Err(Failure::argument(format!(
-                    "`follow_moves` cannot be {other}"
+                    "`follow_redirects` cannot be {other}"
                 )));
             }
         });

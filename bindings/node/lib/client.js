@@ -15,7 +15,7 @@ const clientOptions = {
   secretFile: 'string',
   connectTimeoutMs: 'number',
   retryForMs: 'number',
-  followMoves: 'string',
+  followRedirects: 'string',
   tls: 'boolean',
   caFile: 'string',
   certFile: 'string',

@@ -3,7 +3,7 @@
 use crate::bridge::{Begun, Bridge, bridge};
 use crate::convert::{Key, key_bytes, milliseconds, rows, token};
 use crate::outcome::Failure;
-use fairlock::{Client, Error, FollowMoves};
+use fairlock::{Client, Error, FollowRedirects};
 use napi::bindgen_prelude::{BigInt, Either, Uint8Array};
 use napi::{Env, Result};
 use napi_derive::napi;
@@ -18,7 +18,7 @@ pub(crate) struct ClientOptions {
     pub secret_file: Option<String>,
     pub connect_timeout_ms: Option<f64>,
     pub retry_for_ms: Option<f64>,
-    pub follow_moves: Option<String>,
+    pub follow_redirects: Option<String>,
     pub tls: Option<bool>,
     pub ca_file: Option<String>,
     pub cert_file: Option<String>,
@@ -78,13 +78,13 @@ fn build(bridge: &Bridge, options: ClientOptions) -> std::result::Result<Client,
     if let Some(time) = options.retry_for_ms {
         builder = builder.retry_for(milliseconds("retryForMs", time)?);
     }
-    builder = match options.follow_moves.as_deref() {
+    builder = match options.follow_redirects.as_deref() {
         None => builder,
-        Some("any") => builder.follow_moves(FollowMoves::Any),
-        Some("listed") => builder.follow_moves(FollowMoves::Listed),
+        Some("any") => builder.follow_redirects(FollowRedirects::Any),
+        Some("listed") => builder.follow_redirects(FollowRedirects::Listed),
         Some(other) => {
             return Err(crate::convert::argument(format!(
-                "followMoves has to be 'any' or 'listed', not {other:?}"
+                "followRedirects has to be 'any' or 'listed', not {other:?}"
             )));
         }
     };

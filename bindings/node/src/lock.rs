@@ -49,7 +49,7 @@ pub(crate) fn keep_lock(env: &Env, at: u32, lock: u32, lease_ms: Option<f64>) ->
     let bridge = bridge(at)?;
     let call = bridge.with_lock(lock, |lock| match lease_ms {
         None => Ok(lock.keep()),
-        Some(time) => milliseconds("leaseMs", time).map(|lease| lock.keep_for(lease)),
+        Some(time) => milliseconds("leaseMs", time).map(|lease| lock.renew_for(lease)),
     })?;
     bridge.call(env, call)
 }

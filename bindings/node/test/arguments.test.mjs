@@ -91,10 +91,10 @@ test('bad arguments of calls are rejected, and the server hears of none', async 
 test('bad options of a client are thrown', () => {
   const table = {
     TypeError: [null, 1, true, { servers: 1 }, { servers: [1] }, { servers: {} }, { name: 1 }, { secret: 1 }, { secretFile: 1 },
-      { connectTimeoutMs: '1' }, { retryForMs: null }, { followMoves: 1 }, { server: 'a' }, { leaseMs: 1 }, () => {}],
+      { connectTimeoutMs: '1' }, { retryForMs: null }, { followRedirects: 1 }, { server: 'a' }, { leaseMs: 1 }, () => {}],
     RangeError: ['', [], 'a:b', 'a:99999', 'a b:1', ['a:1', ''], { servers: '\ud800' }, { name: '' }, { name: 'x'.repeat(129) }, { name: '\udc00' },
       { secret: '' }, { secret: 'x'.repeat(513) }, { secretFile: '/no/such/file' }, { secret: 'a', secretFile: 'b' },
-      { followMoves: 'none' }, ...[...huge, 0].map((connectTimeoutMs) => ({ connectTimeoutMs })), ...huge.map((retryForMs) => ({ retryForMs }))],
+      { followRedirects: 'none' }, ...[...huge, 0].map((connectTimeoutMs) => ({ connectTimeoutMs })), ...huge.map((retryForMs) => ({ retryForMs }))],
   }
   for (const [name, values] of Object.entries(table)) {
     for (const value of values) {

@@ -17,7 +17,7 @@ async function clusterOf (t, size, options) {
 
 /** Waits until a node is active and so many others have a copy of its state. */
 async function serving (address, standbys) {
-  const client = new Client({ servers: address, followMoves: 'listed' })
+  const client = new Client({ servers: address, followRedirects: 'listed' })
   await eventually(async () => {
     const status = await client.status()
     return status.role === 'active' && status.standbys.length === standbys

@@ -6,7 +6,7 @@ import {
 import type { AcquireOptions, ClientOptions, HeldLock, Key, KeyState, LockPage, ServerOptions, Status, TryAcquireOptions, Waiters } from 'fairlock'
 
 export async function everything (signal: AbortSignal): Promise<void> {
-  const options: ClientOptions = { servers: ['a:1', 'b:2'], name: 'n', secret: new Uint8Array(3), connectTimeoutMs: 1, retryForMs: 0, followMoves: 'listed' }
+  const options: ClientOptions = { servers: ['a:1', 'b:2'], name: 'n', secret: new Uint8Array(3), connectTimeoutMs: 1, retryForMs: 0, followRedirects: 'listed' }
   const client = new Client(options)
   new Client()
   new Client('a:1')

@@ -1,7 +1,7 @@
 //! Python's arguments as the core takes them. What is wrong is said before anything is sent: a wrong type as
 //! `TypeError`, a wrong value as `ValueError`.
 
-use fairlock::FollowMoves;
+use fairlock::FollowRedirects;
 use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PySequence, PyString};
@@ -128,7 +128,7 @@ macro_rules! texts {
 
 texts! {
     Name = "name";
-    Moves = "follow_moves";
+    Moves = "follow_redirects";
     ServerName = "server_name";
     Listen = "listen";
     Node = "node";
@@ -260,12 +260,12 @@ where
 }
 
 /// Which moves a client follows.
-pub(crate) fn follow_moves(Moves(text): &Moves) -> PyResult<FollowMoves> {
+pub(crate) fn follow_redirects(Moves(text): &Moves) -> PyResult<FollowRedirects> {
     match text.as_str() {
-        "any" => Ok(FollowMoves::Any),
-        "listed" => Ok(FollowMoves::Listed),
+        "any" => Ok(FollowRedirects::Any),
+        "listed" => Ok(FollowRedirects::Listed),
         other => Err(PyValueError::new_err(format!(
-            "follow_moves is {other:?}; give 'any' or 'listed'"
+            "follow_redirects is {other:?}; give 'any' or 'listed'"
         ))),
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Client {
 #[pymethods]
 impl Client {
     #[new]
-    #[pyo3(signature = (servers=None, *, name=None, secret=None, secret_file=None, connect_timeout=None, retry_for=None, follow_moves=None, tls=None, ca_file=None, cert_file=None, key_file=None, server_name=None))]
+    #[pyo3(signature = (servers=None, *, name=None, secret=None, secret_file=None, connect_timeout=None, retry_for=None, follow_redirects=None, tls=None, ca_file=None, cert_file=None, key_file=None, server_name=None))]
     #[expect(clippy::too_many_arguments, reason = "the options of a client")]
     fn new(
         py: Python<'_>,
@@ -34,7 +34,7 @@ impl Client {
         secret_file: Option<PathBuf>,
         connect_timeout: Option<ConnectTimeout>,
         retry_for: Option<RetryFor>,
-        follow_moves: Option<Moves>,
+        follow_redirects: Option<Moves>,
         #[pyo3(from_py_with = arguments::tls)] tls: Option<bool>,
         ca_file: Option<PathBuf>,
         cert_file: Option<PathBuf>,
@@ -48,7 +48,7 @@ impl Client {
             secret_file,
             connect_timeout,
             retry_for,
-            follow_moves,
+            follow_redirects,
         )?;
         let tls = Tls {
             tls,
@@ -263,7 +263,7 @@ pub(crate) fn client_of_loop(
     secret_file: Option<PathBuf>,
     connect_timeout: Option<ConnectTimeout>,
     retry_for: Option<RetryFor>,
-    follow_moves: Option<Moves>,
+    follow_redirects: Option<Moves>,
     #[pyo3(from_py_with = arguments::tls)] tls: Option<bool>,
     ca_file: Option<PathBuf>,
     cert_file: Option<PathBuf>,
@@ -277,7 +277,7 @@ pub(crate) fn client_of_loop(
         secret_file,
         connect_timeout,
         retry_for,
-        follow_moves,
+        follow_redirects,
     )?;
     let tls = Tls {
         tls,
@@ -304,7 +304,7 @@ fn builder(
     secret_file: Option<PathBuf>,
     connect_timeout: Option<ConnectTimeout>,
     retry_for: Option<RetryFor>,
-    follow_moves: Option<Moves>,
+    follow_redirects: Option<Moves>,
 ) -> PyResult<ClientBuilder> {
     let mut builder = fairlock::Client::builder();
     if let Some(servers) = servers {
@@ -325,8 +325,8 @@ fn builder(
     if let Some(RetryFor(time)) = retry_for {
         builder = builder.retry_for(time);
     }
-    if let Some(text) = follow_moves {
-        builder = builder.follow_moves(arguments::follow_moves(&text)?);
+    if let Some(text) = follow_redirects {
+        builder = builder.follow_redirects(arguments::follow_redirects(&text)?);
     }
     Ok(builder)
 }

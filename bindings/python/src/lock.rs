@@ -171,7 +171,7 @@ impl Lock {
 impl Lock {
     pub(crate) fn keep_call(&self, lease: Option<Lease>) -> fairlock::Call<()> {
         match lease {
-            Some(Lease(lease)) => self.core.keep_for(lease),
+            Some(Lease(lease)) => self.core.renew_for(lease),
             None => self.core.keep(),
         }
     }

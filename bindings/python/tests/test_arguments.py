@@ -83,8 +83,8 @@ WRONG_CLIENTS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"connect_timeout": math.nan}, ValueError),
     ({"connect_timeout": math.inf}, ValueError),
     ({"retry_for": -1}, ValueError),
-    ({"follow_moves": "none"}, ValueError),
-    ({"follow_moves": 1}, TypeError),
+    ({"follow_redirects": "none"}, ValueError),
+    ({"follow_redirects": 1}, TypeError),
     ({"server": "a:1"}, TypeError),
 ]
 

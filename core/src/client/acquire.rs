@@ -39,7 +39,7 @@ impl Wish {
         let ask = (|| {
             if self.keep_alive && self.lease < Duration::from_secs(1) {
                 let takes = "at least a second, or no keep_alive";
-                return Err(Error::wrong_time("lease", self.lease, takes));
+                return Err(Error::invalid_duration("lease", self.lease, takes));
             }
             Ok(Ask::Acquire {
                 key: self.key?,

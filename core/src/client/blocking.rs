@@ -175,17 +175,17 @@ impl Lock {
         self.0.keep().call()
     }
 
-    /// As [`fairlock::Lock::keep_for`](crate::Lock::keep_for).
+    /// As [`fairlock::Lock::renew_for`](crate::Lock::renew_for).
     ///
     /// # Errors
     /// As there.
-    pub fn keep_for(&self, lease: Duration) -> Result<(), Error> {
-        self.0.keep_for(lease).call()
+    pub fn renew_for(&self, lease: Duration) -> Result<(), Error> {
+        self.0.renew_for(lease).call()
     }
 
-    /// As [`fairlock::Lock::leave_held`](crate::Lock::leave_held).
-    pub fn leave_held(self) -> Token {
-        self.0.leave_held()
+    /// As [`fairlock::Lock::detach`](crate::Lock::detach).
+    pub fn detach(self) -> Token {
+        self.0.detach()
     }
 }
 

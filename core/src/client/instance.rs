@@ -6,7 +6,7 @@ pub(crate) use super::core::Face;
 use super::core::{After, Core, Discarded};
 use super::driver::{Command, Driver, clock, fork};
 use super::event_loop::EventLoop;
-use super::options::{FollowMoves, Options, default_name};
+use super::options::{FollowRedirects, Options, default_name};
 use super::session::{
     Ask, FaceId, LockId, MILLISECOND, Micros, OperationId, Outcome, SECOND, SeenLock, Session,
     Settings,
@@ -184,7 +184,7 @@ impl Instance {
             servers: options.servers.clone(),
             connect_timeout,
             retry_for: micros(options.retry_for),
-            listed_only: options.follow_moves == FollowMoves::Listed,
+            listed_only: options.follow_redirects == FollowRedirects::Listed,
             seed: u64::from_le_bytes(seed.try_into().expect("8 of 24 bytes")),
             mutation: crate::mutation::Mutation::None,
         };
@@ -432,11 +432,11 @@ impl Instance {
         self.finish(core, After::default(), Writer::EndOfTurn, now);
     }
 
-    pub(crate) fn leave_held(&self, lock: LockId) {
+    pub(crate) fn detach(&self, lock: LockId) {
         let now = clock::now();
         let mut core = self.lock();
         core.forget_watch(lock);
-        core.session.leave_held(lock);
+        core.session.detach(lock);
         self.finish(core, After::default(), Writer::EndOfTurn, now);
     }
 

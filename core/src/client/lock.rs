@@ -88,7 +88,7 @@ impl Lock {
         self.inner.token
     }
 
-    /// The lease by which the lock ends: that of the acquire, or of the latest [`keep_for`](Self::keep_for) that has put its end off.
+    /// The lease by which the lock ends: that of the acquire, or of the latest [`renew_for`](Self::renew_for) that has put its end off.
     #[must_use]
     pub fn lease(&self) -> Duration {
         match self.inner.instance() {
@@ -136,7 +136,7 @@ impl Lock {
     ///
     /// # Errors
     /// As [`keep`](Self::keep), and [`InvalidArgument`](crate::ErrorKind::InvalidArgument).
-    pub fn keep_for(&self, lease: Duration) -> Call<()> {
+    pub fn renew_for(&self, lease: Duration) -> Call<()> {
         self.keep_as(wire_lease(lease).map(Some))
     }
 
@@ -179,9 +179,9 @@ impl Lock {
 
     /// Gives the object up without releasing the lock: it is held until its lease ends or somebody
     /// releases it by its token. It is no longer renewed.
-    pub fn leave_held(self) -> Token {
+    pub fn detach(self) -> Token {
         if let Ok(instance) = self.inner.instance() {
-            instance.leave_held(self.inner.id);
+            instance.detach(self.inner.id);
         }
         self.inner.token
     }

@@ -38,7 +38,7 @@ pub use driver::fork::generation as fork_generation;
 pub use driver::seat::wait_for_background_thread;
 pub use event_loop::EventLoop;
 pub use lock::{Lock, Lost};
-pub use options::{ClientBuilder, DEFAULT_CONNECT_TIMEOUT, FollowMoves, IntoServers};
+pub use options::{ClientBuilder, DEFAULT_CONNECT_TIMEOUT, FollowRedirects, IntoServers};
 #[cfg(feature = "simulation")]
 pub(crate) use session::simulation;
 pub use view::{HeldLock, KeyState, LockPage, Status, Waiter, Waiters};
@@ -255,7 +255,7 @@ fn wire_time(
         Ok(ms) if (limits::TIME_MIN_MS..=limits::TIME_MAX_MS).contains(&ms) => {
             Ok(crate::protocol::Millis(ms))
         }
-        _ => Err(Error::wrong_time(option, time, takes)),
+        _ => Err(Error::invalid_duration(option, time, takes)),
     }
 }
 

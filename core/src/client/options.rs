@@ -19,7 +19,7 @@ pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Which addresses a client follows when a server says that another one is active.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum FollowMoves {
+pub enum FollowRedirects {
     /// Any address that a server names.
     #[default]
     Any,
@@ -98,7 +98,7 @@ pub struct ClientBuilder {
     secret_file: Option<PathBuf>,
     connect_timeout: Option<Duration>,
     retry_for: Duration,
-    follow_moves: FollowMoves,
+    follow_redirects: FollowRedirects,
     event_loop: Option<Arc<EventLoop>>,
     #[cfg(feature = "tls")]
     tls: TlsOptions,
@@ -149,8 +149,8 @@ impl ClientBuilder {
     }
 
     /// Which addresses to follow when a server says that another one is active.
-    pub fn follow_moves(mut self, follow: FollowMoves) -> Self {
-        self.follow_moves = follow;
+    pub fn follow_redirects(mut self, follow: FollowRedirects) -> Self {
+        self.follow_redirects = follow;
         self
     }
 
@@ -231,10 +231,10 @@ impl ClientBuilder {
         let connect_timeout = self.connect_timeout.unwrap_or(DEFAULT_CONNECT_TIMEOUT);
         if connect_timeout < Duration::from_millis(1) || connect_timeout > YEAR {
             let option = "connect_timeout";
-            return Err(Error::wrong_time(option, connect_timeout, TIMES));
+            return Err(Error::invalid_duration(option, connect_timeout, TIMES));
         }
         if self.retry_for > YEAR {
-            return Err(Error::wrong_time(
+            return Err(Error::invalid_duration(
                 "retry_for",
                 self.retry_for,
                 "at most a year",
@@ -255,7 +255,7 @@ impl ClientBuilder {
             secret: secret(self.secret, self.secret_file)?,
             connect_timeout,
             retry_for: self.retry_for,
-            follow_moves: self.follow_moves,
+            follow_redirects: self.follow_redirects,
             event_loop: self.event_loop,
             tls,
         })
@@ -280,7 +280,7 @@ pub(crate) struct Options {
     pub(crate) secret: Option<Vec<u8>>,
     pub(crate) connect_timeout: Duration,
     pub(crate) retry_for: Duration,
-    pub(crate) follow_moves: FollowMoves,
+    pub(crate) follow_redirects: FollowRedirects,
     pub(crate) event_loop: Option<Arc<EventLoop>>,
     pub(crate) tls: Option<Connector>,
 }

@@ -120,7 +120,7 @@ impl Engine {
     /// that follow, but none of them is granted anything from now on. `unsent` are the grants whose
     /// reply had not left the node; they are taken back after the grace unless they are asked for again.
     pub fn disconnect(&mut self, now: Time, connection: ConnectionId, unsent: &[Grant]) {
-        let until = now.after(self.settings.reattach_grace);
+        let until = now.after(self.settings.reconnect_grace);
         let Some(gone) = self.speaker(connection) else {
             return;
         };

@@ -97,7 +97,7 @@ impl Engine {
     /// Replies to a connection from `address` that is gone already could not be delivered after all.
     /// Their grants are taken back after the grace, unless another connection has asked for them since.
     pub fn undelivered(&mut self, now: Time, address: &str, grants: &[Grant]) {
-        let until = now.after(self.settings.reattach_grace);
+        let until = now.after(self.settings.reconnect_grace);
         for grant in grants {
             let stage = self.stage_mut(grant.claim.0).map(|stage| *stage);
             if let Some(Stage::Held { owner, .. }) = stage

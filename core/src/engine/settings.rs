@@ -17,7 +17,7 @@ pub struct EngineSettings {
     pub max_waiting_per_connection: u32,
     /// How long a request keeps its place, and an undelivered grant its lock, after their
     /// connection broke.
-    pub reattach_grace: Millis,
+    pub reconnect_grace: Millis,
     /// How long the attempt number of a request that is over is remembered.
     pub attempt_memory: Millis,
     /// How many attempt numbers are remembered.
@@ -51,7 +51,7 @@ impl Default for EngineSettings {
             max_waiters_per_key: 100_000,
             max_waiters: 10_000_000,
             max_waiting_per_connection: 100_000,
-            reattach_grace: Millis(500),
+            reconnect_grace: Millis(500),
             attempt_memory: Millis(600_000),
             max_attempts_remembered: 1_000_000,
             parted_at_once: 256,

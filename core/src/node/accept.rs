@@ -206,12 +206,12 @@ async fn say_why(node: &Shared, stream: Stream, code: Code, text: &str) {
 
 impl Node {
     /// Whether there is a place for one more connection: a free one, or else that of the one that has been there for longest
-    /// without a word, if it had [`hello_timeout`](super::settings::Settings::hello_timeout) to say one.
+    /// without a word, if it had [`handshake_timeout`](super::settings::Settings::handshake_timeout) to say one.
     fn has_room(&mut self, now: Time, most: u32) -> bool {
         if !self.is_full(most) {
             return true;
         }
-        let patience = self.settings.hello_timeout.as_micros() as u64;
+        let patience = self.settings.handshake_timeout.as_micros() as u64;
         let Node {
             undecided,
             connections,
@@ -223,10 +223,10 @@ impl Node {
         let Some(silent) = silent else {
             return false;
         };
-        self.counters.reached(Limit::HelloTimeout);
+        self.counters.reached(Limit::HandshakeTimeout);
         now_and_then!(
             warn,
-            "{most} connections are open; for each further one the oldest is closed that has not said anything (max_connections, hello_timeout)"
+            "{most} connections are open; for each further one the oldest is closed that has not said anything (max_connections, handshake_timeout)"
         );
         self.abandon(now, silent);
         self.flush_others(now);

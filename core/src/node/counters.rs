@@ -56,14 +56,14 @@ pub enum Limit {
     ParkedBytes,
     /// Connections (`max_connections`, or what the system allows): those beyond are turned away.
     Connections,
-    /// What a client leaves unread (`max_unread`): it is cut off.
+    /// What a client leaves unread (`max_output_buffer`): it is cut off.
     Unread,
-    /// What all clients leave unread (`max_unread_total`): those with more than their share are cut off.
+    /// What all clients leave unread (`max_output_buffer_total`): those with more than their share are cut off.
     UnreadInAll,
     /// TLS handshakes under way (`max_handshakes`): the oldest is ended.
     Handshakes,
-    /// The time until the hello (`hello_timeout`): the connection is closed.
-    HelloTimeout,
+    /// The time until the hello (`handshake_timeout`): the connection is closed.
+    HandshakeTimeout,
     /// The silence of a client that gave an id (`idle_timeout`): the connection is closed.
     IdleTimeout,
     /// Secrets that are checked against hashes: hellos are turned away.
@@ -82,7 +82,7 @@ impl Limit {
         Limit::Unread,
         Limit::UnreadInAll,
         Limit::Handshakes,
-        Limit::HelloTimeout,
+        Limit::HandshakeTimeout,
         Limit::IdleTimeout,
         Limit::SecretChecks,
     ];
@@ -97,10 +97,10 @@ impl Limit {
             Limit::WaitingOfConnection => "max_waiting_per_connection",
             Limit::ParkedBytes => "parked_bytes",
             Limit::Connections => "max_connections",
-            Limit::Unread => "max_unread",
-            Limit::UnreadInAll => "max_unread_total",
+            Limit::Unread => "max_output_buffer",
+            Limit::UnreadInAll => "max_output_buffer_total",
             Limit::Handshakes => "max_handshakes",
-            Limit::HelloTimeout => "hello_timeout",
+            Limit::HandshakeTimeout => "handshake_timeout",
             Limit::IdleTimeout => "idle_timeout",
             Limit::SecretChecks => "secret_checks",
         }

@@ -86,7 +86,7 @@ impl Prepared {
         });
         let fresh = || Engine::new(engine_settings(&settings), RandomState::new().hash_one(0));
         let found = match &data_dir {
-            Some(dir) if settings.keep_state => recover(dir, name, fresh)?,
+            Some(dir) if settings.journal => recover(dir, name, fresh)?,
             _ => None,
         };
         let highest = found
@@ -114,7 +114,7 @@ impl Prepared {
             ),
         }
         let journal = match &data_dir {
-            Some(dir) if settings.keep_state => {
+            Some(dir) if settings.journal => {
                 let syncs = settings.journal_sync == JournalSync::Batch;
                 let journal = Journal::new(dir.clone(), name, found.as_ref(), syncs);
                 Some(journal.map_err(|source| not_writable(Journal::path(dir), source))?)
@@ -122,7 +122,7 @@ impl Prepared {
             Some(dir) => {
                 Journal::forget(dir, name)
                     .map_err(|source| not_writable(Journal::path(dir), source))?;
-                tracing::warn!("keep_state is off: a restart frees every lock");
+                tracing::warn!("journal is off: a restart frees every lock");
                 None
             }
             None => None,

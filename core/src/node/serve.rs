@@ -505,7 +505,7 @@ pub(super) mod tests {
             let step = node.batch(now, id, b"A k 30 5\n");
             assert!(matches!(step, Some(Step::Over)));
             assert_eq!(node.engine.stats().held, 1);
-            let grace = now.after(millis(node.settings.reattach_grace));
+            let grace = now.after(millis(node.settings.reconnect_grace));
             assert!(node.timer.armed_for <= grace.after(Millis(1)));
         });
     }

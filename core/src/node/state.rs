@@ -235,7 +235,7 @@ impl Node {
         undecided.add(now, id, *open, |id| connections.is_undecided(*id));
         if self.asks_who_speaks() {
             self.idle_checks
-                .add(now.after(millis(self.settings.hello_timeout)), id);
+                .add(now.after(millis(self.settings.handshake_timeout)), id);
             self.timer.wake_before(self.idle_checks.next());
         }
         id
@@ -557,7 +557,7 @@ pub(crate) fn engine_settings(settings: &Settings) -> EngineSettings {
         max_waiters_per_key: settings.max_waiters_per_key,
         max_waiters: settings.max_waiters,
         max_waiting_per_connection: settings.max_waiting_per_connection,
-        reattach_grace: millis(settings.reattach_grace),
+        reconnect_grace: millis(settings.reconnect_grace),
         ..EngineSettings::default()
     }
 }

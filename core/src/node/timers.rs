@@ -214,11 +214,11 @@ impl Node {
             // Checked while it is awaited only where a secret is asked for, once its time is over.
             Greeting::Awaited if connection.stream.peek() == Peek::Something => {
                 // It may be the hello that the node, and not the client, has been too slow for.
-                let timeout = millis(self.settings.hello_timeout);
+                let timeout = millis(self.settings.handshake_timeout);
                 self.idle_checks.add(now.after(timeout), id);
             }
             Greeting::Awaited => {
-                self.counters.reached(Limit::HelloTimeout);
+                self.counters.reached(Limit::HandshakeTimeout);
                 self.abandon(now, id);
             }
             Greeting::Identified => {
@@ -256,7 +256,7 @@ mod tests {
                 secret: Some(Secret::new("s")),
                 ..Settings::default()
             };
-            let timeout = millis(settings.hello_timeout);
+            let timeout = millis(settings.handshake_timeout);
             let (mut node, id, mut client) = connected_with(settings).await;
             client.write_all(b"H 1 auth=s\n").expect("it lives");
             while stream(&mut node, id).peek() == Peek::Empty {

@@ -1,5 +1,5 @@
 //! How much is kept for clients that do not read: what they have not been sent yet, and what they have asked for and is not
-//! answered before they read. One client may leave `max_unread`, and all together `max_unread_total`.
+//! answered before they read. One client may leave `max_output_buffer`, and all together `max_output_buffer_total`.
 //!
 //! The bound for all is kept without a look at every connection. While more than half of it is in use, whoever leaves more
 //! than an equal share of that half is cut off when it grows. Shares become smaller as more clients come, so that alone is no
@@ -34,9 +34,11 @@ impl Unread {
     pub(crate) fn new(settings: &Settings) -> Unread {
         Unread {
             total: 0,
-            most_each: settings.max_unread.0,
-            most: settings.max_unread_total.0,
-            least: settings.max_unread_total.0 / 4 / u64::from(settings.max_connections.max(1)),
+            most_each: settings.max_output_buffer.0,
+            most: settings.max_output_buffer_total.0,
+            least: settings.max_output_buffer_total.0
+                / 4
+                / u64::from(settings.max_connections.max(1)),
         }
     }
 
@@ -79,9 +81,9 @@ mod tests {
 
     fn with(total: u64) -> Unread {
         let settings = Settings {
-            max_unread: Bytes(400),
+            max_output_buffer: Bytes(400),
             max_connections: 10,
-            max_unread_total: Bytes(1000),
+            max_output_buffer_total: Bytes(1000),
             ..Settings::default()
         };
         Unread {
@@ -114,8 +116,8 @@ mod tests {
     #[test]
     fn all_together_never_leave_more_than_there_may_be_however_they_come() {
         let settings = Settings {
-            max_unread: Bytes(1 << 20),
-            max_unread_total: Bytes(1 << 20),
+            max_output_buffer: Bytes(1 << 20),
+            max_output_buffer_total: Bytes(1 << 20),
             max_connections: 1000,
             ..Settings::default()
         };

@@ -3,7 +3,7 @@
 
 use crate::raw::{LIMIT, Peer, token};
 use fairlock::node::{Secret, Settings};
-use fairlock::{Client, FollowMoves, Role, Server};
+use fairlock::{Client, FollowRedirects, Role, Server};
 use std::io::{self, ErrorKind, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
@@ -173,7 +173,7 @@ fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
         loop {
             let mut statuses = peers.iter().filter_map(|peer| {
                 let one = Client::builder().servers(peer);
-                let one = one.follow_moves(FollowMoves::Listed);
+                let one = one.follow_redirects(FollowRedirects::Listed);
                 let one = one.connect_timeout(Duration::from_millis(100)).build();
                 one.and_then(|one| one.status().call()).ok()
             });

@@ -93,7 +93,7 @@ fn a_client_that_does_not_read_is_cut_off_and_disturbs_nobody() {
 
 #[test]
 fn replies_of_a_client_that_reads_late_all_come() {
-    let server = server_with(|settings| settings.max_unread = Bytes(64 << 10));
+    let server = server_with(|settings| settings.max_output_buffer = Bytes(64 << 10));
     let mut peer = Peer::connect(server.address());
     let key = "k".repeat(500);
     let held = peer.acquire(&format!("A {key} 60 5"));
@@ -173,7 +173,7 @@ fn where_there_is_no_room_who_has_said_nothing_for_longest_gives_its_place_to_wh
     let patience = Duration::from_millis(1500);
     let server = server_with(|settings| {
         settings.max_connections = 3;
-        settings.hello_timeout = patience;
+        settings.handshake_timeout = patience;
     });
     let reached = |limit| {
         let node = server.view().snapshot().expect("it runs");
@@ -188,7 +188,7 @@ fn where_there_is_no_room_who_has_said_nothing_for_longest_gives_its_place_to_wh
     // There was room, so all this time nobody had to speak. The first one now gives way, to a fourth that says nothing either.
     let mut fourth = Peer::connect(server.address());
     silent.hear_end();
-    assert_eq!(reached(Limit::HelloTimeout), 1);
+    assert_eq!(reached(Limit::HandshakeTimeout), 1);
     // So does the second, although it has begun to say something.
     let mut fifth = Peer::connect(server.address());
     fifth.hear_nothing();
@@ -199,7 +199,10 @@ fn where_there_is_no_room_who_has_said_nothing_for_longest_gives_its_place_to_wh
     assert!(reply.starts_with("E ? - busy max_connections "), "{reply}");
     sixth.hear_end();
     assert_eq!(
-        (reached(Limit::HelloTimeout), reached(Limit::Connections)),
+        (
+            reached(Limit::HandshakeTimeout),
+            reached(Limit::Connections)
+        ),
         (2, 1)
     );
     std::thread::sleep(patience);
@@ -213,7 +216,10 @@ fn where_there_is_no_room_who_has_said_nothing_for_longest_gives_its_place_to_wh
     let mut eighth = Peer::connect(server.address());
     assert!(eighth.hear().starts_with("E ? - busy max_connections "));
     assert_eq!(
-        (reached(Limit::HelloTimeout), reached(Limit::Connections)),
+        (
+            reached(Limit::HandshakeTimeout),
+            reached(Limit::Connections)
+        ),
         (3, 2)
     );
 }

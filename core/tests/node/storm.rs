@@ -104,7 +104,7 @@ fn client(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
 
 #[test]
 fn a_storm_of_clients_leaves_nothing_behind() {
-    let server = server_with(|settings| settings.reattach_grace = Duration::from_millis(50));
+    let server = server_with(|settings| settings.reconnect_grace = Duration::from_millis(50));
     let address = server.address();
     let clients: Vec<_> = (0..16)
         .map(|number| thread::spawn(move || client(address, number)))

@@ -328,7 +328,7 @@ fn where_a_secret_is_needed_the_first_line_is_a_hello_that_knows_it() {
 fn who_does_not_say_the_secret_in_time_is_closed() {
     let server = server_with(|settings| {
         settings.secret = Some(Secret::new("x"));
-        settings.hello_timeout = Duration::from_millis(50);
+        settings.handshake_timeout = Duration::from_millis(50);
     });
     let mut silent = Peer::connect(server.address());
     let mut slow = Peer::connect(server.address());
@@ -336,7 +336,7 @@ fn who_does_not_say_the_secret_in_time_is_closed() {
     silent.hear_end();
     slow.hear_end();
     let node = server.view().snapshot().expect("it runs");
-    assert_eq!(node.counters.limit(Limit::HelloTimeout), 2);
+    assert_eq!(node.counters.limit(Limit::HandshakeTimeout), 2);
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn a_dead_waiter_is_never_granted() {
 
 #[test]
 fn a_waiter_that_can_be_recognised_keeps_its_place_and_its_answer_goes_to_the_new_connection() {
-    let server = server_with(|settings| settings.reattach_grace = Duration::from_secs(60));
+    let server = server_with(|settings| settings.reconnect_grace = Duration::from_secs(60));
     let mut holder = Peer::connect(server.address());
     let held = holder.acquire("A k 30 5");
     let mut first = Peer::named(server.address(), 'a');
@@ -156,7 +156,7 @@ fn a_waiter_that_can_be_recognised_keeps_its_place_and_its_answer_goes_to_the_ne
 
 #[test]
 fn a_detached_waiter_that_does_not_come_back_is_passed_over_after_its_grace() {
-    let server = server_with(|settings| settings.reattach_grace = Duration::from_millis(100));
+    let server = server_with(|settings| settings.reconnect_grace = Duration::from_millis(100));
     let mut holder = Peer::connect(server.address());
     let held = holder.acquire("A k 30 5");
     let mut gone = Peer::named(server.address(), 'a');

@@ -49,7 +49,7 @@ fn many_requests_share_a_connection() {
         let key = format!("{}{number}", "k".repeat(400));
         // The handle is dropped at once, which releases in the background.
         let _pending = client.acquire(key).wait(LIMIT).submit(move |result| {
-            result.expect("free").leave_held();
+            result.expect("free").detach();
             done.fetch_add(1, Ordering::SeqCst);
         });
     }
@@ -98,7 +98,7 @@ fn a_blocking_caller_gets_more_than_its_buffer_holds() {
     let client = world.client(&server);
     for number in 0..200 {
         let key = format!("{}{number}", "k".repeat(400));
-        client.acquire(key).call().expect("free").leave_held();
+        client.acquire(key).call().expect("free").detach();
     }
     for _ in 0..50 {
         let page = client.locks("", None, 1000).call().expect("an answer");

@@ -324,7 +324,7 @@ impl Numbers {
                 counters.limit(Limit::Unread) + counters.limit(Limit::UnreadInAll),
             ),
             ("silent", counters.limit(Limit::IdleTimeout)),
-            ("no_hello", counters.limit(Limit::HelloTimeout)),
+            ("no_hello", counters.limit(Limit::HandshakeTimeout)),
             ("too_long", counters.too_long),
             ("not_admitted", counters.not_admitted),
             ("user_gone", counters.users_gone),

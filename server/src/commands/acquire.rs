@@ -32,7 +32,7 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{}", lock.token()).and_then(|()| out.flush()) {
         Ok(()) => {
-            lock.leave_held();
+            lock.detach();
             Ok(exit::OK)
         }
         Err(error) => {

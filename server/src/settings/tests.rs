@@ -102,7 +102,7 @@ fn a_wrong_setting_names_itself_its_place_and_what_would_be_right() {
     for (text, is_told) in [
         ("listen = 127.0.0.1:7450", true),
         ("data_dir = /var/lib/fairlock", true),
-        ("max_unread = 8MiB", true),
+        ("max_output_buffer = 8MiB", true),
         ("journal_sync = batch", true),
         ("max_keys = 5x", false),
         ("listen = \"127.0.0.1:7450", false),

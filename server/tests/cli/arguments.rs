@@ -174,8 +174,8 @@ fn a_wrong_setting_names_its_place() {
         ("max_lease = -3", "line 1: max_lease is `-3`"),
         ("max_lease = inf", "line 1: max_lease is `inf`"),
         (
-            "reattach_grace = 1e300",
-            "line 1: reattach_grace is `1e300`",
+            "reconnect_grace = 1e300",
+            "line 1: reconnect_grace is `1e300`",
         ),
         ("listen = 7420", "line 1: listen must be text in quotes"),
         ("listen = \n", "line 1: "),

@@ -220,7 +220,7 @@ static void acquire(struct command *command, int is_try) {
 
 static void open_client(struct command *command) {
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    const char *listed = option(command, "follow_moves");
+    const char *listed = option(command, "follow_redirects");
     char *name = (char *)option(command, "name");
     char *secret = (char *)option(command, "secret");
     if (name != NULL) decode(name);
@@ -229,7 +229,7 @@ static void open_client(struct command *command) {
     options.secret = secret;
     options.connect_timeout_ms = milliseconds(command, "connect_timeout", options.connect_timeout_ms);
     options.retry_for_ms = milliseconds(command, "retry_for", 0);
-    if (listed != NULL && strcmp(listed, "listed") == 0) options.follow_moves = FAIRLOCK_FOLLOW_LISTED;
+    if (listed != NULL && strcmp(listed, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     fairlock_status status = fairlock_client_open(option(command, "servers"), &options, &command->play->client);
     if (status == FAIRLOCK_OK) say(command->operation, "open");
     else say_status(command->operation, status, fairlock_last_reason());

@@ -74,7 +74,7 @@ class Play {
       secret: options.secret && decode(options.secret).toString(),
       connectTimeoutMs: options.connect_timeout && Number(options.connect_timeout),
       retryForMs: options.retry_for && Number(options.retry_for),
-      followMoves: options.follow_moves,
+      followRedirects: options.follow_redirects,
     })
     return 'open'
   }

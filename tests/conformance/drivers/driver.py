@@ -52,7 +52,7 @@ class Command:
             "secret": text(self.option("secret")),
             "connect_timeout": self.seconds("connect_timeout"),
             "retry_for": self.seconds("retry_for"),
-            "follow_moves": self.option("follow_moves"),
+            "follow_redirects": self.option("follow_redirects"),
         }
         return {name: value for name, value in options.items() if value is not None}
 

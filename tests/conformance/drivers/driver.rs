@@ -4,7 +4,7 @@
 //! Every call is a future on a thread of its own, and cancelling drops the future: callbacks and blocking
 //! calls are what the other languages use.
 
-use fairlock::{Client, Error, ErrorKind, Fence, FollowMoves, Lock, LostReason, Token};
+use fairlock::{Client, Error, ErrorKind, Fence, FollowRedirects, Lock, LostReason, Token};
 use std::collections::HashMap;
 use std::io::{BufRead, Write};
 use std::pin::pin;
@@ -76,7 +76,7 @@ impl Play {
             "keep" => {
                 let lock = self.lock(command);
                 let call = match command.time("lease") {
-                    Some(lease) => lock.keep_for(lease),
+                    Some(lease) => lock.renew_for(lease),
                     None => lock.keep(),
                 };
                 self.run(command.op, call, |()| "kept".to_owned());
@@ -126,8 +126,8 @@ impl Play {
         if let Some(time) = command.time("retry_for") {
             builder = builder.retry_for(time);
         }
-        if command.option("follow_moves") == Some("listed") {
-            builder = builder.follow_moves(FollowMoves::Listed);
+        if command.option("follow_redirects") == Some("listed") {
+            builder = builder.follow_redirects(FollowRedirects::Listed);
         }
         let say = self.voice(command.op);
         match builder.build() {

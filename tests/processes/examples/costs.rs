@@ -119,7 +119,7 @@ fn measure(rounds: usize, seconds: usize) -> Figures {
     let lone = Node::ephemeral(&[]);
     let journaling = Node::on(&folder.0);
     // The journals of three nodes would be measured with them.
-    let cluster = Cluster::start_with(3, &["--keep-state=false"]);
+    let cluster = Cluster::start_with(3, &["--journal=false"]);
     let (active, standby) = (cluster.node(0), cluster.node(1));
     for node in [&lone, &journaling, active] {
         pin(node, OWN);

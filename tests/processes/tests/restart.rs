@@ -452,13 +452,13 @@ fn a_journal_of_another_node_is_refused() {
 }
 
 #[test]
-fn without_keep_state_a_restart_frees_every_lock_and_leaves_no_journal() {
+fn without_journal_a_restart_frees_every_lock_and_leaves_no_journal() {
     let alone = Alone::new("restart-forget", &[]);
     let mut node = alone.start();
     node.connect().acquire("A k 600 5");
     node.kill();
     let mut command = alone.command();
-    command.arg("--keep-state=false");
+    command.arg("--journal=false");
     let mut node = Node::spawn(command);
     let mut peer = node.connect();
     assert!(peer.ask("I k").starts_with("I k free "));

@@ -16,7 +16,7 @@ struct cluster {
 static int serves(const char *address, int standbys)
 {
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    options.follow_moves = FAIRLOCK_FOLLOW_LISTED;
+    options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     options.connect_timeout_ms = 1000;
     fairlock_client *client;
     fairlock_view *view;

@@ -284,7 +284,7 @@ static void null_everywhere(void)
     CHECK(fairlock_lock_lease_ms(NULL) == 0);
     CHECK(fairlock_lock_remaining_ms(NULL) == 0);
     CHECK(fairlock_lock_held(NULL) == 0);
-    CHECK(fairlock_lock_leave_held(NULL) == 0);
+    CHECK(fairlock_lock_detach(NULL) == 0);
     INVALID(fairlock_lock_keep(NULL, 0));
     INVALID(fairlock_lock_keep_async(NULL, 0, done_never, NULL));
     INVALID(fairlock_lock_keep_async(lock, 0, NULL, NULL));
@@ -414,9 +414,9 @@ static void options_that_cannot_be_used(void)
     options.retry_for_ms = UINT64_MAX;
     INVALID(fairlock_client_open(address, &options, &none));
     options.retry_for_ms = 0;
-    options.follow_moves = 7;
+    options.follow_redirects = 7;
     INVALID(fairlock_client_open(address, &options, &none));
-    options.follow_moves = FAIRLOCK_FOLLOW_LISTED;
+    options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     options.name = "";
     INVALID(fairlock_client_open(address, &options, &none));
     options.name = "\xff";

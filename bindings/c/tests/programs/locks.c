@@ -285,7 +285,7 @@ static void a_lock_can_be_left_held(void)
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     uint64_t token = fairlock_lock_token(lock);
-    CHECK(fairlock_lock_leave_held(lock) == token);
+    CHECK(fairlock_lock_detach(lock) == token);
     OK(fairlock_try_acquire(client, KEY("k"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release_token(client, KEY("k"), token));

@@ -25,7 +25,7 @@ class Client:
     connect_timeout: seconds for each try of a connection, and for which a call waits when none is up; it also waits until each
         server has been tried once more, which is every three seconds. Default: 3.
     retry_for: seconds for which an acquire goes on trying after its tries are used up. Default: 0.
-    follow_moves: `any` address that a server names (the default), or only `listed` ones.
+    follow_redirects: `any` address that a server names (the default), or only `listed` ones.
     tls: with TLS, or surely without it. By default there is TLS where `FAIRLOCK_TLS` is `true`, and as soon as one of
         the next four is given. With it and without `ca_file` the CAs count that the system trusts.
     ca_file: the CAs that have to have signed the servers' certificates. Default: `FAIRLOCK_CA_FILE`.
@@ -46,7 +46,7 @@ class Client:
         secret_file: str | os.PathLike[str] | None = None,
         connect_timeout: float | None = None,
         retry_for: float | None = None,
-        follow_moves: Literal["any", "listed"] | None = None,
+        follow_redirects: Literal["any", "listed"] | None = None,
         tls: bool | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         cert_file: str | os.PathLike[str] | None = None,
@@ -319,7 +319,7 @@ def client_of_loop(
     secret_file: str | os.PathLike[str] | None,
     connect_timeout: float | None,
     retry_for: float | None,
-    follow_moves: str | None,
+    follow_redirects: str | None,
     tls: bool | None,
     ca_file: str | os.PathLike[str] | None,
     cert_file: str | os.PathLike[str] | None,

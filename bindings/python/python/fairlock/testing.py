@@ -68,7 +68,7 @@ class Cluster:
         while time.monotonic() < end:
             for address in self._nodes:
                 try:
-                    with Client(address, follow_moves="listed", connect_timeout=1) as client:
+                    with Client(address, follow_redirects="listed", connect_timeout=1) as client:
                         status = client.status()
                 except ConnectionFailed:
                     continue

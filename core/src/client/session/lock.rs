@@ -433,7 +433,7 @@ impl Session {
     }
 
     /// The lock object is given up, the lock is not.
-    pub(crate) fn leave_held(&mut self, lock: LockId) {
+    pub(crate) fn detach(&mut self, lock: LockId) {
         let Some(held) = self.remove_lock(lock) else {
             return;
         };

@@ -35,7 +35,7 @@ pub struct MemberSettings {
     /// The times of the roles.
     pub timing: Timing,
     /// How long waiting requests keep their places after the active node has changed.
-    pub takeover_grace: Millis,
+    pub failover_grace: Millis,
     /// The same after all nodes were down.
     pub restart_grace: Millis,
     /// Where the counter of a term begins: 0, or for a node that remembers nothing the fraction of a
@@ -52,7 +52,7 @@ impl Default for MemberSettings {
     fn default() -> MemberSettings {
         MemberSettings {
             timing: Timing::default(),
-            takeover_grace: Millis(2000),
+            failover_grace: Millis(2000),
             restart_grace: Millis(5000),
             first_counter: 0,
             confirm_at_once: false,
@@ -468,7 +468,7 @@ impl Member {
         let exact = origin == Origin::Handoff;
         let grace = match origin {
             Origin::Restart => self.settings.restart_grace,
-            Origin::Start | Origin::Takeover | Origin::Handoff => self.settings.takeover_grace,
+            Origin::Start | Origin::Takeover | Origin::Handoff => self.settings.failover_grace,
         };
         engine.resume(now.time, grace, exact);
         let slot = self.members.own().0;

@@ -162,12 +162,12 @@ impl Cluster {
         });
         let peers: Vec<Peer> = peers.collect();
         let parking = Parking::new(
-            millis(settings.park_timeout),
+            millis(settings.failover_wait_timeout),
             settings.max_waiting_per_connection,
         );
         let member_settings = MemberSettings {
             timing,
-            takeover_grace: millis(settings.takeover_grace),
+            failover_grace: millis(settings.failover_grace),
             restart_grace: millis(settings.restart_grace),
             first_counter,
             confirm_at_once: settings.sync_standbys > 0,

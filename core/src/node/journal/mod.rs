@@ -132,7 +132,7 @@ impl Journal {
         if let Some(file) = Journal::open(dir, NAME)?
             && recovery::is_of(file, node)
         {
-            tracing::warn!("keep_state is off: the journal of the last start is removed");
+            tracing::warn!("journal is off: the journal of the last start is removed");
             files::remove(dir, NAME)?;
             files::remove(dir, TAIL_NAME)?;
         }

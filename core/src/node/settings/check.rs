@@ -18,8 +18,8 @@ impl Settings {
                 "a node with a `data_dir` is not ephemeral; leave one of the two away",
             ));
         }
-        if self.journal_sync != JournalSync::None && (self.data_dir.is_none() || !self.keep_state) {
-            return Err(self.wrong("journal_sync", "needs a `data_dir`, and `keep_state`"));
+        if self.journal_sync != JournalSync::None && (self.data_dir.is_none() || !self.journal) {
+            return Err(self.wrong("journal_sync", "needs a `data_dir`, and `journal`"));
         }
         if let Some(advertise) = &self.advertise
             && (!is_host_and_port(advertise) || advertise.len() > limits::ADDRESS_BYTES)
@@ -41,8 +41,8 @@ impl Settings {
         for (name, value, least, most) in [
             ("max_lease", self.max_lease, Duration::from_millis(1), YEAR),
             (
-                "hello_timeout",
-                self.hello_timeout,
+                "handshake_timeout",
+                self.handshake_timeout,
                 Duration::from_millis(10),
                 YEAR,
             ),
@@ -53,8 +53,8 @@ impl Settings {
                 YEAR,
             ),
             (
-                "reattach_grace",
-                self.reattach_grace,
+                "reconnect_grace",
+                self.reconnect_grace,
                 Duration::ZERO,
                 Duration::from_secs(3600),
             ),
@@ -95,13 +95,15 @@ impl Settings {
                 return Err(self.wrong(name, "must be between 1 and 1000000000"));
             }
         }
-        if self.max_unread.0 < 64 << 10 || self.max_unread.0 > 1 << 30 {
-            return Err(self.wrong("max_unread", "must be between 64KiB and 1GiB"));
+        if self.max_output_buffer.0 < 64 << 10 || self.max_output_buffer.0 > 1 << 30 {
+            return Err(self.wrong("max_output_buffer", "must be between 64KiB and 1GiB"));
         }
-        if self.max_unread_total.0 < self.max_unread.0 || self.max_unread_total.0 > 1 << 50 {
+        if self.max_output_buffer_total.0 < self.max_output_buffer.0
+            || self.max_output_buffer_total.0 > 1 << 50
+        {
             return Err(self.wrong(
-                "max_unread_total",
-                "must be at least `max_unread`, and at most 1048576GiB",
+                "max_output_buffer_total",
+                "must be at least `max_output_buffer`, and at most 1048576GiB",
             ));
         }
         if let Spin::Micros(micros) = self.spin
@@ -121,8 +123,13 @@ impl Settings {
             ("failure_timeout", self.failure_timeout, 50, 600_000),
             ("discovery_timeout", self.discovery_timeout, 50, 600_000),
             ("preempt_delay", self.preempt_delay, 0, 300_000),
-            ("park_timeout", self.park_timeout, 0, 600_000),
-            ("takeover_grace", self.takeover_grace, 0, 3_600_000),
+            (
+                "failover_wait_timeout",
+                self.failover_wait_timeout,
+                0,
+                600_000,
+            ),
+            ("failover_grace", self.failover_grace, 0, 3_600_000),
         ] {
             if value < Duration::from_millis(least) || value > Duration::from_millis(most) {
                 let range = format!(

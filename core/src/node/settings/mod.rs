@@ -130,7 +130,7 @@ settings! {
     /// Run without a folder. A restart then frees every lock, and tokens rise over restarts only as long as the wall clock does.
     ephemeral: bool = false,
     /// Keep locks and queues in a journal in the data dir, so that they are as before after a restart. Without it a restart frees every lock.
-    keep_state: bool = true,
+    journal: bool = true,
     /// Whether a grant waits until the disk has it: `none`, so that it outlasts the end of the process, or `batch`, so that it outlasts a power cut too.
     journal_sync: JournalSync = JournalSync::None,
     /// How long waiting requests keep their places after a restart.
@@ -168,17 +168,17 @@ settings! {
     /// How many requests of one connection can wait.
     max_waiting_per_connection: u32 = 100_000,
     /// How much a client can leave unread before it is cut off.
-    max_unread: Bytes = Bytes(8 << 20),
+    max_output_buffer: Bytes = Bytes(8 << 20),
     /// How much all clients together can leave unread. From half of it on, those that leave more than their equal share of that half are cut off.
-    max_unread_total: Bytes = Bytes(1 << 30),
+    max_output_buffer_total: Bytes = Bytes(1 << 30),
     /// How many TLS handshakes can be under way. Where another one begins, the oldest is ended.
     max_handshakes: u32 = 1000,
     /// How long a connection may take to say who it is, where a secret is asked for. Elsewhere one that has said nothing for so long is closed when `max_connections` is reached.
-    hello_timeout: Duration = Duration::from_secs(5),
+    handshake_timeout: Duration = Duration::from_secs(5),
     /// How long a client that gave an id may be silent before its connection is closed.
     idle_timeout: Duration = Duration::from_secs(15),
     /// How long a waiting request keeps its place after its connection broke.
-    reattach_grace: Duration = Duration::from_millis(500),
+    reconnect_grace: Duration = Duration::from_millis(500),
     /// Where the admin page and the metrics are served over HTTP, `host:port`; not at all without it. Port 0 takes a free one. Anything but a loopback address needs `admin_secret_file`, or `insecure`. A node inside another program has `Server::view` instead.
     admin: Option<String> = None,
     /// What has to be said to the admin page: as the password of any user, or as a bearer token. Not an argument: use the environment, or `admin_secret_file`.
@@ -204,9 +204,9 @@ settings! {
     /// How long it has to have that copy before.
     preempt_delay: Duration = Duration::from_secs(2),
     /// How long a node keeps requests while it does not know who is active.
-    park_timeout: Duration = Duration::from_secs(5),
+    failover_wait_timeout: Duration = Duration::from_secs(5),
     /// How long waiting requests keep their places after another node has become active.
-    takeover_grace: Duration = Duration::from_secs(2),
+    failover_grace: Duration = Duration::from_secs(2),
     /// How many standbys have to have a grant before the client is told of it.
     sync_standbys: u32 = 0,
     /// Refuse grants that fewer standbys than `sync_standbys` have, instead of going on with a warning.

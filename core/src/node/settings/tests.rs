@@ -57,7 +57,7 @@ fn values_are_read_as_users_write_them() {
     for (name, text) in [
         ("listen", "[::1]:0"),
         ("max_lease", "0.5"),
-        ("max_unread", "1MiB"),
+        ("max_output_buffer", "1MiB"),
         ("spin", "50"),
         ("insecure", "true"),
         ("secret", "open sesame"),
@@ -66,7 +66,7 @@ fn values_are_read_as_users_write_them() {
     }
     assert_eq!(settings.listen_address(), "[::1]:0");
     assert_eq!(settings.max_lease, Duration::from_millis(500));
-    assert_eq!(settings.max_unread, Bytes(1 << 20));
+    assert_eq!(settings.max_output_buffer, Bytes(1 << 20));
     assert_eq!(settings.spin, Spin::Micros(50));
     assert!(settings.insecure);
     settings.check().expect("they go together");
@@ -84,8 +84,8 @@ fn a_wrong_text_names_the_setting_the_value_and_what_is_right() {
         ("max_lease", "-1"),
         ("max_lease", "inf"),
         ("max_lease", "1e300"),
-        ("max_unread", "8 apples"),
-        ("max_unread", "99999999999999999999GiB"),
+        ("max_output_buffer", "8 apples"),
+        ("max_output_buffer", "99999999999999999999GiB"),
         ("ephemeral", "perhaps"),
         ("spin", "always"),
         ("data_dir", ""),
@@ -115,7 +115,10 @@ fn settings_that_do_not_go_together_are_refused() {
         ),
         ("max_lease", refused(|s| s.max_lease = Duration::ZERO)),
         ("max_keys", refused(|s| s.max_keys = 0)),
-        ("max_unread", refused(|s| s.max_unread = Bytes(1))),
+        (
+            "max_output_buffer",
+            refused(|s| s.max_output_buffer = Bytes(1)),
+        ),
         ("spin", refused(|s| s.spin = Spin::Micros(2_000_000))),
         ("secret", refused(|s| s.secret = Some(Secret::new("")))),
         (

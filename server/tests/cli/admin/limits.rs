@@ -99,12 +99,12 @@ fn a_connection_above_the_limit_is_told_so_and_counted_once() {
 #[test]
 fn who_is_silent_for_too_long_is_let_go_and_counted_once() {
     let watched = Watched::start(
-        &["--admin", "127.0.0.1:0", "--hello-timeout", "0.1"],
+        &["--admin", "127.0.0.1:0", "--handshake-timeout", "0.1"],
         &[("FAIRLOCK_SECRET", "x")],
     );
     let mut silent = watched.client();
     assert_eq!(silent.hear(), "", "the end");
-    watched.reached_once("hello_timeout");
+    watched.reached_once("handshake_timeout");
 
     let watched = Watched::limited("idle_timeout", "0.1");
     let mut nameless = watched.client();
@@ -122,7 +122,7 @@ fn who_is_silent_for_too_long_is_let_go_and_counted_once() {
 /// Method: one client that asks for far more than its socket takes, and reads nothing.
 #[test]
 fn who_leaves_too_much_unread_is_cut_off_and_counted_once() {
-    let watched = Watched::limited("max_unread", "64KiB");
+    let watched = Watched::limited("max_output_buffer", "64KiB");
     let mut holder = watched.client();
     holder.says(&format!("H 1 name={}", "n".repeat(128)));
     let keys: Vec<String> = (0..60_000)
@@ -150,7 +150,7 @@ fn who_leaves_too_much_unread_is_cut_off_and_counted_once() {
         assert!(some.iter().all(|_| holder.hear().ends_with(" ok")));
     }
     eventually("it is cut off", || !watched.reached().is_empty());
-    watched.reached_once("max_unread");
+    watched.reached_once("max_output_buffer");
 }
 
 /// A socket that has begun a TLS handshake and does not go on: half of what a ClientHello of 512 bytes begins with.

@@ -60,7 +60,7 @@ fn a_deep_queue_that_can_be_recognised_keeps_its_places_for_the_grace_alone() {
     deep_queue(
         "a deep queue that can be recognised",
         &format!("H 1 id={id}"),
-        // The default of `reattach_grace`.
+        // The default of `reconnect_grace`.
         Duration::from_millis(500),
     );
 }

@@ -13,7 +13,12 @@ use std::time::{Duration, Instant};
 fn clients_that_ask_and_never_read_fill_no_memory() {
     // So few that all is over before the system gives up the first of them by itself, which nobody counts: after ten seconds.
     const READERS: usize = 40;
-    let node = Node::watched(&["--max-unread", "1MiB", "--max-unread-total", "4MiB"]);
+    let node = Node::watched(&[
+        "--max-output-buffer",
+        "1MiB",
+        "--max-output-buffer-total",
+        "4MiB",
+    ]);
     let mut watcher = node.connect();
     // A long name makes long replies to short requests.
     watcher.ask(&format!("H 1 name={}", "%01".repeat(128)));
@@ -34,7 +39,7 @@ fn clients_that_ask_and_never_read_fill_no_memory() {
     let waits = bystander.finish("clients that do not read");
     let left = status(&mut watcher, "connections");
     println!("{left} connections are left");
-    let counted = || node.reached("max_unread") + node.reached("max_unread_total");
+    let counted = || node.reached("max_output_buffer") + node.reached("max_output_buffer_total");
     // Each that has been cut off is counted, once.
     let begin = Instant::now();
     while READERS as u64 + 1 - status(&mut watcher, "connections") != counted() {
@@ -80,7 +85,7 @@ fn a_thousand_clients_that_flood_and_never_read_leave_time_for_others() {
 /// Goal: the same for what nobody asked for in that moment: grants to those who wait.
 #[test]
 fn clients_that_wait_and_never_read_their_grants_fill_no_memory() {
-    let node = Node::ephemeral(&["--max-unread-total", "8MiB"]);
+    let node = Node::ephemeral(&["--max-output-buffer-total", "8MiB"]);
     let mut holder = node.connect();
     let pad = "k".repeat(480);
     let (clients, keys) = (100, 1000);

@@ -99,7 +99,7 @@ fn silent_connections_lose_their_places_where_a_secret_is_asked_for() {
         "--ephemeral",
         "--listen",
         "127.0.0.1:0",
-        "--hello-timeout",
+        "--handshake-timeout",
         "1",
     ]);
     command.env("FAIRLOCK_SECRET", "sesame");
@@ -116,19 +116,19 @@ fn silent_connections_lose_their_places_where_a_secret_is_asked_for() {
     until(&mut watcher, "S", |reply| reply.contains(" connections=2 "));
     println!("all were closed after {:?}", begin.elapsed());
     assert!(begin.elapsed() < LIMIT / 2);
-    assert_eq!(node.reached("hello_timeout"), 3000);
+    assert_eq!(node.reached("handshake_timeout"), 3000);
     let waits = bystander.finish("silent connections");
     assert!(waits.p99 < USEFUL);
     drop(silent);
     memory_goes_back(&node, "silent connections", before, most, 4 * MIB);
 }
 
-/// Goal: where no secret is asked for, connections that say nothing keep others out for `hello_timeout` at most, and nobody is
+/// Goal: where no secret is asked for, connections that say nothing keep others out for `handshake_timeout` at most, and nobody is
 /// closed who has spoken, or while there is room. Method: silence in every place that is left, and clients that come one after
 /// the other, again where they are turned away, as ours do.
 #[test]
 fn silent_connections_keep_nobody_out_where_no_secret_is_asked_for() {
-    let node = Node::watched(&["--max-connections", "500", "--hello-timeout", "1"]);
+    let node = Node::watched(&["--max-connections", "500", "--handshake-timeout", "1"]);
     let mut watcher = node.connect();
     watcher.hear_nothing();
     let bystander = Bystander::start(&node);
@@ -136,7 +136,7 @@ fn silent_connections_keep_nobody_out_where_no_secret_is_asked_for() {
     early.iter_mut().for_each(Peer::hear_nothing);
     let silent: Vec<TcpStream> = (0..488).map(|_| narrow(&node)).collect();
     while status(&mut watcher, "connections") < 500 {}
-    assert_eq!(node.reached("hello_timeout"), 0, "there was room");
+    assert_eq!(node.reached("handshake_timeout"), 0, "there was room");
     let begin = Instant::now();
     let mut turned_away = 0;
     let mut late: Vec<Peer> = Vec::new();
@@ -154,7 +154,7 @@ fn silent_connections_keep_nobody_out_where_no_secret_is_asked_for() {
         "fifty got in within {:?}; {turned_away} were told to come again",
         begin.elapsed()
     );
-    assert_eq!(node.reached("hello_timeout"), 50);
+    assert_eq!(node.reached("handshake_timeout"), 50);
     assert_eq!(node.reached("max_connections"), turned_away);
     early
         .iter_mut()

@@ -452,7 +452,7 @@ fn rule_4_9_max_hold_ends_the_renewals() {
 fn a_lock_that_is_left_held_is_not_touched_any_more() {
     let mut world = World::up(&["a:1"]);
     let grant = world.hold("k", 3_000, true);
-    world.session.leave_held(grant.lock);
+    world.session.detach(grant.lock);
     world.settle();
     assert!(idle(&mut world, 10 * S).is_empty());
     assert_eq!(world.lost, []);

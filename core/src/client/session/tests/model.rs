@@ -8,7 +8,7 @@ use std::collections::HashMap as Map;
 /// A client's connection as the server knows it.
 pub(super) type LineId = u64;
 
-const REATTACH_GRACE: Micros = 500 * MS;
+const RECONNECT_GRACE: Micros = 500 * MS;
 
 #[derive(Default)]
 pub(super) struct Model {
@@ -255,7 +255,7 @@ impl Model {
                     let reply = format!("A {text} {token} {}\n", spell(head.tag));
                     self.replies.push((line, reply));
                 }
-                None if now >= head.detached_at + REATTACH_GRACE => {
+                None if now >= head.detached_at + RECONNECT_GRACE => {
                     lock.queue.remove(0);
                 }
                 // The lock waits for it.
@@ -265,7 +265,7 @@ impl Model {
         let mut ended = Vec::new();
         lock.queue.retain(|waiter| {
             let late = waiter.until.is_some_and(|until| until <= now);
-            let gone = waiter.line.is_none() && now >= waiter.detached_at + REATTACH_GRACE;
+            let gone = waiter.line.is_none() && now >= waiter.detached_at + RECONNECT_GRACE;
             if late && let Some(line) = waiter.line {
                 ended.push((line, format!("T {text} {}\n", spell(waiter.tag))));
             }
