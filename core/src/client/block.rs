@@ -200,7 +200,7 @@ impl Instance {
             match check {
                 None => std::thread::park(),
                 Some((every, go_on)) => {
-                    std::thread::failover_wait_timeout(*every);
+                    std::thread::park_timeout(*every);
                     if !go_on() {
                         self.abandon(&started);
                         return Err(Error::cancelled());
