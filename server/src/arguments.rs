@@ -49,7 +49,7 @@ pub(crate) enum Command {
     #[command(after_help = ACQUIRE_HELP)]
     Acquire(Acquire),
     /// Let the lease of a held lock begin again
-    Keep(Keep),
+    Renew(Renew),
     /// Free a lock, also one that another client holds
     Release(Release),
     /// Show who waits for a key, in order
@@ -82,7 +82,7 @@ impl Command {
             | Command::Inspect(_)
             | Command::Locks(_)
             | Command::Acquire(_)
-            | Command::Keep(_)
+            | Command::Renew(_)
             | Command::Release(_)
             | Command::Waiters(_)
             | Command::Bench(_) => true,
@@ -124,7 +124,7 @@ had; 74 it was lost; 64 wrong arguments; 69 no server reached; 77 refused.";
 
 const ACQUIRE_HELP: &str = "\
 The token alone is printed on standard output. The lock is held until `fairlock release KEY TOKEN` or until the lease \
-ends; `fairlock keep KEY TOKEN` lets the lease begin again. Exit code 75 if the lock was not had.";
+ends; `fairlock renew KEY TOKEN` lets the lease begin again. Exit code 75 if the lock was not had.";
 
 const KEYS_HELP: &str = "\
 Keys are shown as they are typed, in quotes where a shell wants them. One with bytes that cannot be shown is spelled as on \
@@ -243,7 +243,7 @@ pub(crate) struct Acquire {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Keep {
+pub(crate) struct Renew {
     #[command(flatten)]
     pub(crate) connection: Connection,
     /// How long the lock lasts from now on, unless it would have lasted longer anyway
@@ -501,7 +501,7 @@ mod tests {
             ("run k --timeout 3 -- true", "; perhaps --wait"),
             ("run --ttl=3 k -- true", "; perhaps --lease"),
             ("acquire -n k", "; perhaps --no-wait"),
-            ("keep k 1 --ttl 3", "; perhaps --lease"),
+            ("renew k 1 --ttl 3", "; perhaps --lease"),
             (
                 "--servers a:1 status --json",
                 "; the options of a command stand behind it: fairlock status --servers …",

@@ -29,7 +29,10 @@ const COMMANDS: [(&[&str], &str); 6] = [
         "`fairlock run KEY -- COMMAND`, or `fairlock acquire KEY`",
     ),
     (&["unlock", "free"], "`fairlock release KEY TOKEN`"),
-    (&["renew", "refresh", "extend"], "`fairlock keep KEY TOKEN`"),
+    (
+        &["renew", "refresh", "extend"],
+        "`fairlock renew KEY TOKEN`",
+    ),
     (&["list", "ls"], "`fairlock locks`"),
     (&["get", "show"], "`fairlock inspect KEY`"),
     (&["server", "start"], "`fairlock serve`"),

@@ -58,7 +58,7 @@ fn execute(command: Command) -> Result<u8, Failure> {
         Command::Inspect(arguments) => commands::inspect(&arguments),
         Command::Locks(arguments) => commands::locks(&arguments),
         Command::Acquire(arguments) => commands::acquire(&arguments),
-        Command::Keep(arguments) => commands::keep(&arguments),
+        Command::Renew(arguments) => commands::renew(&arguments),
         Command::Release(arguments) => commands::release(&arguments),
         Command::Waiters(arguments) => commands::waiters(&arguments),
         Command::Bench(arguments) => bench::bench(&arguments),

@@ -3,12 +3,12 @@
 
 mod acquire;
 mod json;
-mod keep_release;
 mod look;
+mod renew_release;
 mod status;
 
 pub(crate) use acquire::acquire;
 pub(crate) use json::{Key, seconds, text};
-pub(crate) use keep_release::{keep, release};
 pub(crate) use look::{inspect, locks, waiters};
+pub(crate) use renew_release::{release, renew};
 pub(crate) use status::status;

@@ -52,7 +52,7 @@ fn wrong_arguments_are_refused_with_a_sentence_that_names_them() {
     for time in times.into_iter().chain(["0", "0.0"]) {
         wrong(&["acquire", "--lease", time, "k"], "--lease");
         wrong(&["run", "--lease", time, "k", "--", "true"], "--lease");
-        wrong(&["keep", "--lease", time, "k", "1"], "--lease");
+        wrong(&["renew", "--lease", time, "k", "1"], "--lease");
     }
     for time in times.into_iter().chain(["0.0", "00"]) {
         wrong(&["acquire", "--wait", time, "k"], "--wait");
@@ -76,7 +76,7 @@ fn wrong_arguments_are_refused_with_a_sentence_that_names_them() {
         "99999999999999999999999",
     ] {
         wrong(&["release", "k", token], "TOKEN");
-        wrong(&["keep", "k", token], "TOKEN");
+        wrong(&["renew", "k", token], "TOKEN");
     }
     wrong(&["release", "k"], "TOKEN");
     wrong(&["release"], "KEY");

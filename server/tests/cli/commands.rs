@@ -21,7 +21,7 @@ fn acquire_keep_and_release() {
     );
     assert_eq!(server.state("order:42"), (true, 0));
 
-    let kept = server.does(&["keep", "--lease", "100", "order:42", &token]);
+    let kept = server.does(&["renew", "--lease", "100", "order:42", &token]);
     assert_eq!(
         (kept.code, kept.out.as_str(), kept.err.as_str()),
         (0, "", "")
@@ -40,7 +40,7 @@ fn acquire_keep_and_release() {
     );
     assert_eq!(server.state("order:42"), (false, 0));
 
-    for command in ["release", "keep"] {
+    for command in ["release", "renew"] {
         let stale = server.does(&[command, "order:42", &token]);
         assert_eq!(stale.code, 74, "{stale:?}");
         assert!(
@@ -342,7 +342,7 @@ fn without_a_server_every_command_says_so() {
         &["waiters", "k"],
         &["locks"],
         &["status"],
-        &["keep", "k", "1"],
+        &["renew", "k", "1"],
         &["release", "k", "1"],
         &["bench"],
         &["run", "k", "--", "true"],

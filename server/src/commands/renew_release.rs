@@ -1,14 +1,14 @@
-//! `fairlock keep` and `fairlock release`: say nothing if it went well, as a script likes it.
+//! `fairlock renew` and `fairlock release`: say nothing if it went well, as a script likes it.
 
 use super::look::tell_of_spelling;
-use crate::arguments::{Keep, Release};
+use crate::arguments::{Release, Renew};
 use crate::exit::{self, Failure};
 use crate::text;
 use crate::values::Key;
 use fairlock::{Client, Token};
 
 /// Lets the lease of a lock begin again.
-pub(crate) fn keep(arguments: &Keep) -> Result<u8, Failure> {
+pub(crate) fn renew(arguments: &Renew) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let held = client
         .keep(arguments.key.bytes(), arguments.token, arguments.lease)
