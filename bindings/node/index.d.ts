@@ -279,7 +279,6 @@ export interface ServerOptions {
   failoverWaitTimeoutMs?: number
   failoverGraceMs?: number
   syncStandbys?: number
-  syncStrict?: boolean
   drainTimeoutMs?: number
   /** `'auto'`, `'off'` or a number of microseconds. */
   spin?: 'auto' | 'off' | number

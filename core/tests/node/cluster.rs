@@ -516,23 +516,16 @@ fn a_grant_that_waits_for_a_standby_is_known_there_when_the_client_hears_of_it()
 }
 
 #[test]
-fn without_enough_standbys_a_node_goes_on_or_refuses_as_it_was_told() {
-    for (strict, start) in [(false, "A k "), (true, "E A k unavailable ")] {
-        let mut cluster = Cluster::planned(2);
-        cluster.bring_up(0, |settings| {
-            waits_for_one(settings);
-            settings.sync_strict = strict;
-        });
-        cluster.wait_for(0, "role=active");
-        let mut client = named(cluster.addresses[0], 'a');
-        let reply = client.ask("A k 30 5 #1");
-        assert!(reply.starts_with(start), "{reply}");
-        let held = client.ask("I k");
-        assert_eq!(held.starts_with("I k held"), !strict, "{held}");
-        cluster.bring_up(1, waits_for_one);
-        cluster.settle(0);
-        token(&client.ask("A other 30 5 #2"));
-    }
+fn grants_without_enough_standbys() {
+    let mut cluster = Cluster::planned(2);
+    cluster.bring_up(0, waits_for_one);
+    cluster.wait_for(0, "role=active");
+    let mut client = named(cluster.addresses[0], 'a');
+    token(&client.ask("A k 30 5 #1"));
+    assert!(client.ask("I k").starts_with("I k held"));
+    cluster.bring_up(1, waits_for_one);
+    cluster.settle(0);
+    token(&client.ask("A other 30 5 #2"));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Replies to acquires that wait until the grant is on disk (`journal_sync`), and then until enough standbys
 //! have it (`sync_standbys`).
 //!
-//! A standby that takes longer than `failure_timeout` does not count until it has caught up. With too
-//! few that count the node goes on and says so, or with `sync_strict` takes the grant back.
+//! A standby that lags by more than `failure_timeout` is ignored until it catches up. With too few
+//! standbys, the node logs a warning and replies anyway.
 
 use super::{Cluster, Node, Stance};
 use crate::cluster::HeldGrant;
@@ -137,25 +137,11 @@ impl Node {
     /// Fewer standbys than there should be have the grant.
     fn without_standbys(&mut self, now: Time, grant: &HeldGrant) {
         let wanted = self.settings.sync_standbys;
-        let strict = self.settings.sync_strict;
-        let outcome = if strict {
-            "they are refused"
-        } else {
-            "the node goes on"
-        };
         now_and_then!(
             warn,
-            "fewer than {wanted} standbys have the latest grants (sync_standbys); {outcome}"
+            "fewer than {wanted} standbys have the latest grants (sync_standbys); the node goes on"
         );
-        if !strict {
-            return self.tell_of_grant(now, grant);
-        }
-        self.engine
-            .release(now, grant.key.as_ref(), grant.grant.token);
-        self.refuse_grant(
-            grant,
-            "too few standbys have the grant (sync_standbys), so it was taken back",
-        );
+        self.tell_of_grant(now, grant);
     }
 
     /// Answers the request; the lease begins now.

@@ -176,9 +176,6 @@ impl Settings {
             let expected = format!("this cluster has only {most} other nodes");
             return Err(self.wrong("sync_standbys", expected));
         }
-        if self.sync_strict && self.sync_standbys == 0 {
-            return Err(self.wrong("sync_strict", "needs `sync_standbys`"));
-        }
         let public = self.advertise.as_deref().unwrap_or_default();
         let line = crate::node::cluster::greeting(&members, public, self.peer_secret());
         if line.len() > limits::LINE_BYTES {
@@ -192,13 +189,8 @@ impl Settings {
         if self.node.is_some() {
             return Err(self.wrong("node", "`peers` is missing: the list that this node is in"));
         }
-        if self.sync_standbys > 0 || self.sync_strict {
-            let name = if self.sync_strict {
-                "sync_strict"
-            } else {
-                "sync_standbys"
-            };
-            return Err(self.wrong(name, "needs `peers`"));
+        if self.sync_standbys > 0 {
+            return Err(self.wrong("sync_standbys", "needs `peers`"));
         }
         Ok(())
     }

@@ -209,8 +209,6 @@ settings! {
     failover_grace: Duration = Duration::from_secs(2),
     /// How many standbys have to have a grant before the client is told of it.
     sync_standbys: u32 = 0,
-    /// Refuse grants that fewer standbys than `sync_standbys` have, instead of going on with a warning.
-    sync_strict: bool = false,
     /// How long an orderly stop may take.
     drain_timeout: Duration = Duration::from_secs(2),
     /// How long the node looks for the next request before it sleeps: `auto`, `off`, or microseconds.

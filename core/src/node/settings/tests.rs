@@ -149,7 +149,7 @@ type Spoil = fn(&mut Settings);
 
 #[test]
 fn a_cluster_that_cannot_be_names_the_setting_and_the_reason() {
-    let cases: [(&str, &str, Spoil); 12] = [
+    let cases: [(&str, &str, Spoil); 11] = [
         ("node", "none of `peers`", |s| s.node = Some("d:1".into())),
         ("node", "which of `peers`", |s| s.node = None),
         ("node", "`peers` is missing", |s| s.peers = None),
@@ -164,7 +164,6 @@ fn a_cluster_that_cannot_be_names_the_setting_and_the_reason() {
             s.peers = Some(all.join(","));
         }),
         ("sync_standbys", "only 2 other", |s| s.sync_standbys = 3),
-        ("sync_strict", "needs", |s| s.sync_strict = true),
         ("failure_timeout", "three times", |s| {
             s.heartbeat = Duration::from_millis(400)
         }),
