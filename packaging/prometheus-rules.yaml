@@ -49,7 +49,7 @@ groups:
           summary: fairlock on {{ $labels.instance }} is neither active nor a complete standby
           description: '`/readyz` of the node says why.'
       - alert: FairlockNothingCouldTakeOver
-        expr: sum by (job) (fairlock_peer_complete and on (job, instance) fairlock_role{role="active"} == 1) < 1
+        expr: sum by (job) (fairlock_peer_synced and on (job, instance) fairlock_role{role="active"} == 1) < 1
         for: 1m
         labels:
           severity: critical
@@ -57,7 +57,7 @@ groups:
           summary: No standby of fairlock has a complete copy
           description: If the active node ends now, its locks and queues are lost.
       - alert: FairlockStandbyLags
-        expr: fairlock_replication_lag_changes > 100000
+        expr: fairlock_replication_lag_records > 100000
         for: 1m
         labels:
           severity: warning
@@ -101,7 +101,7 @@ groups:
           summary: One in a hundred locks comes only after {{ $value | humanizeDuration }}
           description: Too much is done under too few keys, or holders are slow (fairlock_hold_seconds_bucket).
       - alert: FairlockHandOversSlow
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(fairlock_hand_over_seconds_bucket[5m]))) > 0.01
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(fairlock_handover_seconds_bucket[5m]))) > 0.01
         for: 10m
         labels:
           severity: warning
@@ -121,12 +121,12 @@ groups:
     rules:
       - alert: FairlockJournalFails
         # A node that is to keep nothing has no failures.
-        expr: increase(fairlock_journal_failures_total[5m]) > 0
+        expr: increase(fairlock_journal_errors_total[5m]) > 0
         labels:
           severity: warning
         annotations:
           summary: fairlock on {{ $labels.instance }} cannot write its journal
-          description: The disk is full or broken. Locks are granted as ever, but while `fairlock_state_kept` is 0 a restart frees them.
+          description: The disk is full or broken. Locks are granted as ever, but while `fairlock_journal_healthy` is 0 a restart frees them.
       - alert: FairlockLimitReached
         # These two are how the ends of silent clients look, and no lack of anything.
         expr: increase(fairlock_limits_reached_total{limit!~"handshake_timeout|idle_timeout"}[5m]) > 0
@@ -154,7 +154,7 @@ groups:
   - name: fairlock-doors
     rules:
       - alert: FairlockWrongSecrets
-        expr: rate(fairlock_connections_cut_off_total{reason="not_admitted"}[5m]) > 0.2
+        expr: rate(fairlock_connections_dropped_total{reason="auth_failed"}[5m]) > 0.2
         for: 5m
         labels:
           severity: warning
@@ -162,7 +162,7 @@ groups:
           summary: Somebody says wrong secrets to {{ $labels.instance }}, {{ $value | humanize }} times a second
           description: A client with an old secret, or somebody who guesses. Peers with a wrong cluster secret count too.
       - alert: FairlockWrongAdminSecrets
-        expr: rate(fairlock_admin_refused_total[5m]) > 0.2
+        expr: rate(fairlock_admin_auth_failures_total[5m]) > 0.2
         for: 5m
         labels:
           severity: warning
@@ -170,7 +170,7 @@ groups:
           summary: Somebody says wrong secrets to the admin page of {{ $labels.instance }}, {{ $value | humanize }} times a second
           description: A scraper with an old secret, or somebody who guesses. The log names the address.
       - alert: FairlockHandshakesFail
-        expr: sum by (job, instance) (rate(fairlock_connections_cut_off_total{reason=~"not_secured|handshake"}[5m])) > 0.2
+        expr: sum by (job, instance) (rate(fairlock_connections_dropped_total{reason=~"tls_error|max_handshakes"}[5m])) > 0.2
         for: 5m
         labels:
           severity: warning
@@ -178,7 +178,7 @@ groups:
           summary: TLS handshakes with {{ $labels.instance }} fail, {{ $value | humanize }} times a second
           description: The log names addresses and reasons; an expired certificate, a client without TLS, or a flood.
       - alert: FairlockDenied
-        expr: rate(fairlock_refusals_total{code="denied"}[5m]) > 1
+        expr: rate(fairlock_request_errors_total{code="denied"}[5m]) > 1
         for: 5m
         labels:
           severity: warning

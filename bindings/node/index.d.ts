@@ -271,7 +271,7 @@ export interface ServerOptions {
   node?: string
   clusterSecret?: string
   clusterSecretFile?: string
-  heartbeatMs?: number
+  heartbeatIntervalMs?: number
   failureTimeoutMs?: number
   discoveryTimeoutMs?: number
   preempt?: boolean
@@ -281,7 +281,7 @@ export interface ServerOptions {
   syncStandbys?: number
   drainTimeoutMs?: number
   /** `'auto'`, `'off'` or a number of microseconds. */
-  spin?: 'auto' | 'off' | number
+  busyPoll?: 'auto' | 'off' | number
 }
 
 /** A node inside this process, for tests and for programs that bring their own. It keeps the process alive until it is stopped. */

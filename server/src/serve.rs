@@ -49,7 +49,7 @@ async fn run(settings: Settings) -> Result<u8, Failure> {
         tokio::select! {
             _ = hangup.recv() => server.reload(),
             _ = stop.next() => break,
-            () = server.ended() => break,
+            () = server.stopped() => break,
         }
     }
     notify::stopping();

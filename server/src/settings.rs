@@ -134,7 +134,7 @@ fn argument(setting: &Setting, defaults: &Settings) -> Arg {
         SettingKind::Number => argument.value_name("N"),
         SettingKind::Seconds => argument.value_name("SECONDS"),
         SettingKind::Bytes => argument.value_name("BYTES"),
-        SettingKind::Spin => argument.value_name("auto|off|MICROSECONDS"),
+        SettingKind::BusyPoll => argument.value_name("auto|off|MICROSECONDS"),
         SettingKind::Secret => argument.value_name("SECRET"),
         SettingKind::Choice(words) => argument.value_name(words.join("|")),
     }
@@ -393,7 +393,7 @@ fn value_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, &'static
         SettingKind::Number => "a whole number, without quotes",
         SettingKind::Seconds => "a number of seconds, without quotes",
         SettingKind::Bytes => "a number of bytes, or text such as \"8MiB\"",
-        SettingKind::Spin => "\"auto\", \"off\" or a number of microseconds",
+        SettingKind::BusyPoll => "\"auto\", \"off\" or a number of microseconds",
         SettingKind::Choice(_) => "one of its words, in quotes",
     };
     let text = match (setting.kind, value) {
@@ -401,12 +401,12 @@ fn value_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, &'static
             text.to_string()
         }
         (
-            SettingKind::Bytes | SettingKind::Spin | SettingKind::Choice(_),
+            SettingKind::Bytes | SettingKind::BusyPoll | SettingKind::Choice(_),
             DeValue::String(text),
         ) => text.to_string(),
         (SettingKind::Flag, DeValue::Boolean(flag)) => flag.to_string(),
         (
-            SettingKind::Number | SettingKind::Seconds | SettingKind::Bytes | SettingKind::Spin,
+            SettingKind::Number | SettingKind::Seconds | SettingKind::Bytes | SettingKind::BusyPoll,
             DeValue::Integer(number),
         ) if number.radix() == 10 => number.as_str().to_owned(),
         (SettingKind::Seconds, DeValue::Float(number)) => number.as_str().to_owned(),

@@ -93,14 +93,14 @@ CASES = {
     "FairlockNotReady": ([on("fairlock_ready", "0x90")], [on("fairlock_ready", "1x90")]),
     "FairlockNothingCouldTakeOver": (
         # What a standby says of the active node does not count.
-        [active("1x90"), on("fairlock_peer_complete", "0x90", 'peer="b"'), active("0x90", "b")]
-        + [on("fairlock_peer_complete", "1x90", 'peer="a"', "b")],
-        [active("1x90"), on("fairlock_peer_complete", "0x90", 'peer="b"')]
-        + [on("fairlock_peer_complete", "1x90", 'peer="c"')],
+        [active("1x90"), on("fairlock_peer_synced", "0x90", 'peer="b"'), active("0x90", "b")]
+        + [on("fairlock_peer_synced", "1x90", 'peer="a"', "b")],
+        [active("1x90"), on("fairlock_peer_synced", "0x90", 'peer="b"')]
+        + [on("fairlock_peer_synced", "1x90", 'peer="c"')],
     ),
     "FairlockStandbyLags": (
-        [on("fairlock_replication_lag_changes", "200000x90", 'peer="b"')],
-        [on("fairlock_replication_lag_changes", "50x90", 'peer="b"')],
+        [on("fairlock_replication_lag_records", "200000x90", 'peer="b"')],
+        [on("fairlock_replication_lag_records", "50x90", 'peer="b"')],
     ),
     "FairlockRestarts": (
         [on("process_start_time_seconds", "1x19 2x19 3x19 4x40")],
@@ -137,25 +137,25 @@ CASES = {
         [on("process_open_fds", "50x90"), on("process_max_fds", "100x90")],
     ),
     "FairlockJournalFails": (
-        [on("fairlock_journal_failures_total", "0+1x90")],
-        [on("fairlock_journal_failures_total", "7x90")],
+        [on("fairlock_journal_errors_total", "0+1x90")],
+        [on("fairlock_journal_errors_total", "7x90")],
     ),
     "FairlockCannotAccept": ([on("fairlock_accept_pauses_total", "0+1x90")], [on("fairlock_accept_pauses_total", "7x90")]),
     "FairlockWrongSecrets": (
-        [on("fairlock_connections_cut_off_total", "0+30x90", 'reason="not_admitted"')],
-        [on("fairlock_connections_cut_off_total", "0+1x90", 'reason="not_admitted"')],
+        [on("fairlock_connections_dropped_total", "0+30x90", 'reason="auth_failed"')],
+        [on("fairlock_connections_dropped_total", "0+1x90", 'reason="auth_failed"')],
     ),
     "FairlockWrongAdminSecrets": (
-        [on("fairlock_admin_refused_total", "0+30x90")],
-        [on("fairlock_admin_refused_total", "0+1x90")],
+        [on("fairlock_admin_auth_failures_total", "0+30x90")],
+        [on("fairlock_admin_auth_failures_total", "0+1x90")],
     ),
     "FairlockHandshakesFail": (
-        [on("fairlock_connections_cut_off_total", "0+30x90", 'reason="handshake"')],
-        [on("fairlock_connections_cut_off_total", "0+30x90", 'reason="silent"')],
+        [on("fairlock_connections_dropped_total", "0+30x90", 'reason="max_handshakes"')],
+        [on("fairlock_connections_dropped_total", "0+30x90", 'reason="idle_timeout"')],
     ),
     "FairlockDenied": (
-        [on("fairlock_refusals_total", "0+60x90", 'code="denied"')],
-        [on("fairlock_refusals_total", "0+60x90", 'code="busy"')],
+        [on("fairlock_request_errors_total", "0+60x90", 'code="denied"')],
+        [on("fairlock_request_errors_total", "0+60x90", 'code="busy"')],
     ),
 }
 

@@ -115,7 +115,7 @@ fn text(setting: &Setting, name: &str, value: Value) -> std::result::Result<Stri
         (SettingKind::Seconds, Either3::B(number)) => {
             return Ok(milliseconds(name, number)?.as_secs_f64().to_string());
         }
-        (SettingKind::Number | SettingKind::Bytes | SettingKind::Spin, Either3::B(number)) => {
+        (SettingKind::Number | SettingKind::Bytes | SettingKind::BusyPoll, Either3::B(number)) => {
             return Ok(number.to_string());
         }
         (SettingKind::Flag, Either3::C(flag)) => return Ok(flag.to_string()),
@@ -124,13 +124,13 @@ fn text(setting: &Setting, name: &str, value: Value) -> std::result::Result<Stri
             | SettingKind::Path
             | SettingKind::Secret
             | SettingKind::Bytes
-            | SettingKind::Spin
+            | SettingKind::BusyPoll
             | SettingKind::Choice(_),
             Either3::A(text),
         ) => return Ok(text),
         (SettingKind::Seconds | SettingKind::Number, _) => "a number",
         (SettingKind::Flag, _) => "true or false",
-        (SettingKind::Bytes | SettingKind::Spin, _) => "a number or a string",
+        (SettingKind::Bytes | SettingKind::BusyPoll, _) => "a number or a string",
         (
             SettingKind::Text | SettingKind::Path | SettingKind::Secret | SettingKind::Choice(_),
             _,

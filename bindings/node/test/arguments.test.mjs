@@ -141,8 +141,8 @@ test('what nobody would look at is refused', async (t) => {
 
 test('bad settings of a server are rejected', async () => {
   const table = {
-    TypeError: [null, 1, 'listen', [], { listen: 1 }, { port: 1 }, { maxLeaseMs: '1' }, { maxKeys: '1' }, { insecure: 1 }, { spin: true }, { listen: {} }],
-    RangeError: [{ listen: 'x' }, { listen: '0.0.0.0:0' }, { maxLeaseMs: -1 }, { maxLeaseMs: NaN }, { maxKeys: 1.5 }, { maxKeys: 0 }, { spin: 'fast' },
+    TypeError: [null, 1, 'listen', [], { listen: 1 }, { port: 1 }, { maxLeaseMs: '1' }, { maxKeys: '1' }, { insecure: 1 }, { busyPoll: true }, { listen: {} }],
+    RangeError: [{ listen: 'x' }, { listen: '0.0.0.0:0' }, { maxLeaseMs: -1 }, { maxLeaseMs: NaN }, { maxKeys: 1.5 }, { maxKeys: 0 }, { busyPoll: 'fast' },
       { ephemeral: true, dataDir: '/tmp/x' }],
   }
   for (const [name, values] of Object.entries(table)) {

@@ -10,7 +10,7 @@ import native from '../lib/native.js'
 import { newKey, packageFolder } from './support.mjs'
 
 test('starts on a free port, serves, stops', async () => {
-  const server = await Server.start({ listen: '127.0.0.1:0', maxKeys: 10, spin: 'off', maxOutputBuffer: '1MiB' })
+  const server = await Server.start({ listen: '127.0.0.1:0', maxKeys: 10, busyPoll: 'off', maxOutputBuffer: '1MiB' })
   assert.match(server.address, /^127\.0\.0\.1:\d+$/)
   const client = new Client({ servers: server.address, connectTimeoutMs: 200 })
   assert.equal(await client.withLock(newKey(), () => 5), 5)

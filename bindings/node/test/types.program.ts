@@ -36,7 +36,7 @@ export async function everything (signal: AbortSignal): Promise<void> {
   await client.close()
   await client[Symbol.asyncDispose]()
 
-  const settings: ServerOptions = { listen: '127.0.0.1:0', maxLeaseMs: 1, spin: 'off' }
+  const settings: ServerOptions = { listen: '127.0.0.1:0', maxLeaseMs: 1, busyPoll: 'off' }
   const server = await Server.start(settings)
   const address: string = server.address
   server.unref().ref()

@@ -95,14 +95,14 @@ impl Limit {
             Limit::WaitersOfKey => "max_waiters_per_key",
             Limit::Waiters => "max_waiters",
             Limit::WaitingOfConnection => "max_waiting_per_connection",
-            Limit::ParkedBytes => "parked_bytes",
+            Limit::ParkedBytes => "pending_bytes",
             Limit::Connections => "max_connections",
             Limit::Unread => "max_output_buffer",
             Limit::UnreadInAll => "max_output_buffer_total",
             Limit::Handshakes => "max_handshakes",
             Limit::HandshakeTimeout => "handshake_timeout",
             Limit::IdleTimeout => "idle_timeout",
-            Limit::SecretChecks => "secret_checks",
+            Limit::SecretChecks => "auth_queue",
         }
     }
 
@@ -154,9 +154,9 @@ impl Outcome {
             Outcome::Ok => "ok",
             Outcome::TimedOut => "timeout",
             Outcome::Stale => "stale",
-            Outcome::None => "none",
-            Outcome::Moved => "moved",
-            Outcome::Refused => "refused",
+            Outcome::None => "not_found",
+            Outcome::Moved => "redirect",
+            Outcome::Refused => "error",
         }
     }
 }
@@ -165,7 +165,7 @@ impl Outcome {
 const OPERATIONS: [(Operation, &str); 10] = [
     (Operation::Acquire, "acquire"),
     (Operation::Release, "release"),
-    (Operation::Keep, "keep"),
+    (Operation::Keep, "renew"),
     (Operation::Cancel, "cancel"),
     (Operation::Inspect, "inspect"),
     (Operation::Waiters, "waiters"),
@@ -303,7 +303,7 @@ mod tests {
         });
         let answers: Vec<_> = counters.answers().collect();
         let expected = [
-            ("keep", Outcome::Refused, 1),
+            ("renew", Outcome::Refused, 1),
             ("unknown", Outcome::Refused, 1),
         ];
         assert_eq!(answers, expected);

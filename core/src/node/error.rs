@@ -23,7 +23,7 @@ pub enum ServerError {
     },
     /// What is to be listened on is a name that the system cannot find the address of, perhaps only for now.
     #[error("cannot find the address of {address} (`{setting}`): {source}")]
-    LookUp {
+    Resolve {
         /// The setting that names it.
         setting: &'static str,
         /// What was asked for.
@@ -108,7 +108,7 @@ pub enum ServerError {
     #[error(
         "no term is left after {last}; is the term file of another machine, or the clock wrong?"
     )]
-    TermsUsedUp {
+    TermsExhausted {
         /// The greatest term that the node knows of.
         last: u32,
     },

@@ -52,8 +52,8 @@ pub use counters::{Counters, Limit, Outcome};
 pub use error::ServerError;
 pub use server::{Server, ServerBuilder};
 pub use settings::{
-    Bytes, ClientAuth, JournalSync, LogFormat, LogLevel, Secret, Setting, SettingError,
-    SettingKind, Settings, Spin,
+    BusyPoll, Bytes, ClientAuth, JournalSync, LogFormat, LogLevel, Secret, Setting, SettingError,
+    SettingKind, Settings,
 };
 pub use users::hash_secret;
 pub use view::{

@@ -100,7 +100,8 @@ impl Prepared {
         if wall == Wall::Absurd {
             tracing::warn!("the wall clock is beyond 2090 and does not count for terms");
         }
-        let next = term::next_term(known, wall).ok_or(ServerError::TermsUsedUp { last: known })?;
+        let next =
+            term::next_term(known, wall).ok_or(ServerError::TermsExhausted { last: known })?;
         // With peers, whether it opens a term at all is decided later.
         let term = if members.is_some() { known } else { next };
         match &data_dir {

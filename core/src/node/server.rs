@@ -108,7 +108,7 @@ impl Server {
     }
 
     /// Waits until the node has ended, which without [`Server::stop`] takes a bug. Can be cancelled and called again.
-    pub async fn ended(&mut self) {
+    pub async fn stopped(&mut self) {
         // An error means that the sender is gone, so the thread is ending too.
         let _ = (&mut self.ended).await;
     }
@@ -121,7 +121,7 @@ impl Server {
     pub async fn stop(mut self) -> Result<(), ServerError> {
         self.leave_to_parent()?;
         self.tell_to_stop(End::Orderly);
-        self.ended().await;
+        self.stopped().await;
         self.join()
     }
 

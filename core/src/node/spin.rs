@@ -6,7 +6,7 @@
 //! requests have to come thick and fast before it begins, the looks that found something have to
 //! outweigh those that did not, and after each failure it rests for longer.
 
-use super::settings::Spin;
+use super::settings::BusyPoll;
 use super::state::{Shared, now};
 use crate::engine::Time;
 use std::future::poll_fn;
@@ -57,11 +57,11 @@ pub(crate) struct Spinner {
 
 impl Spinner {
     /// As the setting says; `None` where it says never.
-    pub(crate) fn new(setting: Spin) -> Option<Spinner> {
+    pub(crate) fn new(setting: BusyPoll) -> Option<Spinner> {
         let (look, adaptive) = match setting {
-            Spin::Off | Spin::Micros(0) => return None,
-            Spin::Auto => (LOOK, true),
-            Spin::Micros(micros) => (u64::from(micros), false),
+            BusyPoll::Off | BusyPoll::Micros(0) => return None,
+            BusyPoll::Auto => (LOOK, true),
+            BusyPoll::Micros(micros) => (u64::from(micros), false),
         };
         Some(Spinner {
             look,
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     fn auto() -> Spinner {
-        Spinner::new(Spin::Auto).expect("auto may look")
+        Spinner::new(BusyPoll::Auto).expect("auto may look")
     }
 
     /// Requests at this distance; returns when the last one came.
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn off_is_off() {
-        assert!(Spinner::new(Spin::Off).is_none());
-        assert!(Spinner::new(Spin::Micros(0)).is_none());
+        assert!(Spinner::new(BusyPoll::Off).is_none());
+        assert!(Spinner::new(BusyPoll::Micros(0)).is_none());
     }
 }

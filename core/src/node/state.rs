@@ -148,7 +148,7 @@ impl Node {
         );
         let opening = Entrants::new(settings.max_handshakes);
         let unread = Unread::new(&settings);
-        let spinner = Spinner::new(settings.spin);
+        let spinner = Spinner::new(settings.busy_poll);
         let holds_back = settings.sync_standbys > 0 || settings.journal_sync == JournalSync::Batch;
         Node {
             engine,

@@ -41,7 +41,7 @@ impl Drop for File {
 
 fn user(name: &str, keys: &str, rights: &str) -> String {
     format!(
-        "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\nkeys = [{keys}]\nrights = [{rights}]\n"
+        "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\nkey_prefixes = [{keys}]\npermissions = [{rights}]\n"
     )
 }
 
@@ -197,7 +197,7 @@ fn a_list_has_only_the_rows_that_its_reader_may_see() {
 #[test]
 fn what_comes_behind_a_hello_waits_for_its_check_and_ends_with_it() {
     let hash = hash_secret(b"of-h").expect("random numbers");
-    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkeys = [\"\"]\n");
+    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
     let file = File::new(
         "behind",
         &(text + &user("root", "\"\"", "\"inspect\", \"lock\"")),
@@ -237,7 +237,7 @@ fn what_comes_behind_a_hello_waits_for_its_check_and_ends_with_it() {
 #[test]
 fn a_flood_of_hellos_is_bounded_and_leaves_the_others_alone() {
     let hash = hash_secret(b"of-h").expect("random numbers");
-    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkeys = [\"\"]\n");
+    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
     let file = File::new("flood", &(text + &user("root", "\"\"", "\"lock\"")));
     let server = file.server(None);
     let known = |begun: Instant| {

@@ -140,7 +140,7 @@ impl Numbers {
             u64::from(self.node.not_ready.is_none()),
         )?;
         to.gauge(
-            "fairlock_state_kept",
+            "fairlock_journal_healthy",
             "1 if a restart would find the present locks on the disk: they are to be kept, and can be written.",
             u64::from(self.node.keeps_state),
         )?;
@@ -178,7 +178,7 @@ impl Numbers {
                 stats.detached,
             ),
             (
-                "fairlock_requests_kept_back",
+                "fairlock_requests_pending",
                 "Requests that are parked: they wait for a node to become active.",
                 self.node.parked,
             ),
@@ -188,7 +188,7 @@ impl Numbers {
                 self.node.connections,
             ),
             (
-                "fairlock_attempts_remembered",
+                "fairlock_dedup_entries",
                 "Requests that are over and whose late copies would be recognised.",
                 stats.attempts_remembered,
             ),
@@ -221,7 +221,7 @@ impl Numbers {
             }),
         )?;
         to.counters(
-            "fairlock_refusals",
+            "fairlock_request_errors",
             "Requests that were refused, by the code of the refusal.",
             counters
                 .refusals()
@@ -241,7 +241,7 @@ impl Numbers {
                 stats.granted,
             ),
             (
-                "fairlock_hand_overs",
+                "fairlock_handovers",
                 "Locks that this node granted to a request that had waited.",
                 stats.handed_over,
             ),
@@ -261,27 +261,27 @@ impl Numbers {
                 stats.undelivered,
             ),
             (
-                "fairlock_late_copies_dropped",
+                "fairlock_stale_retries_dropped",
                 "Late copies of requests that had gone on or were over.",
                 stats.dropped,
             ),
             (
-                "fairlock_attempts_forgotten",
+                "fairlock_dedup_evictions",
                 "Requests that were forgotten before their time, because there were too many to remember.",
                 stats.attempts_forgotten,
             ),
             (
-                "fairlock_requests_parked",
+                "fairlock_requests_deferred",
                 "Requests that were parked until a node became active.",
                 counters.parked,
             ),
             (
-                "fairlock_requests_moved",
+                "fairlock_redirects",
                 "Requests that were sent to the active node.",
                 counters.moved,
             ),
             (
-                "fairlock_journal_failures",
+                "fairlock_journal_errors",
                 "How often the journal could not be written.",
                 counters.journal_failures,
             ),
@@ -314,25 +314,25 @@ impl Numbers {
             counters.accept_paused,
         )?;
         to.counter(
-            "fairlock_admin_refused",
+            "fairlock_admin_auth_failures",
             "Requests to the admin page with a wrong secret.",
             self.refused,
         )?;
         let cut_off = [
             (
-                "unread",
+                "slow_consumer",
                 counters.limit(Limit::Unread) + counters.limit(Limit::UnreadInAll),
             ),
-            ("silent", counters.limit(Limit::IdleTimeout)),
-            ("no_hello", counters.limit(Limit::HandshakeTimeout)),
-            ("too_long", counters.too_long),
-            ("not_admitted", counters.not_admitted),
-            ("user_gone", counters.users_gone),
-            ("not_secured", counters.not_secured),
-            ("handshake", counters.limit(Limit::Handshakes)),
+            ("idle_timeout", counters.limit(Limit::IdleTimeout)),
+            ("handshake_timeout", counters.limit(Limit::HandshakeTimeout)),
+            ("line_too_long", counters.too_long),
+            ("auth_failed", counters.not_admitted),
+            ("credentials_revoked", counters.users_gone),
+            ("tls_error", counters.not_secured),
+            ("max_handshakes", counters.limit(Limit::Handshakes)),
         ];
         to.counters(
-            "fairlock_connections_cut_off",
+            "fairlock_connections_dropped",
             "Connections that the node ended, by what their client had done or left undone.",
             cut_off.map(|(reason, count)| ([("reason", reason)], count)),
         )
@@ -352,7 +352,7 @@ impl Numbers {
             6..=36,
         )?;
         to.histogram(
-            "fairlock_hand_over",
+            "fairlock_handover",
             "From what freed a lock, as the node read or noticed it, until the grant to the next in line had been given to its socket.",
             &self.node.counters.hand_over,
             1..=22,
@@ -367,12 +367,12 @@ impl Numbers {
             peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.lives))),
         )?;
         to.gauges(
-            "fairlock_peer_complete",
+            "fairlock_peer_synced",
             "Whether another node of the cluster has a complete copy, or is the original.",
             peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.complete))),
         )?;
         to.gauges(
-            "fairlock_replication_lag_changes",
+            "fairlock_replication_lag_records",
             "On the active node: how many changes a standby has not confirmed yet.",
             peers().filter_map(|peer| Some(([("peer", &*peer.address)], peer.lag?))),
         )

@@ -41,7 +41,7 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
     let missing = file("missing");
     let a_folder = folder.path().to_str().expect("text").to_owned();
 
-    let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkeys = [\"\"]\n";
+    let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"\"]\n";
     let b = good.replace("\"a\"", "\"b\"");
     let users = |name: &str, text: &str| folder.write(name, text);
     let users_toml = users("users-toml", "[[user]]\nname = \"a\nsecret = \"sesame\"\n");
@@ -50,7 +50,7 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         "[[user]]\nname = \"a\"\nsecret = sesame\n",
     );
     let users_key = users("users-key", &format!("{good}right = [\"lock\"]\n"));
-    let users_right = users("users-right", &format!("{good}rights = [\"lok\"]\n"));
+    let users_right = users("users-right", &format!("{good}permissions = [\"lok\"]\n"));
     let users_name = users("users-name", &format!("{good}\n{good}"));
     let users_secret = users("users-secret", &format!("{good}\n{b}"));
     let users_hash = users(

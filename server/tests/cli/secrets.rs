@@ -57,8 +57,8 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
     shown.add("hash-secret", hash.as_str());
     let users = |secret: &str| {
         format!(
-            "[[user]]\nname = \"plain\"\nsecret = \"{secret}\"\nkeys = [\"k\"]\n\
-             [[user]]\nname = \"hashed\"\n{hash}keys = [\"\"]\nrights = [\"inspect\"]\n"
+            "[[user]]\nname = \"plain\"\nsecret = \"{secret}\"\nkey_prefixes = [\"k\"]\n\
+             [[user]]\nname = \"hashed\"\n{hash}key_prefixes = [\"\"]\npermissions = [\"inspect\"]\n"
         )
     };
     let users_file = folder.write("users.toml", &users("needle-plain"));

@@ -27,7 +27,9 @@ fn block(chapter: &str, kind: &str) -> &'static str {
 }
 
 fn user(name: &str, secret: &str, keys: &str, rights: &str) -> String {
-    format!("[[user]]\nname = \"{name}\"\n{secret}\nkeys = [{keys}]\nrights = [{rights}]\n")
+    format!(
+        "[[user]]\nname = \"{name}\"\n{secret}\nkey_prefixes = [{keys}]\npermissions = [{rights}]\n"
+    )
 }
 
 fn hash(secret: &str) -> Outcome {

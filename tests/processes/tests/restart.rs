@@ -312,13 +312,16 @@ fn a_full_disk_is_survived_said_and_never_lied_about() {
     let said = fs::read_to_string(&log).expect("it was made");
     assert_eq!(said.matches("cannot write journal").count(), 1, "{said}");
     let metrics = look(&admin, "/metrics");
-    assert!(metrics.contains("\nfairlock_state_kept 0\n"), "{metrics}");
     assert!(
-        metrics.contains("\nfairlock_journal_failures_total "),
+        metrics.contains("\nfairlock_journal_healthy 0\n"),
         "{metrics}"
     );
     assert!(
-        !metrics.contains("\nfairlock_journal_failures_total 0\n"),
+        metrics.contains("\nfairlock_journal_errors_total "),
+        "{metrics}"
+    );
+    assert!(
+        !metrics.contains("\nfairlock_journal_errors_total 0\n"),
         "{metrics}"
     );
     let ready = look(&admin, "/readyz");
@@ -342,7 +345,7 @@ fn a_full_disk_is_survived_said_and_never_lied_about() {
         assert!(begin.elapsed() < LIMIT, "it is not tried again");
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert!(look(&admin, "/metrics").contains("\nfairlock_state_kept 1\n"));
+    assert!(look(&admin, "/metrics").contains("\nfairlock_journal_healthy 1\n"));
     assert!(look(&admin, "/readyz").ends_with("ready: active\n"));
     let last = peer.acquire("A last 600 5");
     node.kill();

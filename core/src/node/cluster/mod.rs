@@ -134,7 +134,7 @@ impl Cluster {
     ) -> Option<Cluster> {
         let members = members?;
         let timing = Timing {
-            heartbeat: millis(settings.heartbeat),
+            heartbeat: millis(settings.heartbeat_interval),
             failure_timeout: millis(settings.failure_timeout),
             discovery_timeout: millis(settings.discovery_timeout),
             preempt_delay: millis(settings.preempt_delay),
@@ -190,7 +190,7 @@ impl Cluster {
             secret: secret.cloned(),
             connector: connector.map(Arc::new),
             times: LinkTimes {
-                retry: settings.heartbeat,
+                retry: settings.heartbeat_interval,
                 limit: settings.failure_timeout,
             },
             looked: now.time,

@@ -128,7 +128,7 @@ fn look_up(setting: &'static str, address: &str) -> Result<Vec<SocketAddr>, Serv
             false => Ok(found),
         }
     });
-    found.map_err(|source| ServerError::LookUp {
+    found.map_err(|source| ServerError::Resolve {
         setting,
         address: address.to_owned(),
         source,

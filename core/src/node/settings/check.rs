@@ -1,7 +1,7 @@
 //! Which settings cannot be used, by themselves or beside the others, and what follows from those that can.
 //! Looks at no file and asks for no name.
 
-use super::values::{ClientAuth, JournalSync, Secret, Spin};
+use super::values::{BusyPoll, ClientAuth, JournalSync, Secret};
 use super::{SettingError, Settings};
 use crate::cluster::{Members, MembersError};
 use crate::protocol::limits;
@@ -106,10 +106,10 @@ impl Settings {
                 "must be at least `max_output_buffer`, and at most 1048576GiB",
             ));
         }
-        if let Spin::Micros(micros) = self.spin
+        if let BusyPoll::Micros(micros) = self.busy_poll
             && micros > 1_000_000
         {
-            return Err(self.wrong("spin", "must be at most 1000000 microseconds"));
+            return Err(self.wrong("busy_poll", "must be at most 1000000 microseconds"));
         }
         self.check_cluster()?;
         self.check_tls()?;
@@ -119,7 +119,7 @@ impl Settings {
     /// What concerns peers.
     fn check_cluster(&self) -> Result<(), SettingError> {
         for (name, value, least, most) in [
-            ("heartbeat", self.heartbeat, 10, 60_000),
+            ("heartbeat_interval", self.heartbeat_interval, 10, 60_000),
             ("failure_timeout", self.failure_timeout, 50, 600_000),
             ("discovery_timeout", self.discovery_timeout, 50, 600_000),
             ("preempt_delay", self.preempt_delay, 0, 300_000),
@@ -140,10 +140,10 @@ impl Settings {
                 return Err(self.wrong(name, range));
             }
         }
-        if self.failure_timeout < self.heartbeat * 3 {
+        if self.failure_timeout < self.heartbeat_interval * 3 {
             return Err(self.wrong(
                 "failure_timeout",
-                "must be at least three times `heartbeat`",
+                "must be at least three times `heartbeat_interval`",
             ));
         }
         if let Some(secret) = &self.cluster_secret {

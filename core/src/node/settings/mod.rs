@@ -12,7 +12,7 @@ mod tests;
 mod values;
 
 pub(crate) use check::check_secret;
-pub use values::{Bytes, ClientAuth, JournalSync, LogFormat, LogLevel, Secret, Spin};
+pub use values::{BusyPoll, Bytes, ClientAuth, JournalSync, LogFormat, LogLevel, Secret};
 
 use crate::protocol::limits;
 use std::fmt;
@@ -49,7 +49,7 @@ pub enum SettingKind {
     /// Text that must not be an argument, because every process of the machine can read arguments.
     Secret,
     /// `auto`, `off` or a number of microseconds.
-    Spin,
+    BusyPoll,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
@@ -194,7 +194,7 @@ settings! {
     /// A file that holds the cluster secret; a line end after it does not count.
     cluster_secret_file: Option<PathBuf> = None,
     /// How often nodes speak to each other when nothing happens.
-    heartbeat: Duration = Duration::from_millis(250),
+    heartbeat_interval: Duration = Duration::from_millis(250),
     /// How long a node may be silent before the others count it as dead.
     failure_timeout: Duration = Duration::from_secs(1),
     /// How long a node that starts waits for those that do not answer.
@@ -212,7 +212,7 @@ settings! {
     /// How long an orderly stop may take.
     drain_timeout: Duration = Duration::from_secs(2),
     /// How long the node looks for the next request before it sleeps: `auto`, `off`, or microseconds.
-    spin: Spin = Spin::Auto,
+    busy_poll: BusyPoll = BusyPoll::Auto,
     /// How the log on standard error is written: `text` for people, or `json`, an object a line. A node inside another program logs as that program does.
     log_format: LogFormat = LogFormat::Text,
     /// What is logged: `error`, `warn` or `info`, which is all there is.

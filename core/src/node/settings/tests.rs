@@ -58,7 +58,7 @@ fn values_are_read_as_users_write_them() {
         ("listen", "[::1]:0"),
         ("max_lease", "0.5"),
         ("max_output_buffer", "1MiB"),
-        ("spin", "50"),
+        ("busy_poll", "50"),
         ("insecure", "true"),
         ("secret", "open sesame"),
     ] {
@@ -67,7 +67,7 @@ fn values_are_read_as_users_write_them() {
     assert_eq!(settings.listen_address(), "[::1]:0");
     assert_eq!(settings.max_lease, Duration::from_millis(500));
     assert_eq!(settings.max_output_buffer, Bytes(1 << 20));
-    assert_eq!(settings.spin, Spin::Micros(50));
+    assert_eq!(settings.busy_poll, BusyPoll::Micros(50));
     assert!(settings.insecure);
     settings.check().expect("they go together");
     assert_eq!(settings.show("secret"), None);
@@ -87,7 +87,7 @@ fn a_wrong_text_names_the_setting_the_value_and_what_is_right() {
         ("max_output_buffer", "8 apples"),
         ("max_output_buffer", "99999999999999999999GiB"),
         ("ephemeral", "perhaps"),
-        ("spin", "always"),
+        ("busy_poll", "always"),
         ("data_dir", ""),
         ("no_such_setting", "1"),
     ] {
@@ -119,7 +119,10 @@ fn settings_that_do_not_go_together_are_refused() {
             "max_output_buffer",
             refused(|s| s.max_output_buffer = Bytes(1)),
         ),
-        ("spin", refused(|s| s.spin = Spin::Micros(2_000_000))),
+        (
+            "busy_poll",
+            refused(|s| s.busy_poll = BusyPoll::Micros(2_000_000)),
+        ),
         ("secret", refused(|s| s.secret = Some(Secret::new("")))),
         (
             "secret",
@@ -165,7 +168,7 @@ fn a_cluster_that_cannot_be_names_the_setting_and_the_reason() {
         }),
         ("sync_standbys", "only 2 other", |s| s.sync_standbys = 3),
         ("failure_timeout", "three times", |s| {
-            s.heartbeat = Duration::from_millis(400)
+            s.heartbeat_interval = Duration::from_millis(400)
         }),
         ("cluster_secret", "between 1 and", |s| {
             s.cluster_secret = Some(Secret::new(""))
@@ -225,7 +228,7 @@ fn names_are_asked_for_when_they_are_bound_and_not_before() {
         (settings.admin_addresses(), "admin"),
     ] {
         match found {
-            Err(ServerError::LookUp { setting, .. }) => assert_eq!(setting, name),
+            Err(ServerError::Resolve { setting, .. }) => assert_eq!(setting, name),
             other => panic!("{other:?}"),
         }
     }

@@ -44,7 +44,7 @@ impl fmt::Debug for Secret {
 
 /// How long a node keeps looking for the next request before it sleeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Spin {
+pub enum BusyPoll {
     /// Only while it has lately paid, and never while somebody else wants the core.
     #[default]
     Auto,
@@ -172,23 +172,23 @@ impl Value for Secret {
     }
 }
 
-impl Value for Spin {
-    const KIND: SettingKind = SettingKind::Spin;
+impl Value for BusyPoll {
+    const KIND: SettingKind = SettingKind::BusyPoll;
     fn read(text: &str) -> Result<Self, &'static str> {
         match text {
-            "auto" => Ok(Spin::Auto),
-            "off" => Ok(Spin::Off),
+            "auto" => Ok(BusyPoll::Auto),
+            "off" => Ok(BusyPoll::Off),
             _ => text
                 .parse()
-                .map(Spin::Micros)
+                .map(BusyPoll::Micros)
                 .map_err(|_| "must be `auto`, `off` or a number of microseconds"),
         }
     }
     fn show(&self) -> Option<String> {
         Some(match self {
-            Spin::Auto => "auto".to_owned(),
-            Spin::Off => "off".to_owned(),
-            Spin::Micros(micros) => micros.to_string(),
+            BusyPoll::Auto => "auto".to_owned(),
+            BusyPoll::Off => "off".to_owned(),
+            BusyPoll::Micros(micros) => micros.to_string(),
         })
     }
 }

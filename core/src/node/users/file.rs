@@ -102,8 +102,8 @@ fn user(
             "name" => &mut name,
             "secret" => &mut secret,
             "secret_hash" => &mut hash,
-            "keys" => &mut keys,
-            "rights" => &mut rights,
+            "key_prefixes" => &mut keys,
+            "permissions" => &mut rights,
             other => {
                 return Err(flaw(
                     key.span().start,
@@ -162,7 +162,7 @@ fn user(
     let keys = keys.ok_or_else(|| {
         flaw(
             name_at,
-            of("say which keys it may touch, by what they begin with: keys = [\"order:\"]; [\"\"] stands for all keys"),
+            of("say which keys it may touch, by what they begin with: key_prefixes = [\"order:\"]; [\"\"] stands for all keys"),
         )
     })?;
     let mut prefixes = Vec::new();
@@ -292,8 +292,8 @@ mod tests {
     #[test]
     fn an_entry_says_who_which_keys_and_what_may_be_done() {
         let users = users_of(
-            "[[user]]\nname = \"ci\"\nsecret = \"x\"\nkeys = [\"ci:\", \"a b\"]\n\
-             [[user]]\nname = \"all\"\nsecret = \"y\"\nkeys = [\"\"]\n\
+            "[[user]]\nname = \"ci\"\nsecret = \"x\"\nkey_prefixes = [\"ci:\", \"a b\"]\n\
+             [[user]]\nname = \"all\"\nsecret = \"y\"\nkey_prefixes = [\"\"]\n\
              rights = [\"lock\", \"inspect\", \"list\", \"release_others\"]\n",
         );
         let key = |text: &str| Key::encode(text.as_bytes()).expect("a key");
@@ -325,8 +325,9 @@ mod tests {
     fn what_is_wrong_is_told_with_its_line_and_never_with_a_secret() {
         let hash =
             "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc";
-        let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkeys = [\"a\"]\n";
-        let hashed = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkeys = []\n");
+        let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"a\"]\n";
+        let hashed =
+            format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = []\n");
         let twice = format!("{hashed}{}", hashed.replace("\"h\"", "\"i\""));
         let cases: &[(&str, usize, &str)] = &[
             ("", 1, "no [[user]]"),
@@ -336,18 +337,26 @@ mod tests {
             ("\n[[users]]\nname = \"a\"", 2, "there is no users here"),
             ("[[user]]\nname = \"a\"\nsecret = \"sesame", 3, ""),
             ("[[user]]\nname = \"a\"\nsecret = sesame", 3, ""),
-            ("[[user]]\nsecret = \"sesame\"\nkeys = [\"\"]", 1, "no name"),
+            (
+                "[[user]]\nsecret = \"sesame\"\nkey_prefixes = [\"\"]",
+                1,
+                "no name",
+            ),
             ("[[user]]\nname = \"a:b\"", 2, "without a colon"),
             ("[[user]]\nname = \"\"", 2, "1 to 128"),
             ("[[user]]\nname = 5", 2, "a name is a text"),
-            ("[[user]]\nname = \"a\"\nkeys = []", 2, "neither secret"),
             (
-                "[[user]]\nname = \"a\"\nsecret = \"\"\nkeys = []",
+                "[[user]]\nname = \"a\"\nkey_prefixes = []",
+                2,
+                "neither secret",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"\"\nkey_prefixes = []",
                 3,
                 "1 to 510",
             ),
             (
-                "[[user]]\nname = \"a\"\nsecret = 5\nkeys = []",
+                "[[user]]\nname = \"a\"\nsecret = 5\nkey_prefixes = []",
                 3,
                 "must be a text",
             ),
@@ -367,22 +376,22 @@ mod tests {
                 "which keys",
             ),
             (
-                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkeys = \"a\"",
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = \"a\"",
                 4,
                 "list of texts",
             ),
             (
-                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkeys = [\n5]",
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\n5]",
                 5,
                 "list of texts",
             ),
             (
-                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkeys = []\nrights = [\"fly\"]",
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = []\npermissions = [\"fly\"]",
                 5,
                 "there is no right fly",
             ),
             (
-                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkeys = []\nrights = true",
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = []\npermissions = true",
                 5,
                 "list of some of lock",
             ),

@@ -18,7 +18,7 @@ const ID: ConnectionId = ConnectionId {
 };
 
 fn entry(name: &str, proof: &str, keys: &str) -> String {
-    format!("[[user]]\nname = \"{name}\"\n{proof}\nkeys = [\"{keys}\"]\n")
+    format!("[[user]]\nname = \"{name}\"\n{proof}\nkey_prefixes = [\"{keys}\"]\n")
 }
 
 fn table(text: &str) -> Users {
@@ -225,7 +225,7 @@ fn a_flood_of_equal_secrets_from_one_place_leaves_room_to_others() {
 #[test]
 fn a_list_under_way_ends_where_its_reader_may_not_have_the_rest() {
     let user = |rights: &str| {
-        let text = entry("a", "secret = \"1\"", "k") + &format!("rights = [{rights}]\n");
+        let text = entry("a", "secret = \"1\"", "k") + &format!("permissions = [{rights}]\n");
         Arc::new(users_of(&text).remove(0))
     };
     let engine = Engine::new(EngineSettings::default(), 1);

@@ -194,10 +194,13 @@ fn a_handshake_above_the_limit_ends_the_oldest_and_is_counted_once() {
     let scrape = watched.scrape();
     let cut_off = |reason: &str| {
         scrape.value(&format!(
-            "fairlock_connections_cut_off_total{{reason=\"{reason}\"}}"
+            "fairlock_connections_dropped_total{{reason=\"{reason}\"}}"
         ))
     };
-    assert_eq!((cut_off("handshake"), cut_off("not_secured")), (1.0, 1.0));
+    assert_eq!(
+        (cut_off("max_handshakes"), cut_off("tls_error")),
+        (1.0, 1.0)
+    );
 }
 
 /// Goal: handshakes that stall cost others nothing, are bounded in number and in time, and are all accounted for. Method: ten
@@ -247,13 +250,13 @@ fn stalled_handshakes_hold_up_nobody() {
     let scrape = watched.scrape();
     let cut_off = |reason: &str| {
         scrape.value(&format!(
-            "fairlock_connections_cut_off_total{{reason=\"{reason}\"}}"
+            "fairlock_connections_dropped_total{{reason=\"{reason}\"}}"
         ))
     };
-    assert_eq!(cut_off("handshake") + cut_off("not_secured"), many);
-    assert!(cut_off("handshake") >= many - 5.0 * 10.0 - 10.0);
+    assert_eq!(cut_off("max_handshakes") + cut_off("tls_error"), many);
+    assert!(cut_off("max_handshakes") >= many - 5.0 * 10.0 - 10.0);
     assert_eq!(
-        cut_off("handshake"),
+        cut_off("max_handshakes"),
         scrape.value("fairlock_limits_reached_total{limit=\"max_handshakes\"}")
     );
 }

@@ -521,9 +521,9 @@ fn probes_of_a_cluster_say_starting_standby_and_active() {
     let metrics = active.scrape();
     for (series, value) in [
         (format!("fairlock_peer_up{{peer=\"{second}\"}}"), 1.0),
-        (format!("fairlock_peer_complete{{peer=\"{second}\"}}"), 1.0),
+        (format!("fairlock_peer_synced{{peer=\"{second}\"}}"), 1.0),
         (
-            format!("fairlock_replication_lag_changes{{peer=\"{second}\"}}"),
+            format!("fairlock_replication_lag_records{{peer=\"{second}\"}}"),
             0.0,
         ),
         ("fairlock_role{role=\"active\"}".to_owned(), 1.0),

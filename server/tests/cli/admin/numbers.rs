@@ -54,28 +54,28 @@ fn numbers_are_those_of_what_has_happened() {
     for (series, value) in [
         (requests("acquire", "ok"), 3.0),
         (requests("acquire", "timeout"), 2.0),
-        (requests("acquire", "refused"), 1.0),
+        (requests("acquire", "error"), 1.0),
         (requests("release", "ok"), 1.0),
         (requests("release", "stale"), 1.0),
-        (requests("keep", "ok"), 1.0),
-        (requests("keep", "stale"), 1.0),
-        (requests("cancel", "none"), 1.0),
+        (requests("renew", "ok"), 1.0),
+        (requests("renew", "stale"), 1.0),
+        (requests("cancel", "not_found"), 1.0),
         (requests("inspect", "ok"), 1.0),
         (requests("waiters", "ok"), 1.0),
         (requests("list", "ok"), 1.0),
         (requests("hello", "ok"), 1.0),
         (requests("ping", "ok"), 1.0),
         (requests("status", "ok"), 1.0),
-        (requests("unknown", "refused"), 1.0),
-        ("fairlock_refusals_total{code=\"syntax\"}".into(), 1.0),
-        ("fairlock_refusals_total{code=\"lease\"}".into(), 1.0),
-        ("fairlock_refusals_total{code=\"busy\"}".into(), 0.0),
+        (requests("unknown", "error"), 1.0),
+        ("fairlock_request_errors_total{code=\"syntax\"}".into(), 1.0),
+        ("fairlock_request_errors_total{code=\"lease\"}".into(), 1.0),
+        ("fairlock_request_errors_total{code=\"busy\"}".into(), 0.0),
         (
             "fairlock_limits_reached_total{limit=\"max_keys\"}".into(),
             0.0,
         ),
         ("fairlock_grants_total".into(), 3.0),
-        ("fairlock_hand_overs_total".into(), 1.0),
+        ("fairlock_handovers_total".into(), 1.0),
         ("fairlock_releases_total".into(), 1.0),
         ("fairlock_leases_expired_total".into(), 1.0),
         ("fairlock_keys_held".into(), 1.0),
@@ -84,18 +84,18 @@ fn numbers_are_those_of_what_has_happened() {
         ("fairlock_connections_accepted_total".into(), 2.0),
         ("fairlock_wait_seconds_count".into(), 3.0),
         ("fairlock_hold_seconds_count".into(), 2.0),
-        ("fairlock_hand_over_seconds_count".into(), 1.0),
+        ("fairlock_handover_seconds_count".into(), 1.0),
         ("fairlock_role{role=\"active\"}".into(), 1.0),
         ("fairlock_role{role=\"standby\"}".into(), 0.0),
         ("fairlock_ready".into(), 1.0),
-        ("fairlock_state_kept".into(), 0.0),
-        ("fairlock_journal_failures_total".into(), 0.0),
+        ("fairlock_journal_healthy".into(), 0.0),
+        ("fairlock_journal_errors_total".into(), 0.0),
     ] {
         assert_eq!(after.value(&series), value, "{series}");
     }
     // A lease is never shorter than it is: so much has been held.
     assert!(after.value("fairlock_hold_seconds_sum") >= 0.05);
-    assert!(after.value("fairlock_hand_over_seconds_sum") < 10.0);
+    assert!(after.value("fairlock_handover_seconds_sum") < 10.0);
     for series in [
         "process_resident_memory_bytes",
         "process_open_fds",

@@ -34,7 +34,7 @@ fn deep_queue(what: &str, hello: &str, grace: Duration) {
     let begin = Instant::now();
     drop(deep);
     while status(&mut holder, "connections") > 3 {}
-    let hand_overs = || node.metric("fairlock_hand_overs_total");
+    let hand_overs = || node.metric("fairlock_handovers_total");
     let before_it = hand_overs();
     assert_eq!(holder.ask(&format!("R k {held}")), "R k ok");
     let next = fairlock_processes::token(&last.hear());

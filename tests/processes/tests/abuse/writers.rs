@@ -58,7 +58,7 @@ fn lines_without_an_end_are_cut_off_and_keep_nothing() {
             assert!(answer.is_empty() || answer.starts_with(b"E ? - toolong "));
         }
     }
-    let series = "fairlock_connections_cut_off_total{reason=\"too_long\"}";
+    let series = "fairlock_connections_dropped_total{reason=\"line_too_long\"}";
     assert_eq!(node.metric(series), 2000);
     let waits = bystander.finish("lines without an end");
     assert!(waits.p99 < USEFUL);

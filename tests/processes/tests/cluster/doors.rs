@@ -164,7 +164,10 @@ fn garbage_at_the_door_of_peers_moves_nobody() {
 
 #[test]
 fn a_node_alone_in_its_list_that_nobody_asked_for_a_while_has_not_stood_still() {
-    let cluster = Cluster::start_with(1, &["--failure-timeout", "0.2", "--heartbeat", "0.05"]);
+    let cluster = Cluster::start_with(
+        1,
+        &["--failure-timeout", "0.2", "--heartbeat-interval", "0.05"],
+    );
     let mut client = Peer::connect(cluster.address(0));
     for _ in 0..3 {
         assert!(client.ask("S").starts_with("S "));
