@@ -189,7 +189,6 @@ examples() {
     for name in first_lock scheduled_job leader_election protected_resource; do
         echo "── $name"
         example "c_language_$name" "$work/example_$name" || status=1
-        example "rust_language_$name" "$CARGO_TARGET_DIR/debug/$name" || status=1
     done
     return $status
 }

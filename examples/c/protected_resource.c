@@ -1,86 +1,97 @@
 /*
- * A protected resource that checks the token. A lock alone cannot stop a holder that stood still past
- * the end of its lease and writes on when it wakes. The resource can: it keeps the highest token it
- * has seen beside what it stores, and refuses a lower one. Here the resource is a file.
+ * Protects a read-modify-write with fencing tokens (docs/fencing.md).
+ *
+ * A slow writer reads a counter and stalls until its lease expires. A fast writer acquires the
+ * lock and reads the same value. Then both write, the slow one first. The counter must reject that
+ * write, or an increment is lost.
  */
 
-#define _XOPEN_SOURCE 700
-
 #include <fairlock.h>
-#include <fcntl.h>
 #include <inttypes.h>
+#include <pthread.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
-static const char key[] = "example:resource";
+/* The resource stores the highest token with its data. The mutex makes each access atomic. */
+static struct {
+    pthread_mutex_t mutex;
+    uint64_t token;
+    int value;
+} counter = {PTHREAD_MUTEX_INITIALIZER, 0, 0};
 
-/*
- * Writes if the token is not older than the mark in the file: 1 written, 0 refused, -1 failed. Reading
- * the mark and writing are one step, because nobody else has the file locked meanwhile.
- */
-static int write_fenced(const char *path, uint64_t token, const char *text)
+/* Records the token, or returns false if it is stale. The caller holds the mutex. */
+static bool record_token(uint64_t token)
 {
-    FILE *file = fopen(path, "r+");
-    struct flock whole = {0};
-    uint64_t mark = 0;
-    int result = -1;
-    whole.l_type = F_WRLCK;
-
-    if (file == NULL || fcntl(fileno(file), F_SETLKW, &whole) != 0) {
-        perror(path);
-    } else if (fscanf(file, "%" SCNu64, &mark) == 1 && token < mark) {
-        printf("%s: refused, a newer token has been here\n", text);
-        result = 0;
-    } else {
-        rewind(file);
-        result = ftruncate(fileno(file), 0) == 0
-            && fprintf(file, "%" PRIu64 " %s\n", token, text) > 0 && fflush(file) == 0
-            && fsync(fileno(file)) == 0 ? 1 : -1;
-        if (result == 1)
-            printf("%s: written\n", text);
-    }
-    if (file != NULL)
-        fclose(file); /* Unlocks. */
-    return result;
+    if (token < counter.token)
+        return false;
+    counter.token = token;
+    return true;
 }
 
-static fairlock_lock *acquire(fairlock_client *client, const char *who, uint64_t lease_ms)
+static int counter_read(uint64_t token)
 {
-    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lock *lock;
-    options.lease_ms = lease_ms;
-    if (fairlock_acquire(client, key, strlen(key), &options, &lock) != FAIRLOCK_OK) {
-        fprintf(stderr, "%s: %s\n", who, fairlock_last_error());
-        exit(1);
+    pthread_mutex_lock(&counter.mutex);
+    /* Step 1: record the token, then read. Earlier holders can no longer write. */
+    record_token(token);
+    int value = counter.value;
+    pthread_mutex_unlock(&counter.mutex);
+    return value;
+}
+
+static bool counter_write(uint64_t token, int value)
+{
+    pthread_mutex_lock(&counter.mutex);
+    /* Step 2: check the token and write, atomically. */
+    bool accepted = record_token(token);
+    if (accepted)
+        counter.value = value;
+    pthread_mutex_unlock(&counter.mutex);
+    return accepted;
+}
+
+static void check(fairlock_status status)
+{
+    if (status != FAIRLOCK_OK) {
+        fprintf(stderr, "error: %s\n", fairlock_last_error());
+        exit(EXIT_FAILURE);
     }
-    printf("%s: token %" PRIu64 "\n", who, fairlock_lock_token(lock));
+}
+
+static fairlock_lock *acquire(fairlock_client *client, uint64_t lease_ms)
+{
+    fairlock_lock *lock;
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    options.lease_ms = lease_ms;
+    check(fairlock_acquire(client, "counter", strlen("counter"), &options, &lock));
     return lock;
 }
 
 int main(void)
 {
-    char path[] = "/tmp/fairlock-resource-XXXXXX";
-    int made = mkstemp(path);
     fairlock_client *client;
-    if (made < 0 || fairlock_client_open(NULL, NULL, &client) != FAIRLOCK_OK) {
-        fprintf(stderr, "start: %s\n", made < 0 ? path : fairlock_last_error());
-        return 1;
-    }
-    close(made);
+    check(fairlock_client_open(NULL, NULL, &client));
 
-    /* The slow writer stands still until its lease is over, and the fast one gets the lock. */
-    fairlock_lock *slow = acquire(client, "slow writer", 200);
-    fairlock_lock *fast = acquire(client, "fast writer", 30000);
+    fairlock_lock *slow = acquire(client, 500);
+    uint64_t slow_token = fairlock_lock_token(slow);
+    int slow_value = counter_read(slow_token);
+    printf("slow writer read %d with token %" PRIu64 "\n", slow_value, slow_token);
 
-    int fast_wrote = write_fenced(path, fairlock_lock_token(fast), "fast writer");
-    int slow_wrote = write_fenced(path, fairlock_lock_token(slow), "slow writer");
+    /* Granted when the slow writer's lease expires. */
+    fairlock_lock *fast = acquire(client, 30000);
+    uint64_t fast_token = fairlock_lock_token(fast);
+    int fast_value = counter_read(fast_token);
+    printf("fast writer read %d with token %" PRIu64 "\n", fast_value, fast_token);
 
-    fairlock_release(fast);
-    if (fairlock_release(slow) == FAIRLOCK_LOCK_LOST)
-        printf("slow writer: had lost the lock (%s)\n", fairlock_last_reason());
+    bool slow_ok = counter_write(slow_token, slow_value + 1);
+    printf("slow write %s\n", slow_ok ? "accepted" : "rejected");
+    bool fast_ok = counter_write(fast_token, fast_value + 1);
+    printf("fast write %s\n", fast_ok ? "accepted" : "rejected");
+
+    printf("accepted increments: %d, counter: %d\n", slow_ok + fast_ok, counter_read(fast_token));
+    fairlock_release(slow); /* Frees the handle and returns FAIRLOCK_LOCK_LOST. */
+    check(fairlock_release(fast));
     fairlock_client_close(client);
-    unlink(path);
-    return fast_wrote == 1 && slow_wrote == 0 ? 0 : 1;
+    return 0;
 }

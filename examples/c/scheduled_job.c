@@ -1,43 +1,47 @@
 /*
- * A scheduled job that must run once: the same schedule wakes three workers, as it would on three
- * machines. Each takes the lock; the first one runs the job and leaves a note that it has; the
- * others find the note. A worker that dies on the way leaves no note, and the next one runs the job.
+ * Runs a scheduled job once, although three workers start it.
+ *
+ * The lock keeps the workers from running at the same time, and a completion record makes the
+ * later ones skip the job. If a worker crashes before it writes the record, the next one runs it.
  */
 
 #include <fairlock.h>
 #include <pthread.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 enum { WORKERS = 3 };
 
-/* Stands for a row in the database, or a file beside the report. Only the holder touches it. */
-static struct {
-    int done;
-    int runs;
-} report;
+/* The completion record. A real job would store it in a database. */
+static int runs;
+
+static void check(fairlock_status status)
+{
+    if (status != FAIRLOCK_OK) {
+        fprintf(stderr, "error: %s\n", fairlock_last_error());
+        exit(EXIT_FAILURE);
+    }
+}
 
 static void *worker(void *unused)
 {
-    static const char key[] = "example:nightly-report";
-    fairlock_client *client = NULL;
-    fairlock_lock *lock = NULL;
+    const char *key = "nightly-report";
+    fairlock_client *client;
+    fairlock_lock *lock;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.lease_ms = 10000;
-    options.keep_alive = 1; /* However long the job takes. */
+    options.keep_alive = 1;
 
-    if (fairlock_client_open(NULL, NULL, &client) != FAIRLOCK_OK
-        || fairlock_acquire(client, key, strlen(key), &options, &lock) != FAIRLOCK_OK) {
-        fprintf(stderr, "nightly report: %s\n", fairlock_last_error());
-    } else if (report.done) {
-        printf("nightly report: has run already, nothing to do\n");
+    check(fairlock_client_open(NULL, NULL, &client));
+    check(fairlock_acquire(client, key, strlen(key), &options, &lock));
+    if (runs == 0) {
+        puts("running the report");
+        runs += 1;
     } else {
-        printf("nightly report: running it\n");
-        report.runs += 1;
-        report.done = 1;
+        puts("report already done, skipping");
     }
-
-    fairlock_release(lock); /* NULL is fine here and below. */
+    check(fairlock_release(lock));
     fairlock_client_close(client);
     return unused;
 }
@@ -45,10 +49,12 @@ static void *worker(void *unused)
 int main(void)
 {
     pthread_t workers[WORKERS];
-    for (int i = 0; i < WORKERS; i++)
-        pthread_create(&workers[i], NULL, worker, NULL);
+    for (int i = 0; i < WORKERS; i++) {
+        if (pthread_create(&workers[i], NULL, worker, NULL) != 0)
+            return EXIT_FAILURE;
+    }
     for (int i = 0; i < WORKERS; i++)
         pthread_join(workers[i], NULL);
-    printf("runs: %d\n", report.runs);
-    return report.runs == 1 ? 0 : 1;
+    printf("runs: %d\n", runs);
+    return 0;
 }

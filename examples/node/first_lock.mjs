@@ -1,25 +1,9 @@
-// A first lock: take it, do the work with its token, let it go.
+// Acquires a lock, prints its fencing token and releases it.
 
-import { Client, WaitTimeout } from 'fairlock'
+import { Client } from 'fairlock'
 
-const key = 'example:order:42'
-
-// The servers of FAIRLOCK_SERVERS, or 127.0.0.1:7420; `new Client('…')` names others.
 const client = new Client()
-
-try {
-  const lock = await client.acquire(key, {
-    leaseMs: 30_000, // If this process dies, others wait no longer than this.
-    waitMs: 5_000,
-  })
-  try {
-    // What is protected should be given the token, so that it can refuse an older one.
-    console.log(`holding ${key}, token ${lock.token}`)
-  } finally {
-    await lock.release()
-  }
-  console.log(`released ${key}`)
-} catch (error) {
-  if (error instanceof WaitTimeout) console.log(`somebody else holds ${key}`)
-  throw error
-}
+await client.withLock('order:42', { leaseMs: 30_000, waitMs: 5_000 }, async (lock) => {
+  console.log(`acquired order:42 with token ${lock.token}`)
+})
+console.log('released order:42')

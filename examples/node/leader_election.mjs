@@ -1,36 +1,37 @@
-// Leader election: who holds the lock leads, and keep-alive holds it for as long as the leader lives.
-// A leader that loses the lock is told before anybody else can have it, and stops leading.
+// Elects a leader: the holder of the lock leads, and the other candidates wait in its queue.
+//
+// Keep-alive renews the lease in the background, so a leader can stay for longer than one lease.
+// A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client } from 'fairlock'
 
-/** How long nobody leads if the leader dies. */
-const leaseMs = 1_000
+function campaign(client) {
+  // If the leader crashes, the next candidate takes over when the lease expires.
+  return client.acquire('leader', { leaseMs: 1_000, keepAlive: true })
+}
 
-/** Stands for election and leads for `termMs`, or until the lead is lost. `elected` is called in between. */
-async function campaign (name, termMs, elected = () => {}) {
-  const client = new Client()
-  const lock = await client.acquire('example:leader', { leaseMs, keepAlive: true })
-  console.log(`${name} leads`)
-  elected()
+async function lead(name, lock, workMs) {
+  console.log(`${name} is the leader`)
   try {
-    await lead(termMs, lock.lostSignal)
-    if (termMs > leaseMs) console.log(`${name} still leads after more than a lease`)
+    // The leader's work. The signal aborts it if the lock is lost.
+    await sleep(workMs, undefined, { signal: lock.lostSignal })
     console.log(`${name} steps down`)
   } catch (error) {
     if (!lock.lostSignal.aborted) throw error
-    console.log(`${name} has lost the lead: ${lock.lostSignal.reason.reason}`)
+    console.log(`${name} lost the lock`)
   } finally {
-    await lock.release() // The next in line leads at once.
-    await client.close()
+    await lock.release()
   }
 }
 
-/** What only a leader does, until the signal says that it is none. */
-async function lead (termMs, signal) {
-  await sleep(termMs, undefined, { signal })
-}
+const alpha = new Client()
+const beta = new Client()
 
-let beta
-await campaign('alpha', 1_250, () => { beta = campaign('beta', 50) })
-await beta
+// Let alpha win, so that the output is deterministic.
+const alphaLock = await campaign(alpha)
+await Promise.all([
+  lead('alpha', alphaLock, 1_250),
+  campaign(beta).then((betaLock) => lead('beta', betaLock, 50)),
+])
+await Promise.all([alpha.close(), beta.close()])

@@ -1,49 +1,57 @@
-// A protected resource that checks the token. A lock alone cannot stop a holder that stood still past
-// the end of its lease and writes on when it wakes. The resource can: it keeps the highest token it has
-// seen beside what it stores, and refuses a lower one. Here the resource is a file of this process.
+// Protects a read-modify-write with fencing tokens (docs/fencing.md).
+//
+// A slow writer reads a counter and stalls until its lease expires. A fast writer acquires the
+// lock and reads the same value. Then both write, the slow one first. The counter must reject that
+// write, or an increment is lost.
 
-import fs from 'node:fs'
-import os from 'node:os'
-import path from 'node:path'
-import { Client } from 'fairlock'
+import { Client, Fence, StaleToken } from 'fairlock'
 
-const folder = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-resource-'))
-const file = path.join(folder, 'resource')
-fs.writeFileSync(file, '0 \n')
+// Each method is atomic because it does not await.
+class Counter {
+  #fence = new Fence()
+  #value = 0
 
-/**
- * Writes if the token is not older than the mark in the file. Reading the mark and writing are one step, because
- * nothing else of this process runs in between. The new file replaces the old one whole, mark and text together.
- */
-function writeFenced (token, text) {
-  const mark = BigInt(fs.readFileSync(file, 'utf8').split(' ')[0]) // A number would lose the last digits.
-  if (token < mark) {
-    console.log(`${text}: refused, a newer token has been here`)
-    return false
+  read(token) {
+    // Step 1: record the token, then read. Earlier holders can no longer write.
+    this.#fence.check('counter', token)
+    return this.#value
   }
-  fs.writeFileSync(`${file}.new`, `${token} ${text}\n`, { flush: true })
-  fs.renameSync(`${file}.new`, file)
-  console.log(`${text}: written`)
-  return true
+
+  write(token, value) {
+    // Step 2: check the token and write, atomically.
+    this.#fence.check('counter', token)
+    this.#value = value
+  }
+}
+
+const counter = new Counter()
+let accepted = 0
+
+function tryWrite(name, token, value) {
+  try {
+    counter.write(token, value)
+    accepted += 1
+    console.log(`${name} write accepted`)
+  } catch (error) {
+    if (!(error instanceof StaleToken)) throw error
+    console.log(`${name} write rejected`)
+  }
 }
 
 const client = new Client()
 
-async function acquire (who, leaseMs) {
-  const lock = await client.acquire('example:resource', { leaseMs })
-  console.log(`${who}: token ${lock.token}`)
-  return lock
-}
+const slow = await client.acquire('counter', { leaseMs: 500 })
+const slowValue = counter.read(slow.token)
+console.log(`slow writer read ${slowValue} with token ${slow.token}`)
 
-// The slow writer stands still until its lease is over, and the fast one gets the lock.
-const slow = await acquire('slow writer', 200)
-const fast = await acquire('fast writer', 30_000)
+// Granted when the slow writer's lease expires.
+const fast = await client.acquire('counter', { leaseMs: 30_000 })
+const fastValue = counter.read(fast.token)
+console.log(`fast writer read ${fastValue} with token ${fast.token}`)
 
-const fastWrote = writeFenced(fast.token, 'fast writer')
-const slowWrote = writeFenced(slow.token, 'slow writer')
+tryWrite('slow', slow.token, slowValue + 1)
+tryWrite('fast', fast.token, fastValue + 1)
 
+console.log(`accepted increments: ${accepted}, counter: ${counter.read(fast.token)}`)
 await fast.release()
-if (!await slow.release()) console.log(`slow writer: had lost the lock (${slow.lostSignal.reason.reason})`)
 await client.close()
-fs.rmSync(folder, { recursive: true })
-if (!fastWrote || slowWrote) throw new Error('the fence did not hold')

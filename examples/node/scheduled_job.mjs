@@ -1,26 +1,27 @@
-// A scheduled job that must run once: the same schedule wakes three workers, as it would on three
-// machines. Each takes the lock; the first one runs the job and leaves a note that it has; the others
-// find the note. A worker that dies on the way leaves no note, and the next one runs the job.
+// Runs a scheduled job once, although three workers start it.
+//
+// The lock keeps the workers from running at the same time, and a completion record makes the
+// later ones skip the job. If a worker crashes before it writes the record, the next one runs it.
 
+import { setTimeout as sleep } from 'node:timers/promises'
 import { Client } from 'fairlock'
 
-/** Stands for a row in the database, or a file beside the report. Only the holder touches it. */
-const report = { done: false, runs: 0 }
+// The completion record. A real job would store it in a database.
+let runs = 0
 
-async function worker () {
+async function worker() {
   const client = new Client()
-  // However long the job takes.
-  await client.withLock('example:nightly-report', { leaseMs: 10_000, keepAlive: true }, async () => {
-    if (report.done) {
-      console.log('nightly report: has run already, nothing to do')
+  await client.withLock('nightly-report', { leaseMs: 10_000, keepAlive: true }, async () => {
+    if (runs === 0) {
+      console.log('running the report')
+      await sleep(50)
+      runs += 1
     } else {
-      console.log('nightly report: running it')
-      report.runs += 1
-      report.done = true
+      console.log('report already done, skipping')
     }
   })
   await client.close()
 }
 
 await Promise.all([worker(), worker(), worker()])
-console.log(`runs: ${report.runs}`)
+console.log(`runs: ${runs}`)

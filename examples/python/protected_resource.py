@@ -1,60 +1,46 @@
-"""A protected resource that checks the token. A lock alone cannot stop a holder that stood still past
-the end of its lease and writes on when it wakes. The resource can: it keeps the highest token it has
-seen beside what it stores, and refuses a lower one. Here the resource is a row of SQLite."""
+"""Protects a read-modify-write with fencing tokens (docs/fencing.md).
+
+A slow writer reads a counter and stalls until its lease expires. A fast writer acquires the
+lock and reads the same value. Then both write, the slow one first. The counter must reject that
+write, or an increment is lost.
+"""
 
 import sqlite3
-import sys
 
 import fairlock
 
 
-def write_fenced(resource: sqlite3.Connection, token: int, text: str) -> bool:
-    """Writes if the token is not older than the mark in the row: one statement, so nobody can come in between."""
-    with resource:
-        written = resource.execute(
-            "UPDATE resource SET text = ?1, token = ?2 WHERE id = 1 AND token <= ?2",
-            # Tokens stay below 2⁶³, so that databases can hold them.
-            (text, token),
-        )
-    if written.rowcount == 1:
-        print(f"{text}: written")
-    else:
-        print(f"{text}: refused, a newer token has been here")
-    return written.rowcount == 1
+def read(db: sqlite3.Connection, token: int) -> int:
+    # Step 1: record the token, then read. Earlier holders can no longer write.
+    db.execute("UPDATE counter SET token = :token WHERE token <= :token", {"token": token})
+    return int(db.execute("SELECT value FROM counter").fetchone()[0])
 
 
-def main() -> int:
-    resource = sqlite3.connect(":memory:")
-    resource.executescript(
-        """
-        CREATE TABLE resource (id INTEGER PRIMARY KEY, text TEXT, token INTEGER NOT NULL DEFAULT 0);
-        INSERT INTO resource (id) VALUES (1);
-        """
-    )
+def write(db: sqlite3.Connection, token: int, value: int) -> bool:
+    # Step 2: check the token and write, atomically.
+    sql = "UPDATE counter SET value = :value, token = :token WHERE token <= :token"
+    return db.execute(sql, {"value": value, "token": token}).rowcount == 1
 
-    client = fairlock.Client()
 
-    def acquire(who: str, lease: float) -> fairlock.Lock:
-        lock = client.acquire("example:resource", lease=lease)
-        print(f"{who}: token {lock.token}")
-        return lock
+db = sqlite3.connect(":memory:", isolation_level=None)  # Autocommit.
+db.execute("CREATE TABLE counter (value BIGINT NOT NULL, token BIGINT NOT NULL)")
+db.execute("INSERT INTO counter VALUES (0, 0)")
 
-    # The slow writer stands still until its lease is over, and the fast one gets the lock.
-    slow = acquire("slow writer", lease=0.2)
-    fast = acquire("fast writer", lease=30)
+with fairlock.Client() as client:
+    slow = client.acquire("counter", lease=0.5)
+    slow_value = read(db, slow.token)
+    print(f"slow writer read {slow_value} with token {slow.token}")
 
-    fast_wrote = write_fenced(resource, fast.token, "fast writer")
-    slow_wrote = write_fenced(resource, slow.token, "slow writer")
-    resource.close()
+    # Granted when the slow writer's lease expires.
+    fast = client.acquire("counter", lease=30)
+    fast_value = read(db, fast.token)
+    print(f"fast writer read {fast_value} with token {fast.token}")
 
+    slow_ok = write(db, slow.token, slow_value + 1)
+    print("slow write", "accepted" if slow_ok else "rejected")
+    fast_ok = write(db, fast.token, fast_value + 1)
+    print("fast write", "accepted" if fast_ok else "rejected")
+
+    print(f"accepted increments: {slow_ok + fast_ok}, counter: {read(db, fast.token)}")
     fast.release()
-    if not slow.release():
-        print(f"slow writer: had lost the lock ({slow.lost()})")
-    if fast_wrote and not slow_wrote:
-        return 0
-    print("the fence did not hold")
-    return 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+db.close()

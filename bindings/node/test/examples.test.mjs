@@ -19,12 +19,9 @@ fs.cpSync(examples, folder, { recursive: true, filter: (file) => !file.includes(
 fs.mkdirSync(path.join(folder, 'node_modules'))
 fs.symlinkSync(packageFolder, path.join(folder, 'node_modules/fairlock'), 'dir')
 
-const outputs = {
-  'first_lock.mjs': /^holding example:order:42, token \d+\nreleased example:order:42\n$/,
-  'scheduled_job.mjs': /^nightly report: running it\n(nightly report: has run already, nothing to do\n){2}runs: 1\n$/,
-  'leader_election.mjs': /^alpha leads\nalpha still leads after more than a lease\nalpha steps down\nbeta leads\nbeta steps down\n$/,
-  'protected_resource.mjs': /^slow writer: token (\d+)\nfast writer: token (\d+)\nfast writer: written\nslow writer: refused, a newer token has been here\nslow writer: had lost the lock \(expired\)\n$/,
-}
+const expectedDir = path.join(examples, '../expected')
+const outputs = Object.fromEntries(fs.readdirSync(expectedDir).map((name) =>
+  [name.replace('.txt', '.mjs'), fs.readFileSync(path.join(expectedDir, name), 'utf8')]))
 
 test('every example is run here', () => {
   assert.deepEqual(fs.readdirSync(examples).filter((name) => name.endsWith('.mjs')).sort(), Object.keys(outputs).sort())
@@ -42,7 +39,7 @@ for (const [name, expected] of Object.entries(outputs)) {
   test(name, async () => {
     const { stdout, stderr } = await run(process.execPath, ['--unhandled-rejections=strict', name],
       { cwd: folder, env: { ...process.env, FAIRLOCK_SERVERS: server.address }, timeout: 20_000 })
-    assert.match(stdout, expected)
+    assert.equal(stdout.replace(/token \d+/g, 'token N'), expected)
     assert.equal(stderr, '')
   })
 }

@@ -78,19 +78,13 @@ def test_it(fairlock_server):
     assert "1 passed" in out
 
 
-OUTPUTS = {
-    "first_lock": "holding example:order:42, token {number}\nreleased example:order:42\n",
-    "scheduled_job": "nightly report: running it\n" + "nightly report: has run already, nothing to do\n" * 2 + "runs: 1\n",
-    "leader_election": "alpha leads\nalpha still leads after more than a lease\nalpha steps down\nbeta leads\nbeta steps down\n",
-    "protected_resource": "slow writer: token {number}\nfast writer: token {number}\nfast writer: written\n"
-    "slow writer: refused, a newer token has been here\nslow writer: had lost the lock (expired)\n",
-}
+OUTPUTS = {path.stem: path.read_text() for path in (EXAMPLES.parent / "expected").glob("*.txt")}
 
 
 @pytest.mark.parametrize("name", OUTPUTS)
 def test_examples(address: str, name: str) -> None:
     out = checked("-X", "dev", "-W", "error", EXAMPLES / f"{name}.py", env={**os.environ, "FAIRLOCK_SERVERS": address})
-    assert re.sub(r"token \d+", "token {number}", out) == OUTPUTS[name]
+    assert re.sub(r"token \d+", "token N", out) == OUTPUTS[name]
 
 
 def test_every_example_is_run() -> None:

@@ -1,59 +1,37 @@
-//! Leader election: who holds the lock leads, and keep-alive holds it for as long as the leader lives.
-//! A leader that loses the lock is told before anybody else can have it, and stops leading.
+//! Elects a leader: the holder of the lock leads, and the other candidates wait in its queue.
+//!
+//! Keep-alive renews the lease in the background, so a leader can stay for longer than one lease.
+//! A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
 
-use fairlock::{Client, Error};
+use fairlock::{Client, Error, Lock};
 use std::time::Duration;
-use tokio::sync::oneshot;
-use tokio::time::sleep;
 
-/// How long nobody leads if the leader dies.
-const LEASE: Duration = Duration::from_secs(1);
+async fn campaign(client: &Client) -> Result<Lock, Error> {
+    // If the leader crashes, the next candidate takes over when the lease expires.
+    let lease = Duration::from_secs(1);
+    client.acquire("leader").lease(lease).keep_alive().await
+}
 
-/// Stands for election and leads for `term`, or until the lead is lost. `elected` is told in between.
-async fn campaign(name: &str, term: Duration, elected: oneshot::Sender<()>) -> Result<(), Error> {
-    let client = Client::builder().build()?;
-    let lock = client
-        .acquire("example:leader")
-        .lease(LEASE)
-        .keep_alive()
-        .await?;
-    println!("{name} leads");
-    // Nobody needs to listen.
-    let _ = elected.send(());
-
+async fn lead(name: &str, lock: Lock, work_time: Duration) -> Result<(), Error> {
+    println!("{name} is the leader");
+    let work = tokio::time::sleep(work_time);
     tokio::select! {
-        reason = lock.lost() => {
-            println!("{name} has lost the lead: {reason}");
-            return Ok(());
-        }
-        () = lead(term) => {}
+        () = work => println!("{name} steps down"),
+        _ = lock.lost() => println!("{name} lost the lock"),
     }
-    if term > LEASE {
-        println!("{name} still leads after more than a lease");
-    }
-    println!("{name} steps down");
-    // The next in line leads at once.
     lock.release().await?;
     Ok(())
 }
 
-/// What only a leader does.
-async fn lead(term: Duration) {
-    sleep(term).await;
-}
-
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
-    let (elected, alpha_leads) = oneshot::channel();
-    let alpha = campaign("alpha", Duration::from_millis(1250), elected);
-    let beta = async {
-        // So that alpha is the first in line. If it never leads, it says why.
-        if alpha_leads.await.is_ok() {
-            let (elected, _) = oneshot::channel();
-            campaign("beta", Duration::from_millis(50), elected).await?;
-        }
-        Ok(())
-    };
-    tokio::try_join!(alpha, beta)?;
+    let alpha = Client::builder().build()?;
+    let beta = Client::builder().build()?;
+
+    // Let alpha win, so that the output is deterministic.
+    let lock = campaign(&alpha).await?;
+    let first = lead("alpha", lock, Duration::from_millis(1250));
+    let second = async { lead("beta", campaign(&beta).await?, Duration::from_millis(50)).await };
+    tokio::try_join!(first, second)?;
     Ok(())
 }

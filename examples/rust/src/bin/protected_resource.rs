@@ -1,58 +1,57 @@
-//! A protected resource that checks the token. A lock alone cannot stop a holder that stood still past
-//! the end of its lease and writes on when it wakes. The resource can: it keeps the highest token it has
-//! seen beside what it stores, and refuses a lower one. Here the resource is a row of SQLite.
+//! Protects a read-modify-write with fencing tokens (docs/fencing.md).
+//!
+//! A slow writer reads a counter and stalls until its lease expires. A fast writer acquires the
+//! lock and reads the same value. Then both write, the slow one first. The counter must reject that
+//! write, or an increment is lost.
 
-use fairlock::{Client, Token, blocking};
-use rusqlite::{Connection, params};
-use std::error::Error;
+use fairlock::{Client, Token};
+use rusqlite::Connection;
 use std::time::Duration;
 
-/// Writes if the token is not older than the mark in the row: one statement, so nobody can come in between.
-fn write_fenced(resource: &Connection, token: Token, text: &str) -> rusqlite::Result<bool> {
-    let rows = resource.execute(
-        "UPDATE resource SET text = ?1, token = ?2 WHERE id = 1 AND token <= ?2",
-        // Tokens stay below 2⁶³, so that databases can hold them.
-        params![text, token.get().cast_signed()],
-    )?;
-    let written = rows == 1;
-    if written {
-        println!("{text}: written");
-    } else {
-        println!("{text}: refused, a newer token has been here");
-    }
-    Ok(written)
+fn read(db: &Connection, token: Token) -> rusqlite::Result<i64> {
+    let token = token.get();
+    // Step 1: record the token, then read. Earlier holders can no longer write.
+    db.execute("UPDATE counter SET token = ?1 WHERE token <= ?1", [token])?;
+    db.query_row("SELECT value FROM counter", [], |row| row.get(0))
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let resource = Connection::open_in_memory()?;
-    resource.execute_batch(
-        "CREATE TABLE resource (id INTEGER PRIMARY KEY, text TEXT, token INTEGER NOT NULL DEFAULT 0);
-         INSERT INTO resource (id) VALUES (1);",
+fn write(db: &Connection, token: Token, value: i64) -> rusqlite::Result<bool> {
+    // Step 2: check the token and write, atomically.
+    let sql = "UPDATE counter SET value = ?2, token = ?1 WHERE token <= ?1";
+    Ok(db.execute(sql, (token.get(), value))? == 1)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let db = Connection::open_in_memory()?;
+    db.execute_batch(
+        "CREATE TABLE counter (value BIGINT NOT NULL, token BIGINT NOT NULL);
+         INSERT INTO counter VALUES (0, 0);",
     )?;
+    let client = Client::builder().build()?;
 
-    let client = blocking::Client::from(Client::builder().build()?);
-    let acquire = |who: &str, lease| {
-        let lock = client.acquire_with("example:resource", |acquire| acquire.lease(lease))?;
-        println!("{who}: token {}", lock.token());
-        Ok::<_, fairlock::Error>(lock)
-    };
+    let short_lease = Duration::from_millis(500);
+    let slow = client.acquire("counter").lease(short_lease).await?;
+    let slow_value = read(&db, slow.token())?;
+    println!("slow writer read {slow_value} with token {}", slow.token());
 
-    // The slow writer stands still until its lease is over, and the fast one gets the lock.
-    let slow = acquire("slow writer", Duration::from_millis(200))?;
-    let fast = acquire("fast writer", Duration::from_secs(30))?;
+    // Granted when the slow writer's lease expires.
+    let fast = client.acquire("counter").await?;
+    let fast_value = read(&db, fast.token())?;
+    println!("fast writer read {fast_value} with token {}", fast.token());
 
-    let fast_wrote = write_fenced(&resource, fast.token(), "fast writer")?;
-    let slow_wrote = write_fenced(&resource, slow.token(), "slow writer")?;
-
-    fast.release()?;
-    if !slow.release()? {
-        let reason = slow
-            .lost_reason()
-            .map_or("unknown", |reason| reason.as_str());
-        println!("slow writer: had lost the lock ({reason})");
+    let mut accepted = 0;
+    for (name, lock, value) in [("slow", &slow, slow_value), ("fast", &fast, fast_value)] {
+        if write(&db, lock.token(), value + 1)? {
+            accepted += 1;
+            println!("{name} write accepted");
+        } else {
+            println!("{name} write rejected");
+        }
     }
-    match (fast_wrote, slow_wrote) {
-        (true, false) => Ok(()),
-        _ => Err("the fence did not hold".into()),
-    }
+
+    let counter = read(&db, fast.token())?;
+    println!("accepted increments: {accepted}, counter: {counter}");
+    fast.release().await?;
+    Ok(())
 }

@@ -1,36 +1,35 @@
-//! A scheduled job that must run once: the same schedule wakes three workers, as it would on three
-//! machines. Each takes the lock; the first one runs the job and leaves a note that it has; the others
-//! find the note. A worker that dies on the way leaves no note, and the next one runs the job.
+//! Runs a scheduled job once, although three workers start it.
+//!
+//! The lock keeps the workers from running at the same time, and a completion record makes the
+//! later ones skip the job. If a worker crashes before it writes the record, the next one runs it.
 
-use fairlock::{Client, Error, blocking};
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
-use std::thread;
+use fairlock::{Client, Error};
+use std::cell::Cell;
 use std::time::Duration;
 
-/// Stands for a row in the database, or a file beside the report. Only the holder touches it.
-static RUNS: AtomicU32 = AtomicU32::new(0);
-
-fn worker() -> Result<(), Error> {
-    let client = blocking::Client::from(Client::builder().build()?);
-    let lock = client.acquire_with("example:nightly-report", |acquire| {
-        // However long the job takes.
-        acquire.lease(Duration::from_secs(10)).keep_alive()
-    })?;
-    if RUNS.load(SeqCst) > 0 {
-        println!("nightly report: has run already, nothing to do");
+async fn worker(runs: &Cell<u32>) -> Result<(), Error> {
+    let client = Client::builder().build()?;
+    let lock = client
+        .acquire("nightly-report")
+        .lease(Duration::from_secs(10))
+        .keep_alive()
+        .await?;
+    if runs.get() == 0 {
+        println!("running the report");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        runs.set(runs.get() + 1);
     } else {
-        println!("nightly report: running it");
-        RUNS.fetch_add(1, SeqCst);
+        println!("report already done, skipping");
     }
-    lock.release()?;
+    lock.release().await?;
     Ok(())
 }
 
-fn main() -> Result<(), Error> {
-    let workers: Vec<_> = (0..3).map(|_| thread::spawn(worker)).collect();
-    for worker in workers {
-        worker.join().expect("a worker does not panic")?;
-    }
-    println!("runs: {}", RUNS.load(SeqCst));
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Error> {
+    // The completion record. A real job would store it in a database.
+    let runs = Cell::new(0);
+    tokio::try_join!(worker(&runs), worker(&runs), worker(&runs))?;
+    println!("runs: {}", runs.get());
     Ok(())
 }
