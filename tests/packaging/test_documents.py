@@ -23,9 +23,3 @@ def test_every_line_of_the_log_that_is_quoted_can_be_written():
         for quoted in re.findall(r"`([^`]+)`", row[1]):
             missing += [part for part in re.split(r"…", quoted) if part.strip(" :;,") and part.strip(" :;,") not in known]
     assert missing == []
-
-
-def test_links_lead_to_files():
-    for page in [OPERATIONS, ROOT / "README.md", ROOT / "SECURITY.md", ROOT / "CONTRIBUTING.md"]:
-        for link in re.findall(r"\]\(([^)#]+)\)", page.read_text()):
-            assert (page.parent / link).exists(), f"{page.name}: {link}"

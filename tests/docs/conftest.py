@@ -1,0 +1,96 @@
+"""Markdown parsing, and a sandbox for running the real binary."""
+
+import contextlib
+import os
+import re
+import signal
+import socket
+import subprocess
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+TIMEOUT = 30
+CODE_BLOCK = re.compile(
+    r"^(?:<!-- test: (\w+) ?([^\n]*) -->\n)? *```([^\n]*)\n(.*?)^ *```$", re.M | re.S
+)
+
+
+class Block(NamedTuple):
+    """A fenced code block, optionally preceded by `<!-- test: DIRECTIVE ARGUMENT -->`."""
+
+    location: str
+    directive: str
+    argument: str
+    language: str
+    code: str
+
+
+def blocks(page):
+    text = (ROOT / page).read_text()
+    for match in CODE_BLOCK.finditer(text):
+        line = text.count("\n", 0, match.start()) + 1
+        yield Block(f"{page}:{line}", *match.groups(""))
+
+
+def wait_until(probe, pattern):
+    deadline = time.monotonic() + TIMEOUT
+    while not re.search(pattern, output := probe()):
+        assert time.monotonic() < deadline, f"no match for {pattern!r} in:\n{output}"
+        time.sleep(0.05)
+
+
+class Sandbox:
+    """Runs processes in a temporary home directory, with free ports in place of 7420 to 7439."""
+
+    def __init__(self, home, cleanup):
+        self.home = home
+        self.cleanup = cleanup
+        self.ports = {}
+        for port in range(7420, 7440):
+            # A bound socket that does not listen reserves the port but lets the server bind it.
+            reserved = cleanup.enter_context(socket.socket())
+            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            reserved.bind(("127.0.0.1", 0))
+            self.ports[port] = reserved.getsockname()[1]
+        (home / "fairlock").symlink_to(Path(os.environ["FAIRLOCK_BIN"]).resolve())
+        self.env = {
+            "HOME": str(home),
+            "PATH": f"{home}:{os.environ['PATH']}",
+            "FAIRLOCK_SERVERS": self.map_ports("127.0.0.1:7420"),
+        }
+
+    def map_ports(self, text):
+        return re.sub(r"\b74[23]\d\b", lambda port: str(self.ports[int(port[0])]), text)
+
+    def spawn(self, *command, **options):
+        process = subprocess.Popen(
+            command, cwd=self.home, env=self.env, text=True, start_new_session=True, **options
+        )
+        self.cleanup.enter_context(process)
+
+        @self.cleanup.callback
+        def kill_group():
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+        return process
+
+    def serve(self, arguments="--listen 127.0.0.1:7420"):
+        arguments = self.map_ports(arguments).split()
+        server = self.spawn("fairlock", "serve", *arguments, stdout=subprocess.PIPE)
+        assert "listening on" in server.stdout.readline()
+        return server
+
+    def connect(self, port):
+        with socket.create_connection(("127.0.0.1", self.ports[port]), TIMEOUT) as connection:
+            return self.cleanup.enter_context(connection.makefile("rwb", buffering=0))
+
+
+@pytest.fixture
+def sandbox(tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        yield Sandbox(tmp_path, cleanup)

@@ -1,0 +1,53 @@
+"""Checks the relative links of all Markdown files, and builds the book."""
+
+import re
+import subprocess
+from urllib.parse import unquote, urlsplit
+
+import pytest
+from conftest import CODE_BLOCK, ROOT
+
+PAGES = subprocess.check_output(
+    ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"], cwd=ROOT, text=True
+).splitlines()
+
+
+def prose(path):
+    return CODE_BLOCK.sub("", path.read_text())
+
+
+def links(path):
+    text = re.sub(r"`[^`\n]*`", "code", prose(path))
+    return re.findall(r"\]\(([^)\s]+)", text) + re.findall(r"^\[[^]^]+\]: (\S+)", text, re.M)
+
+
+def anchors(path):
+    headings = re.findall(r"^#+ (.+)", prose(path), re.M)
+    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+
+
+def resolves(page, link):
+    url = urlsplit(link)
+    if url.scheme:
+        return True
+    target = page.parent / unquote(url.path) if url.path else page
+    if not target.exists():
+        return False
+    return not url.fragment or target.suffix != ".md" or url.fragment in anchors(target)
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_links(page):
+    broken = [link for link in links(ROOT / page) if not resolves(ROOT / page, link)]
+    assert not broken
+
+
+def test_summary_lists_every_page():
+    pages = {path.name for path in ROOT.glob("docs/*.md")} - {"SUMMARY.md"}
+    assert set(links(ROOT / "docs/SUMMARY.md")) == pages
+
+
+def test_book_builds(tmp_path):
+    command = ["mdbook", "build", ROOT / "docs", "--dest-dir", tmp_path]
+    result = subprocess.run(command, capture_output=True, text=True)
+    assert result.returncode == 0 and "WARN" not in result.stderr, result.stderr

@@ -1,0 +1,55 @@
+"""Replays each transcript of docs/protocol.md against a new server."""
+
+import re
+
+import pytest
+from conftest import blocks, wait_until
+
+TRANSCRIPTS = [block for block in blocks("docs/protocol.md") if block.language == "transcript"]
+TOKEN = re.compile(r"\b\d{18}\b")
+
+
+def start_cluster(sandbox):
+    peers = "--peers 127.0.0.1:7420,127.0.0.1:7421"
+    active = sandbox.serve(f"{peers} --node 127.0.0.1:7420")
+    sandbox.serve(f"{peers} --node 127.0.0.1:7421")
+    connection = sandbox.connect(7420)
+
+    def status():
+        connection.write(b"S\n")
+        return connection.readline().decode()
+
+    wait_until(status, "role=active .* standbys=127")
+    return active
+
+
+@pytest.mark.parametrize("block", TRANSCRIPTS, ids=lambda block: block.location)
+def test_transcript(sandbox, block):
+    if block.directive == "secret":
+        sandbox.env["FAIRLOCK_SECRET"] = block.argument
+    cluster = block.directive == "cluster"
+    active = start_cluster(sandbox) if cluster else sandbox.serve()
+    connections = {"a": sandbox.connect(7420), "b": sandbox.connect(7421 if cluster else 7420)}
+    tokens = {}  # Maps each documented token to the one that the server issued.
+
+    for line in sandbox.map_ports(block.code).splitlines():
+        if line == "(the active node shuts down)":
+            active.terminate()
+            continue
+        name, direction, text = re.fullmatch(r"(\w)([<>]) (.+)", line).groups()
+        connection = connections[name]
+        if direction == "<":
+            reply = connection.readline().decode() or "(closed)\n"
+            pattern = TOKEN.sub(r"(\\d+)", re.escape(text))
+            pattern = re.sub("…$", ".+", pattern).replace("…", r"\S+")
+            match = re.fullmatch(pattern + "\n", reply)
+            assert match, f"expected {line!r}, received {reply!r}"
+            for documented, issued in zip(TOKEN.findall(text), match.groups()):
+                assert tokens.setdefault(documented, issued) == issued, line
+        elif text == "(closed)":
+            connection.close()
+        else:
+            connection.write(TOKEN.sub(lambda token: tokens[token[0]], text).encode() + b"\n")
+
+    issued = [int(tokens[documented]) for documented in sorted(tokens)]
+    assert issued == sorted(set(issued))

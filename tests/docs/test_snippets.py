@@ -1,0 +1,85 @@
+"""Checks every code block of PAGES, and runs the Rust examples.
+
+The `sh` blocks of a page run in order in one shell, and every command must succeed. A comment on
+the line before a block adds a directive:
+
+    <!-- test: expect REGEX -->   the block's standard output must match
+    <!-- test: until REGEX -->    repeat the block until its standard output matches
+    <!-- test: skip -->           only for commands that build or test the project
+
+test_protocol.py replays `transcript` blocks. Any other block must be an excerpt of a file in
+examples/. The test suite of each binding runs the examples in its language.
+"""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+from conftest import ROOT, TIMEOUT, blocks, wait_until
+
+PAGES = [
+    "README.md",
+    "docs/clustering.md",
+    "docs/fencing.md",
+    "docs/getting-started.md",
+    "docs/introduction.md",
+    "docs/protocol.md",
+    "docs/semantics.md",
+]
+EXAMPLES = {
+    "c": "examples/c/*.c",
+    "js": "examples/node/*.mjs",
+    "python": "examples/python/*.py",
+    "rust": "examples/rust/src/bin/*.rs",
+    "text": "examples/expected/*.txt",
+}
+EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]
+
+
+def shell_blocks(page):
+    return [b for b in blocks(page) if b.language == "sh" and b.directive != "skip"]
+
+
+@pytest.mark.parametrize("block", EXCERPTS, ids=lambda block: block.location)
+def test_excerpt(block):
+    # The source may indent all lines by the same amount.
+    lines = [r"\1" + re.escape(line) if line else "" for line in block.code.splitlines()]
+    pattern = re.compile("^(?=( *))" + "\n".join(lines) + "$", re.M)
+    sources = EXAMPLES[block.language]
+    assert any(pattern.search(path.read_text()) for path in ROOT.glob(sources)), sources
+
+
+@pytest.mark.parametrize("page", list(filter(shell_blocks, PAGES)))
+def test_shell(sandbox, page):
+    shell = sandbox.spawn("bash", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    shell.stdin.write("trap 'echo \"COMMAND FAILED: $BASH_COMMAND\"' ERR\n")
+
+    def run(code):
+        code = code.replace("fairlock serve &", "fairlock serve --listen 127.0.0.1:7420 &")
+        shell.stdin.write(f"{{\n{sandbox.map_ports(code)}}} </dev/null\necho END OF BLOCK\n")
+        shell.stdin.flush()
+        output = ""
+        while (line := shell.stdout.readline()) != "END OF BLOCK\n":
+            assert line, f"the shell exited:\n{output}"
+            output += line
+        return output
+
+    for block in shell_blocks(page):
+        assert block.directive in ("", "expect", "until"), block.location
+        pattern = sandbox.map_ports(block.argument)
+        if block.directive == "until":
+            wait_until(lambda: run(block.code), pattern)
+        output = run(block.code)
+        assert "COMMAND FAILED" not in output, f"{block.location}:\n{output}"
+        assert re.search(pattern, output), f"{block.location}:\n{output}"
+
+
+@pytest.mark.parametrize("name", sorted(path.stem for path in ROOT.glob(EXAMPLES["rust"])))
+def test_rust_example(sandbox, name):
+    sandbox.serve()
+    program = Path(os.environ["CARGO_TARGET_DIR"], "debug", name)
+    output = subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)
+    expected = (ROOT / f"examples/expected/{name}.txt").read_text()
+    assert re.sub(r"token \d+", "token N", output) == expected
