@@ -118,7 +118,7 @@ const LINES_WITHOUT_A_GATE: [(&str, usize); 14] = [
     ("node/run.rs", 6),
     ("node/secret_file.rs", 1),
     ("node/descriptors.rs", 1),
-    ("node/cluster/mod.rs", 2),
+    ("node/cluster/mod.rs", 4),
     ("node/tls.rs", 3),
     ("node/users/watch.rs", 3),
     ("node/users/file.rs", 1),
@@ -128,7 +128,7 @@ const LINES_WITHOUT_A_GATE: [(&str, usize); 14] = [
     ("node/journal/node.rs", 1),
     ("node/journal/recovery.rs", 2),
     // The gate itself.
-    ("node/log.rs", 2),
+    ("node/log.rs", 1),
 ];
 
 #[test]

@@ -1,22 +1,19 @@
-//! The defaults that are found when the server starts and stand in no table: where the data goes, and how the help text
-//! and the documents say so. Nothing here makes a folder.
+//! Defaults that are determined at startup.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// What a setting is where nobody sets it, if that is not known before the start.
-pub(crate) fn in_words(setting: &str) -> Option<&'static str> {
+/// Describes a run-time default for the help text and the configuration reference.
+pub(crate) fn describe(setting: &str) -> Option<&'static str> {
     match setting {
-        "listen" => Some("127.0.0.1:7420, or `node`"),
-        "data_dir" => Some(
-            "`$STATE_DIRECTORY`, or `$XDG_STATE_HOME/fairlock` and a folder for each `node` in it",
-        ),
+        "listen" => Some("`node`, or 127.0.0.1:7420"),
+        "data_dir" => Some("`$STATE_DIRECTORY`, or `$XDG_STATE_HOME/fairlock`"),
         _ => None,
     }
 }
 
-/// The folder for a server that was not told where to keep its data: the one that systemd made for it, or one in the
-/// user's state folder, where nodes of one machine have a folder each. None where there is no home.
+/// Returns the default data directory: systemd's state directory, or else the user's, with a
+/// subdirectory per cluster node. Returns `None` if the environment names neither.
 pub(crate) fn data_dir(
     node: Option<&str>,
     variable: impl Fn(&str) -> Option<OsString>,
@@ -26,7 +23,7 @@ pub(crate) fn data_dir(
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    let of_user = || {
+    let user_state_dir = || {
         let state = absolute("XDG_STATE_HOME")
             .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))?;
         let state = state.join("fairlock");
@@ -35,7 +32,7 @@ pub(crate) fn data_dir(
             None => state,
         })
     };
-    absolute("STATE_DIRECTORY").or_else(of_user)
+    absolute("STATE_DIRECTORY").or_else(user_state_dir)
 }
 
 #[cfg(test)]
@@ -43,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_goes_to_the_folder_of_the_service_or_to_the_state_folder_of_the_user() {
+    fn default_data_dir() {
         let with_node = |node, pairs: &'static [(&str, &str)]| {
             data_dir(node, move |name| {
                 let pair = pairs.iter().find(|(candidate, _)| *candidate == name);

@@ -1,6 +1,4 @@
-//! The settings of a server from three places: the TOML file, the environment, the arguments. All
-//! three are made from the table `Settings::ALL`, so a setting has one name everywhere. A wrong
-//! setting names itself, its place and what would be right; one that does not exist is refused.
+//! Loads server settings from the configuration file, environment and command line.
 
 use crate::defaults;
 use crate::exit::Failure;
@@ -13,7 +11,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 
-/// Two ways to say one thing: where both are said, the stronger place wins.
+/// Mutually exclusive settings. If both are set, the source with higher precedence wins.
 const ALTERNATIVES: [(&str, &str); 4] = [
     ("data_dir", "ephemeral"),
     ("secret", "secret_file"),
@@ -21,34 +19,34 @@ const ALTERNATIVES: [(&str, &str); 4] = [
     ("admin_secret", "admin_secret_file"),
 ];
 
-/// Where a value comes from; a later one is stronger.
+/// The source of a value, in increasing order of precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Place {
+enum Source {
     File { path: PathBuf, line: usize },
     Environment,
     Argument,
 }
 
-impl Place {
-    fn strength(&self) -> u8 {
+impl Source {
+    fn precedence(&self) -> u8 {
         match self {
-            Place::File { .. } => 0,
-            Place::Environment => 1,
-            Place::Argument => 2,
+            Source::File { .. } => 0,
+            Source::Environment => 1,
+            Source::Argument => 2,
         }
     }
 
-    /// The setting as the user wrote it at this place.
-    fn spell(&self, name: &str) -> String {
+    /// Formats a setting's name as it appears in this source.
+    fn describe(&self, name: &str) -> String {
         match self {
-            Place::File { path, line } => format!("{}, line {line}: {name}", path.display()),
-            Place::Environment => variable(name),
-            Place::Argument => option(name),
+            Source::File { path, line } => format!("{}, line {line}: {name}", path.display()),
+            Source::Environment => variable(name),
+            Source::Argument => option(name),
         }
     }
 }
 
-/// What the command line and the environment say about the server.
+/// Server settings from the command line and environment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Given {
     config: Option<PathBuf>,
@@ -58,16 +56,16 @@ pub(crate) struct Given {
 #[derive(Clone)]
 struct Value {
     name: &'static str,
-    /// May be a secret, so nothing shows it.
+    /// May be a secret, so `Debug` omits it.
     text: String,
-    place: Place,
+    source: Source,
 }
 
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Value")
             .field("name", &self.name)
-            .field("place", &self.place)
+            .field("place", &self.source)
             .finish_non_exhaustive()
     }
 }
@@ -87,9 +85,7 @@ impl Args for Given {
             .value_name("FILE")
             .env("FAIRLOCK_CONFIG")
             .value_parser(clap::value_parser!(PathBuf))
-            .help(
-                "A settings file in TOML; fairlock.sample.toml shows all settings [default: none]",
-            );
+            .help("TOML configuration file; see fairlock.sample.toml [default: none]");
         let defaults = Settings::default();
         let options = Settings::ALL
             .iter()
@@ -104,7 +100,7 @@ impl Args for Given {
 }
 
 fn argument(setting: &Setting, defaults: &Settings) -> Arg {
-    let default = match defaults::in_words(setting.name) {
+    let default = match defaults::describe(setting.name) {
         Some(words) => words.to_owned(),
         None => defaults
             .show(setting.name)
@@ -117,7 +113,7 @@ fn argument(setting: &Setting, defaults: &Settings) -> Arg {
         .allow_hyphen_values(true)
         .help(format!(
             "{} [default: {default}]",
-            setting.help.trim().trim_end_matches('.').replace('\n', " ")
+            setting.help.trim_end_matches('.')
         ));
     match setting.kind {
         SettingKind::Text if setting.name == "peers" => argument.value_name("A,B,C"),
@@ -150,16 +146,16 @@ impl FromArgMatches for Given {
             if setting.kind == SettingKind::Secret {
                 continue;
             }
-            let place = match matches.value_source(setting.name) {
-                Some(ValueSource::CommandLine) => Place::Argument,
-                Some(ValueSource::EnvVariable) => Place::Environment,
+            let source = match matches.value_source(setting.name) {
+                Some(ValueSource::CommandLine) => Source::Argument,
+                Some(ValueSource::EnvVariable) => Source::Environment,
                 _ => continue,
             };
             if let Some(text) = matches.get_one::<String>(setting.name) {
                 given.values.push(Value {
                     name: setting.name,
                     text: text.clone(),
-                    place,
+                    source,
                 });
             }
         }
@@ -173,23 +169,22 @@ impl FromArgMatches for Given {
 }
 
 impl Given {
-    /// The settings to run with: file, environment and arguments on top of the defaults, those that are found now among
-    /// them. And a line for each of the file that counts for nothing, because a stronger place says something else.
+    /// Returns the effective settings, and a message for each file entry that was overridden.
     pub(crate) fn settings(&self) -> Result<(Settings, Vec<String>), Failure> {
         let mut values = match &self.config {
             Some(path) => read_file(path)?,
             None => Vec::new(),
         };
-        values.extend(secrets_of_environment()?);
+        values.extend(secrets_from_env()?);
         values.extend(self.values.iter().cloned());
-        let lines = overruled(&values);
-        let settings = settle(values, |settings| {
+        let lines = overridden(&values);
+        let settings = merge(values, |settings| {
             if settings.data_dir.is_none() && !settings.ephemeral {
                 let found =
                     defaults::data_dir(settings.node.as_deref(), |name| std::env::var_os(name));
                 settings.data_dir = Some(found.ok_or_else(|| {
                     Failure::usage(
-                        "there is no HOME to keep data under: give --data-dir DIR, or --ephemeral",
+                        "no default data directory because HOME is unset; use --data-dir or --ephemeral",
                     )
                 })?);
             }
@@ -199,20 +194,20 @@ impl Given {
     }
 }
 
-/// Secrets are no arguments, so clap does not read their variables.
-fn secrets_of_environment() -> Result<Vec<Value>, Failure> {
+/// Reads secrets directly: they have no command-line option, so clap does not see them.
+fn secrets_from_env() -> Result<Vec<Value>, Failure> {
     let secrets = Settings::ALL
         .iter()
         .filter(|setting| setting.kind == SettingKind::Secret);
     let mut values = Vec::new();
     for setting in secrets {
-        // An empty one is refused as every wrong secret is: it is what is left of a secret that somebody forgot to fill in.
+        // Keep empty values, so that validation rejects them instead of disabling authentication.
         let Some(text) = std::env::var_os(variable(setting.name)) else {
             continue;
         };
         let text = text.into_string().map_err(|_| {
             Failure::usage(format_args!(
-                "{} is not text in UTF-8; put such a secret into a file and say {}",
+                "{} is not valid UTF-8; put the secret in a file and set {}",
                 variable(setting.name),
                 variable(&format!("{}_file", setting.name)),
             ))
@@ -220,81 +215,80 @@ fn secrets_of_environment() -> Result<Vec<Value>, Failure> {
         values.push(Value {
             name: setting.name,
             text,
-            place: Place::Environment,
+            source: Source::Environment,
         });
     }
     Ok(values)
 }
 
-/// The values of the file that another place says otherwise.
-fn overruled(values: &[Value]) -> Vec<String> {
-    let is_rival = |one: &str, other: &str| {
+/// Describes the file entries that another source overrides.
+fn overridden(values: &[Value]) -> Vec<String> {
+    let conflicts = |one: &str, other: &str| {
         ALTERNATIVES.contains(&(one, other)) || ALTERNATIVES.contains(&(other, one))
     };
-    let of_file = values.iter().filter(|value| value.place.strength() == 0);
-    let lines = of_file.filter_map(|value| {
-        let stronger = values.iter().filter(|other| {
+    let from_file = values.iter().filter(|value| value.source.precedence() == 0);
+    let lines = from_file.filter_map(|value| {
+        let overrides = values.iter().filter(|other| {
             let differs = other.name == value.name && other.text != value.text;
-            let replaces = is_rival(other.name, value.name)
+            let replaces = conflicts(other.name, value.name)
                 && [&other.text, &value.text]
                     .iter()
                     .all(|text| *text != "false");
-            other.place.strength() > 0 && (differs || replaces)
+            other.source.precedence() > 0 && (differs || replaces)
         });
-        let strongest = stronger.max_by_key(|other| other.place.strength())?;
-        let (counts, ignored) = (
-            strongest.place.spell(strongest.name),
-            value.place.spell(value.name),
+        let highest = overrides.max_by_key(|other| other.source.precedence())?;
+        let (winner, ignored) = (
+            highest.source.describe(highest.name),
+            value.source.describe(value.name),
         );
-        Some(format!("{counts} counts and not {ignored}"))
+        Some(format!("{winner} overrides {ignored}"))
     });
     lines.collect()
 }
 
-/// Puts values on top of each other, the strongest last, fills in what nobody has set, and checks that all of it goes
-/// together.
-fn settle(
+/// Applies values in order of precedence, lets `fill` add run-time defaults, and validates.
+fn merge(
     mut values: Vec<Value>,
     fill: impl FnOnce(&mut Settings) -> Result<(), Failure>,
 ) -> Result<Settings, Failure> {
-    values.sort_by_key(|value| value.place.strength());
-    let strongest: HashMap<&str, u8> = values
+    values.sort_by_key(|value| value.source.precedence());
+    let highest: HashMap<&str, u8> = values
         .iter()
         .filter(|value| value.text != "false")
-        .map(|value| (value.name, value.place.strength()))
+        .map(|value| (value.name, value.source.precedence()))
         .collect();
-    let beaten = |value: &Value| {
+    let is_overridden = |value: &Value| {
         ALTERNATIVES.iter().any(|(one, other)| {
-            let rival = match value.name {
+            let alternative = match value.name {
                 name if name == *one => other,
                 name if name == *other => one,
                 _ => return false,
             };
-            strongest
-                .get(rival)
-                .is_some_and(|strength| *strength > value.place.strength())
+            highest
+                .get(alternative)
+                .is_some_and(|precedence| *precedence > value.source.precedence())
         })
     };
     let mut settings = Settings::default();
-    let mut places: HashMap<&str, Place> = HashMap::new();
-    for value in values.iter().filter(|value| !beaten(value)) {
+    let mut sources: HashMap<&str, Source> = HashMap::new();
+    for value in values.iter().filter(|value| !is_overridden(value)) {
         settings
             .set(value.name, &value.text)
-            .map_err(|error| failure(&error, Some(&value.place)))?;
-        places.insert(value.name, value.place.clone());
+            .map_err(|error| failure(&error, Some(&value.source)))?;
+        sources.insert(value.name, value.source.clone());
     }
-    // Before the check: a setting that needs another one needs what that is in the end.
+    // Validation depends on these defaults: `journal_sync` requires a data directory.
     fill(&mut settings)?;
     settings
         .check()
-        .map_err(|error| failure(&error, places.get(error.name.as_str())))?;
+        .map_err(|error| failure(&error, sources.get(error.name.as_str())))?;
     Ok(settings)
 }
 
-fn failure(error: &SettingError, place: Option<&Place>) -> Failure {
-    let (name, value) = match (place, error.value.as_str()) {
-        (Some(place), "") => (place.spell(&error.name), "empty".to_owned()),
-        (Some(place), value) => (place.spell(&error.name), format!("`{value}`")),
+fn failure(error: &SettingError, source: Option<&Source>) -> Failure {
+    let (name, value) = match (source, error.value.as_str()) {
+        (Some(source), "") => (source.describe(&error.name), "empty".to_owned()),
+        (Some(source), value) => (source.describe(&error.name), format!("`{value}`")),
         (None, "") => (option(&error.name), "missing".to_owned()),
         (None, value) => (error.name.clone(), format!("`{value}`")),
     };
@@ -304,7 +298,7 @@ fn failure(error: &SettingError, place: Option<&Place>) -> Failure {
 fn read_file(path: &Path) -> Result<Vec<Value>, Failure> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         Failure::usage(format_args!(
-            "cannot read the settings file {}: {error}",
+            "cannot read configuration file {}: {error}",
             path.display()
         ))
     })?;
@@ -319,7 +313,7 @@ fn parse_file(path: &Path, text: &str) -> Result<Vec<Value>, Failure> {
             .filter(|byte| *byte == b'\n')
             .count()
     };
-    let wrong = |offset: usize, message: fmt::Arguments<'_>| {
+    let error_at = |offset: usize, message: fmt::Arguments<'_>| {
         Failure::usage(format_args!(
             "{}, line {}: {message}",
             path.display(),
@@ -329,43 +323,43 @@ fn parse_file(path: &Path, text: &str) -> Result<Vec<Value>, Failure> {
     let table = DeTable::parse(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
         let hint = if lacks_quotes(text, line_of(offset)) {
-            "; text stands in quotes"
+            "; strings must be quoted"
         } else {
             ""
         };
-        wrong(offset, format_args!("{}{hint}", error.message()))
+        error_at(offset, format_args!("{}{hint}", error.message()))
     })?;
     let mut values = Vec::new();
     for (key, value) in table.get_ref() {
         let offset = key.span().start;
         let name: &str = key.get_ref();
         let Some(setting) = Settings::ALL.iter().find(|setting| setting.name == name) else {
-            let nearest =
-                misspelled::nearest(name).map_or(String::new(), |near| format!("; perhaps {near}"));
-            return Err(wrong(
+            let nearest = misspelled::nearest(name)
+                .map_or(String::new(), |near| format!("; did you mean {near}?"));
+            return Err(error_at(
                 offset,
-                format_args!("there is no setting {name}{nearest}"),
+                format_args!("unknown setting {name}{nearest}"),
             ));
         };
         let text = value_text(setting, value.get_ref())
-            .map_err(|expected| wrong(offset, format_args!("{name} must be {expected}")))?;
+            .map_err(|expected| error_at(offset, format_args!("{name} must be {expected}")))?;
         values.push(Value {
             name: setting.name,
             text,
-            place: Place::File {
+            source: Source::File {
                 path: path.to_owned(),
                 line: line_of(offset),
             },
         });
     }
-    values.sort_by_key(|value| match value.place {
-        Place::File { line, .. } => line,
+    values.sort_by_key(|value| match value.source {
+        Source::File { line, .. } => line,
         _ => 0,
     });
     Ok(values)
 }
 
-/// Whether the value in this line begins as text would without its quotes, and belongs to a setting that takes text.
+/// Whether the line assigns an unquoted value to a string setting.
 fn lacks_quotes(text: &str, line: usize) -> bool {
     let assignment = text
         .lines()
@@ -385,16 +379,16 @@ fn lacks_quotes(text: &str, line: usize) -> bool {
     value.trim_start().starts_with(is_bare) && Settings::ALL.iter().any(takes_text)
 }
 
-/// A value of the file as text, if it is of the type that the setting has.
+/// Converts a TOML value to text, or describes the expected type.
 fn value_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, &'static str> {
     let expected = match setting.kind {
-        SettingKind::Text | SettingKind::Path | SettingKind::Secret => "text in quotes",
+        SettingKind::Text | SettingKind::Path | SettingKind::Secret => "a quoted string",
         SettingKind::Flag => "true or false, without quotes",
-        SettingKind::Number => "a whole number, without quotes",
+        SettingKind::Number => "an integer, without quotes",
         SettingKind::Seconds => "a number of seconds, without quotes",
-        SettingKind::Bytes => "a number of bytes, or text such as \"8MiB\"",
+        SettingKind::Bytes => "a number of bytes, or a string such as \"8MiB\"",
         SettingKind::BusyPoll => "\"auto\", \"off\" or a number of microseconds",
-        SettingKind::Choice(_) => "one of its words, in quotes",
+        SettingKind::Choice(_) => "a quoted string",
     };
     let text = match (setting.kind, value) {
         (SettingKind::Text | SettingKind::Path | SettingKind::Secret, DeValue::String(text)) => {

@@ -119,8 +119,8 @@ CASES = {
         times("wait", ("1", "0+10x90"), ("128", "0+10x90"), ("+Inf", "0+10x90")),
     ),
     "FairlockHandOversSlow": (
-        times("hand_over", ("0.01", "0x90"), ("0.1", "0+10x90"), ("+Inf", "0+10x90")),
-        times("hand_over", ("0.001", "0+10x90"), ("0.1", "0+10x90"), ("+Inf", "0+10x90")),
+        times("handover", ("0.01", "0x90"), ("0.1", "0+10x90"), ("+Inf", "0+10x90")),
+        times("handover", ("0.001", "0+10x90"), ("0.1", "0+10x90"), ("+Inf", "0+10x90")),
     ),
     "FairlockLeasesExpire": (
         [on("fairlock_leases_expired_total", "0+2x90"), on("fairlock_grants_total", "0+10x90")],

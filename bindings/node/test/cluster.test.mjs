@@ -60,10 +60,10 @@ test('free addresses differ and nobody is there', async () => {
 test('settings of a cluster are checked', async () => {
   const node = Server.freeAddress()
   for (const [options, message] of [
-    [{ peers: ['a:1', 'b:1'], node: 'c:1' }, /that is none of `peers`, which are a:1,b:1/],
-    [{ peers: [node, node], node }, /stands twice/],
-    [{ node }, /`peers` is missing/],
-    [{ peers: [node] }, /say which of `peers`/]
+    [{ peers: ['a:1', 'b:1'], node: 'c:1' }, /must be one of `peers` \(a:1,b:1\)/],
+    [{ peers: [node, node], node }, /appears twice/],
+    [{ node }, /requires `peers`/],
+    [{ peers: [node] }, /required when `peers` is set/]
   ]) {
     await assert.rejects(Server.start(options), (error) => error instanceof RangeError && message.test(error.message))
   }

@@ -66,11 +66,11 @@ def test_free_addresses_differ_and_nobody_is_there() -> None:
 def test_settings_of_a_cluster_are_checked() -> None:
     address = fairlock.Server.free_address()
     for peers in (["a:1", "b:1"], "a:1,b:1"):
-        with pytest.raises(ValueError, match="`node` is `c:1`: that is none of `peers`, which are a:1,b:1"):
+        with pytest.raises(ValueError, match=r"`node` is `c:1`: must be one of `peers` \(a:1,b:1\)"):
             fairlock.Server(peers=peers, node="c:1")
-    with pytest.raises(ValueError, match="stands twice"):
+    with pytest.raises(ValueError, match="appears twice"):
         fairlock.Server(peers=[address, address], node=address)
-    with pytest.raises(ValueError, match="`peers` is missing"):
+    with pytest.raises(ValueError, match="requires `peers`"):
         fairlock.Server(node=address)
     with pytest.raises(TypeError):
         fairlock.Server(peers=[1, 2], node=address)  # type: ignore[list-item]

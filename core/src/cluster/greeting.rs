@@ -29,13 +29,13 @@ pub struct Greeting<'a> {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GreetingError {
     /// Another version of the frames.
-    #[error("this node speaks version {VERSION} of the link between nodes, the other one {0}")]
+    #[error("unsupported peer protocol version {0}, expected {VERSION}")]
     Version(String),
     /// A line that no version would send.
-    #[error("not the first line of a link between nodes: {0}")]
+    #[error("invalid peer handshake: {0}")]
     Syntax(&'static str),
     /// The other one's list cannot be one.
-    #[error("the list {list} of node {node}: {error}")]
+    #[error("invalid peer list {list} from {node}: {error}")]
     List {
         /// Its own address.
         node: String,
@@ -46,7 +46,8 @@ pub enum GreetingError {
     },
     /// The lists contradict each other.
     #[error(
-        "the lists of nodes contradict each other: {own} here, {other} on {node}; each node has to be in both lists in the same place, and the rest in the same order"
+        "incompatible peer lists: {own} here, {other} on {node}; both nodes must have the same \
+                 position in both lists, and other nodes the same order"
     )]
     Contradiction {
         /// The other node.
@@ -101,7 +102,7 @@ impl<'a> Greeting<'a> {
     pub fn parse(line: &'a [u8]) -> Result<Greeting<'a>, GreetingError> {
         let mut fields = line.split(|byte| *byte == b' ');
         if fields.next() != Some(b"J") {
-            return Err(GreetingError::Syntax("it does not begin with J"));
+            return Err(GreetingError::Syntax("expected J"));
         }
         let version = fields.next().unwrap_or_default();
         if version != VERSION.to_string().as_bytes() {
@@ -123,11 +124,11 @@ impl<'a> Greeting<'a> {
                 let secret = field
                     .strip_prefix(b"secret=")
                     .and_then(|secret| SecretRef::parse(secret).ok());
-                Some(secret.ok_or(GreetingError::Syntax("secret= is not one"))?)
+                Some(secret.ok_or(GreetingError::Syntax("invalid secret="))?)
             }
         };
         if fields.next().is_some() {
-            return Err(GreetingError::Syntax("it has a field too many"));
+            return Err(GreetingError::Syntax("unexpected field"));
         }
         if !is_address(public) {
             return Err(GreetingError::Syntax("public= is not an address"));
@@ -211,8 +212,8 @@ mod tests {
     fn what_cannot_be_taken_says_why() {
         let same = Members::new(["a:1", "b:2"], "a:1").expect("a list");
         for (line, code, text) in [
-            ("J 2 whatever=x", Code::Version, "the other one 2"),
-            ("J", Code::Version, "the other one"),
+            ("J 2 whatever=x", Code::Version, "version 2"),
+            ("J", Code::Version, "unsupported peer protocol"),
             ("J 1 node=b:2", Code::Syntax, "list= is missing"),
             (
                 "J 1 node=b:2 list=a:1,b:2",
@@ -227,12 +228,12 @@ mod tests {
             (
                 "J 1 node=b:2 list=a:1,b:2 public=b:2 secret=",
                 Code::Syntax,
-                "secret= is not one",
+                "invalid secret=",
             ),
             (
                 "J 1 node=b:2 list=a:1,b:2 public=b:2 secret=s more",
                 Code::Syntax,
-                "a field too many",
+                "unexpected field",
             ),
             (
                 "J 1 node=b:2 list=b:2,a:1 public=b:2",
@@ -242,12 +243,12 @@ mod tests {
             (
                 "J 1 node=a:1 list=a:1,b:2 public=b:2",
                 Code::Syntax,
-                "contradict",
+                "incompatible peer lists",
             ),
             (
                 "J 1 node=x:9 list=a:1,b:2 public=b:2",
                 Code::Syntax,
-                "x:9, which this node is to be, is not in the list",
+                "node x:9 is not in the peer list",
             ),
         ] {
             let error = Greeting::parse(line.as_bytes())

@@ -32,19 +32,19 @@ impl fmt::Display for Slot {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MembersError {
     /// No node at all.
-    #[error("the list of peers is empty")]
+    #[error("the peer list is empty")]
     Empty,
     /// More nodes than a token can tell apart.
-    #[error("{0} peers are too many: a cluster has at most {MAX_NODES} nodes")]
+    #[error("{0} peers listed, at most {MAX_NODES} are supported")]
     TooMany(usize),
     /// The same address in two places.
-    #[error("{0} stands twice in the list of peers")]
+    #[error("{0} appears twice in the peer list")]
     Twice(String),
     /// The own address is not there.
-    #[error("{0}, which this node is to be, is not in the list of peers")]
+    #[error("node {0} is not in the peer list")]
     NotListed(String),
     /// Not an address.
-    #[error("{0:?} in the list of peers is not an address (host:port)")]
+    #[error("peer {0:?} is not an address (host:port)")]
     NotAnAddress(String),
 }
 

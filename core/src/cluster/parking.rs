@@ -35,10 +35,10 @@ pub enum Overdue {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Full {
     /// The connection has as many here as it may have waiting.
-    #[error("max_waiting_per_connection is reached: {0}")]
+    #[error("max_waiting_per_connection reached: {0}")]
     Connection(u32),
     /// All requests here together take as much memory as they may.
-    #[error("no node is active, and {PARKED_BYTES} bytes of requests wait for one")]
+    #[error("no active node, and pending requests exceed {PARKED_BYTES} bytes")]
     Bytes,
 }
 

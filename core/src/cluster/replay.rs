@@ -112,7 +112,7 @@ pub enum ReplayError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// It does not go on where the one before ended.
-    #[error("it does not follow what stands before it")]
+    #[error("record out of sequence")]
     DoesNotFollow,
 }
 

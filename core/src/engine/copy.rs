@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// A change does not fit the copy: something before it was missed, and the whole state is needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a change does not fit the copy of the state")]
+#[error("record is inconsistent with the replica")]
 pub struct Diverged;
 
 impl From<Remembered> for Change {

@@ -73,13 +73,13 @@ impl Refusal {
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
-            Refusal::Keys => "max_keys is reached",
-            Refusal::WaitersOfKey => "max_waiters_per_key is reached",
-            Refusal::Waiters => "max_waiters is reached",
-            Refusal::WaitingOfConnection => "max_waiting_per_connection is reached",
-            Refusal::TokensUsedUp => "no fencing token is left in this term",
-            Refusal::Leaving => "this node is stopping",
-            Refusal::Denied => "this user may not lock this key",
+            Refusal::Keys => "max_keys reached",
+            Refusal::WaitersOfKey => "max_waiters_per_key reached",
+            Refusal::Waiters => "max_waiters reached",
+            Refusal::WaitingOfConnection => "max_waiting_per_connection reached",
+            Refusal::TokensUsedUp => "fencing tokens exhausted for this term",
+            Refusal::Leaving => "server is shutting down",
+            Refusal::Denied => "no permission to lock this key",
         }
     }
 }

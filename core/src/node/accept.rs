@@ -41,7 +41,8 @@ pub(crate) async fn run(
                     turn_away(&node, socket, address, most, acceptor.clone());
                     now_and_then!(
                         warn,
-                        "{most} connections are open; others are turned away (max_connections)"
+                        limit = most,
+                        "max_connections reached, rejecting connections"
                     );
                 } else {
                     match &acceptor {
@@ -57,7 +58,7 @@ pub(crate) async fn run(
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {
                 node.lock().counters.accept_paused += 1;
-                now_and_then!(error, "cannot take connections for now: {error}");
+                now_and_then!(error, %error, "accept failed, pausing");
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -109,7 +110,7 @@ fn turn_away(
     let node = node.clone();
     tokio::spawn(async move {
         let mut stream = None;
-        let mut why = (Code::Busy, format!("max_connections is reached: {most}"));
+        let mut why = (Code::Busy, format!("max_connections reached: {most}"));
         if let Some(entry) = entry {
             let begin = tokio::select! {
                 begin = async {
@@ -226,7 +227,8 @@ impl Node {
         self.counters.reached(Limit::HandshakeTimeout);
         now_and_then!(
             warn,
-            "{most} connections are open; for each further one the oldest is closed that has not said anything (max_connections, handshake_timeout)"
+            limit = most,
+            "max_connections reached, closing unused connections"
         );
         self.abandon(now, silent);
         self.flush_others(now);
@@ -240,8 +242,8 @@ impl Node {
             self.counters.reached(Limit::Handshakes);
             now_and_then!(
                 warn,
-                "{} TLS handshakes are under way; for each further one the oldest is ended (max_handshakes)",
-                self.settings.max_handshakes
+                limit = self.settings.max_handshakes,
+                "max_handshakes reached, closing the oldest TLS handshake"
             );
         }
         entry

@@ -55,8 +55,7 @@ impl Node {
                     Ok(request) => subject(request),
                     Err(refusal) => (Operation::of_letter(refusal.op), refusal.key, refusal.tag),
                 };
-                let text =
-                    "this server asks for a secret: the first line has to be a hello with auth";
+                let text = "authentication required: send a hello with auth= first";
                 self.refuse_admission(operation, key, tag, Code::Auth, text)
             }
             _ => self.handle_line(now, id, line),
@@ -188,7 +187,7 @@ impl Node {
                 return self.begin_rows(id, Listing::locks(prefix, after, limit, tag, user));
             }
             Request::Hello(_) => {
-                let text = "a hello is the first line of a connection, once";
+                let text = "hello is only allowed as the first request";
                 self.answer(&Reply::refused(
                     Operation::Hello,
                     b"-",
@@ -281,7 +280,7 @@ impl Node {
             Admission::Later => return Flow::Later,
             Admission::Refused => (Code::Auth, "wrong or missing secret"),
             Admission::Busy => {
-                let text = "too many secrets are being checked; come again in a moment";
+                let text = "too many pending authentications, retry later";
                 (Code::Busy, text)
             }
         };

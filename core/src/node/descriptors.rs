@@ -42,7 +42,10 @@ pub(crate) fn connections_allowed(settings: &Settings, peers: usize) -> u32 {
     let connections = allowed.saturating_sub(in_use + reserved).max(1);
     if connections < u64::from(wanted) {
         tracing::info!(
-            "the operating system allows {allowed} open files, so at most {connections} connections (max_connections is {wanted})"
+            open_files = allowed,
+            configured = wanted,
+            effective = connections,
+            "max_connections reduced to fit the open file limit"
         );
     }
     u32::try_from(connections).unwrap_or(u32::MAX).min(wanted)

@@ -1,4 +1,4 @@
-//! Why a node cannot start, or had to end: each a sentence that names what is wrong and what to do.
+//! Server errors.
 
 use super::settings::SettingError;
 use crate::tls::{ConnectorError, FileError};
@@ -6,121 +6,117 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Why a node cannot start, or had to end.
+/// An error that prevented a [`Server`](super::Server) from starting, or stopped it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// A setting is wrong by itself or beside the others.
+    /// A setting is invalid or conflicts with another.
     #[error(transparent)]
     Setting(#[from] SettingError),
-    /// The address is taken by another process.
+    /// The listen address is already in use.
     #[error(
-        "cannot listen on {address}: the address is in use; stop the other process or set `listen` to another one"
+        "cannot listen on {address}: address in use; stop the other process or change `listen`"
     )]
     AddressInUse {
-        /// What was to be listened on.
+        /// The listen address.
         address: SocketAddr,
     },
-    /// What is to be listened on is a name that the system cannot find the address of, perhaps only for now.
-    #[error("cannot find the address of {address} (`{setting}`): {source}")]
+    /// The host name of a listen address could not be resolved. This may be temporary.
+    #[error("cannot resolve {address} (`{setting}`): {source}")]
     Resolve {
-        /// The setting that names it.
+        /// The setting that contains the address.
         setting: &'static str,
-        /// What was asked for.
+        /// The address, as `host:port`.
         address: String,
-        /// What the operating system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The address cannot be listened on for another reason.
+    /// Binding the listen address failed for another reason.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// What was to be listened on.
+        /// The listen address.
         address: SocketAddr,
-        /// What the operating system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The data dir cannot be made, read or written.
-    #[error("data dir {}: {source}", path.display())]
+    /// The data directory could not be created, read or written.
+    #[error("data directory {}: {source}", path.display())]
     DataDir {
-        /// The folder.
+        /// The path that could not be used.
         path: PathBuf,
-        /// What the operating system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another node runs on the data dir.
-    #[error("data dir {} is in use by {}; each node needs a `data_dir` of its own", path.display(), holder_text(*holder))]
+    /// Another server has locked the data directory.
+    #[error("data directory {} is in use by {}; each node needs its own `data_dir`", path.display(), holder_text(*holder))]
     DataDirInUse {
-        /// The folder.
+        /// The path that could not be used.
         path: PathBuf,
-        /// The process that holds it, if it has said so.
+        /// The other server's process ID, if known.
         holder: Option<u32>,
     },
-    /// The term file is there and cannot be trusted.
+    /// The term file is unreadable or corrupt.
     #[error(
-        "term file {}: {problem}; fencing tokens rise only with it, so put the file back as it was, \
-         or delete it if no resource remembers a token of this node",
+        "term file {}: {problem}; restore the file, or delete it to derive the term from the \
+                 journal, peers and wall clock",
         path.display()
     )]
     TermFile {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// The journal is there and cannot be used.
+    /// The journal is unreadable, corrupt, in another format or from another node.
     #[error(
-        "journal {}: {problem}; nothing was changed: move the file away to start without the locks in it, or put it back as it was",
+        "journal {}: {problem}; restore the file, or move it away to start without its locks",
         path.display()
     )]
     Journal {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// The file with the secret cannot be used.
+    /// A secret file is unreadable, empty or too long.
     #[error("secret file {}: {problem}", path.display())]
     SecretFile {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// The users file cannot be used.
+    /// The users file is unreadable or invalid.
     #[error("users file {}{}: {problem}", path.display(), line_text(*line))]
     UsersFile {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Where in it.
+        /// The line number, starting at 1.
         line: Option<usize>,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// A file with certificates or a key cannot be used.
+    /// A certificate or private key file is unreadable or invalid.
     #[error("TLS file {}: {problem}", path.display())]
     TlsFile {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// All terms are used up, which takes a wrong clock or a wrong term file.
-    #[error(
-        "no term is left after {last}; is the term file of another machine, or the clock wrong?"
-    )]
+    /// No higher term is available. The term file or the wall clock is probably wrong.
+    #[error("terms exhausted after {last}; check the term file and the wall clock")]
     TermsExhausted {
-        /// The greatest term that the node knows of.
+        /// The highest known term.
         last: u32,
     },
-    /// The operating system refused something that no setting changes.
-    #[error("cannot run: {0}")]
+    /// A system call failed, for example while spawning a thread.
+    #[error("system error: {0}")]
     System(#[from] io::Error),
-    /// The node runs in the process that this one was forked from.
-    #[error(
-        "this node runs in the process that this one was forked from; only that process can stop it"
-    )]
+    /// A forked child tried to stop a server that runs in its parent.
+    #[error("cannot stop a server from a forked child process")]
     Forked,
-    /// A bug: the node stopped itself rather than go on with a state it cannot trust.
+    /// The server stopped because of a bug.
     #[error("internal error: {0}")]
     Internal(String),
 }

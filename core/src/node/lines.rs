@@ -92,7 +92,7 @@ impl Node {
                         key: b"-",
                         code: Code::TooLong.as_str(),
                         tag: None,
-                        text: "a line has at most 4096 bytes",
+                        text: "line exceeds 4096 bytes",
                     });
                     return (Stop::Close, used);
                 }

@@ -98,7 +98,7 @@ impl Prepared {
         }
         let wall = clock::wall();
         if wall == Wall::Absurd {
-            tracing::warn!("the wall clock is beyond 2090 and does not count for terms");
+            tracing::warn!("wall clock is past 2090, ignoring it for fencing tokens");
         }
         let next =
             term::next_term(known, wall).ok_or(ServerError::TermsExhausted { last: known })?;
@@ -110,9 +110,7 @@ impl Prepared {
                 term_file::write(dir, term)
                     .map_err(|source| not_writable(dir.file("term"), source))?;
             }
-            None => tracing::warn!(
-                "without a data dir: a restart frees every lock, and tokens rise over restarts only as long as the wall clock does"
-            ),
+            None => tracing::warn!("no data directory, a restart will lose all locks"),
         }
         let journal = match &data_dir {
             Some(dir) if settings.journal => {
@@ -123,7 +121,7 @@ impl Prepared {
             Some(dir) => {
                 Journal::forget(dir, name)
                     .map_err(|source| not_writable(Journal::path(dir), source))?;
-                tracing::warn!("journal is off: a restart frees every lock");
+                tracing::warn!("journal disabled, a restart will lose all locks");
                 None
             }
             None => None,
@@ -253,12 +251,12 @@ pub(crate) fn run(
         tokio::spawn(spin::run(shared.clone()));
         tokio::spawn(cluster::settle_clients(shared.clone()));
         tokio::spawn(journal::work(shared.clone()));
-        let ended = |task| ServerError::Internal(format!("the task that {task} has ended"));
+        let ended = |task| ServerError::Internal(format!("{task} task exited unexpectedly"));
         let end = tokio::select! {
             end = shutdown => end,
             failure = watch(&shared) => return Err(ServerError::Internal(failure)),
-            _ = &mut accepting => return Err(ended("takes connections")),
-            _ = &mut timing => return Err(ended("ends leases")),
+            _ = &mut accepting => return Err(ended("listener")),
+            _ = &mut timing => return Err(ended("timer")),
         };
         if end == End::Abrupt {
             return Ok(());
@@ -302,11 +300,7 @@ async fn watch(shared: &Shared) -> String {
             let shared = shared.clone();
             tokio::task::spawn_blocking(move || {
                 while let Err(error) = write.write() {
-                    now_and_then!(
-                        error,
-                        "cannot write term {}: {error}; trying again",
-                        write.term()
-                    );
+                    now_and_then!(error, term = write.term(), %error, "cannot persist term, retrying");
                     std::thread::sleep(Duration::from_secs(1));
                 }
                 let mut node = shared.lock();
@@ -342,7 +336,7 @@ async fn leave_cluster(shared: &Shared) {
 async fn drain(shared: &Shared) {
     let (news, ids) = {
         let mut node = shared.lock();
-        node.become_role(Role::Leaving, "it was told to stop");
+        node.become_role(Role::Leaving, "shutdown requested");
         (node.news.clone(), node.connections.ids())
     };
     for id in ids {
@@ -401,17 +395,9 @@ fn recover(
     let Copy {
         stream, sequence, ..
     } = found.recovered.copy;
-    tracing::info!(
-        "journal {path}: {} keys held and {} requests waiting, as of change {sequence} of term {}",
-        stats.held,
-        stats.waiting,
-        stream.term
-    );
+    tracing::info!(%path, held = stats.held, waiting = stats.waiting, term = stream.term, index = sequence, "recovered from journal");
     if found.recovered.cut > 0 {
-        tracing::warn!(
-            "journal {path}: the last write was not finished; {} bytes are cut off",
-            found.recovered.cut
-        );
+        tracing::warn!(%path, bytes = found.recovered.cut, "truncated incomplete journal write");
     }
     Ok(Some(found))
 }

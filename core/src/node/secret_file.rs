@@ -34,11 +34,12 @@ pub(super) fn read_secret(name: &str, path: &Path) -> Result<Secret, ServerError
 }
 
 impl Settings {
-    /// What has to be said to the admin page, if anything, read from its file where it is in one.
+    /// Returns `admin_secret` or the contents of `admin_secret_file`, if either is set.
     ///
     /// # Errors
-    /// The file cannot be read, or holds nothing that can be a secret.
-    pub fn secret_of_admin(&self) -> Result<Option<Secret>, ServerError> {
+    ///
+    /// Fails if the file is unreadable, empty or too long.
+    pub fn load_admin_secret(&self) -> Result<Option<Secret>, ServerError> {
         match &self.admin_secret_file {
             Some(path) => read_secret("admin_secret_file", path).map(Some),
             None => Ok(self.admin_secret.clone()),
@@ -53,9 +54,6 @@ pub(super) fn warn_if_open(what: &str, path: &Path, file: &File) {
         .map_or(0, |metadata| metadata.permissions().mode())
         & 0o7777;
     if mode & 0o006 != 0 {
-        tracing::warn!(
-            "{what} {}: everybody on this machine can read or change it (mode {mode:o}); `chmod o-rwx` it",
-            path.display()
-        );
+        tracing::warn!(kind = what, path = %path.display(), mode = %format_args!("{mode:o}"), "credentials file is accessible to all local users");
     }
 }

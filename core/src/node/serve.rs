@@ -47,7 +47,7 @@ impl Future for Serving {
             let text = panic_text(&*panic);
             this.node
                 .lock()
-                .fail(format!("a request led to a panic: {text}"));
+                .fail(format!("panic while handling a request: {text}"));
             Poll::Ready(())
         })
     }

@@ -1,7 +1,6 @@
-//! A node inside this process: the public face of [`node`](super).
+//! The embedded server API.
 //!
-//! The node runs on a thread of its own, so it works from any async runtime and from none, and a
-//! caller that blocks its own thread does not stop it.
+//! The server has its own thread, so it works with any async runtime or with none.
 
 use super::error::ServerError;
 use super::reserved;
@@ -18,7 +17,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// A running node. Dropping it stops it and waits until it has ended.
+/// A lock server running on a background thread of this process.
+///
+/// Dropping it shuts it down gracefully and blocks until the thread exits. In async code, call
+/// [`stop`](Self::stop) instead. It logs through `tracing`.
+///
+/// # Examples
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -29,7 +33,7 @@ use tokio::sync::{oneshot, watch};
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "dropping it stops the node"]
+#[must_use = "dropping a Server stops it"]
 pub struct Server {
     address: SocketAddr,
     view: ServerView,
@@ -37,21 +41,24 @@ pub struct Server {
     stop: Option<oneshot::Sender<End>>,
     ended: oneshot::Receiver<()>,
     thread: Option<JoinHandle<Result<(), ServerError>>>,
-    /// Where the thread is: not in a child that was forked from there.
+    /// The ID of the process that owns the thread, to detect a fork.
     process: u32,
 }
 
 impl Server {
-    /// A node with default settings: on 127.0.0.1:7420, without a folder.
+    /// Returns a builder. By default the server listens on `127.0.0.1:7420` and persists nothing.
     pub fn builder() -> ServerBuilder {
         ServerBuilder {
             settings: Settings::default(),
         }
     }
 
-    /// An address on this machine for a node that this process starts later: nobody else can take it until
-    /// then. So the nodes of a cluster can be told their addresses before the first of them is started.
-    /// Each call gives another one; one that is never used is kept until the process ends.
+    /// Reserves an unused loopback address for a server that this process starts later.
+    ///
+    /// Use it to build a cluster's peer list before starting the nodes. The reservation lasts until
+    /// a server uses it or the process exits.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -72,18 +79,21 @@ impl Server {
     /// ```
     ///
     /// # Errors
-    /// What the operating system says, if it has no address to give.
+    ///
+    /// Fails if no socket can be bound.
     pub fn free_address() -> io::Result<SocketAddr> {
         reserved::reserve()
     }
 
-    /// The address that the node listens on, with the port that was found where 0 was asked for.
+    /// Returns the bound address, including the assigned port if port 0 was requested.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// A look at the node for other threads: numbers for metrics, who is active, locks and queues.
+    /// Returns a read-only handle to the server's metrics, cluster status, locks and queues.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -101,53 +111,69 @@ impl Server {
         self.view.clone()
     }
 
-    /// Reads again what may change while the node runs: the certificates and the users. They are read again by themselves, too, soon
-    /// after their files have changed; this is for who wants it now. What cannot be used is logged, and what was read before stays in use.
+    /// Requests a reload of the TLS certificates and the users file, without waiting for it.
+    ///
+    /// The server also reloads them when they change. If a file is invalid, it logs an error and
+    /// keeps the previous contents.
     pub fn reload(&self) {
         self.reload.send_replace(());
     }
 
-    /// Waits until the node has ended, which without [`Server::stop`] takes a bug. Can be cancelled and called again.
+    /// Waits until the server stops because of a fatal error. [`stop`](Self::stop) then returns
+    /// that error.
+    ///
+    /// This method is cancel safe.
     pub async fn stopped(&mut self) {
-        // An error means that the sender is gone, so the thread is ending too.
-        let _ = (&mut self.ended).await;
+        // The thread drops the sender when it exits. Polling again after that would panic.
+        if !self.ended.is_terminated() {
+            let _ = (&mut self.ended).await;
+        }
     }
 
-    /// Stops the node in order: waiting requests hear that they have to look elsewhere, and replies that are
-    /// due are written, for at most `drain_timeout`. The node stops even if this future is dropped.
+    /// Shuts the server down gracefully.
+    ///
+    /// An active node hands off to a standby if it has one; otherwise it rejects waiting requests.
+    /// Pending replies are flushed for up to [`drain_timeout`](ServerBuilder::drain_timeout).
+    /// Dropping the future still stops the server, and blocks until it has stopped. See
+    /// "Clustering" in `docs/semantics.md`.
     ///
     /// # Errors
-    /// Why the node had ended before, if it had; [`ServerError::Forked`].
+    ///
+    /// Returns the fatal error if the server had already failed, or [`ServerError::Forked`] in a
+    /// forked child.
     pub async fn stop(mut self) -> Result<(), ServerError> {
-        self.leave_to_parent()?;
-        self.tell_to_stop(End::Orderly);
+        self.check_fork()?;
+        self.request_stop(End::Orderly);
         self.stopped().await;
         self.join()
     }
 
-    /// As [`Server::stop`], blocking the calling thread.
+    /// The blocking version of [`stop`](Self::stop).
     ///
     /// # Errors
-    /// Why the node had ended before, if it had; [`ServerError::Forked`].
+    ///
+    /// Returns the fatal error if the server had already failed, or [`ServerError::Forked`] in a
+    /// forked child.
     pub fn stop_blocking(mut self) -> Result<(), ServerError> {
-        self.leave_to_parent()?;
-        self.tell_to_stop(End::Orderly);
+        self.check_fork()?;
+        self.request_stop(End::Orderly);
         self.join()
     }
 
-    /// Ends the node at once, as if its process had been killed: nothing is handed over and nobody is told,
-    /// so that a test can see what its cluster and its clients make of that.
+    /// Simulates a crash, for tests: stops without a handoff and without notifying clients.
     ///
     /// # Errors
-    /// Why the node had ended before, if it had; [`ServerError::Forked`].
+    ///
+    /// Returns the fatal error if the server had already failed, or [`ServerError::Forked`] in a
+    /// forked child.
     pub fn kill(mut self) -> Result<(), ServerError> {
-        self.leave_to_parent()?;
-        self.tell_to_stop(End::Abrupt);
+        self.check_fork()?;
+        self.request_stop(End::Abrupt);
         self.join()
     }
 
-    /// In a forked child: touches nothing of the node, whose thread and wake-ups are its parent's.
-    fn leave_to_parent(&mut self) -> Result<(), ServerError> {
+    /// Fails in a forked child, leaking the handles because they belong to the parent.
+    fn check_fork(&mut self) -> Result<(), ServerError> {
         if self.process == process::id() {
             return Ok(());
         }
@@ -156,9 +182,9 @@ impl Server {
         Err(ServerError::Forked)
     }
 
-    fn tell_to_stop(&mut self, end: End) {
+    fn request_stop(&mut self, end: End) {
         if let Some(stop) = self.stop.take() {
-            // An error means that the node has ended already.
+            // Fails only if the server has already stopped.
             let _ = stop.send(end);
         }
     }
@@ -167,26 +193,40 @@ impl Server {
         match self.thread.take().map(JoinHandle::join) {
             None => Ok(()),
             Some(Ok(result)) => result,
-            Some(Err(_)) => Err(ServerError::Internal(
-                "the node's thread panicked".to_owned(),
-            )),
+            Some(Err(_)) => Err(ServerError::Internal("server thread panicked".to_owned())),
         }
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if self.leave_to_parent().is_err() {
+        if self.check_fork().is_err() {
             return;
         }
-        self.tell_to_stop(End::Orderly);
+        self.request_stop(End::Orderly);
         if let Err(error) = self.join() {
-            tracing::error!("the node had ended: {error}");
+            tracing::error!(%error, "server failed");
         }
     }
 }
 
-/// How a node is to run. [`Settings`] explains each setting.
+/// Configures and starts a [`Server`]. Values are validated when the server starts.
+///
+/// Common settings have their own methods. Use [`settings`](Self::settings) for the others.
+///
+/// # Examples
+///
+/// ```
+/// # async fn example() -> Result<(), fairlock::ServerError> {
+/// let server = fairlock::Server::builder()
+///     .listen("127.0.0.1:0")
+///     .max_lease(std::time::Duration::from_secs(60))
+///     .start()
+///     .await?;
+/// server.stop().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ServerBuilder {
@@ -194,97 +234,101 @@ pub struct ServerBuilder {
 }
 
 impl ServerBuilder {
-    /// Takes all settings from here.
+    /// Replaces all settings, including those set by earlier calls.
     pub fn settings(mut self, settings: Settings) -> Self {
         self.settings = settings;
         self
     }
 
-    /// Where clients connect, `host:port`; port 0 takes a free one.
+    /// Sets the listen address, as `host:port`. Port 0 picks a free port. The default is
+    /// `127.0.0.1:7420`, or the node's own address in a cluster.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.settings.listen = Some(address.into());
         self
     }
 
-    /// The folder in which the node keeps its term, so that tokens rise over restarts, and its locks.
+    /// Persists locks and the fencing token term in this directory, creating it if necessary. See
+    /// "Durability" in `docs/semantics.md`.
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.settings.data_dir = Some(path.into());
         self.settings.ephemeral = false;
         self
     }
 
-    /// Without a folder; this is the default here, as suits tests.
+    /// Keeps all state in memory, so a restart loses every lock. This is the default.
     pub fn ephemeral(mut self) -> Self {
         self.settings.data_dir = None;
         self.settings.ephemeral = true;
         self
     }
 
-    /// The address that clients are told, where it is not the one the node listens on.
+    /// Sets the address sent to clients in redirects, as `host:port`.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertise = Some(address.into());
         self
     }
 
-    /// What every client has to say before it is served.
+    /// Requires clients to authenticate. This shared secret (1 to 512 bytes) grants full access.
     pub fn secret(mut self, secret: impl Into<Vec<u8>>) -> Self {
         self.settings.secret = Some(Secret::new(secret));
         self
     }
 
-    /// A file that holds the secret.
+    /// Reads the [`secret`](Self::secret) from a file, ignoring a trailing newline.
     pub fn secret_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.settings.secret_file = Some(path.into());
         self
     }
 
-    /// A TOML file with the users that may connect beside those who know the secret, and what each of them may do.
-    /// Without a secret only they may. It is read again when it changes.
+    /// Loads users and their permissions from a TOML file, and reloads it when it changes.
+    /// `docs/security.md` describes the format.
     pub fn users_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.settings.users_file = Some(path.into());
         self
     }
 
-    /// A certificate (with those that lead to its CA) and its key, in PEM files: from then on the node speaks TLS and nothing else.
+    /// Requires TLS on all connections, using a PEM certificate chain and its private key.
     pub fn tls(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.settings.tls_cert = Some(certificate.into());
         self.settings.tls_key = Some(key.into());
         self
     }
 
-    /// The CAs that have to have signed the certificates of clients.
+    /// Verifies client certificates against the CAs in this PEM file.
     pub fn tls_client_ca(mut self, path: impl Into<PathBuf>) -> Self {
         self.settings.tls_client_ca = Some(path.into());
         self
     }
 
-    /// Whether clients have to show a certificate. Without this call they have to where
-    /// [`tls_client_ca`](Self::tls_client_ca) is given.
-    pub fn tls_client_auth(mut self, wanted: ClientAuth) -> Self {
-        self.settings.tls_client_auth = Some(wanted);
+    /// Sets the client certificate policy. Certificates are required by default if
+    /// [`tls_client_ca`](Self::tls_client_ca) is set.
+    pub fn tls_client_auth(mut self, policy: ClientAuth) -> Self {
+        self.settings.tls_client_auth = Some(policy);
         self
     }
 
-    /// Allows to listen beyond loopback without a secret.
+    /// Allows listening on a non-loopback address without authentication. Off by default.
     pub fn insecure(mut self, insecure: bool) -> Self {
         self.settings.insecure = insecure;
         self
     }
 
-    /// The longest lease a client may ask for.
+    /// Sets the longest lease that a client may request. The default is 24 hours.
     pub fn max_lease(mut self, lease: Duration) -> Self {
         self.settings.max_lease = lease;
         self
     }
 
-    /// How long an orderly stop may take.
+    /// Sets the time limit for a graceful shutdown. The default is 2 seconds.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.settings.drain_timeout = timeout;
         self
     }
 
-    /// Makes the node one of a cluster: all nodes in the order of their priority, the same list on each,
-    /// and which of them this one is. It listens there unless [`listen`](ServerBuilder::listen) says otherwise.
+    /// Joins a cluster. `peers` lists every node as `host:port`, highest priority first, and must
+    /// be the same on all nodes. `node` is this server's entry.
+    ///
+    /// [`Server::free_address`] has an example.
     pub fn cluster<A: AsRef<str>>(
         mut self,
         peers: impl IntoIterator<Item = A>,
@@ -297,10 +341,14 @@ impl ServerBuilder {
         self
     }
 
-    /// Starts the node and waits until it serves, or as one of a cluster until it takes connections.
+    /// Starts the server and waits until it accepts connections.
+    ///
+    /// A cluster may not have elected an active node by then. Dropping the future stops the server.
     ///
     /// # Errors
-    /// A setting, the address, the data dir or the term file cannot be used; nothing has been changed then.
+    ///
+    /// Fails if a setting is invalid, the address cannot be bound, or the data directory or a
+    /// configured file cannot be used. See [`ServerError`].
     pub async fn start(self) -> Result<Server, ServerError> {
         let (sender, started) = oneshot::channel();
         let handles = spawn(self.settings, move |outcome| drop(sender.send(outcome)))?;
@@ -308,10 +356,11 @@ impl ServerBuilder {
         handles.server(outcome.ok())
     }
 
-    /// As [`ServerBuilder::start`], blocking the calling thread.
+    /// The blocking version of [`start`](Self::start).
     ///
     /// # Errors
-    /// As [`ServerBuilder::start`].
+    ///
+    /// The same as for [`start`](Self::start).
     pub fn start_blocking(self) -> Result<Server, ServerError> {
         let (sender, started) = mpsc::sync_channel(1);
         let handles = spawn(self.settings, move |outcome| drop(sender.send(outcome)))?;
@@ -320,9 +369,9 @@ impl ServerBuilder {
     }
 }
 
-type Outcome = Result<SocketAddr, ServerError>;
+type StartResult = Result<SocketAddr, ServerError>;
 
-/// What leads to the thread of a node that may not serve yet.
+/// Handles to a server thread that is still starting.
 struct Handles {
     window: Window,
     reload: watch::Sender<()>,
@@ -332,7 +381,7 @@ struct Handles {
 }
 
 impl Handles {
-    fn server(self, outcome: Option<Outcome>) -> Result<Server, ServerError> {
+    fn server(self, outcome: Option<StartResult>) -> Result<Server, ServerError> {
         match outcome {
             Some(Ok(address)) => Ok(Server {
                 address,
@@ -344,14 +393,14 @@ impl Handles {
                 process: process::id(),
             }),
             Some(Err(error)) => {
-                // It has only its end before it, and the caller shall find nothing left in use.
+                // Join, so that the port and data directory are free when we return.
                 let _ = self.thread.join();
                 Err(error)
             }
-            // It has ended before it could be seen.
+            // The thread exited before reporting a result.
             None => Err(match self.thread.join() {
                 Ok(Err(error)) => error,
-                _ => ServerError::Internal("the node's thread panicked".to_owned()),
+                _ => ServerError::Internal("server thread panicked".to_owned()),
             }),
         }
     }
@@ -359,7 +408,7 @@ impl Handles {
 
 fn spawn(
     settings: Settings,
-    started: impl FnOnce(Outcome) + Send + 'static,
+    started: impl FnOnce(StartResult) + Send + 'static,
 ) -> Result<Handles, ServerError> {
     let (stop, stopped) = oneshot::channel::<End>();
     let (end, ended) = oneshot::channel();
@@ -367,7 +416,7 @@ fn spawn(
     let window = Window::new();
     let own_window = window.clone();
     let thread = background::spawn("fairlock-node", move || {
-        // Dropped last, so that who waits for the end finds a thread that can be joined at once.
+        // Dropped last, so that joining after `stopped()` returns does not block.
         let _end = end;
         let prepared = match Prepared::new(settings) {
             Ok(prepared) => prepared,
@@ -379,7 +428,7 @@ fn spawn(
         let address = prepared.address();
         let shown = || started(Ok(address));
         run::run(prepared, reloads, &own_window, shown, async {
-            // A sender that is gone without a word is a dropped start: nobody wants the node.
+            // A dropped sender means that `start()` was cancelled.
             stopped.await.unwrap_or(End::Orderly)
         })
     })?;
@@ -390,4 +439,18 @@ fn spawn(
         ended,
         thread,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stop_after_stopped() {
+        let builder = Server::builder().listen("127.0.0.1:0");
+        let mut server = builder.start().await.expect("start");
+        server.request_stop(End::Abrupt);
+        server.stopped().await;
+        server.stop().await.expect("stop");
+    }
 }

@@ -143,7 +143,7 @@ impl Node {
     ) -> Node {
         let max_lease = Millis(settings.max_lease.as_millis() as u64);
         let lease_text = format!(
-            "a lease is at most {} seconds here (max_lease)",
+            "lease exceeds max_lease of {} seconds",
             settings.max_lease.as_secs_f64()
         );
         let opening = Entrants::new(settings.max_handshakes);
@@ -198,14 +198,14 @@ impl Node {
         if self.cluster.is_some() {
             return self.begin_cluster(shared);
         }
-        self.become_role(Role::Active, "it is the only node");
+        self.become_role(Role::Active, "no peers configured");
         (self.serves, self.timers_run) = (true, true);
         self.rearm();
     }
 
     /// Goes over to another role and says so.
     pub(crate) fn become_role(&mut self, role: Role, reason: &str) {
-        tracing::info!("{} → {role}: {reason}", self.role);
+        tracing::info!(from = %self.role, to = %role, reason, "role changed");
         self.role = role;
     }
 
@@ -325,9 +325,7 @@ impl Node {
                     self.terms.opened(*term);
                     self.term_opened = Some(*term);
                     self.news.notify_one();
-                    tracing::info!(
-                        "opened term {term}, because the counter of the one before had ended"
-                    );
+                    tracing::info!(term, "token counter exhausted, advanced term");
                 }
             }
         }
@@ -422,7 +420,7 @@ impl Node {
         let setting = limit.as_str();
         if let Some(connection) = self.connections.get_mut(id) {
             let address = connection.stream.peer_address();
-            now_and_then!(warn, "cut off {address}, which does not read ({setting})");
+            now_and_then!(warn, %address, limit = setting, "disconnected slow consumer");
         }
         self.abandon(now, id);
     }
@@ -538,7 +536,7 @@ impl Node {
         // Whatever becomes of the line in the log, the node ends.
         self.failure.get_or_insert_with(|| why.clone());
         self.news.notify_one();
-        tracing::error!("{why}");
+        tracing::error!(error = why, "fatal error, stopping");
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn read(dir: &DataDir) -> Result<Option<u32>, ServerError> {
         Err(error) => return Err(broken(error.to_string())),
     };
     if length > MOST_BYTES {
-        return Err(broken(format!("it has {length} bytes, which is too many")));
+        return Err(broken(format!("file too large: {length} bytes")));
     }
     let bytes = fs::read(&path).map_err(|error| broken(error.to_string()))?;
     decode(&bytes)
@@ -54,17 +54,17 @@ fn encode(term: u32) -> String {
 
 fn decode(bytes: &[u8]) -> Result<u32, &'static str> {
     if bytes.is_empty() {
-        return Err("it is empty");
+        return Err("file is empty");
     }
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not text")?;
+    let text = std::str::from_utf8(bytes).map_err(|_| "invalid UTF-8")?;
     let body = text
         .strip_prefix(TITLE)
         .and_then(|rest| rest.strip_prefix("\nterm "))
-        .ok_or("it does not begin as a term file does")?;
-    let (digits, _) = body.split_once('\n').ok_or("it ends too early")?;
-    let term = digits.parse().map_err(|_| "its term is not a number")?;
+        .ok_or("invalid header")?;
+    let (digits, _) = body.split_once('\n').ok_or("file is truncated")?;
+    let term = digits.parse().map_err(|_| "term is not a number")?;
     if encode(term) != text {
-        return Err("its check sum is wrong");
+        return Err("checksum mismatch");
     }
     Ok(term)
 }

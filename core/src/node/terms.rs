@@ -58,10 +58,7 @@ impl Terms {
         if term::client_may_say(term, clock::wall(), self.first) {
             self.heard = term;
         } else {
-            now_and_then!(
-                warn,
-                "a client says that it has seen term {term}, more than a year beyond the wall clock; ignored"
-            );
+            now_and_then!(warn, term, "ignored implausible term reported by a client");
         }
     }
 
@@ -81,10 +78,7 @@ impl Terms {
         };
         // Nothing may be granted in between, so this write is waited for; a disk takes some milliseconds.
         if let Err(error) = self.file.as_ref().map_or(Ok(()), |file| file.write(next)) {
-            now_and_then!(
-                error,
-                "cannot write term {next}, which is above one that a client has seen: {error}; trying again"
-            );
+            now_and_then!(error, term = next, %error, "cannot persist term, retrying");
             return;
         }
         self.known = next;
@@ -93,11 +87,12 @@ impl Terms {
                 self.opened = next;
                 now_and_then!(
                     info,
-                    "opened term {next}, because a client had seen term {}",
-                    self.heard
+                    term = next,
+                    reported = self.heard,
+                    "advanced term past a client's token"
                 );
             }
-            Err(error) => now_and_then!(error, "{error}"),
+            Err(error) => now_and_then!(error, %error, "cannot advance term"),
         }
     }
 
@@ -146,18 +141,14 @@ impl Terms {
         }
         self.known = term;
         if let Err(error) = engine.provide_next_term(term) {
-            now_and_then!(error, "{error}");
+            now_and_then!(error, %error, "cannot advance term");
         }
     }
 
     fn next(&self, heard: u32) -> Option<u32> {
         let next = term::next_term(self.known.max(heard), clock::wall());
         if next.is_none() {
-            now_and_then!(
-                error,
-                "no term is left after {}; grants end with the present one",
-                self.known.max(heard)
-            );
+            now_and_then!(error, last = self.known.max(heard), "terms exhausted");
         }
         next
     }

@@ -79,13 +79,13 @@ pub(crate) async fn watch(acceptor: Arc<Acceptor>, mut reload: watch::Receiver<(
         let outcome = tokio::task::spawn_blocking(move || acceptor.reload(told)).await;
         match outcome {
             Ok(Ok(false)) => {}
-            Ok(Ok(true)) => tracing::info!(
-                "the TLS certificates have been read again; connections that are open stay as they are"
-            ),
-            Ok(Err(error)) => tracing::error!(
-                "TLS file {error}; the certificates that were read before stay in use"
-            ),
-            Err(error) => tracing::error!("the TLS certificates cannot be read: {error}"),
+            Ok(Ok(true)) => tracing::info!("reloaded TLS certificates"),
+            Ok(Err(error)) => {
+                tracing::error!(%error, "TLS reload failed, keeping the previous certificates")
+            }
+            Err(error) => {
+                tracing::error!(%error, "TLS reload failed, keeping the previous certificates")
+            }
         }
         if reload.has_changed().is_err() {
             // Nobody is left to tell.
@@ -111,7 +111,7 @@ pub(crate) async fn accept(
         Ok(Err(Unopened::Plain)) => {
             let mut connection = Connection::new(stream, now());
             connection.outbox.keep(&plain_refusal(), 0);
-            complain(node, address, "it does not speak TLS, as this port does");
+            complain(node, address, "plaintext connection to a TLS port");
             farewell::see_off(node, &mut connection, true).await;
             return None;
         }
@@ -121,7 +121,7 @@ pub(crate) async fn accept(
             farewell::see_off(node, &mut Connection::new(stream, now()), true).await;
             return None;
         }
-        Err(_) => format!("no TLS handshake within {} s", HANDSHAKE_TIMEOUT.as_secs()),
+        Err(_) => format!("timed out after {}s", HANDSHAKE_TIMEOUT.as_secs()),
     };
     complain(node, address, &why);
     None
@@ -272,19 +272,19 @@ fn complain(node: &Shared, address: SocketAddr, why: &str) {
 }
 
 fn say(address: SocketAddr, why: &str) {
-    now_and_then!(warn, "no connection with {address}: {why}");
+    now_and_then!(warn, %address, reason = why, "TLS handshake failed");
 }
 
 impl Node {
     /// A client speaks TLS to a port that does not. It cannot read the answer as such, but it sees that this is no TLS.
     #[cold]
     pub(crate) fn refuse_tls(&mut self, id: ConnectionId) {
-        let line = refusal("this port does not speak TLS (tls_cert, tls_key)");
+        let line = refusal("TLS is not enabled on this port");
         self.replies.extend_from_slice(&line);
         self.counters.not_secured += 1;
         if let Some(connection) = self.connections.get_mut(id) {
             let address = connection.stream.peer_address();
-            let why = "it speaks TLS, and this port does not (tls_cert, tls_key)";
+            let why = "TLS connection to a plaintext port";
             say(address, why);
         }
     }

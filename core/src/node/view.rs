@@ -19,8 +19,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A look at a node from any thread, for as long as one likes: when the node has ended there is nothing to be seen.
-/// Made by [`Server::view`](super::Server::view). The calls block, most of them for microseconds.
+/// A read-only handle to a server, returned by [`Server::view`](super::Server::view).
+///
+/// It can be used from any thread. Methods block briefly on the server's state, and return `None`
+/// once the server has stopped.
 #[derive(Clone, Debug)]
 pub struct ServerView {
     /// Where the node listens.
@@ -56,7 +58,7 @@ impl Window {
         Shown(self.clone())
     }
 
-    /// When the certificate ends that the node shows, in seconds since 1970.
+    /// The expiry of the server's TLS certificate, in Unix seconds.
     fn certificate_ends(&self) -> Option<u64> {
         let seen = lock(&self.node);
         let acceptor = seen.as_ref()?.acceptor.as_ref();
@@ -100,63 +102,63 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A node at one moment.
+/// A point-in-time copy of a server's status and counters.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Snapshot {
-    /// What it is.
+    /// The current role.
     pub role: Role,
-    /// What it calls itself, or where it listens.
+    /// The advertised address, or else the listen address.
     pub node: String,
-    /// The active node, if it knows.
+    /// The address of the active node, if known.
     pub active: Option<String>,
-    /// The term of the latest tokens that it knows of.
+    /// The highest known fencing token term.
     pub term: u32,
-    /// Why clients should not be sent here; nothing if they can: it is active, or has a complete copy.
+    /// The reason the node is not ready. `None` if it is active or a synced standby.
     pub not_ready: Option<&'static str>,
-    /// Whether its restart would find the present state on its disk: it is to be kept, and can be written.
+    /// Whether the journal is enabled and writable.
     pub keeps_state: bool,
-    /// Why it would not, where an operator should hear of that.
+    /// Set if the journal is enabled but failing.
     pub not_kept: Option<&'static str>,
-    /// For how long it has run.
+    /// The uptime.
     pub up: Duration,
-    /// When the certificate ends that it shows, in seconds since 1970, where it speaks TLS.
+    /// The expiry of the server's TLS certificate, in Unix seconds.
     pub certificate_ends: Option<u64>,
-    /// Sockets of clients that are open.
+    /// The number of open client connections.
     pub connections: u64,
-    /// Requests that wait for an active node.
+    /// The number of requests waiting for a node to become active.
     pub parked: u64,
-    /// Of its locks: on a standby, of its copy.
+    /// Lock table statistics. A standby reports its replica.
     pub stats: Stats,
-    /// What it has counted.
+    /// Counters since startup.
     pub counters: Counters,
-    /// From the reading of an acquire until its grant; those that were granted at once stand in the first step.
+    /// Time from acquire to grant, including immediate grants.
     pub waits: Histogram,
-    /// From a grant until its release or the end of its lease.
+    /// Time from grant to release or expiry.
     pub holds: Histogram,
-    /// All nodes of the cluster in the order of their priority, this one included; empty for a lone node.
+    /// All cluster members in priority order. Empty without peers.
     pub nodes: Vec<NodeView>,
 }
 
-/// A node of a cluster, as the node that was asked sees it.
+/// A cluster member, as seen by this server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct NodeView {
-    /// What clients call it.
+    /// The advertised address.
     pub address: String,
-    /// Whether it is the one that was asked.
+    /// Whether the member is this server.
     pub own: bool,
-    /// Whether it lives.
+    /// Whether the member is reachable.
     pub lives: bool,
-    /// What it last said it was.
+    /// The last reported role.
     pub role: Role,
     /// Whether it is the active one.
     pub active: bool,
-    /// The highest term it has named.
+    /// The last reported term.
     pub term: u32,
-    /// Whether it has a complete copy, or is the original.
+    /// Whether the member is active or has a complete replica.
     pub complete: bool,
-    /// How many changes it lacks: known to the active node, of the standbys that copy.
+    /// The number of unacknowledged records. Only the active node knows it.
     pub lag: Option<u64>,
 }
 
@@ -168,25 +170,25 @@ pub struct LockView {
     pub key: Vec<u8>,
     /// The fencing token of its grant.
     pub token: Token,
-    /// What is left of the lease.
+    /// The remaining lease.
     pub remaining: Duration,
-    /// For how long its holder has had it. Of a grant that another node made: since its lease last began.
+    /// Time since the grant, or since the last renewal if another node made the grant.
     pub held_for: Duration,
-    /// How many wait for it.
+    /// The number of waiters.
     pub waiters: u64,
-    /// What the holder calls itself.
+    /// The holder's client name.
     pub name: Option<Vec<u8>>,
-    /// Where the holder connected from.
+    /// The holder's remote address.
     pub address: String,
 }
 
-/// Some locks, in an order that stays the same while the node runs.
+/// A page of locks. The order is arbitrary but stable until the server restarts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LocksView {
     /// The locks.
     pub locks: Vec<LockView>,
-    /// Behind which key to go on; nothing if these were the last ones.
+    /// The cursor for the next page, or `None` on the last page.
     pub next: Option<Vec<u8>>,
 }
 
@@ -194,9 +196,9 @@ pub struct LocksView {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct QueueView {
-    /// How many wait.
+    /// The number of waiters.
     pub length: u64,
-    /// The first of them, in their order.
+    /// The first waiters, in queue order.
     pub waiters: Vec<WaiterView>,
 }
 
@@ -204,25 +206,25 @@ pub struct QueueView {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct WaiterView {
-    /// 1 for the one who is next.
+    /// The position in the queue, starting at 1.
     pub position: u64,
-    /// For how long it has waited.
+    /// Time spent in the queue.
     pub waited: Duration,
-    /// What the client calls itself.
+    /// The client name.
     pub name: Option<Vec<u8>>,
-    /// Where it connected from.
+    /// The client's remote address.
     pub address: String,
 }
 
-/// Where most is waiting, and what is held for longest.
+/// The longest queues and the oldest locks.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Busiest {
-    /// Keys with the longest queues and how long these are, the longest first.
+    /// Keys and their queue lengths, longest first.
     pub queues: Vec<(Vec<u8>, u64)>,
-    /// Grants that are held for longest, the oldest first.
+    /// Held locks, oldest first.
     pub oldest: Vec<LockView>,
-    /// Whether everything has been looked at once; with millions of keys it takes some seconds.
+    /// Whether every key has been scanned at least once.
     pub complete: bool,
 }
 
@@ -233,7 +235,7 @@ struct Surveyed {
     busiest: Busiest,
 }
 
-/// How long the node may stand still for one survey, all steps together.
+/// The time for which one call to [`ServerView::busiest`] may block the server.
 pub const SURVEY_BUDGET: Duration = Duration::from_millis(2);
 /// How often there is a new one.
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
@@ -253,16 +255,15 @@ impl ServerView {
         }
     }
 
-    /// The same view for as long as somebody has `asker`. After that it sees nothing, so that a list for which nobody waits
-    /// any more ends at its next step.
+    /// Returns a view that yields `None` once `asker` is dropped, to cancel long scans.
     #[must_use]
-    pub fn while_asked(&self, asker: &Arc<()>) -> ServerView {
+    pub fn while_alive(&self, asker: &Arc<()>) -> ServerView {
         let mut view = self.clone();
         view.window.asker = Some(Arc::downgrade(asker));
         view
     }
 
-    /// The node at this moment; nothing if it does not run.
+    /// Returns the current status and counters.
     #[must_use]
     pub fn snapshot(&self) -> Option<Snapshot> {
         let up = self.window.opened.elapsed();
@@ -274,8 +275,8 @@ impl ServerView {
         })
     }
 
-    /// Held keys that begin with `prefix`, behind `after`. Nothing if the node does not run. Blocks for some 0.2 s where
-    /// a million keys are to be passed over; the node stands still for a third of one at a time, with ten millions for up to three.
+    /// Returns up to `limit` held keys that start with `prefix`, resuming after the key `after`.
+    /// The scan runs in short steps, so it is not atomic.
     #[must_use]
     pub fn locks(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Option<LocksView> {
         let mut view = LocksView {
@@ -317,7 +318,7 @@ impl ServerView {
         Some(view)
     }
 
-    /// Who waits for a key, at most `limit` of them; nothing if the node does not run.
+    /// Returns the first `limit` waiters for `key`.
     #[must_use]
     pub fn waiters(&self, key: &[u8], limit: usize) -> Option<QueueView> {
         let mut view = QueueView {
@@ -352,9 +353,8 @@ impl ServerView {
         }
     }
 
-    /// The longest queues and the oldest grants, at most a second old; nothing if the node does not run. With a hundred
-    /// thousand keys all are looked at each time. With more it goes on where it was: what it names is right at this
-    /// moment, and a queue that has just become long is found later.
+    /// Returns the longest queues and the oldest locks, cached for one second. Large tables are
+    /// scanned incrementally over several calls.
     #[must_use]
     pub fn busiest(&self) -> Option<Busiest> {
         let mut surveyed = lock(&self.surveyed);
@@ -439,24 +439,24 @@ fn snapshot(node: &mut Node, address: SocketAddr, up: Duration) -> Snapshot {
 
 fn not_kept(node: &Node) -> Option<&'static str> {
     let journal = node.journal.as_ref()?;
-    (!journal.keeps()).then_some("the journal cannot be written, so a restart frees every lock")
+    (!journal.keeps()).then_some("journal writes are failing")
 }
 
 fn not_ready(node: &Node) -> Option<&'static str> {
     if node.failure.is_some() {
-        return Some("it has failed and is about to end");
+        return Some("stopping after a fatal error");
     }
     let stage = node.cluster.as_ref().map(|cluster| cluster.member.stage());
     match node.role {
-        Role::Starting => Some("starting: it does not know yet who is active"),
-        Role::Active if stage == Some(Stage::HandingOver) => Some("it is handing over"),
+        Role::Starting => Some("starting, no active node found yet"),
+        Role::Active if stage == Some(Stage::HandingOver) => Some("handoff in progress"),
         Role::Active => None,
         Role::Standby => {
             let copy = node.cluster.as_ref().map(|cluster| cluster.member.copy());
             let complete = copy.is_some_and(|copy| copy.complete);
-            (!complete).then_some("a standby whose copy is not complete yet")
+            (!complete).then_some("standby is not synced yet")
         }
-        Role::Leaving => Some("leaving: it has been told to stop"),
+        Role::Leaving => Some("shutting down"),
     }
 }
 

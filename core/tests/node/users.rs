@@ -297,7 +297,7 @@ fn who_may_do_less_keeps_its_connection_its_locks_and_its_places_that_are_still_
     server.reload();
     file.write(&(user("a", "\"l\"", "\"lock\", \"inspect\"") + &root));
     server.reload();
-    assert_eq!(a.hear(), "E A k2 denied #3 this user may not lock this key");
+    assert_eq!(a.hear(), "E A k2 denied #3 no permission to lock this key");
     until(&mut root_peer, "I k2", |reply| {
         reply.split(' ').nth(5) == Some("0")
     });

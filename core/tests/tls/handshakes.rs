@@ -277,7 +277,7 @@ fn handshakes_count_as_connections() {
         .collect();
     // What is too much hears so, through records.
     let mut peer = world.peer(&server, "ca.pem").expect("a handshake");
-    assert_eq!(peer.hear(), "E ? - busy max_connections is reached: 3");
+    assert_eq!(peer.hear(), "E ? - busy max_connections reached: 3");
     drop(silent);
     crate::support::eventually("room", || {
         let mut peer = world.peer(&server, "ca.pem").expect("a handshake");

@@ -37,7 +37,7 @@ impl Admin {
             return Ok(None);
         };
         let secret = settings
-            .secret_of_admin()
+            .load_admin_secret()
             .map_err(|error| Failure::new(exit::FAILED, error))?;
         let listener = TcpListener::bind(&*addresses).map_err(|error| refusal(first, &error))?;
         listener

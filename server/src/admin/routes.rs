@@ -228,7 +228,7 @@ impl Looks {
         };
         // Dropped with this future, whatever ends it.
         let asker = Arc::new(());
-        let view = view.while_asked(&asker);
+        let view = view.while_alive(&asker);
         let seen = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             look(&view)

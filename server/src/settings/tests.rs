@@ -1,31 +1,31 @@
-//! What a settings file, a variable or an argument says, and what is said of one that is wrong.
+//! Precedence and error messages of the settings loader.
 
 use super::*;
 
-/// All settings from the values alone.
-fn settle(values: Vec<Value>) -> Result<Settings, Failure> {
-    super::settle(values, |_| Ok(()))
+/// Merges values without run-time defaults.
+fn merge(values: Vec<Value>) -> Result<Settings, Failure> {
+    super::merge(values, |_| Ok(()))
 }
 
 const SAMPLE: &str = include_str!("../../../fairlock.sample.toml");
 
 fn file(text: &str) -> Result<Settings, String> {
     parse_file(Path::new("f.toml"), text)
-        .and_then(settle)
+        .and_then(merge)
         .map_err(|failure| failure.message)
 }
 
-fn at(place: Place, name: &'static str, text: &str) -> Value {
+fn at(source: Source, name: &'static str, text: &str) -> Value {
     Value {
         name,
         text: text.to_owned(),
-        place,
+        source,
     }
 }
 
 #[test]
-fn what_is_given_shows_no_secret() {
-    let value = at(Place::Environment, "secret", "open sesame");
+fn debug_redacts_values() {
+    let value = at(Source::Environment, "secret", "open sesame");
     let shown = format!("{value:?}");
     assert!(
         shown.contains("secret") && !shown.contains("sesame"),
@@ -34,9 +34,9 @@ fn what_is_given_shows_no_secret() {
 }
 
 #[test]
-fn the_sample_shows_every_setting_with_its_default() {
+fn sample_matches_defaults() {
     assert_eq!(file(SAMPLE).as_ref(), Ok(&Settings::default()));
-    // Every setting stands there as a comment with its default, or with an example where it has none.
+    // The sample's assignments are commented out.
     let uncommented: String = SAMPLE
         .lines()
         .map(|line| {
@@ -66,27 +66,27 @@ fn the_sample_shows_every_setting_with_its_default() {
 }
 
 #[test]
-fn a_wrong_setting_names_itself_its_place_and_what_would_be_right() {
+fn file_errors_include_location() {
     for (text, expected) in [
         (
             "\nlisen = \"127.0.0.1:1\"",
-            "f.toml, line 2: there is no setting lisen; perhaps listen",
+            "f.toml, line 2: unknown setting lisen; did you mean listen?",
         ),
         (
             "data-dir = \"x\"",
-            "f.toml, line 1: there is no setting data-dir; perhaps data_dir",
+            "f.toml, line 1: unknown setting data-dir; did you mean data_dir?",
         ),
         (
             "[server]\nlisten = \"x\"",
-            "f.toml, line 1: there is no setting server",
+            "f.toml, line 1: unknown setting server",
         ),
         (
             "listen = 7420",
-            "f.toml, line 1: listen must be text in quotes",
+            "f.toml, line 1: listen must be a quoted string",
         ),
         (
             "max_keys = \"5\"",
-            "f.toml, line 1: max_keys must be a whole number, without quotes",
+            "f.toml, line 1: max_keys must be an integer, without quotes",
         ),
         (
             "ephemeral = 1",
@@ -99,7 +99,7 @@ fn a_wrong_setting_names_itself_its_place_and_what_would_be_right() {
     ] {
         assert_eq!(file(text), Err(expected.to_owned()));
     }
-    for (text, is_told) in [
+    for (text, expect_hint) in [
         ("listen = 127.0.0.1:7450", true),
         ("data_dir = /var/lib/fairlock", true),
         ("max_output_buffer = 8MiB", true),
@@ -108,8 +108,8 @@ fn a_wrong_setting_names_itself_its_place_and_what_would_be_right() {
         ("listen = \"127.0.0.1:7450", false),
     ] {
         let message = file(text).expect_err(text);
-        let told = message.ends_with("; text stands in quotes");
-        assert_eq!(told, is_told, "{text}: {message}");
+        let has_hint = message.ends_with("; strings must be quoted");
+        assert_eq!(has_hint, expect_hint, "{text}: {message}");
     }
     for text in [
         "max_lease = nan",
@@ -132,15 +132,15 @@ fn a_wrong_setting_names_itself_its_place_and_what_would_be_right() {
 }
 
 #[test]
-fn an_argument_beats_the_environment_and_that_beats_the_file() {
-    let in_file = || Place::File {
+fn precedence() {
+    let in_file = || Source::File {
         path: PathBuf::from("f.toml"),
         line: 1,
     };
-    let settings = settle(vec![
-        at(Place::Argument, "max_keys", "3"),
-        at(Place::Environment, "max_keys", "2"),
-        at(Place::Environment, "max_waiters", "2"),
+    let settings = merge(vec![
+        at(Source::Argument, "max_keys", "3"),
+        at(Source::Environment, "max_keys", "2"),
+        at(Source::Environment, "max_waiters", "2"),
         at(in_file(), "max_keys", "1"),
         at(in_file(), "max_waiters", "1"),
         at(in_file(), "max_connections", "1"),
@@ -157,47 +157,47 @@ fn an_argument_beats_the_environment_and_that_beats_the_file() {
 }
 
 #[test]
-fn what_the_file_says_in_vain_is_told_without_its_value() {
-    let in_file = |line| Place::File {
+fn reports_overrides_without_values() {
+    let in_file = |line| Source::File {
         path: PathBuf::from("f.toml"),
         line,
     };
-    let lines = overruled(&[
+    let lines = overridden(&[
         at(in_file(1), "listen", "127.0.0.1:1"),
         at(in_file(2), "max_keys", "1"),
         at(in_file(3), "max_waiters", "1"),
         at(in_file(4), "secret", "sesame"),
-        at(Place::Environment, "listen", "127.0.0.1:2"),
-        at(Place::Argument, "listen", "127.0.0.1:3"),
-        at(Place::Environment, "max_keys", "1"),
-        at(Place::Environment, "secret_file", "x"),
+        at(Source::Environment, "listen", "127.0.0.1:2"),
+        at(Source::Argument, "listen", "127.0.0.1:3"),
+        at(Source::Environment, "max_keys", "1"),
+        at(Source::Environment, "secret_file", "x"),
     ]);
     assert_eq!(
         lines,
         [
-            "--listen counts and not f.toml, line 1: listen",
-            "FAIRLOCK_SECRET_FILE counts and not f.toml, line 4: secret",
+            "--listen overrides f.toml, line 1: listen",
+            "FAIRLOCK_SECRET_FILE overrides f.toml, line 4: secret",
         ]
     );
 }
 
 #[test]
-fn of_two_ways_to_say_one_thing_the_stronger_place_wins() {
-    let settings = settle(vec![
-        at(Place::Environment, "data_dir", "/somewhere"),
-        at(Place::Argument, "ephemeral", "true"),
+fn precedence_between_alternatives() {
+    let settings = merge(vec![
+        at(Source::Environment, "data_dir", "/somewhere"),
+        at(Source::Argument, "ephemeral", "true"),
     ])
     .expect("the argument wins");
     assert!(settings.ephemeral && settings.data_dir.is_none());
-    let settings = settle(vec![
-        at(Place::Environment, "ephemeral", "true"),
-        at(Place::Argument, "data_dir", "/somewhere"),
+    let settings = merge(vec![
+        at(Source::Environment, "ephemeral", "true"),
+        at(Source::Argument, "data_dir", "/somewhere"),
     ])
     .expect("the argument wins");
     assert!(!settings.ephemeral && settings.data_dir.is_some());
-    let failure = settle(vec![
-        at(Place::Argument, "data_dir", "/somewhere"),
-        at(Place::Argument, "ephemeral", "true"),
+    let failure = merge(vec![
+        at(Source::Argument, "data_dir", "/somewhere"),
+        at(Source::Argument, "ephemeral", "true"),
     ])
     .expect_err("nobody wins");
     assert!(

@@ -160,11 +160,11 @@ fn a_wrong_setting_names_its_place() {
     for (text, expected) in [
         (
             "# first\nlisen = \"x\"\n",
-            "line 2: there is no setting lisen; perhaps listen",
+            "line 2: unknown setting lisen; did you mean listen?",
         ),
         (
             "max_keys = \"5\"",
-            "line 1: max_keys must be a whole number, without quotes",
+            "line 1: max_keys must be an integer, without quotes",
         ),
         (
             "ephemeral = \"yes\"",
@@ -177,12 +177,9 @@ fn a_wrong_setting_names_its_place() {
             "reconnect_grace = 1e300",
             "line 1: reconnect_grace is `1e300`",
         ),
-        ("listen = 7420", "line 1: listen must be text in quotes"),
+        ("listen = 7420", "line 1: listen must be a quoted string"),
         ("listen = \n", "line 1: "),
-        (
-            "[nodes]\nlisten = \"x\"",
-            "line 1: there is no setting nodes",
-        ),
+        ("[nodes]\nlisten = \"x\"", "line 1: unknown setting nodes"),
     ] {
         let file = folder.write("wrong.toml", text);
         let outcome = outcome(fairlock(["--config", &file]));

@@ -97,7 +97,7 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         case(
             64,
             ["--config", &wrong_type],
-            [&wrong_type, "line 2", "a whole number, without quotes"],
+            [&wrong_type, "line 2", "an integer, without quotes"],
         ),
         case(64, ["--config", &no_toml], [&no_toml, "line 2"]),
         case(
@@ -114,7 +114,7 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
             ["--max-leese", "5"],
             ["--max-leese", "perhaps --max-lease"],
         ),
-        case(64, ["--max-keys", "many"], ["--max-keys", "whole number"]),
+        case(64, ["--max-keys", "many"], ["--max-keys", "an integer"]),
         case(
             64,
             [
@@ -151,22 +151,27 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         case(
             1,
             ["--users-file", &users_key],
-            [&users_key, "line 5", "a user has no right;"],
+            [&users_key, "line 5", "unknown field `right`"],
         ),
         case(
             1,
             ["--users-file", &users_right],
-            [&users_right, "line 5", "no right lok", "release_others"],
+            [
+                &users_right,
+                "line 5",
+                "unknown permission `lok`",
+                "release_others",
+            ],
         ),
         case(
             1,
             ["--users-file", &users_name],
-            [&users_name, "line 7", "a user a already"],
+            [&users_name, "line 7", "duplicate user a"],
         ),
         case(
             1,
             ["--users-file", &users_secret],
-            [&users_secret, "line 8", "user b", "secret of user a"],
+            [&users_secret, "line 8", "user b", "same secret as user a"],
         ),
         case(
             1,

@@ -84,25 +84,25 @@ fn a_list_that_cannot_be_used_is_refused_with_one_line_that_says_which_and_why()
     for (words, expected) in [
         (
             "--peers a:1,b:2 --node c:3",
-            "--node is `c:3`: that is none of `peers`, which are a:1,b:2",
+            "--node is `c:3`: must be one of `peers` (a:1,b:2)",
         ),
         (
             "--peers a:1,b:2,a:1 --node b:2",
-            "--peers is `a:1,b:2,a:1`: a:1 stands twice",
+            "--peers is `a:1,b:2,a:1`: a:1 appears twice",
         ),
         (
             &*format!("--peers {} --node a:1", many.join(",")),
-            "17 peers are too many: a cluster has at most 16",
+            "17 peers listed, at most 16",
         ),
+        ("--peers a:1,b --node a:1", "\"b\" is not an address"),
         (
-            "--peers a:1,b --node a:1",
-            "\"b\" in the list of peers is not an address",
+            "--peers a:1,b:2",
+            "--node is missing: required when `peers` is set",
         ),
-        ("--peers a:1,b:2", "--node is missing: say which of `peers`"),
-        ("--node a:1", "--node is `a:1`: `peers` is missing"),
+        ("--node a:1", "--node is `a:1`: requires `peers`"),
         (
             "--peers 192.0.2.1:1,b:2 --node 192.0.2.1:1",
-            "--node is `192.0.2.1:1`: beyond loopback a secret is needed",
+            "--node is `192.0.2.1:1`: a non-loopback address requires authentication",
         ),
         (
             "--peers 127.0.0.1:1,b:2 --node 127.0.0.1:1 --sync-standbys 2",
@@ -135,8 +135,10 @@ fn status_finds_all_nodes_from_one_and_the_log_says_why_roles_change() {
     let roles: Vec<&Value> = nodes.iter().map(|node| &node["role"]).collect();
     assert_eq!(roles, ["active", "standby", "standby"]);
     assert_eq!(nodes[0]["term"], nodes[2]["term"], "{nodes:?}");
-    cluster.node(0).error_with("starting → active, term ");
-    let follows = format!("starting → standby of {first}: that node is active");
+    cluster
+        .node(0)
+        .error_with("role changed from=starting to=active term=");
+    let follows = format!("from=starting to=standby active={first:?}");
     cluster.node(2).error_with(&follows);
 
     cluster.node(0).signal(Signal::KILL);
@@ -149,13 +151,13 @@ fn status_finds_all_nodes_from_one_and_the_log_says_why_roles_change() {
         (&nodes[1]["role"], &nodes[1]["held"]),
         (&"active".into(), &1.into())
     );
-    let took = format!("standby of {first} → active, term ");
-    let line = cluster.node(1).error_with(&took);
-    assert!(
-        line.ends_with("the active node is gone, and this is the best standby"),
-        "{line}"
-    );
-    let follows = format!("standby of {first} → standby of {second}: that node is active");
+    for message in ["peer connection lost", "failover, this node is now active"] {
+        let line = cluster.node(1).error_with(&format!("WARN {message}"));
+        assert!(line.contains(" peer=") || line.contains(" term="), "{line}");
+    }
+    let line = cluster.node(1).error_with("from=standby to=active term=");
+    assert!(line.ends_with("reason=\"active node failed\""), "{line}");
+    let follows = format!("from=standby to=standby active={second:?}");
     cluster.node(2).error_with(&follows);
     let table = outcome(fairlock(["status", "--servers", &third]));
     let rows: Vec<Vec<&str>> = table
@@ -190,10 +192,10 @@ fn all_nodes_restarted_one_after_the_other_lose_no_lock_and_no_place_in_line() {
         cluster.node(index).signal(Signal::TERM);
         let ended = cluster.nodes[index].take().expect("it ran").end();
         assert_eq!(ended.code, 0, "{ended:?}");
-        let gone = ended.err.contains(": asked to stop");
+        let gone = ended.err.contains("shutdown requested");
         assert!(gone, "{ended:?}");
         if index == 0 {
-            let to = format!("leaving, {} is active: asked to stop", cluster.addresses[1]);
+            let to = format!("to=leaving active={:?}", cluster.addresses[1]);
             assert!(ended.err.contains(&to), "{ended:?}");
             waits(&cluster, 1);
         }
@@ -229,7 +231,7 @@ fn status_names_a_frozen_node_and_goes_on() {
 /// connections and ends them, or keeps them and says nothing.
 #[test]
 fn the_log_says_why_nothing_is_heard_of_another_node() {
-    for (keeps, said) in [(false, "ends them at once"), (true, "does not answer")] {
+    for (keeps, said) in [(false, "closed during handshake"), (true, "timed out")] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let other = listener.local_addr().expect("it is bound");
         std::thread::spawn(move || {
@@ -245,6 +247,9 @@ fn the_log_says_why_nothing_is_heard_of_another_node() {
         let words = ["--peers", &list, "--node", &own, "--ephemeral"];
         let mut process = Running::start(fairlock(words));
         let line = process.error_with(said);
-        assert!(line.contains(&format!("no link with {other}")), "{line}");
+        assert!(
+            line.contains(&format!("cannot connect to peer peer={other}")),
+            "{line}"
+        );
     }
 }

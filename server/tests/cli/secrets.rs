@@ -149,7 +149,7 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
         folder.write("users.toml", text);
         server.signal(Signal::HUP);
         eventually("the broken file is told", || {
-            log(0).matches("stay as they were").count() > index
+            log(0).matches("users reload failed").count() > index
         });
     }
     for process in [&server, &standby] {

@@ -195,7 +195,7 @@ fn a_setting_that_needs_a_data_dir_has_the_default_one() {
     }
     let refused = outcome(fairlock(["--ephemeral", "--journal-sync", "batch"]));
     assert_eq!(refused.code, 64, "{refused:?}");
-    assert!(refused.err.contains("needs a `data_dir`"), "{refused:?}");
+    assert!(refused.err.contains("requires `data_dir`"), "{refused:?}");
 }
 
 /// Goal: a service manager tries again, as it does not where the exit code says that a setting is wrong.
@@ -209,7 +209,7 @@ fn a_name_that_is_not_known_yet_is_no_wrong_setting() {
             "no-such-host.invalid:7420",
         ]));
         assert_eq!(outcome.code, 1, "{outcome:?}");
-        let begin = "fairlock: cannot find the address of no-such-host.invalid:7420";
+        let begin = "fairlock: cannot resolve no-such-host.invalid:7420";
         assert!(outcome.err.starts_with(begin), "{outcome:?}");
     }
 }
@@ -241,11 +241,9 @@ fn what_the_settings_file_says_in_vain_is_in_the_log() {
     let mut command = fairlock(["--config", &file, "--ephemeral"]);
     command.env("FAIRLOCK_LISTEN", "127.0.0.1:0");
     let mut server = Running::start(command);
-    let line = server.error_with(" counts and not ");
+    let line = server.error_with(" overrides ");
     assert!(
-        line.ends_with(&format!(
-            "FAIRLOCK_LISTEN counts and not {file}, line 2: listen"
-        )),
+        line.ends_with(&format!("FAIRLOCK_LISTEN overrides {file}, line 2: listen")),
         "{line}"
     );
 }

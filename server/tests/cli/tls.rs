@@ -90,18 +90,15 @@ fn sighup_reads_the_certificates_again_and_ends_nothing() {
     server.signal(Signal::HUP);
     eventually("the new certificate", || status("other-ca.pem") == 0);
     let mut process = server.process();
-    process.error_with("the TLS certificates have been read again");
+    process.error_with("reloaded TLS certificates");
     std::fs::write(folder.file("server.pem"), "nonsense").expect("written");
     process.signal(Signal::HUP);
-    let line = process.error_with("TLS file");
+    let line = process.error_with("TLS reload failed");
     assert!(
         line.contains("server.pem: there is no certificate in it"),
         "{line}"
     );
-    assert!(
-        line.contains("the certificates that were read before stay in use"),
-        "{line}"
-    );
+    assert!(line.contains("keeping the previous certificates"), "{line}");
     process.signal(Signal::TERM);
     assert_eq!(process.end().code, 0);
 }

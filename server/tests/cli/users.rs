@@ -74,7 +74,7 @@ fn the_file_of_the_readme_does_what_the_readme_says() {
         assert_eq!(outcome.code, code, "{secret} {arguments:?}: {outcome:?}");
         if code == 77 && !secret.ends_with("open") && secret.contains(':') {
             assert!(
-                outcome.err.contains("denied: this user may not"),
+                outcome.err.contains("denied: no permission to"),
                 "{outcome:?}"
             );
         }
@@ -124,10 +124,10 @@ fn sighup_reads_the_users_again() {
     server.signal(Signal::HUP);
     let address = server.address.clone();
     let mut process = server.process();
-    process.error_with("the users have been read again: 1");
-    let line = process.error_with("stay as they were");
+    process.error_with("reloaded users users=1");
+    let line = process.error_with("users reload failed");
     assert!(
-        line.contains(&format!("users file {file}, line 3: a user has no nam")),
+        line.contains(&format!("users file {file}, line 3: unknown field `nam`")),
         "{line}"
     );
     let mut inspect = fairlock(["inspect", "k"]);
@@ -250,7 +250,7 @@ fn a_change_of_rights_denies_what_waits_for_lost_keys_and_leaves_the_rest_alone(
     kept.keep().call().expect("it is held");
     assert!(kept.is_held());
     let mut process = server.process();
-    process.error_with("connections with other rights from now on: ");
+    process.error_with("connections_updated=");
 }
 
 /// Goal: who is not in the file any more, or not with this secret, is told so.
@@ -308,11 +308,11 @@ fn a_file_with_secrets_that_everybody_may_read_is_told() {
     for file in [&users, &secret] {
         let lines: Vec<&str> = log.lines().filter(|line| line.contains(file)).collect();
         assert!(
-            matches!(lines[..], [line] if line.contains("WARN") && line.contains("mode 644")),
+            matches!(lines[..], [line] if line.contains("WARN") && line.contains("mode=644")),
             "{log}"
         );
     }
-    assert!(!start(0o640).contains("everybody"));
+    assert!(!start(0o640).contains("mode="));
 }
 
 /// Goal: a pattern of another program, which would fit nothing, is told. Method: one user with it and one without.
@@ -327,7 +327,7 @@ fn a_star_in_the_keys_of_a_user_is_told_to_be_an_ordinary_character() {
     let log = process.end().err;
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("`*`")).collect();
     assert!(
-        matches!(lines[..], [line] if line.contains("WARN") && line.contains("user starry") && line.contains("order:*")),
+        matches!(lines[..], [line] if line.contains("WARN") && line.contains("user=\"starry\"") && line.contains("order:*")),
         "{log}"
     );
 }

@@ -310,7 +310,7 @@ fn a_full_disk_is_survived_said_and_never_lied_about() {
     }
     assert!(!alone.journal().exists(), "it has missed a change");
     let said = fs::read_to_string(&log).expect("it was made");
-    assert_eq!(said.matches("cannot write journal").count(), 1, "{said}");
+    assert_eq!(said.matches("journal write failed").count(), 1, "{said}");
     let metrics = look(&admin, "/metrics");
     assert!(
         metrics.contains("\nfairlock_journal_healthy 0\n"),
@@ -326,7 +326,7 @@ fn a_full_disk_is_survived_said_and_never_lied_about() {
     );
     let ready = look(&admin, "/readyz");
     assert!(
-        ready.contains("ready: active, but the journal cannot be written"),
+        ready.contains("ready: active, but journal writes are failing"),
         "{ready}"
     );
     let after = peer.acquire("A after 600 5");
@@ -378,7 +378,10 @@ fn a_last_write_that_was_not_finished_is_cut_off_and_said() {
     assert!(peer.ask("I k").starts_with(&format!("I k held {held} ")));
     assert!(peer.ask("I torn").starts_with("I torn free "));
     let said = fs::read_to_string(&log).expect("it was made");
-    assert!(said.contains("the last write was not finished; "), "{said}");
+    assert!(
+        said.contains("truncated incomplete journal write"),
+        "{said}"
+    );
     let _ = fs::remove_file(log);
 }
 
@@ -411,15 +414,15 @@ fn a_journal_that_cannot_be_believed_is_refused_named_and_left_untouched() {
     let text = |bytes: &[u8]| bytes.to_vec();
     let newer = text(b"fairlock journal, version 9\nwho knows\n");
     for (bytes, why) in [
-        (damaged, "good ones stand behind it"),
+        (damaged, "followed by valid records"),
         (newer, "version 9"),
-        (text(b""), "does not begin as a journal does"),
-        (text(b"dear diary\n"), "does not begin as a journal does"),
+        (text(b""), "invalid journal header"),
+        (text(b"dear diary\n"), "invalid journal header"),
     ] {
         fs::write(alone.journal(), &bytes).expect("it is ours");
         let said = refused(&alone, &[]);
         assert!(
-            said.contains(why) && said.contains("move the file away"),
+            said.contains(why) && said.contains("move it away"),
             "{said}"
         );
         assert_eq!(fs::read(alone.journal()).expect("still there"), bytes);

@@ -261,7 +261,7 @@ impl World {
             }
             Output::Note(note) => {
                 self.count_note(node, &note);
-                self.say(|| format!("node {node}: {note}"));
+                self.say(|| format!("node {node}: {note:?}"));
             }
         }
     }

@@ -181,16 +181,16 @@ impl World {
 
     pub(crate) fn count_note(&mut self, node: usize, note: &Note) {
         match note {
-            Note::Stage(Stage::Active, why) if why.starts_with("no other") => {
+            Note::Stage(Stage::Active, why) if why.starts_with("no active node") => {
                 // Whatever there was is gone.
                 self.checker.holders.lose_all(self.now);
                 self.coverage.count("election: start");
             }
-            Note::Stage(Stage::Active, why) if why.starts_with("the active node is gone") => {
+            Note::Stage(Stage::Active, Note::FAILOVER) => {
                 self.coverage.count("election: takeover");
             }
             Note::Stage(Stage::Active, _) => self.coverage.count("election: handoff"),
-            Note::Stage(Stage::Standby, why) if why.starts_with("another node is active too") => {
+            Note::Stage(Stage::Standby, Note::SPLIT_BRAIN) => {
                 let slept = self.now < self.hosts[node].woken_at + 3_000_000;
                 self.coverage.count(if slept {
                     "yield after a sleep"
@@ -198,7 +198,7 @@ impl World {
                     "merge"
                 });
             }
-            Note::Stage(Stage::Standby, why) if why.starts_with("handed over") => {
+            Note::Stage(Stage::Standby, why) if why.starts_with("handed off") => {
                 self.coverage.count("preempt");
             }
             Note::Incomplete => {

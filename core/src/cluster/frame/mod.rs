@@ -91,19 +91,19 @@ pub(super) enum Frame {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
     /// Longer than any frame is.
-    #[error("a frame of {0} bytes is too long")]
+    #[error("frame too large: {0} bytes")]
     TooLong(u32),
     /// Shorter than its kind is.
-    #[error("a frame ends too early")]
+    #[error("truncated frame")]
     Short,
     /// Longer than its kind is.
-    #[error("a frame has bytes left over")]
+    #[error("trailing bytes in frame")]
     LeftOver,
     /// A kind that this version does not have.
-    #[error("a frame of the unknown kind {0}")]
+    #[error("unknown frame type {0}")]
     Kind(u8),
     /// A field that cannot be.
-    #[error("a frame with a wrong {0}")]
+    #[error("invalid {0} field in frame")]
     Field(&'static str),
 }
 

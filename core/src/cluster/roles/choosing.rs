@@ -128,7 +128,7 @@ impl Roles {
         if !already {
             self.followed = Some((active, now.time));
             self.effects.push_back(Effect::Follow { active });
-            self.note(Stage::Standby, "that node is active");
+            self.note(Stage::Standby, "found an active node");
         }
     }
 
@@ -320,10 +320,10 @@ impl Roles {
         self.note(
             Stage::Active,
             match origin {
-                Origin::Start => "no other node is active, and none has anything to copy",
-                Origin::Restart => "no other node is active, and none has a newer state",
-                Origin::Takeover => "the active node is gone, and this is the best standby",
-                Origin::Handoff => "the active node handed over",
+                Origin::Start => "no active node and no previous state",
+                Origin::Restart => "no active node and no newer replica",
+                Origin::Takeover => Note::FAILOVER,
+                Origin::Handoff => "handoff from the active node",
             },
         );
     }

@@ -3,7 +3,6 @@
 use crate::cluster::members::Slot;
 use crate::cluster::message::{Copy, Message, Stage};
 use crate::engine::Time;
-use std::fmt;
 
 /// A moment, by both clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -215,18 +214,9 @@ pub enum Note {
     HandoffFailed(Slot),
 }
 
-impl fmt::Display for Note {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Note::Stage(stage, why) => write!(f, "{stage:?}: {why}"),
-            Note::CannotWrite(term) => {
-                write!(f, "cannot write term {term}: this node does not take over")
-            }
-            Note::TermsUsedUp => f.write_str("no term is left: this node does not take over"),
-            Note::Incomplete => {
-                f.write_str("no living node has a complete copy: serving with what is here")
-            }
-            Note::HandoffFailed(to) => write!(f, "node {to} did not take over"),
-        }
-    }
+impl Note {
+    /// Reason for a promotion after the active node failed.
+    pub const FAILOVER: &str = "active node failed";
+    /// Reason for stepping down in favour of a second active node.
+    pub const SPLIT_BRAIN: &str = "another node is also active";
 }

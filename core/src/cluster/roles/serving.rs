@@ -134,10 +134,7 @@ impl Roles {
                 heard: true,
             };
             self.effects.push_back(Effect::Follow { active: to });
-            self.note(
-                Stage::Standby,
-                "another node is active too, and goes before this one",
-            );
+            self.note(Stage::Standby, Note::SPLIT_BRAIN);
         }
     }
 
@@ -229,7 +226,7 @@ impl Roles {
                 heard: true,
             };
             self.effects.push_back(Effect::Follow { active: to });
-            self.note(Stage::Standby, "handed over to a node of higher priority");
+            self.note(Stage::Standby, "handed off to a higher-priority node");
         }
     }
 
@@ -238,7 +235,7 @@ impl Roles {
             successor,
             until: now.time.after(self.timing.drain_timeout),
         };
-        self.note(Stage::Leaving, "asked to stop");
+        self.note(Stage::Leaving, "shutdown requested");
     }
 
     pub(super) fn exit(&mut self) {

@@ -233,7 +233,7 @@ impl World {
                     self.crash(index);
                     return;
                 }
-                Output::Note(note) => self.say(format!("{index}: {note}")),
+                Output::Note(note) => self.say(format!("{index}: {note:?}")),
             }
         }
         for to in 0..self.nodes.len() {

@@ -161,7 +161,7 @@ fn of_two_active_nodes_that_hear_of_each_other_by_old_words_one_keeps_its_state(
     world.give(1, Event::Heard { from, message });
     world.wake(0);
     world.run(100 * MS);
-    let yields = |note: &&String| note.contains("another node is active too");
+    let yields = |note: &&String| note.contains("another node is also active");
     let notes = &world.notes;
     assert_eq!(
         notes.iter().filter(yields).count(),

@@ -240,7 +240,7 @@ impl World {
                 }
                 Effect::Note(note) => self
                     .notes
-                    .push(format!("{} {index}: {note}", self.now / MS)),
+                    .push(format!("{} {index}: {note:?}", self.now / MS)),
             }
         }
     }

@@ -172,7 +172,7 @@ fn a_node_that_cannot_write_its_term_leaves_the_place_to_another() {
     world.disk_broken[1] = true;
     world.crash(0);
     assert!(world.until_serves(2, SECOND) < 100 * MS);
-    assert!(world.notes.iter().any(|note| note.contains("cannot write")));
+    assert!(world.notes.iter().any(|note| note.contains("CannotWrite")));
     world.disk_broken[1] = false;
     world.until_serves(1, 10 * SECOND);
     world.settled("a full disk");
@@ -185,7 +185,7 @@ fn a_node_whose_disk_hangs_leaves_the_place_to_another() {
     world.crash(0);
     let took = world.until_serves(2, 3 * SECOND);
     assert!((1000 * MS..1300 * MS).contains(&took), "{took}");
-    assert!(world.notes.iter().any(|note| note.contains("cannot write")));
+    assert!(world.notes.iter().any(|note| note.contains("CannotWrite")));
     let writes = world.nodes[1].as_ref().map(|node| node.written.len());
     world.run(5 * SECOND);
     let later = world.nodes[1].as_ref().map(|node| node.written.len());

@@ -149,7 +149,7 @@ impl Node {
                         key,
                         code: Code::Unavailable.as_str(),
                         tag,
-                        text: "no node is active, and none became so in time",
+                        text: "timed out waiting for an active node",
                     };
                     self.tell(parked.connection, &reply);
                 }

@@ -80,7 +80,7 @@ pub(super) async fn dial(
     }
     Err(match Reply::parse(&line) {
         Some(Reply::Refused { text, .. }) => Failure::Rejected(text.to_owned()),
-        _ => Failure::NoNode("its answer is not one of a fairlock node".to_owned()),
+        _ => Failure::NoNode("not a fairlock server".to_owned()),
     })
 }
 
@@ -102,7 +102,7 @@ fn failure_with_tls(error: io::Error, connector: &Connector) -> Failure {
         return error.into();
     }
     Failure::Rejected(match connector.complaint() {
-        Some(complaint) => format!("{error} (and a changed file is not used: {complaint})"),
+        Some(complaint) => format!("{error} (TLS reload also failed: {complaint})"),
         None => error.to_string(),
     })
 }
@@ -127,7 +127,7 @@ async fn connect(address: &str, retry: Duration) -> Result<TcpStream, Failure> {
 async fn connect_once(address: &str) -> Result<TcpStream, Failure> {
     let found = lookup_host(address).await;
     let found = found.map_err(|error| Failure::NotFound(error.to_string()))?;
-    let mut failure = Failure::NotFound("the name has no address".to_owned());
+    let mut failure = Failure::NotFound("host name resolved to no addresses".to_owned());
     for address in found {
         match TcpStream::connect(address).await {
             Ok(socket) => return Ok(socket),

@@ -109,7 +109,10 @@ impl Node {
             let (node, list) = (greeting.node, greeting.list);
             now_and_then!(
                 warn,
-                "the lists of nodes differ: {own} here, {list} on {node}"
+                peer = node,
+                local = own,
+                remote = list,
+                "peer lists differ"
             );
         }
         greeting.public.clone_into(&mut peer.public);
@@ -128,7 +131,7 @@ impl Node {
     /// Says that a link was refused; who was refused tries again and again.
     fn complain_of_link(&mut self, address: SocketAddr, text: &str) {
         self.counters.not_admitted += 1;
-        now_and_then!(error, "refused a link from {address}: {text}");
+        now_and_then!(error, %address, reason = text, "rejected peer connection");
     }
 
     /// Whether this is the link that its peer speaks over now. Remembers the task that reads it.
@@ -175,7 +178,7 @@ impl Node {
             .peer_mut(id.slot)
             .and_then(|peer| peer.incoming.as_mut());
         let Some(incoming) = incoming.filter(|incoming| incoming.number == id.number) else {
-            return Err("the peer has made another link".to_owned());
+            return Err("replaced by a new connection".to_owned());
         };
         let first = !std::mem::replace(&mut incoming.spoke, true);
         let now = super::present();
@@ -262,12 +265,12 @@ async fn read(node: &Shared, id: LinkId, mut stream: Stream, held: Vec<u8>) -> S
             Err(panic) => {
                 let text = panic_text(&*panic);
                 node.lock()
-                    .fail(format!("a frame of a peer led to a panic: {text}"));
-                return "a panic".to_owned();
+                    .fail(format!("panic while handling a peer frame: {text}"));
+                return "internal error".to_owned();
             }
         }
         match poll_fn(|cx| stream.poll_read(cx, &mut buffer)).await {
-            Ok(0) => return "closed by the other node".to_owned(),
+            Ok(0) => return "closed by peer".to_owned(),
             Ok(count) => {
                 stream.acknowledge_later();
                 bytes.extend_from_slice(&buffer[..count]);

@@ -61,7 +61,7 @@ pub(crate) struct Cluster {
     /// What the clients have been told of the active node.
     told: Option<Slot>,
     /// The role that the log has last named.
-    noted: String,
+    noted: Role,
     /// Told when clients have to be told, or parked requests can be answered.
     pub(super) clients: Arc<Notify>,
     /// Told when the node may have come to its end.
@@ -116,7 +116,7 @@ impl Peer {
     /// A link with it has ended. That of the other direction mostly ends in the same moment, which is not said again.
     fn lost(&mut self, why: &str) {
         if self.trouble.is_none() {
-            now_and_then!(info, "the link with {} has ended: {why}", self.address);
+            now_and_then!(warn, peer = %self.address, reason = why, "peer connection lost");
             self.trouble = Some(why.to_owned());
         }
     }
@@ -198,7 +198,7 @@ impl Cluster {
             told_changes: Time(0),
             stance: Stance::Park,
             told: None,
-            noted: Role::Starting.to_string(),
+            noted: Role::Starting,
             clients: Arc::new(Notify::new()),
             ending: Arc::new(Notify::new()),
             over: false,
@@ -425,7 +425,8 @@ impl Node {
         let paused = now.0.saturating_sub(last.0) / 1000;
         now_and_then!(
             warn,
-            "this node stood still for {paused} ms; looking at its peers first"
+            paused_ms = paused,
+            "process was paused, rechecking peers"
         );
         self.cluster_event(Event::Woke);
     }
@@ -513,7 +514,7 @@ impl Node {
                 Event::TermWritten { term }
             }
             Err(error) => {
-                now_and_then!(error, "cannot write term {term}: {error}");
+                now_and_then!(error, term, %error, "cannot persist term");
                 Event::TermFailed { term }
             }
         };
@@ -540,34 +541,43 @@ impl Node {
                 let Some(cluster) = &mut self.cluster else {
                     return;
                 };
-                let after = match stage {
-                    Stage::Active => format!("active, term {term}"),
-                    Stage::Standby => {
-                        format!("standby of {}", cluster.active().unwrap_or("nobody"))
+                let to = role_of(*stage);
+                let from = std::mem::replace(&mut cluster.noted, to);
+                let own = cluster.member.members().own();
+                let active = cluster.member.active().filter(|slot| *slot != own);
+                let active = active.map(|slot| cluster.public(slot));
+                let held = self.engine.stats().held;
+                if (from, to) == (Role::Starting, Role::Standby) && held > 0 {
+                    // Grants that only this node's journal has are lost here.
+                    tracing::warn!(
+                        held,
+                        active,
+                        "replacing recovered locks with the active node's state"
+                    );
+                }
+                let term = (to == Role::Active).then_some(term);
+                match *why {
+                    Note::FAILOVER => tracing::warn!(term, "failover, this node is now active"),
+                    Note::SPLIT_BRAIN => {
+                        tracing::warn!(peer = active, "split brain detected, stepping down")
                     }
-                    Stage::Leaving => {
-                        let own = cluster.member.members().own();
-                        match cluster.member.active().filter(|slot| *slot != own) {
-                            Some(slot) => format!("leaving, {} is active", cluster.public(slot)),
-                            None => "leaving".to_owned(),
-                        }
-                    }
-                    Stage::Starting | Stage::Candidate | Stage::HandingOver => {
-                        return tracing::info!("{note}");
-                    }
-                };
-                tracing::info!("{} → {after}: {why}", cluster.noted);
-                cluster.noted = after;
+                    _ => {}
+                }
+                tracing::info!(%from, %to, term, active, reason = why, "role changed");
             }
             Note::HandoffFailed(to) => {
                 let to = self
                     .cluster
                     .as_ref()
                     .map_or("-", |cluster| cluster.public(*to));
-                now_and_then!(warn, "{to} did not take over; this node goes on");
+                now_and_then!(warn, peer = to, "handoff failed");
             }
-            Note::CannotWrite(_) | Note::TermsUsedUp | Note::Incomplete => {
-                now_and_then!(error, "{note}");
+            Note::CannotWrite(term) => {
+                now_and_then!(error, term, "cannot persist term, not taking over")
+            }
+            Note::TermsUsedUp => now_and_then!(error, "terms exhausted, not taking over"),
+            Note::Incomplete => {
+                now_and_then!(error, "no complete replica available, locks may be lost");
             }
         }
     }

@@ -68,7 +68,7 @@ impl Node {
             return false;
         };
         if peer.trouble.take().is_some() {
-            now_and_then!(info, "the link with {} has been made", peer.address);
+            now_and_then!(info, peer = %peer.address, "peer connection restored");
         }
         let before = peer.outgoing.replace(Outgoing { number, task, news });
         if let Some(before) = before {
@@ -96,23 +96,19 @@ impl Node {
                 self.cluster_event(Event::Refused { peer: to });
             }
             Failure::CutShort => {
-                unheard(peer, "it takes connections and ends them at once");
+                unheard(peer, "connection closed during handshake");
                 self.cluster_event(Event::CutShort { peer: to });
             }
-            Failure::Silent => unheard(peer, "it does not answer"),
+            Failure::Silent => unheard(peer, "timed out"),
             Failure::NotFound(text) | Failure::NoNode(text) => {
                 if peer.trouble.as_ref() != Some(&text) {
-                    now_and_then!(warn, "no link with {}: {text}", peer.address);
+                    now_and_then!(warn, peer = %peer.address, reason = text, "cannot connect to peer");
                     peer.trouble = Some(text);
                 }
             }
             Failure::Rejected(text) => {
                 if peer.trouble.as_ref() != Some(&text) {
-                    now_and_then!(
-                        error,
-                        "{} does not accept this node as its peer: {text}; while it is there, a node that has no complete copy does not become active",
-                        peer.address
-                    );
+                    now_and_then!(error, peer = %peer.address, reason = text, "peer rejected this node");
                     peer.trouble = Some(text);
                 }
                 self.cluster_event(Event::Rejected { peer: to });
@@ -200,7 +196,7 @@ impl Node {
 /// Says once why nothing is heard of a peer, unless the log says so already. One that refuses is mostly just not started yet.
 fn unheard(peer: &mut Peer, why: &str) {
     if peer.trouble.is_none() {
-        now_and_then!(warn, "no link with {}: {why}", peer.address);
+        now_and_then!(warn, peer = %peer.address, reason = why, "cannot connect to peer");
         peer.trouble = Some(why.to_owned());
     }
 }
@@ -250,10 +246,10 @@ async fn write(stream: &mut Stream, frames: &[u8]) -> io::Result<()> {
 async fn ended(stream: &mut Stream) -> io::Error {
     let mut buffer = [0; 64];
     match poll_fn(|cx| stream.poll_read(cx, &mut buffer)).await {
-        Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other node"),
+        Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "closed by peer"),
         Ok(_) => io::Error::new(
             io::ErrorKind::InvalidData,
-            "the other node said something over a link that is not its own",
+            "unexpected data on outbound peer connection",
         ),
         Err(error) => error,
     }

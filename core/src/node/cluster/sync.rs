@@ -139,7 +139,8 @@ impl Node {
         let wanted = self.settings.sync_standbys;
         now_and_then!(
             warn,
-            "fewer than {wanted} standbys have the latest grants (sync_standbys); the node goes on"
+            sync_standbys = wanted,
+            "too few standbys acknowledged, granting anyway"
         );
         self.tell_of_grant(now, grant);
     }
@@ -147,10 +148,7 @@ impl Node {
     /// Answers the request; the lease begins now.
     fn tell_of_grant(&mut self, now: Time, grant: &HeldGrant) {
         if !self.engine.begin_lease(now, grant.grant) {
-            return self.refuse_grant(
-                grant,
-                "the lease ended before enough standbys had the grant",
-            );
+            return self.refuse_grant(grant, "lease expired before the grant was replicated");
         }
         let (key, token, tag) = (grant.key.as_ref(), grant.grant.token, grant.tag);
         self.tell(grant.connection, &Reply::Granted { key, token, tag });

@@ -58,7 +58,7 @@ impl Journal {
         self.begin_with_nothing(now, position);
         self.write(now, engine, position, true);
         let Some(work) = self.take_work() else {
-            return Err(io::Error::other("the journal cannot be begun"));
+            return Err(io::Error::other("cannot create journal"));
         };
         let done = work.run();
         if let Done::Installed {
@@ -205,17 +205,14 @@ impl Journal {
                 Ok(()) => {
                     self.lasting = self.lasting.max(write);
                     if self.complained.take().is_some() {
-                        tracing::info!("the journal is written again");
+                        tracing::info!("journal writes resumed");
                     }
                 }
                 // A power cut could bring the old file back, and that would be without what clients were
                 // told is lasting.
                 Err(error) if self.syncs => self.stop_following(now, &error),
                 Err(error) => {
-                    now_and_then!(
-                        warn,
-                        "cannot make the name of a new journal lasting: {error}"
-                    );
+                    now_and_then!(warn, %error, "cannot fsync the data directory");
                 }
             }
             return;
@@ -279,7 +276,7 @@ impl Journal {
         match files::remove(&self.dir, name) {
             Ok(()) => self.unsynced_names = true,
             Err(error) => {
-                now_and_then!(warn, "cannot remove a journal that was begun: {error}");
+                now_and_then!(warn, %error, "cannot remove incomplete journal");
             }
         }
     }

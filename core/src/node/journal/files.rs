@@ -243,10 +243,7 @@ impl Work {
             }
             Work::SyncNames { dir } => {
                 if let Err(error) = sync_names(&dir) {
-                    now_and_then!(
-                        warn,
-                        "cannot make it lasting that a journal is gone: {error}"
-                    );
+                    now_and_then!(warn, %error, "cannot fsync the data directory");
                 }
                 Done::Other
             }

@@ -53,18 +53,16 @@ pub enum Problem {
     #[error("{0}")]
     Read(#[from] io::Error),
     /// Something else, or its beginning is damaged.
-    #[error("it does not begin as a journal does")]
+    #[error("invalid journal header")]
     NoJournal,
     /// Of a later version of fairlock.
-    #[error(
-        "its format has version {0}, and this version of fairlock knows only version {VERSION}"
-    )]
+    #[error("unsupported format version {0}, expected {VERSION}")]
     Newer(u32),
     /// Of another node.
-    #[error("it is the journal of {0}, and this node is {1}")]
+    #[error("written by {0}, but this node is {1}")]
     OtherNode(String, String),
     /// Damaged at this place.
-    #[error("at byte {0} there is a record that {1}")]
+    #[error("corrupt record at byte {0}: {1}")]
     Damaged(u64, &'static str),
 }
 

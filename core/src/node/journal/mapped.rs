@@ -93,7 +93,7 @@ impl Mapped {
         }
         // SAFETY: nobody else knows of it.
         unsafe { libc::munmap(begin, BYTES) };
-        Err(io::Error::other("this process has too many of them"))
+        Err(io::Error::other("too many mapped journals in this process"))
     }
 
     /// Copies bytes to a place in the file. The end of the process may leave any part of them undone.
@@ -130,7 +130,7 @@ impl Mapped {
         compiler_fence(SeqCst);
         match self.0.failed.load(SeqCst) {
             false => Ok(()),
-            true => Err(io::Error::other("the system has refused a write to it")),
+            true => Err(io::Error::other("write to mapped file failed")),
         }
     }
 }

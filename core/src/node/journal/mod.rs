@@ -132,7 +132,7 @@ impl Journal {
         if let Some(file) = Journal::open(dir, NAME)?
             && recovery::is_of(file, node)
         {
-            tracing::warn!("journal is off: the journal of the last start is removed");
+            tracing::warn!("journal disabled, removed the previous journal");
             files::remove(dir, NAME)?;
             files::remove(dir, TAIL_NAME)?;
         }
@@ -237,11 +237,7 @@ impl Journal {
         if hangs {
             self.hangs = true;
             self.failures += 1;
-            tracing::error!(
-                "the disk of journal {} has not answered for {} s; grants are answered without it until it does, and a power cut may lose them",
-                self.dir.file(NAME).display(),
-                PATIENCE.0 / 1000
-            );
+            tracing::error!(path = %self.dir.file(NAME).display(), timeout_ms = PATIENCE.0, "journal fsync timed out, granting without fsync");
         }
         hangs
     }
@@ -374,11 +370,9 @@ impl Journal {
         let path = self.dir.file(NAME);
         let path = path.display();
         if self.followed.is_some() {
-            tracing::error!("cannot begin journal {path} anew: {error}; the old one grows on");
+            tracing::error!(%path, %error, "journal compaction failed");
         } else {
-            tracing::error!(
-                "cannot write journal {path}: {error}; the node goes on without it, and its restart frees every lock until it can be written again"
-            );
+            tracing::error!(%path, %error, "journal write failed, a restart would lose all locks");
         }
     }
 
@@ -422,7 +416,7 @@ impl Journal {
     pub(crate) fn done(&mut self, now: Time, done: Done) {
         self.busy = false;
         if std::mem::take(&mut self.hangs) {
-            tracing::info!("the disk of the journal answers again");
+            tracing::info!("journal fsync resumed");
         }
         match done {
             Done::Other => {}

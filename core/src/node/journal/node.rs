@@ -113,7 +113,7 @@ impl Node {
     pub(crate) fn end_journal(&mut self) {
         self.write_journal(now());
         if let Some(Err(error)) = self.journal.as_mut().map(|journal| journal.end(now())) {
-            tracing::error!("cannot make the journal lasting: {error}");
+            tracing::error!(%error, "journal fsync failed during shutdown");
         }
     }
 }
@@ -133,7 +133,7 @@ pub(crate) async fn work(node: Shared) {
             None => news.notified().await,
             Some(work) => match tokio::task::spawn_blocking(move || work.run()).await {
                 Ok(done) => node.lock().journal_done(done),
-                Err(error) => return node.lock().fail(format!("the journal's thread: {error}")),
+                Err(error) => return node.lock().fail(format!("journal thread failed: {error}")),
             },
         }
     }

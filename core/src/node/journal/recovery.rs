@@ -99,16 +99,13 @@ pub(crate) fn find(
     };
     if is_flawed && !lacking.is_empty() {
         let (tail, bytes) = (tail.display(), lacking.len());
-        tracing::warn!("{tail} does not follow the journal; its {bytes} bytes are left out");
+        tracing::warn!(path = %tail, bytes, "discarded non-contiguous journal tail");
         drop(old);
         old = look(NAME, &[]);
     }
     let old = match old {
         Err((path, problem @ (Problem::NoJournal | Problem::Damaged(..)))) if !new.is_empty() => {
-            tracing::warn!(
-                "journal {}: {problem}; a newer one is whole",
-                path.display()
-            );
+            tracing::warn!(path = %path.display(), error = %problem, "ignored corrupt journal, using the newer file");
             None
         }
         other => other?,
@@ -143,7 +140,7 @@ pub fn recover(
                 let then = then.min(now);
                 replay
                     .take(then, body, engine)
-                    .map_err(|_| Problem::Damaged(at, "does not follow those before it"))?;
+                    .map_err(|_| Problem::Damaged(at, "out of sequence"))?;
                 let before = if last.stream == stamp.stream {
                     last.sequence
                 } else {
@@ -158,7 +155,7 @@ pub fn recover(
                 let at = records.at();
                 let behind = records.look_behind()?;
                 if behind.good && !behind.empty_sector {
-                    let what = "is damaged, and good ones stand behind it";
+                    let what = "invalid data followed by valid records";
                     return Err(Problem::Damaged(at, what));
                 }
                 cut = behind.bytes;
@@ -173,7 +170,7 @@ pub fn recover(
 fn finish(replay: &Replay, last: Stamp, length: u64, cut: u64) -> Result<Recovered, Problem> {
     // No journal has this name before its first copy of the state is on disk.
     if !replay.is_whole() {
-        let what = "ends within the first copy of the state";
+        let what = "incomplete snapshot";
         return Err(Problem::Damaged(length, what));
     }
     Ok(Recovered {

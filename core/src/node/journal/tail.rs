@@ -102,11 +102,7 @@ impl Tail {
         self.file = None;
         self.again = now.after(TRY_AGAIN);
         let path = dir.file(TAIL_NAME);
-        now_and_then!(
-            warn,
-            "cannot use {}: {error}; the journal is written without it, which is a little slower",
-            path.display()
-        );
+        now_and_then!(warn, path = %path.display(), %error, "cannot map journal tail, using direct writes");
     }
 
     /// When it has to be [emptied](Tail::empty_into) at the latest.

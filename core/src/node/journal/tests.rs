@@ -63,7 +63,9 @@ impl Life {
         let mut engine = Engine::new(EngineSettings::default(), 1);
         engine.open_term(7, 0, 0).expect("the first term");
         let mut journal = Journal::new(dir, NODE, None, false).expect("a new one");
-        journal.install_first(&mut engine, 7).expect("it is empty");
+        journal
+            .install_first(&mut engine, 7)
+            .expect("file is empty");
         journal.ahead = AHEAD;
         let mut life = Life {
             engine,

@@ -1,5 +1,4 @@
-//! Which settings cannot be used, by themselves or beside the others, and what follows from those that can.
-//! Looks at no file and asks for no name.
+//! Validation of settings, and values derived from them. Performs no I/O.
 
 use super::values::{BusyPoll, ClientAuth, JournalSync, Secret};
 use super::{SettingError, Settings};
@@ -10,16 +9,17 @@ use std::time::Duration;
 const YEAR: Duration = Duration::from_millis(limits::TIME_MAX_MS);
 
 impl Settings {
-    /// Says which setting is wrong, if any is, by itself or beside the others. Looks at no file.
+    /// Validates the settings without reading files or resolving host names.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first setting that is out of range or conflicts with another.
     pub fn check(&self) -> Result<(), SettingError> {
         if self.ephemeral && self.data_dir.is_some() {
-            return Err(self.wrong(
-                "ephemeral",
-                "a node with a `data_dir` is not ephemeral; leave one of the two away",
-            ));
+            return Err(self.wrong("ephemeral", "conflicts with `data_dir`"));
         }
         if self.journal_sync != JournalSync::None && (self.data_dir.is_none() || !self.journal) {
-            return Err(self.wrong("journal_sync", "needs a `data_dir`, and `journal`"));
+            return Err(self.wrong("journal_sync", "requires `data_dir` and `journal`"));
         }
         if let Some(advertise) = &self.advertise
             && (!is_host_and_port(advertise) || advertise.len() > limits::ADDRESS_BYTES)
@@ -31,14 +31,11 @@ impl Settings {
         }
         if let Some(secret) = &self.secret {
             if self.secret_file.is_some() {
-                return Err(self.wrong(
-                    "secret_file",
-                    "`secret` is set too; leave one of the two away",
-                ));
+                return Err(self.wrong("secret_file", "conflicts with `secret`"));
             }
             check_secret("secret", secret)?;
         }
-        for (name, value, least, most) in [
+        for (name, value, min, max) in [
             ("max_lease", self.max_lease, Duration::from_millis(1), YEAR),
             (
                 "handshake_timeout",
@@ -71,11 +68,11 @@ impl Settings {
                 Duration::from_secs(3600),
             ),
         ] {
-            if value < least || value > most {
+            if value < min || value > max {
                 let range = format!(
                     "must be between {} and {} seconds",
-                    least.as_secs_f64(),
-                    most.as_secs()
+                    min.as_secs_f64(),
+                    max.as_secs()
                 );
                 return Err(self.wrong(name, range));
             }
@@ -116,9 +113,8 @@ impl Settings {
         self.check_addresses()
     }
 
-    /// What concerns peers.
     fn check_cluster(&self) -> Result<(), SettingError> {
-        for (name, value, least, most) in [
+        for (name, value, min, max) in [
             ("heartbeat_interval", self.heartbeat_interval, 10, 60_000),
             ("failure_timeout", self.failure_timeout, 50, 600_000),
             ("discovery_timeout", self.discovery_timeout, 50, 600_000),
@@ -131,11 +127,11 @@ impl Settings {
             ),
             ("failover_grace", self.failover_grace, 0, 3_600_000),
         ] {
-            if value < Duration::from_millis(least) || value > Duration::from_millis(most) {
+            if value < Duration::from_millis(min) || value > Duration::from_millis(max) {
                 let range = format!(
                     "must be between {} and {} seconds",
-                    least as f64 / 1e3,
-                    most as f64 / 1e3
+                    min as f64 / 1e3,
+                    max as f64 / 1e3
                 );
                 return Err(self.wrong(name, range));
             }
@@ -148,15 +144,12 @@ impl Settings {
         }
         if let Some(secret) = &self.cluster_secret {
             if self.cluster_secret_file.is_some() {
-                return Err(self.wrong(
-                    "cluster_secret_file",
-                    "`cluster_secret` is set too; leave one of the two away",
-                ));
+                return Err(self.wrong("cluster_secret_file", "conflicts with `cluster_secret`"));
             }
             check_secret("cluster_secret", secret)?;
         }
         let Some(members) = self.members()? else {
-            return self.check_lone();
+            return self.check_single_node();
         };
         let secret = self.peer_secret().is_some()
             || self.secret_file.is_some()
@@ -171,44 +164,46 @@ impl Settings {
                 "nodes are no users: with `peers` set `cluster_secret_file` too, or whoever reaches the port can join as a node",
             ));
         }
-        let most = members.others().count();
-        if self.sync_standbys as usize > most {
-            let expected = format!("this cluster has only {most} other nodes");
+        let max = members.others().count();
+        if self.sync_standbys as usize > max {
+            let expected = format!("this cluster has only {max} other nodes");
             return Err(self.wrong("sync_standbys", expected));
         }
         let public = self.advertise.as_deref().unwrap_or_default();
         let line = crate::node::cluster::greeting(&members, public, self.peer_secret());
         if line.len() > limits::LINE_BYTES {
-            return Err(self.wrong("peers", "is too long: use shorter names"));
+            return Err(self.wrong(
+                "peers",
+                "too long for the peer handshake; use shorter host names",
+            ));
         }
         Ok(())
     }
 
-    /// A node without peers has no use for some settings.
-    fn check_lone(&self) -> Result<(), SettingError> {
+    /// Rejects cluster settings when `peers` is unset.
+    fn check_single_node(&self) -> Result<(), SettingError> {
         if self.node.is_some() {
-            return Err(self.wrong("node", "`peers` is missing: the list that this node is in"));
+            return Err(self.wrong("node", "requires `peers`"));
         }
         if self.sync_standbys > 0 {
-            return Err(self.wrong("sync_standbys", "needs `peers`"));
+            return Err(self.wrong("sync_standbys", "requires `peers`"));
         }
         Ok(())
     }
 
-    /// The cluster that this node belongs to, if it has peers.
+    /// Parses the cluster membership, if `peers` is set.
     pub(crate) fn members(&self) -> Result<Option<Members>, SettingError> {
         let Some(peers) = &self.peers else {
             return Ok(None);
         };
         let Some(node) = &self.node else {
-            return Err(self.wrong("node", "say which of `peers` this node is"));
+            return Err(self.wrong("node", "required when `peers` is set"));
         };
         let list = peers.split(',').map(str::trim);
         let members = Members::new(list, node).map_err(|error| match error {
-            MembersError::NotListed(_) => self.wrong(
-                "node",
-                format!("that is none of `peers`, which are {peers}"),
-            ),
+            MembersError::NotListed(_) => {
+                self.wrong("node", format!("must be one of `peers` ({peers})"))
+            }
             MembersError::Empty
             | MembersError::TooMany(_)
             | MembersError::Twice(_)
@@ -227,12 +222,12 @@ impl Settings {
         Ok(Some(members))
     }
 
-    /// What nodes ask each other for.
+    /// The secret that authenticates peers.
     pub(crate) fn peer_secret(&self) -> Option<&Secret> {
         self.cluster_secret.as_ref().or(self.secret.as_ref())
     }
 
-    /// Whether a client without a certificate is turned away.
+    /// Whether client certificates are required.
     pub(crate) fn wants_client_certificates(&self) -> bool {
         match self.tls_client_auth {
             None => self.tls_client_ca.is_some(),
@@ -241,12 +236,11 @@ impl Settings {
         }
     }
 
-    /// Whether a client may show a certificate.
+    /// Whether client certificates are required or optional.
     pub(crate) fn looks_at_client_certificates(&self) -> bool {
         self.wants_client_certificates() || self.tls_client_auth == Some(ClientAuth::Optional)
     }
 
-    /// Which of the settings for TLS lacks another one, if any does.
     fn check_tls(&self) -> Result<(), SettingError> {
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             let name = if self.tls_cert.is_some() {
@@ -254,10 +248,7 @@ impl Settings {
             } else {
                 "tls_key"
             };
-            return Err(self.wrong(
-                name,
-                "a certificate and its key go together: set both `tls_cert` and `tls_key`",
-            ));
+            return Err(self.wrong(name, "`tls_cert` and `tls_key` must be set together"));
         }
         for (name, given) in [
             ("tls_client_ca", self.tls_client_ca.is_some()),
@@ -265,17 +256,11 @@ impl Settings {
             ("tls_client_auth", self.looks_at_client_certificates()),
         ] {
             if given && self.tls_cert.is_none() {
-                return Err(self.wrong(
-                    name,
-                    "there is no TLS without a certificate of the node: set `tls_cert` and `tls_key`",
-                ));
+                return Err(self.wrong(name, "requires `tls_cert` and `tls_key`"));
             }
         }
         if self.looks_at_client_certificates() && self.tls_client_ca.is_none() {
-            return Err(self.wrong(
-                "tls_client_auth",
-                "`tls_client_ca` has to say who signs the certificates of clients",
-            ));
+            return Err(self.wrong("tls_client_auth", "requires `tls_client_ca`"));
         }
         Ok(())
     }
@@ -285,11 +270,11 @@ impl Settings {
     }
 }
 
-/// A secret has to fit into a hello line, escaped, beside everything else that may stand there.
+/// Checks that a secret fits in a hello line after escaping.
 pub(crate) fn check_secret(name: &str, secret: &Secret) -> Result<(), SettingError> {
-    const LONGEST: usize = limits::SECRET_BYTES;
-    if secret.is_empty() || secret.bytes().len() > LONGEST {
-        let expected = format!("a secret has between 1 and {LONGEST} bytes");
+    const MAX_BYTES: usize = limits::SECRET_BYTES;
+    if secret.is_empty() || secret.bytes().len() > MAX_BYTES {
+        let expected = format!("a secret must be between 1 and {MAX_BYTES} bytes long");
         let shown = if secret.is_empty() { "" } else { "…" };
         return Err(SettingError::new(name, shown, expected));
     }

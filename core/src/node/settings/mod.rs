@@ -1,9 +1,8 @@
-//! Every setting of a node: its one name, its default, what it means and what values it takes.
+//! Server settings: names, types, defaults and help texts.
 //!
-//! The command line, the environment and the settings file are all made from [`Settings::ALL`] and
-//! [`Settings::set`], so a setting added here appears in all three. Nothing here reads a file or the
-//! environment, and nothing is corrected in silence: a value that cannot be used is an error that names it.
-//! A new setting is a line in the table below, and where its range matters one in `check`.
+//! The command line, environment variables and configuration file are derived from
+//! [`Settings::ALL`]. To add a setting, extend the table below, validate it in `check.rs`, and add
+//! it to `fairlock.sample.toml`.
 
 mod addresses;
 mod check;
@@ -20,49 +19,49 @@ use std::path::PathBuf;
 use std::time::Duration;
 use values::Value;
 
-/// What the command line and the documentation need to know of one setting.
+/// The description of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// The name: as it stands in the settings file; with dashes on the command line; in capitals and after `FAIRLOCK_` in the environment.
+    /// The name in the configuration file, such as `max_keys`.
     pub name: &'static str,
-    /// What it means, in sentences.
+    /// The help text.
     pub help: &'static str,
-    /// How its value is written.
+    /// The type of the value.
     pub kind: SettingKind,
 }
 
-/// How the value of a setting is written.
+/// The type of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingKind {
-    /// Free text: an address, for example.
+    /// A string, such as an address.
     Text,
-    /// A file or a folder.
+    /// A file or directory path.
     Path,
-    /// `true` or `false`; a mere flag on the command line.
+    /// `true` or `false`.
     Flag,
-    /// A whole number.
+    /// A non-negative integer.
     Number,
-    /// Seconds, with a fraction if need be.
+    /// A duration in seconds, optionally fractional.
     Seconds,
-    /// Bytes: a whole number, with `KiB`, `MiB` or `GiB` if need be.
+    /// A size in bytes, with an optional `KiB`, `MiB` or `GiB` suffix.
     Bytes,
-    /// Text that must not be an argument, because every process of the machine can read arguments.
+    /// A secret. Not accepted on the command line, which other processes can read.
     Secret,
     /// `auto`, `off` or a number of microseconds.
     BusyPoll,
-    /// One of these words.
+    /// One of the listed values.
     Choice(&'static [&'static str]),
 }
 
-/// A setting that cannot be used: which, what it was, and what would be right.
+/// An unknown, invalid or conflicting setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("setting `{name}` is `{value}`: {expected}")]
 pub struct SettingError {
     /// The name of the setting.
     pub name: String,
-    /// The value that was given. Secrets are never shown.
+    /// The rejected value. Secrets are redacted.
     pub value: String,
-    /// What would be right.
+    /// The requirement that the value violates.
     pub expected: String,
 }
 
@@ -76,10 +75,10 @@ impl SettingError {
     }
 }
 
-/// Makes the struct, the defaults, the table and the reader of one list, so that they cannot differ.
+/// Generates `Settings`, its defaults and its by-name accessors from one table.
 macro_rules! settings {
     ($($(#[doc = $doc:literal])+ $name:ident: $type:ty = $default:expr,)+) => {
-        /// How a node is to run. Every field has a default; [`Settings::check`] says whether they go together.
+        /// Server configuration. `docs/configuration.md` lists the defaults.
         #[derive(Clone, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct Settings {
@@ -93,25 +92,31 @@ macro_rules! settings {
         }
 
         impl Settings {
-            /// All settings, in the order in which they are explained.
+            /// Descriptions of all settings.
             pub const ALL: &'static [Setting] = &[$(Setting {
                 name: stringify!($name),
-                help: concat!($($doc, "\n"),+),
+                help: concat!($($doc),+).trim_ascii(),
                 kind: <$type as Value>::KIND,
             },)+];
 
-            /// Sets one setting by its name from text, as it stands in the environment or on the command line.
+            /// Parses `text` and assigns it to the setting `name`.
+            ///
+            /// # Errors
+            ///
+            /// Fails if the name is unknown or the text cannot be parsed. Ranges are validated
+            /// later, by [`check`](Self::check).
             pub fn set(&mut self, name: &str, text: &str) -> Result<(), SettingError> {
                 match name {
                     $(stringify!($name) => {
                         self.$name = Value::read(text).map_err(|expected| SettingError::new(name, text, expected))?;
                         Ok(())
                     })+
-                    _ => Err(SettingError::new(name, text, "there is no setting of this name")),
+                    // The name may be a misspelling of `secret`, so redact the value.
+                    _ => Err(SettingError::new(name, "…", "unknown setting")),
                 }
             }
 
-            /// The value of a setting as a user would write it; `None` where it has none, or must not be shown.
+            /// Formats a setting's value. Returns `None` if it is unset, unknown or a secret.
             pub fn show(&self, name: &str) -> Option<String> {
                 match name {
                     $(stringify!($name) => self.$name.show(),)+
@@ -123,98 +128,113 @@ macro_rules! settings {
 }
 
 settings! {
-    /// Where clients and other nodes connect: `host:port`, 127.0.0.1:7420 unless `node` is set. Port 0 takes a free one. Anything but a loopback address needs a secret, users, client certificates, or `insecure`.
+    /// Address for client and peer connections, as `host:port`. Port 0 picks a free port. A
+    /// non-loopback address requires authentication or `insecure`.
     listen: Option<String> = None,
-    /// The folder in which the node keeps its term, so that fencing tokens rise over restarts, and its locks. Made if it is missing; one node at a time.
+    /// Directory for the journal and the fencing token term. Created if missing. Each node needs
+    /// its own.
     data_dir: Option<PathBuf> = None,
-    /// Run without a folder. A restart then frees every lock, and tokens rise over restarts only as long as the wall clock does.
+    /// Run without a data directory. A restart loses all locks, and token order across restarts
+    /// depends on the wall clock.
     ephemeral: bool = false,
-    /// Keep locks and queues in a journal in the data dir, so that they are as before after a restart. Without it a restart frees every lock.
+    /// Persist locks and wait queues in the data directory. If false, a restart loses all locks.
     journal: bool = true,
-    /// Whether a grant waits until the disk has it: `none`, so that it outlasts the end of the process, or `batch`, so that it outlasts a power cut too.
+    /// When to fsync the journal. With `none`, grants survive a process crash. With `batch`, they
+    /// are fsynced before the reply and also survive power loss.
     journal_sync: JournalSync = JournalSync::None,
-    /// How long waiting requests keep their places after a restart.
+    /// Time for waiters to reconnect after a restart before they lose their queue position.
     restart_grace: Duration = Duration::from_secs(5),
-    /// The address that clients are told, `host:port`, where it is not the one the node listens on.
+    /// Address sent to clients in redirects, as `host:port`. Set it behind NAT or a port mapping.
     advertise: Option<String> = None,
-    /// What every client has to say before it is served. Not an argument: use the environment, or `secret_file`.
+    /// Shared secret that authenticates clients and grants full access.
     secret: Option<Secret> = None,
-    /// A file that holds the secret; a line end after it does not count.
+    /// File containing `secret`. A trailing newline is ignored.
     secret_file: Option<PathBuf> = None,
-    /// A TOML file with the users that may connect beside those who know the secret, and what each may do; the README shows one. Without a secret only they may. Read again when it changes.
+    /// TOML file of users and their permissions. Reloaded when it changes.
     users_file: Option<PathBuf> = None,
-    /// A PEM file with the certificate that the node shows, and behind it those that lead to its CA. With it the node speaks TLS 1.3 on its port and nothing else. Read again when it changes.
+    /// PEM certificate chain of this node. When set, `listen` accepts only TLS 1.3. Reloaded when
+    /// it changes.
     tls_cert: Option<PathBuf> = None,
-    /// A PEM file with the key of `tls_cert`, without a passphrase.
+    /// Unencrypted PEM private key for `tls_cert`.
     tls_key: Option<PathBuf> = None,
-    /// A PEM file with the CAs that have to have signed the certificates of clients.
+    /// PEM CA bundle for verifying client certificates.
     tls_client_ca: Option<PathBuf> = None,
-    /// Whether clients have to show a certificate: `off`, `optional` or `required`. Without it they have to where `tls_client_ca` is set.
+    /// Client certificate policy: `off`, `optional` or `required`. If unset, certificates are
+    /// required when `tls_client_ca` is set.
     tls_client_auth: Option<ClientAuth> = None,
-    /// A PEM file with the CAs that have to have signed the certificates of other nodes; without it those of `tls_client_ca`, and without both those that the system trusts.
+    /// PEM CA bundle for verifying peers. Falls back to `tls_client_ca`, then to the system roots.
     tls_ca: Option<PathBuf> = None,
-    /// Listen beyond loopback without a secret: whoever reaches the port can take and free every lock.
+    /// Allow non-loopback addresses without authentication. Anyone who can connect can acquire and
+    /// release any lock.
     insecure: bool = false,
-    /// The longest lease a client may ask for.
+    /// Longest lease that a client may request.
     max_lease: Duration = Duration::from_millis(limits::DEFAULT_MAX_LEASE_MS),
-    /// How many keys can be held at once.
+    /// Maximum number of held keys.
     max_keys: u32 = 10_000_000,
-    /// How many requests can wait for one key.
+    /// Maximum number of waiters for one key.
     max_waiters_per_key: u32 = 100_000,
-    /// How many requests can wait in all.
+    /// Maximum number of waiters across all keys.
     max_waiters: u32 = 10_000_000,
-    /// How many connections can be open; fewer where the operating system allows fewer descriptors.
+    /// Maximum number of client connections. Reduced if the open file limit is lower.
     max_connections: u32 = 100_000,
-    /// How many requests of one connection can wait.
+    /// Maximum number of waiting requests on one connection.
     max_waiting_per_connection: u32 = 100_000,
-    /// How much a client can leave unread before it is cut off.
+    /// Maximum size of unsent replies for one client. A client that exceeds it is disconnected.
     max_output_buffer: Bytes = Bytes(8 << 20),
-    /// How much all clients together can leave unread. From half of it on, those that leave more than their equal share of that half are cut off.
+    /// Maximum size of unsent replies for all clients. Once half is used, clients with more than an
+    /// equal share of that half are disconnected.
     max_output_buffer_total: Bytes = Bytes(1 << 30),
-    /// How many TLS handshakes can be under way. Where another one begins, the oldest is ended.
+    /// Maximum number of concurrent TLS handshakes. At the limit, the oldest is closed.
     max_handshakes: u32 = 1000,
-    /// How long a connection may take to say who it is, where a secret is asked for. Elsewhere one that has said nothing for so long is closed when `max_connections` is reached.
+    /// Time for a new connection to authenticate. Without authentication, a connection that has
+    /// sent nothing by then may be closed when `max_connections` is reached.
     handshake_timeout: Duration = Duration::from_secs(5),
-    /// How long a client that gave an id may be silent before its connection is closed.
+    /// Idle time after which a connection is closed. Applies only to clients that sent a client ID.
     idle_timeout: Duration = Duration::from_secs(15),
-    /// How long a waiting request keeps its place after its connection broke.
+    /// Time for a disconnected waiter to reconnect before it loses its queue position.
     reconnect_grace: Duration = Duration::from_millis(500),
-    /// Where the admin page and the metrics are served over HTTP, `host:port`; not at all without it. Port 0 takes a free one. Anything but a loopback address needs `admin_secret_file`, or `insecure`. A node inside another program has `Server::view` instead.
+    /// HTTP address for the admin page, metrics and health checks, as `host:port`. Disabled if
+    /// unset. A non-loopback address requires an admin secret or `insecure`. Not served by embedded
+    /// servers.
     admin: Option<String> = None,
-    /// What has to be said to the admin page: as the password of any user, or as a bearer token. Not an argument: use the environment, or `admin_secret_file`.
+    /// Secret for the admin endpoint, sent as a bearer token or a Basic authentication password.
     admin_secret: Option<Secret> = None,
-    /// A file that holds the secret of the admin page; a line end after it does not count.
+    /// File containing `admin_secret`. A trailing newline is ignored.
     admin_secret_file: Option<PathBuf> = None,
-    /// All nodes of the cluster, `host:port` with commas between, the same on every node. Their order is their priority; new nodes go to the end, and `-` keeps the place of one that was removed.
+    /// Comma-separated `host:port` list of all cluster nodes, highest priority first. Use the same
+    /// list on every node. Append new nodes, and replace removed ones with `-`.
     peers: Option<String> = None,
-    /// Which of `peers` this node is. It listens there unless `listen` says otherwise.
+    /// This node's entry in `peers`. Also the default for `listen`.
     node: Option<String> = None,
-    /// What a node has to say before others accept it as their peer; without it they ask for `secret`. Not an argument: use the environment, or `cluster_secret_file`.
+    /// Shared secret that authenticates peers. Falls back to `secret`.
     cluster_secret: Option<Secret> = None,
-    /// A file that holds the cluster secret; a line end after it does not count.
+    /// File containing `cluster_secret`. A trailing newline is ignored.
     cluster_secret_file: Option<PathBuf> = None,
-    /// How often nodes speak to each other when nothing happens.
+    /// Interval between heartbeats to peers.
     heartbeat_interval: Duration = Duration::from_millis(250),
-    /// How long a node may be silent before the others count it as dead.
+    /// Time without a heartbeat after which a peer is considered down. At least three times
+    /// `heartbeat_interval`.
     failure_timeout: Duration = Duration::from_secs(1),
-    /// How long a node that starts waits for those that do not answer.
+    /// Time that a starting node waits for unresponsive peers before an election.
     discovery_timeout: Duration = Duration::from_secs(3),
-    /// Whether a node of higher priority becomes the active one again once it has a copy of the state.
+    /// Hand the active role back to a higher-priority node once it is synced.
     preempt: bool = true,
-    /// How long it has to have that copy before.
+    /// Time that a higher-priority node must stay synced before it preempts.
     preempt_delay: Duration = Duration::from_secs(2),
-    /// How long a node keeps requests while it does not know who is active.
+    /// Time that a request waits for a node to become active before it is rejected.
     failover_wait_timeout: Duration = Duration::from_secs(5),
-    /// How long waiting requests keep their places after another node has become active.
+    /// Time for waiters to reconnect after a failover before they lose their queue position.
     failover_grace: Duration = Duration::from_secs(2),
-    /// How many standbys have to have a grant before the client is told of it.
+    /// Number of standbys that should acknowledge a grant before the reply. Best effort: if too few
+    /// do, the node logs a warning and replies anyway.
     sync_standbys: u32 = 0,
-    /// How long an orderly stop may take.
+    /// Time limit for a graceful shutdown.
     drain_timeout: Duration = Duration::from_secs(2),
-    /// How long the node looks for the next request before it sleeps: `auto`, `off`, or microseconds.
+    /// Time to busy-poll for requests before sleeping: `auto`, `off` or microseconds. Trades CPU
+    /// time for latency.
     busy_poll: BusyPoll = BusyPoll::Auto,
-    /// How the log on standard error is written: `text` for people, or `json`, an object a line. A node inside another program logs as that program does.
+    /// Format of the log on standard error: `text` or `json`. Ignored by embedded servers.
     log_format: LogFormat = LogFormat::Text,
-    /// What is logged: `error`, `warn` or `info`, which is all there is.
+    /// Minimum log level: `error`, `warn` or `info`. Ignored by embedded servers.
     log_level: LogLevel = LogLevel::Info,
 }

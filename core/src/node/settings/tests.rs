@@ -4,18 +4,17 @@ use crate::node::error::ServerError;
 fn refused(change: impl FnOnce(&mut Settings)) -> SettingError {
     let mut settings = Settings::default();
     change(&mut settings);
-    settings.check().expect_err("a wrong setting is refused")
+    settings.check().expect_err("invalid settings")
 }
 
 #[test]
-fn the_defaults_are_right_and_survive_being_shown_and_read() {
+fn defaults_round_trip() {
     let defaults = Settings::default();
-    defaults.check().expect("the defaults go together");
+    defaults.check().expect("valid settings");
     let mut copy = Settings::default();
     for setting in Settings::ALL {
         if let Some(text) = defaults.show(setting.name) {
-            copy.set(setting.name, &text)
-                .expect("what is shown can be read");
+            copy.set(setting.name, &text).expect("valid settings");
         }
         assert!(!setting.help.trim().is_empty());
     }
@@ -23,7 +22,7 @@ fn the_defaults_are_right_and_survive_being_shown_and_read() {
 }
 
 #[test]
-fn the_admin_page_needs_a_secret_beyond_loopback() {
+fn public_admin_requires_secret() {
     let error = refused(|settings| settings.admin = Some("0.0.0.0:0".to_owned()));
     assert_eq!(error.name, "admin");
     assert!(
@@ -31,7 +30,7 @@ fn the_admin_page_needs_a_secret_beyond_loopback() {
         "{}",
         error.expected
     );
-    // That of the locks is another one.
+    // The client secret does not protect the admin endpoint.
     let error = refused(|settings| {
         settings.admin = Some("0.0.0.0:0".to_owned());
         settings.secret = Some(Secret::new("x"));
@@ -48,11 +47,11 @@ fn the_admin_page_needs_a_secret_beyond_loopback() {
     assert!(settings.admin_addresses().is_ok_and(|none| none.is_empty()));
     settings.admin = Some("0.0.0.0:0".to_owned());
     settings.admin_secret = Some(Secret::new("x"));
-    settings.check().expect("it is protected");
+    settings.check().expect("valid settings");
 }
 
 #[test]
-fn values_are_read_as_users_write_them() {
+fn parses_values() {
     let mut settings = Settings::default();
     for (name, text) in [
         ("listen", "[::1]:0"),
@@ -69,13 +68,13 @@ fn values_are_read_as_users_write_them() {
     assert_eq!(settings.max_output_buffer, Bytes(1 << 20));
     assert_eq!(settings.busy_poll, BusyPoll::Micros(50));
     assert!(settings.insecure);
-    settings.check().expect("they go together");
+    settings.check().expect("valid settings");
     assert_eq!(settings.show("secret"), None);
     assert!(!format!("{settings:?}").contains("sesame"));
 }
 
 #[test]
-fn a_wrong_text_names_the_setting_the_value_and_what_is_right() {
+fn parse_error_names_setting_and_value() {
     let mut settings = Settings::default();
     for (name, text) in [
         ("max_keys", "many"),
@@ -89,7 +88,6 @@ fn a_wrong_text_names_the_setting_the_value_and_what_is_right() {
         ("ephemeral", "perhaps"),
         ("busy_poll", "always"),
         ("data_dir", ""),
-        ("no_such_setting", "1"),
     ] {
         let error = settings.set(name, text).expect_err(text);
         assert_eq!((error.name.as_str(), error.value.as_str()), (name, text));
@@ -99,7 +97,7 @@ fn a_wrong_text_names_the_setting_the_value_and_what_is_right() {
 }
 
 #[test]
-fn settings_that_do_not_go_together_are_refused() {
+fn rejects_invalid_settings() {
     for (name, error) in [
         ("listen", refused(|s| s.listen = Some("0.0.0.0:0".into()))),
         ("listen", refused(|s| s.listen = Some("[::]:0".into()))),
@@ -147,15 +145,16 @@ fn settings_that_do_not_go_together_are_refused() {
     }
 }
 
-/// A change of one setting that spoils a good cluster.
-type Spoil = fn(&mut Settings);
+type Mutation = fn(&mut Settings);
 
 #[test]
-fn a_cluster_that_cannot_be_names_the_setting_and_the_reason() {
-    let cases: [(&str, &str, Spoil); 11] = [
-        ("node", "none of `peers`", |s| s.node = Some("d:1".into())),
-        ("node", "which of `peers`", |s| s.node = None),
-        ("node", "`peers` is missing", |s| s.peers = None),
+fn rejects_invalid_cluster() {
+    let cases: [(&str, &str, Mutation); 11] = [
+        ("node", "must be one of `peers`", |s| {
+            s.node = Some("d:1".into())
+        }),
+        ("node", "required when `peers` is set", |s| s.node = None),
+        ("node", "requires `peers`", |s| s.peers = None),
         ("peers", "twice", |s| {
             s.peers = Some("127.0.0.1:1,b:1,b:1".into())
         }),
@@ -176,7 +175,7 @@ fn a_cluster_that_cannot_be_names_the_setting_and_the_reason() {
         ("users_file", "nodes are no users", |s| {
             s.users_file = Some("x".into())
         }),
-        ("cluster_secret_file", "leave one", |s| {
+        ("cluster_secret_file", "conflicts with", |s| {
             s.cluster_secret = Some(Secret::new("x"));
             s.cluster_secret_file = Some("x".into());
         }),
@@ -186,11 +185,11 @@ fn a_cluster_that_cannot_be_names_the_setting_and_the_reason() {
         node: Some("127.0.0.1:1".into()),
         ..Settings::default()
     };
-    good.check().expect("a good cluster");
+    good.check().expect("valid settings");
     assert_eq!(good.listen_address(), "127.0.0.1:1");
-    for (name, reason, spoil) in cases {
+    for (name, reason, mutate) in cases {
         let mut settings = good.clone();
-        spoil(&mut settings);
+        mutate(&mut settings);
         let error = settings.check().expect_err(reason);
         assert_eq!(error.name, name, "{error}");
         assert!(error.expected.contains(reason), "{error}");
@@ -198,7 +197,7 @@ fn a_cluster_that_cannot_be_names_the_setting_and_the_reason() {
 }
 
 #[test]
-fn beyond_loopback_a_secret_or_insecure_is_enough() {
+fn public_listen_with_auth_or_insecure() {
     for protect in [
         |s: &mut Settings| s.secret = Some(Secret::new("x")),
         |s: &mut Settings| s.secret_file = Some("x".into()),
@@ -214,15 +213,14 @@ fn beyond_loopback_a_secret_or_insecure_is_enough() {
     }
 }
 
-/// Goal: a name service that is not there yet is no wrong setting. Method: names that no service knows.
 #[test]
-fn names_are_asked_for_when_they_are_bound_and_not_before() {
+fn check_does_not_resolve_names() {
     let settings = Settings {
         listen: Some("no-such-host.invalid:7420".into()),
         admin: Some("no-such-host.invalid:7429".into()),
         ..Settings::default()
     };
-    settings.check().expect("the form is right");
+    settings.check().expect("valid settings");
     for (found, name) in [
         (settings.addresses(), "listen"),
         (settings.admin_addresses(), "admin"),
@@ -232,7 +230,7 @@ fn names_are_asked_for_when_they_are_bound_and_not_before() {
             other => panic!("{other:?}"),
         }
     }
-    // What a name stands for may still need a secret, which no other try mends.
+    // A port conflict is detected without resolving the name.
     let error = refused(|settings| {
         settings.listen = Some("same.example:7420".into());
         settings.admin = Some("same.example:7420".into());
@@ -241,10 +239,21 @@ fn names_are_asked_for_when_they_are_bound_and_not_before() {
 }
 
 #[test]
-fn only_the_same_secret_matches() {
+fn secret_matches_exactly() {
     let secret = Secret::new("sesame");
     assert!(secret.matches(b"sesame"));
     for wrong in [&b""[..], b"sesam", b"sesame2", b"Sesame", b"sesamE"] {
         assert!(!secret.matches(wrong));
     }
+}
+
+#[test]
+fn unknown_setting_redacts_value() {
+    let error = Settings::default()
+        .set("secert", "sesame")
+        .expect_err("unknown setting");
+    assert_eq!(
+        error.to_string(),
+        "setting `secert` is `…`: unknown setting"
+    );
 }

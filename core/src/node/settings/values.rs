@@ -1,4 +1,4 @@
-//! The kinds of values that settings have: how each is read from text and shown as a user would write it.
+//! Parsing and formatting of setting values.
 
 use super::SettingKind;
 use std::fmt;
@@ -6,22 +6,22 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A secret. It never shows up in a log or in the text of an error.
+/// A secret, redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Vec<u8>);
 
 impl Secret {
-    /// Wraps the bytes that a client has to say.
+    /// Creates a secret from raw bytes.
     pub fn new(secret: impl Into<Vec<u8>>) -> Secret {
         Secret(secret.into())
     }
 
-    /// Whether `given` is this secret. Takes the same time wherever the two differ.
+    /// Compares `given` with the secret in constant time.
     #[must_use]
     pub fn matches(&self, given: &[u8]) -> bool {
         let mut difference = u8::from(self.0.len() != given.len());
         for (index, expected) in self.0.iter().enumerate() {
-            // A shorter input is compared with itself at the end, so that the time depends on our own length alone.
+            // Pad short input, so that the time depends only on the secret's length.
             difference |= expected ^ given.get(index).copied().unwrap_or(!*expected);
         }
         std::hint::black_box(difference) == 0
@@ -42,24 +42,24 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// How long a node keeps looking for the next request before it sleeps.
+/// How long the server busy-polls for requests before sleeping.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BusyPoll {
-    /// Only while it has lately paid, and never while somebody else wants the core.
+    /// Poll while recent polls have found requests and the CPU is not contended.
     #[default]
     Auto,
-    /// Never.
+    /// Never poll.
     Off,
-    /// This many microseconds after each request, paying or not.
+    /// Poll for this many microseconds after each request.
     Micros(u32),
 }
 
-/// A value of a setting: how it is read and shown.
+/// A type that a setting can have.
 pub(super) trait Value: Sized {
     const KIND: SettingKind;
-    /// Reads it; the error says what would be right.
+    /// Parses a value. The error describes the expected format.
     fn read(text: &str) -> Result<Self, &'static str>;
-    /// Shows it as a user would write it.
+    /// Formats the value so that `read` accepts it.
     fn show(&self) -> Option<String>;
 }
 
@@ -100,7 +100,7 @@ impl Value for u32 {
     const KIND: SettingKind = SettingKind::Number;
     fn read(text: &str) -> Result<Self, &'static str> {
         text.parse()
-            .map_err(|_| "must be a whole number between 0 and 4294967295")
+            .map_err(|_| "must be an integer between 0 and 4294967295")
     }
     fn show(&self) -> Option<String> {
         Some(self.to_string())
@@ -114,7 +114,7 @@ impl Value for Duration {
             f64::from_str(text).map_err(|_| "must be a number of seconds, such as 0.5")?;
         let micros = (seconds * 1e6).round();
         if !(0.0..1e15).contains(&micros) {
-            return Err("must be a number of seconds, neither negative nor beyond a billion");
+            return Err("must be a non-negative number of seconds below 1000000000");
         }
         Ok(Duration::from_micros(micros as u64))
     }
@@ -142,7 +142,7 @@ impl Value for Bytes {
                 text.strip_suffix(unit)
                     .map(|digits| (digits.trim_end(), *size))
             })
-            .expect("every text ends in the empty one");
+            .expect("the empty suffix always matches");
         digits
             .parse::<u64>()
             .ok()
@@ -193,7 +193,7 @@ impl Value for BusyPoll {
     }
 }
 
-/// Makes a choice of words, each with its meaning.
+/// Defines an enum whose variants are parsed from keywords.
 macro_rules! choice {
     ($(#[doc = $doc:literal])+ $name:ident: $expected:literal, $($(#[doc = $meaning:literal])+ $variant:ident = $word:literal,)+) => {
         $(#[doc = $doc])+
@@ -220,43 +220,43 @@ macro_rules! choice {
 }
 
 choice! {
-    /// Whether clients are asked for a certificate.
+    /// The TLS client certificate policy.
     ClientAuth: "must be `off`, `optional` or `required`",
-    /// They are not.
+    /// Do not request a certificate.
     Off = "off",
-    /// One that is shown has to be good, but none has to be shown.
+    /// Verify a certificate if the client presents one.
     Optional = "optional",
-    /// Without a good one there is no connection.
+    /// Reject clients without a valid certificate.
     Required = "required",
 }
 
 choice! {
-    /// How the log is written.
+    /// The log output format.
     LogFormat: "must be `text` or `json`",
-    /// A line of text for each event.
+    /// One line of text per event.
     Text = "text",
-    /// A JSON object in a line for each event.
+    /// One JSON object per line.
     Json = "json",
 }
 
 choice! {
-    /// What is logged.
+    /// The minimum log level.
     LogLevel: "must be `error`, `warn` or `info`",
-    /// What the node cannot do.
+    /// Failed operations.
     Error = "error",
-    /// And what an operator should look at.
+    /// Also conditions that need attention, such as a failover.
     Warn = "warn",
-    /// And what has changed: roles, terms, links.
+    /// Also routine events, such as role changes and reloads.
     Info = "info",
 }
 
-/// What grants wait for before their clients hear of them.
+/// The durability of a grant when the client receives it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JournalSync {
-    /// Until they are written, so that they outlast the end of the process.
+    /// Written to the operating system. Survives a process crash.
     #[default]
     None,
-    /// Until they are on disk, so that they outlast a power cut. One wait serves all that have come meanwhile.
+    /// Fsynced, using group commit. Survives power loss.
     Batch,
 }
 

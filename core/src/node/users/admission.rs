@@ -248,7 +248,7 @@ async fn lane(node: Shared) {
         };
         let check = tokio::task::spawn_blocking(move || hash.is_of(secret.bytes()));
         let fits = check.await.unwrap_or_else(|error| {
-            now_and_then!(error, "a secret could not be checked: {error}");
+            now_and_then!(error, %error, "password verification task failed");
             false
         });
         node.lock().settle_check(&said, fits);

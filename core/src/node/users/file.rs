@@ -44,7 +44,7 @@ pub(super) fn read(path: &Path, server: Option<&Secret>) -> Result<Vec<User>, Se
         .read_to_string(&mut text)
         .map_err(|error| broken(None, error.to_string()))?;
     if text.len() as u64 > LONGEST {
-        return Err(broken(None, "it is too long for a users file".to_owned()));
+        return Err(broken(None, "file exceeds 4 MiB".to_owned()));
     }
     parse(&text, server).map_err(|flaw| {
         let before = &text.as_bytes()[..flaw.at.min(text.len())];
@@ -65,19 +65,19 @@ fn parse(text: &str, server: Option<&Secret>) -> Result<Vec<User>, Flaw> {
         if key.get_ref() != "user" {
             return Err(flaw(
                 at,
-                format!("there is no {} here, only [[user]]", key.get_ref()),
+                format!("unknown key `{}`, expected [[user]]", key.get_ref()),
             ));
         }
         let entries = value.get_ref().as_array();
-        let entries = entries.ok_or_else(|| flaw(at, "each user begins with [[user]]"))?;
+        let entries = entries.ok_or_else(|| flaw(at, "expected a [[user]] table"))?;
         for entry in entries.iter() {
             let table = entry.get_ref().as_table();
-            let table = table.ok_or_else(|| flaw(at, "each user begins with [[user]]"))?;
+            let table = table.ok_or_else(|| flaw(at, "expected a [[user]] table"))?;
             users.push(user(entry.span().start, table, server, &mut seen)?);
         }
     }
     if users.is_empty() {
-        return Err(flaw(0, "there is no [[user]] in it"));
+        return Err(flaw(0, "no [[user]] entries"));
     }
     Ok(users)
 }
@@ -108,7 +108,8 @@ fn user(
                 return Err(flaw(
                     key.span().start,
                     format!(
-                        "a user has no {other}; it has name, secret or secret_hash, keys, rights"
+                        "unknown field `{other}`, expected name, secret, secret_hash, key_prefixes \
+                         or permissions"
                     ),
                 ));
             }
@@ -118,7 +119,7 @@ fn user(
     let name_at = name.map_or(at, |name| name.span().start);
     let name = name_of(at, name)?;
     if !seen.names.insert(name.to_owned()) {
-        return Err(flaw(name_at, format!("there is a user {name} already")));
+        return Err(flaw(name_at, format!("duplicate user {name}")));
     }
     let of = |problem: &str| format!("user {name}: {problem}");
     let (value, proof) = match (secret, hash) {
@@ -128,11 +129,11 @@ fn user(
         ),
         (None, Some(value)) => (value, hash_of(value).map_err(|problem| of(&problem))),
         (Some(_), Some(value)) => {
-            let problem = of("it has both secret and secret_hash; leave one of the two away");
+            let problem = of("cannot set both secret and secret_hash");
             (value, Err(problem))
         }
         (None, None) => {
-            let problem = "it has neither secret nor secret_hash; `fairlock hash-secret` makes the second of the first";
+            let problem = "missing secret or secret_hash (see `fairlock hash-secret`)";
             return Err(flaw(name_at, of(problem)));
         }
     };
@@ -143,7 +144,7 @@ fn user(
         if server.is_some_and(|server| server.matches(&said)) {
             return Err(flaw(
                 proof_at,
-                of("with its name before it that is the `secret` of the server"),
+                of("name:secret must differ from the `secret` of the server"),
             ));
         }
     }
@@ -154,15 +155,12 @@ fn user(
         .as_bytes()
         .to_vec();
     if let Some(other) = seen.proofs.insert(text, name.to_owned()) {
-        return Err(flaw(
-            proof_at,
-            of(&format!("it has the secret of user {other}")),
-        ));
+        return Err(flaw(proof_at, of(&format!("same secret as user {other}"))));
     }
     let keys = keys.ok_or_else(|| {
         flaw(
             name_at,
-            of("say which keys it may touch, by what they begin with: key_prefixes = [\"order:\"]; [\"\"] stands for all keys"),
+            of("missing key_prefixes, such as [\"order:\"], or [\"\"] for all keys"),
         )
     })?;
     let mut prefixes = Vec::new();
@@ -174,15 +172,17 @@ fn user(
         }
         if prefix.contains('*') {
             tracing::warn!(
-                "users file: user {name}: keys are what the keys begin with, and in {prefix:?} `*` is an ordinary character"
+                user = name,
+                prefix,
+                "`*` in key_prefixes is literal, not a wildcard"
             );
         }
         let key = Key::encode(prefix.as_bytes());
-        let key = key.map_err(|_| flaw(place, of("no key is longer than 512 bytes")))?;
+        let key = key.map_err(|_| flaw(place, of("key prefix exceeds 512 bytes")))?;
         prefixes.push(key);
         Ok(())
     })
-    .map_err(|wrong| wrong.or(|| of("keys must be a list of texts, such as [\"order:\"]")))?;
+    .map_err(|wrong| wrong.or(|| of("key_prefixes must be an array of strings")))?;
     let mut may = Rights::default();
     match rights {
         None => may.add(Right::Lock),
@@ -191,13 +191,16 @@ fn user(
             may.add(right.ok_or_else(|| {
                 flaw(
                     place,
-                    of(&format!("there is no right {word}; there are {}", words())),
+                    of(&format!(
+                        "unknown permission `{word}`, expected {}",
+                        words()
+                    )),
                 )
             })?);
             Ok(())
         })
         .map_err(|wrong| {
-            wrong.or(|| of(&format!("rights must be a list of some of {}", words())))
+            wrong.or(|| of(&format!("permissions must be an array of: {}", words())))
         })?,
     }
     Ok(User {
@@ -211,13 +214,13 @@ fn user(
 }
 
 fn name_of<'a>(at: usize, value: Option<&'a Value<'_>>) -> Result<&'a str, Flaw> {
-    let value = value.ok_or_else(|| flaw(at, "this user has no name"))?;
+    let value = value.ok_or_else(|| flaw(at, "missing user name"))?;
     let name = value.get_ref().as_str().filter(|name| {
         let plain = |letter: char| letter != ':' && !letter.is_control();
         (1..=NAME_BYTES).contains(&name.len()) && name.chars().all(plain)
     });
     name.ok_or_else(|| {
-        let expected = format!("a name is a text of 1 to {NAME_BYTES} bytes without a colon");
+        let expected = format!("name must be a string of 1 to {NAME_BYTES} bytes without a colon");
         flaw(value.span().start, expected)
     })
 }
@@ -228,13 +231,13 @@ fn secret_of(name: &str, value: &Value<'_>) -> Result<Proof, String> {
         Some(secret) if (1..=most).contains(&secret.len()) => {
             Ok(Proof::Secret(Secret::new(secret)))
         }
-        _ => Err(format!("its secret must be a text of 1 to {most} bytes")),
+        _ => Err(format!("secret must be a string of 1 to {most} bytes")),
     }
 }
 
 fn hash_of(value: &Value<'_>) -> Result<Proof, String> {
     let text = value.get_ref().as_str().unwrap_or_default();
-    let hash = Hash::parse(text).map_err(|problem| format!("its secret_hash {problem}"))?;
+    let hash = Hash::parse(text).map_err(|problem| format!("secret_hash {problem}"))?;
     Ok(Proof::Hash(Arc::new(hash)))
 }
 
@@ -294,7 +297,7 @@ mod tests {
         let users = users_of(
             "[[user]]\nname = \"ci\"\nsecret = \"x\"\nkey_prefixes = [\"ci:\", \"a b\"]\n\
              [[user]]\nname = \"all\"\nsecret = \"y\"\nkey_prefixes = [\"\"]\n\
-             rights = [\"lock\", \"inspect\", \"list\", \"release_others\"]\n",
+             permissions = [\"lock\", \"inspect\", \"list\", \"release_others\"]\n",
         );
         let key = |text: &str| Key::encode(text.as_bytes()).expect("a key");
         let [ci, all] = &users[..] else {
@@ -334,21 +337,21 @@ mod tests {
             ("user = 5", 1, "[[user]]"),
             ("user = [5]", 1, "[[user]]"),
             ("[user]\nname = \"a\"", 1, "[[user]]"),
-            ("\n[[users]]\nname = \"a\"", 2, "there is no users here"),
+            ("\n[[users]]\nname = \"a\"", 2, "unknown key `users`"),
             ("[[user]]\nname = \"a\"\nsecret = \"sesame", 3, ""),
             ("[[user]]\nname = \"a\"\nsecret = sesame", 3, ""),
             (
                 "[[user]]\nsecret = \"sesame\"\nkey_prefixes = [\"\"]",
                 1,
-                "no name",
+                "missing user name",
             ),
             ("[[user]]\nname = \"a:b\"", 2, "without a colon"),
             ("[[user]]\nname = \"\"", 2, "1 to 128"),
-            ("[[user]]\nname = 5", 2, "a name is a text"),
+            ("[[user]]\nname = 5", 2, "name must be a string"),
             (
                 "[[user]]\nname = \"a\"\nkey_prefixes = []",
                 2,
-                "neither secret",
+                "missing secret",
             ),
             (
                 "[[user]]\nname = \"a\"\nsecret = \"\"\nkey_prefixes = []",
@@ -358,7 +361,7 @@ mod tests {
             (
                 "[[user]]\nname = \"a\"\nsecret = 5\nkey_prefixes = []",
                 3,
-                "must be a text",
+                "must be a string",
             ),
             (
                 "[[user]]\nname = \"a\"\nsecret_hash = \"sesame\"",
@@ -373,40 +376,40 @@ mod tests {
             (
                 "[[user]]\nname = \"a\"\nsecret = \"sesame\"",
                 2,
-                "which keys",
+                "missing key_prefixes",
             ),
             (
                 "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = \"a\"",
                 4,
-                "list of texts",
+                "array of strings",
             ),
             (
                 "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\n5]",
                 5,
-                "list of texts",
+                "array of strings",
             ),
             (
                 "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = []\npermissions = [\"fly\"]",
                 5,
-                "there is no right fly",
+                "unknown permission `fly`",
             ),
             (
                 "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = []\npermissions = true",
                 5,
-                "list of some of lock",
+                "array of: lock",
             ),
             (
                 "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nprefixes = []",
                 4,
-                "a user has no prefixes",
+                "unknown field `prefixes`",
             ),
-            (&format!("{good}{good}"), 6, "there is a user a already"),
+            (&format!("{good}{good}"), 6, "duplicate user a"),
             (
                 &format!("{good}{}", good.replace("\"a\"", "\"b\"")),
                 7,
-                "user b: it has the secret of user a",
+                "user b: same secret as user a",
             ),
-            (&twice, 7, "user i: it has the secret of user h"),
+            (&twice, 7, "user i: same secret as user h"),
             (
                 &good.replace("sesame", "server"),
                 3,

@@ -22,7 +22,7 @@ pub(super) struct Hash(PasswordHash);
 impl Hash {
     /// Reads what [`hash_secret`] has made, or another tool for Argon2.
     pub(super) fn parse(text: &str) -> Result<Hash, String> {
-        let form = "must be an Argon2 hash, as `fairlock hash-secret` prints it";
+        let form = "must be an Argon2 hash from `fairlock hash-secret`";
         let hash = PasswordHash::new(text).map_err(|_| form.to_owned())?;
         Algorithm::try_from(hash.algorithm.as_str()).map_err(|_| form.to_owned())?;
         let params = Params::try_from(&hash).map_err(|_| form.to_owned())?;
@@ -32,7 +32,8 @@ impl Hash {
         let work = u64::from(params.m_cost()) * u64::from(params.t_cost());
         if params.m_cost() > MOST_MEMORY_KIB || work > MOST_WORK {
             return Err(format!(
-                "takes too much to check: at most {MOST_MEMORY_KIB} KiB of memory (m), and m times the passes (t) at most {MOST_WORK}"
+                "is too expensive: memory (m) must be at most {MOST_MEMORY_KIB} KiB, and m times \
+                 iterations (t) at most {MOST_WORK}"
             ));
         }
         Ok(Hash(hash))
@@ -86,7 +87,7 @@ fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     let count = getrandom(&mut bytes, GetRandomFlags::empty())?;
     if count < N {
-        return Err(io::Error::other("the system has no random numbers"));
+        return Err(io::Error::other("system random number generator failed"));
     }
     Ok(bytes)
 }
@@ -124,7 +125,7 @@ mod tests {
             "$argon2id$v=19$m=262144,t=5,p=1",
         ] {
             let problem = parse(head).expect_err(head);
-            assert!(problem.contains("must be") || problem.contains("too much"));
+            assert!(problem.contains("must be") || problem.contains("too expensive"));
         }
         assert!(Hash::parse("$argon2id$v=19$m=65536,t=3,p=4$c2FsdHNhbHQ").is_err());
     }

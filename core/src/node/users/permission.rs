@@ -12,12 +12,12 @@ use std::sync::Arc;
 impl User {
     /// Why it may not see which keys are held, if so.
     pub(crate) fn may_not_list(&self) -> Option<&'static str> {
-        (!self.rights.has(Right::List)).then_some("this user may not list keys")
+        (!self.rights.has(Right::List)).then_some("no permission to list keys")
     }
 
     /// Why it may not see who holds a key and who waits for it, if so.
     pub(crate) fn may_not_inspect(&self, key: KeyRef<'_>) -> Option<&'static str> {
-        (!self.may(Right::Inspect, key)).then_some("this user may not look at this key")
+        (!self.may(Right::Inspect, key)).then_some("no permission to inspect this key")
     }
 }
 
@@ -59,21 +59,20 @@ impl Node {
     /// Why a user may not have what it asks for, if so.
     fn denial(&self, id: ConnectionId, user: &User, request: &Request<'_>) -> Option<&'static str> {
         let (allowed, text) = match *request {
-            Request::Acquire { key, .. } => (
-                user.may(Right::Lock, key),
-                "this user may not lock this key",
-            ),
+            Request::Acquire { key, .. } => {
+                (user.may(Right::Lock, key), "no permission to lock this key")
+            }
             Request::Release { key, token, .. } => {
                 // What it holds it may always give back, also if it may not lock the key any more.
                 let whose = self.engine.whose(id, key, token);
                 let allowed = whose == Whose::Own || may_touch(user, whose, key);
-                (allowed, "this user may not release this lock")
+                (allowed, "no permission to release this lock")
             }
             Request::Keep { key, token, .. } => {
                 let whose = self.engine.whose(id, key, token);
                 (
                     may_touch(user, whose, key),
-                    "this user may not keep this lock",
+                    "no permission to renew this lock",
                 )
             }
             Request::Inspect { key, .. } | Request::Waiters { key, .. } => {

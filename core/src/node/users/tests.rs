@@ -236,8 +236,8 @@ fn a_list_under_way_ends_where_its_reader_may_not_have_the_rest() {
     };
     let list = || Listing::locks(Prefix::of_spelling(b"k"), None, 9, tag, None);
     let (no_look, no_list) = (
-        "this user may not look at this key",
-        "this user may not list keys",
+        "no permission to inspect this key",
+        "no permission to list keys",
     );
     for (mut listing, rights, last) in [
         (queue("k"), "\"inspect\"", "W k 0 #7\n".to_owned()),

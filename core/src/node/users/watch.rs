@@ -71,9 +71,11 @@ impl UsersFile {
         let entries = match read.await {
             Ok(Ok(entries)) => entries,
             Ok(Err(error)) => {
-                return tracing::error!("{error}; the users stay as they were");
+                return tracing::error!(%error, "users reload failed, keeping the previous users");
             }
-            Err(error) => return tracing::error!("the users cannot be read: {error}"),
+            Err(error) => {
+                return tracing::error!(%error, "users reload failed, keeping the previous users");
+            }
         };
         let count = entries.len();
         let ids = {
@@ -95,8 +97,10 @@ impl UsersFile {
         }
         let Changes { rights, gone, .. } = changes;
         tracing::info!(
-            "the users have been read again: {count}; connections with other rights from now on: {rights}; connections closed because their \
-             users are gone or have another secret: {gone}"
+            users = count,
+            connections_updated = rights,
+            connections_closed = gone,
+            "reloaded users"
         );
     }
 }
@@ -171,7 +175,7 @@ impl Node {
             key: b"-",
             code: Code::Auth.as_str(),
             tag: None,
-            text: "the users of this server have changed: say hello again",
+            text: "credentials revoked",
         };
         self.counters.note(&reply);
         reply.encode(connection.outbox.lines(&mut self.spare));

@@ -74,7 +74,7 @@ fn a_request_above_a_limit_is_refused_by_name_and_counted_once() {
         let key = above.split(' ').nth(1).expect("a key");
         assert_eq!(
             client.says(above),
-            format!("E A {key} busy {limit} is reached")
+            format!("E A {key} busy {limit} reached")
         );
         watched.reached_once(limit);
         assert_eq!(client.says("P"), "P");
@@ -90,7 +90,7 @@ fn a_connection_above_the_limit_is_told_so_and_counted_once() {
     }
     assert_eq!(watched.reached(), []);
     let mut third = watched.client();
-    assert_eq!(third.hear(), "E ? - busy max_connections is reached: 2");
+    assert_eq!(third.hear(), "E ? - busy max_connections reached: 2");
     assert_eq!(third.hear(), "", "the end");
     watched.reached_once("max_connections");
     assert!(clients.iter_mut().all(|client| client.says("P") == "P"));

@@ -180,7 +180,7 @@ fn the_port_of_clients_and_peers_cannot_be_that_of_the_page() {
         command.args(arguments);
         let ended = outcome(command);
         assert_eq!((ended.code, &*ended.out), (64, ""), "{ended:?}");
-        for words in [&["--admin"][..], &clients[..], &["port of its own"]].concat() {
+        for words in [&["--admin"][..], &clients[..], &["same port"]].concat() {
             assert!(ended.err.contains(words), "{words}: {ended:?}");
         }
     }
@@ -208,7 +208,7 @@ fn beyond_loopback_it_needs_a_secret_of_its_own() {
     assert!(
         refused
             .err
-            .contains("--admin is `0.0.0.0:0`: beyond loopback a secret is needed"),
+            .contains("--admin is `0.0.0.0:0`: a non-loopback address requires authentication"),
         "{refused:?}"
     );
     let missing = words(&["--admin-secret-file", "/nowhere/secret"]);
@@ -444,7 +444,7 @@ fn probes_follow_a_lone_node_to_its_end() {
     watched.process.signal(Signal::TERM);
     eventually("it says that it leaves", || {
         let answer = watched.get("/readyz");
-        (answer.status, answer.text()) == (503, "not ready: leaving: it has been told to stop\n")
+        (answer.status, answer.text()) == (503, "not ready: shutting down\n")
     });
     assert_eq!(watched.get("/healthz").status, 200);
     assert_eq!(watched.json("/status.json")["role"], "leaving");
@@ -484,10 +484,7 @@ fn probes_of_a_cluster_say_starting_standby_and_active() {
     let answer = starting.get("/readyz");
     assert_eq!(
         (answer.status, answer.text()),
-        (
-            503,
-            "not ready: starting: it does not know yet who is active\n"
-        )
+        (503, "not ready: starting, no active node found yet\n")
     );
     assert_eq!(starting.get("/healthz").status, 200);
     assert_eq!(starting.json("/status.json")["ready"], false);

@@ -114,7 +114,7 @@ fn numbers_are_those_of_what_has_happened() {
     );
     assert_eq!(
         status["totals"]["requests"]["acquire"],
-        json!({"ok": 3, "timeout": 2, "refused": 1})
+        json!({"ok": 3, "timeout": 2, "error": 1})
     );
     assert_eq!(status["nodes"], json!([]), "a lone node");
     assert_eq!(status["times"]["wait"]["count"], 3);

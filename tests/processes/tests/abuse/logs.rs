@@ -92,9 +92,9 @@ fn whatever_clients_do_the_log_stays_short() {
     println!("{lines} lines for 3,000 offences");
     assert!(lines <= 40, "{log}");
     for said in [
-        "no connection with",
-        "refused a link from",
-        "more than a year beyond",
+        "TLS handshake failed",
+        "rejected peer connection",
+        "ignored implausible term",
     ] {
         assert!(log.contains(said), "{said} is missing: {log}");
     }
@@ -112,26 +112,27 @@ fn on_request_the_log_is_json_a_valid_object_a_line() {
         reply.contains(" connections=1 ")
     });
     let log = logged.log();
-    let mut messages = Vec::new();
+    let mut events = Vec::new();
     for line in log.lines() {
         let event: serde_json::Value =
             serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
         for field in ["timestamp", "level", "message"] {
             assert!(event[field].is_string(), "{field} in {line}");
         }
-        messages.push(event["message"].as_str().unwrap_or_default().to_owned());
+        events.push(event);
     }
     assert!(
-        messages
+        events
             .iter()
-            .any(|message| message.starts_with("starting → active, term ")),
-        "{messages:?}"
+            .any(|event| event["message"] == "role changed" && event["to"] == "active"),
+        "{events:?}"
     );
     assert!(
-        messages
+        events
             .iter()
-            .any(|message| message.contains("\\u{1b}[31m\\rroot")),
-        "{messages:?}"
+            .filter_map(|event| event["reason"].as_str())
+            .any(|reason| reason.contains("\x1b[31m\rroot")),
+        "{events:?}"
     );
 }
 
@@ -140,6 +141,6 @@ fn the_level_says_how_much_is_logged() {
     let quiet = Logged::start("level", &["--log-level", "error"]);
     abuse(&quiet.node, 5);
     let log = quiet.log();
-    assert!(log.contains("refused a link from"), "{log}");
+    assert!(log.contains("rejected peer connection"), "{log}");
     assert!(log.lines().all(|line| line.contains(" ERROR ")), "{log}");
 }

@@ -80,7 +80,7 @@ fn another_takes_over(spoil: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     let crash = Allowance::crash(moment());
     cluster.kill(0);
     cluster.until(2, |status| field(status, "role") == "active");
-    cluster.until_logged(1, "cannot write term");
+    cluster.until_logged(1, "cannot persist term");
     load.record().until_more(200);
     assert_eq!(field(&cluster.status(1), "role"), "standby");
     // Once it can write again it is what its priority makes it.

@@ -80,8 +80,8 @@ fn lists_that_contradict_each_other_are_refused_and_shown() {
     let turned = [&*servers[1], &*servers[0], &*servers[2]].join(",");
     let command = with_list(&cluster.command(2), &turned);
     cluster.bring_up_as(2, command);
-    cluster.until_logged(2, "does not accept this node as its peer");
-    cluster.until_logged(0, "refused a link from");
+    cluster.until_logged(2, "peer rejected this node");
+    cluster.until_logged(0, "rejected peer connection");
     stays_starting(&cluster, 2);
     cluster.settle_among(0, |index| index != 2);
     cluster.kill(2);
@@ -89,7 +89,7 @@ fn lists_that_contradict_each_other_are_refused_and_shown() {
     let longer = format!("{},127.0.0.1:1", cluster.list());
     let command = with_list(&cluster.command(2), &longer);
     cluster.bring_up_as(2, command);
-    cluster.until_logged(0, "the lists of nodes differ");
+    cluster.until_logged(0, "peer lists differ");
     assert!(cluster.log(0).contains(&longer));
     cluster.settle(0);
 }
@@ -174,7 +174,7 @@ fn a_node_alone_in_its_list_that_nobody_asked_for_a_while_has_not_stood_still() 
         std::thread::sleep(Duration::from_millis(300));
     }
     assert!(
-        !cluster.log(0).contains("stood still"),
+        !cluster.log(0).contains("process was paused"),
         "{}",
         cluster.log(0)
     );

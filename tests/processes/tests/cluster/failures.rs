@@ -61,8 +61,8 @@ fn a_frozen_active_node_is_replaced_and_steps_down_when_it_thaws() {
     println!("taken over after {} ms", (taken - frozen) / 1_000_000);
     load.record().until_more(300);
     cluster.node(0).thaw();
-    cluster.until_logged(0, "this node stood still");
-    cluster.until_logged(0, "standby of");
+    cluster.until_logged(0, "process was paused");
+    cluster.until_logged(0, "WARN split brain detected, stepping down");
     load.record().until_more(100);
     // It comes back to its place as any better node does.
     cluster.settle(0);

@@ -209,3 +209,21 @@ fn tokens_rise_when_the_newest_disk_comes_too_late() {
     let last = peer.acquire("A last 600 5");
     assert!(last > first, "{last} after {first}");
 }
+
+#[test]
+fn late_journal_is_replaced_with_warning() {
+    let mut cluster = Cluster::start_with(2, &["--discovery-timeout", "0.5"]);
+    cluster.kill(1);
+    Peer::connect(cluster.address(0)).acquire("A k 600 5");
+    cluster.kill(0);
+    cluster.bring_up(1);
+    active(&cluster, &[1]);
+    cluster.bring_up(0);
+    cluster.until_logged(
+        0,
+        "WARN replacing recovered locks with the active node's state held=1",
+    );
+    cluster.settle(0);
+    let reply = Peer::connect(cluster.address(0)).ask("I k");
+    assert!(reply.starts_with("I k free "), "{reply}");
+}

@@ -104,7 +104,7 @@ fn a_hole_is_an_error_that_says_where() {
     ] {
         let problem = read(&bytes, now).map(|_| ()).expect_err(what).to_string();
         assert!(
-            problem.contains(&format!("at byte {at} ")),
+            problem.contains(&format!("at byte {at}:")),
             "{what}: {problem}"
         );
     }
@@ -119,8 +119,8 @@ fn what_is_no_journal_of_this_node_and_version_is_refused_and_named() {
             .expect_err("refused")
             .to_string()
     };
-    assert!(problem(b"").contains("does not begin as a journal"));
-    assert!(problem(b"fairlock term file, version 1\n").contains("does not begin as a journal"));
+    assert!(problem(b"").contains("invalid journal header"));
+    assert!(problem(b"fairlock term file, version 1\n").contains("invalid journal header"));
     let newer = b"fairlock journal, version 2\nsomething else\n";
     assert!(problem(newer).contains("version 2"), "{}", problem(newer));
     let other = format::header("10.0.0.2:7420");
