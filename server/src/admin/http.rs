@@ -1,5 +1,4 @@
-//! Connections of the admin page, with a limit on everything: how many there are, how long a head may take and be, how
-//! long a connection lasts. Whoever is too slow, or one too many, loses the connection and nothing else.
+//! The HTTP accept loop, with limits on connection count, lifetime and header size.
 
 use super::routes::Peer;
 use axum::Router;
@@ -16,37 +15,35 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
-/// More connections than this, and the oldest one that is idle is ended, or where none is the oldest: so nobody can keep
-/// others out by doing nothing.
-const CONNECTIONS: usize = 64;
-/// How long the head of a request may take to come, and so how long a connection may be idle.
-const HEAD_TIME: Duration = Duration::from_secs(10);
-/// How long the head of a request may be, and how many lines.
-const HEAD_BYTES: usize = 16 << 10;
-const HEAD_LINES: usize = 64;
-/// For how long an answer counts as being read. Longer ones are read in pieces of which nobody here knows.
-const READING: Duration = Duration::from_secs(2);
-/// After this time a connection takes no further request; the browser makes another one.
-const LIFE: Duration = Duration::from_secs(60);
-/// How long the last answer of a connection may take to be read.
-const LAST_ANSWER: Duration = Duration::from_secs(10);
-/// After an error of accept, which is nearly always a lack of descriptors.
-const PAUSE: Duration = Duration::from_millis(200);
+/// At this limit, the oldest idle connection is evicted, or the oldest overall if none is idle.
+const MAX_CONNECTIONS: usize = 64;
+/// The time limit for request headers, which is also the keep-alive timeout.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_HEADER_BYTES: usize = 16 << 10;
+const MAX_HEADERS: usize = 64;
+/// A connection counts as busy for this long after a response, which may still be in flight.
+const RESPONSE_GRACE: Duration = Duration::from_secs(2);
+/// After this time, a connection accepts no further requests.
+const MAX_LIFETIME: Duration = Duration::from_secs(60);
+/// The time allowed for the last response after that.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay after a failed `accept`, usually caused by file descriptor exhaustion.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
-/// Takes connections and serves them. Never ends.
+/// Accepts and serves connections until the process exits.
 pub(super) async fn serve(listener: TcpListener, router: Router) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!("the admin page cannot be served: {error}"),
+        Err(error) => return tracing::error!(%error, "cannot start admin endpoint"),
     };
     let mut connections: VecDeque<Connection> = VecDeque::new();
     loop {
         let Ok((socket, peer)) = listener.accept().await else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
         connections.retain(|connection| !connection.task.is_finished());
-        if connections.len() == CONNECTIONS {
+        if connections.len() == MAX_CONNECTIONS {
             let idle = |connection: &Connection| connection.activity.is_idle(Instant::now());
             let next = connections.iter().position(idle).unwrap_or(0);
             if let Some(connection) = connections.remove(next) {
@@ -54,31 +51,27 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
             }
         }
         let activity = Arc::new(Activity::default());
-        let router = watched(router.clone(), Arc::clone(&activity), peer);
+        let router = with_tracking(router.clone(), Arc::clone(&activity), peer);
         let task = tokio::spawn(connection(socket, router)).abort_handle();
         connections.push_back(Connection { task, activity });
     }
 }
 
-/// A connection, the oldest first.
 struct Connection {
     task: AbortHandle,
     activity: Arc<Activity>,
 }
 
-/// What a connection is at.
+/// Tracks whether a connection is idle.
 #[derive(Default)]
 struct Activity(Mutex<Stage>);
 
 #[derive(Default)]
 enum Stage {
-    /// No request has come.
     #[default]
-    Silent,
-    /// A request is being answered.
-    Asked,
-    /// An answer was made, and may still be on its way.
-    Answered(Instant),
+    New,
+    InFlight,
+    Responded(Instant),
 }
 
 impl Activity {
@@ -88,45 +81,44 @@ impl Activity {
 
     fn is_idle(&self, now: Instant) -> bool {
         match *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            Stage::Silent => true,
-            Stage::Asked => false,
-            Stage::Answered(at) => now.saturating_duration_since(at) >= READING,
+            Stage::New => true,
+            Stage::InFlight => false,
+            Stage::Responded(at) => now.saturating_duration_since(at) >= RESPONSE_GRACE,
         }
     }
 }
 
-/// The router of one connection, which says what that one is at and where it comes from.
-fn watched(router: Router, activity: Arc<Activity>, peer: SocketAddr) -> Router {
-    let watch = move |mut request: Request, next: Next| {
+/// Wraps the router to record one connection's activity and remote address.
+fn with_tracking(router: Router, activity: Arc<Activity>, peer: SocketAddr) -> Router {
+    let track = move |mut request: Request, next: Next| {
         let activity = Arc::clone(&activity);
         request.extensions_mut().insert(Peer(peer));
         async move {
-            activity.enter(Stage::Asked);
-            let answer = next.run(request).await;
-            activity.enter(Stage::Answered(Instant::now()));
-            answer
+            activity.enter(Stage::InFlight);
+            let response = next.run(request).await;
+            activity.enter(Stage::Responded(Instant::now()));
+            response
         }
     };
-    router.layer(middleware::from_fn(watch))
+    router.layer(middleware::from_fn(track))
 }
 
 async fn connection(socket: TcpStream, router: Router) {
-    // Answers are whole when they are written, so there is nothing to collect.
     let _ = socket.set_nodelay(true);
     let service = TowerToHyperService::new(router);
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIME)
-        .max_headers(HEAD_LINES)
-        .max_buf_size(HEAD_BYTES)
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_headers(MAX_HEADERS)
+        .max_buf_size(MAX_HEADER_BYTES)
         .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection);
     tokio::select! {
-        // A client that breaks off is its own business.
+        // Connection errors affect only this client.
         _ = &mut connection => return,
-        () = tokio::time::sleep(LIFE) => connection.as_mut().graceful_shutdown(),
+        () = tokio::time::sleep(MAX_LIFETIME) => connection.as_mut().graceful_shutdown(),
     }
-    let _ = tokio::time::timeout(LAST_ANSWER, connection).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, connection).await;
 }
 
 #[cfg(test)]
@@ -134,14 +126,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_idle_unless_its_request_is_answered_or_the_answer_just_made() {
+    fn idle_detection() {
         let activity = Activity::default();
         let now = Instant::now();
         assert!(activity.is_idle(now));
-        activity.enter(Stage::Asked);
-        assert!(!activity.is_idle(now + LIFE));
-        activity.enter(Stage::Answered(now));
+        activity.enter(Stage::InFlight);
+        assert!(!activity.is_idle(now + MAX_LIFETIME));
+        activity.enter(Stage::Responded(now));
         assert!(!activity.is_idle(now));
-        assert!(activity.is_idle(now + READING));
+        assert!(activity.is_idle(now + RESPONSE_GRACE));
     }
 }

@@ -1,7 +1,6 @@
-//! `/metrics`: the numbers of the node and of the process in the words of Prometheus. Names end in their unit, and in
-//! `_total` where they only count up.
+//! Prometheus metrics.
 
-use super::process::Figures;
+use super::process::ProcessStats;
 use fairlock::engine::Histogram;
 use fairlock::node::{Busiest, Limit, ServerView, Snapshot};
 use fairlock::protocol::Role;
@@ -16,25 +15,23 @@ use std::fmt::Error;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The two ways in which the same numbers can be written.
+/// An exposition format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Format {
-    /// For those who ask for it, as Prometheus does.
     OpenMetrics,
-    /// For everybody else: a browser shows it, and every tool of the last ten years reads it.
+    /// The classic Prometheus text format, version 0.0.4.
     Text,
 }
 
 impl Format {
-    /// What somebody gets who accepts this.
-    pub(super) fn accepted(accept: &str) -> Format {
+    /// Selects the format from an `Accept` header.
+    pub(super) fn negotiate(accept: &str) -> Format {
         match accept.contains("application/openmetrics-text") {
             true => Format::OpenMetrics,
             false => Format::Text,
         }
     }
 
-    /// How the text is to be read.
     pub(super) const fn content_type(self) -> &'static str {
         match self {
             Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -43,30 +40,30 @@ impl Format {
     }
 }
 
-/// All metrics as text; nothing if the node does not run.
-/// `refused` is how often somebody said a wrong secret to the admin page.
-pub(super) fn text(view: &ServerView, format: Format, refused: u64) -> Option<String> {
+/// Renders all metrics, or returns `None` if the server has stopped.
+pub(super) fn render(view: &ServerView, format: Format, auth_failures: u64) -> Option<String> {
     let busiest = view.busiest()?;
     let node = view.snapshot()?;
-    let process = Figures::read();
+    let process = ProcessStats::read();
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Numbers {
+    registry.register_collector(Box::new(Metrics {
         node,
         busiest,
         process,
-        refused,
+        auth_failures,
     }));
     let mut text = String::new();
-    encode(&mut text, &registry).expect("a string takes everything");
+    encode(&mut text, &registry).expect("writing to a String cannot fail");
     Some(match format {
         Format::OpenMetrics => text,
-        Format::Text => without_open_metrics(&text),
+        Format::Text => to_classic_format(&text),
     })
 }
 
-/// The same in the older format, which names a counter as its sample is named and knows neither units nor an end.
-fn without_open_metrics(text: &str) -> String {
-    let mut older = String::with_capacity(text.len());
+/// Converts OpenMetrics to the classic format, which has no `UNIT` or `EOF` lines and includes
+/// `_total` in counter names.
+fn to_classic_format(text: &str) -> String {
+    let mut classic = String::with_capacity(text.len());
     let mut lines = text.lines().peekable();
     while let Some(line) = lines.next() {
         let mut words = line.splitn(4, ' ');
@@ -76,12 +73,12 @@ fn without_open_metrics(text: &str) -> String {
             }
             (Some("#"), ..) => continue,
             _ => {
-                older.push_str(line);
-                older.push('\n');
+                classic.push_str(line);
+                classic.push('\n');
                 continue;
             }
         };
-        // The type stands right behind the help.
+        // A `TYPE` line follows each `HELP` line.
         let kind = match word {
             "TYPE" => rest,
             _ => lines
@@ -90,146 +87,146 @@ fn without_open_metrics(text: &str) -> String {
                 .unwrap_or_default(),
         };
         let suffix = if kind == "counter" { "_total" } else { "" };
-        older.push_str(&format!("# {word} {name}{suffix} {rest}\n"));
+        classic.push_str(&format!("# {word} {name}{suffix} {rest}\n"));
     }
-    older
+    classic
 }
 
-/// What is shown, all of one moment.
+/// The values for one scrape.
 #[derive(Debug)]
-struct Numbers {
+struct Metrics {
     node: Snapshot,
     busiest: Busiest,
-    process: Figures,
-    refused: u64,
+    process: ProcessStats,
+    auth_failures: u64,
 }
 
 /// Labels of one sample, and its value.
 type Sample<'a, V, const N: usize> = ([(&'static str, &'a str); N], V);
 
-impl Collector for Numbers {
+impl Collector for Metrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        let mut to = Writer(encoder);
-        self.role(&mut to)?;
-        self.now(&mut to)?;
-        self.totals(&mut to)?;
-        self.connections(&mut to)?;
-        self.times(&mut to)?;
-        self.cluster(&mut to)?;
-        self.process(&mut to)
+        let mut out = Writer(encoder);
+        self.role(&mut out)?;
+        self.state(&mut out)?;
+        self.totals(&mut out)?;
+        self.connections(&mut out)?;
+        self.histograms(&mut out)?;
+        self.cluster(&mut out)?;
+        self.process(&mut out)
     }
 }
 
-impl Numbers {
-    fn role(&self, to: &mut Writer<'_>) -> Result<(), Error> {
-        to.gauges(
+impl Metrics {
+    fn role(&self, out: &mut Writer<'_>) -> Result<(), Error> {
+        out.gauges(
             "fairlock_build_info",
-            "The version that runs; always 1.",
+            "Server version, as a label. Always 1.",
             [([("version", env!("CARGO_PKG_VERSION"))], 1)],
         )?;
         let roles = [Role::Starting, Role::Standby, Role::Active, Role::Leaving];
         let roles = roles.map(|role| (role.to_string(), u64::from(role == self.node.role)));
-        to.gauges(
+        out.gauges(
             "fairlock_role",
-            "What the node is: 1 for its role and 0 for the others.",
+            "1 for the current role, 0 for the others.",
             roles.iter().map(|(role, is)| ([("role", &**role)], *is)),
         )?;
-        to.gauge(
+        out.gauge(
             "fairlock_ready",
-            "1 if clients can be sent to this node: it is active, or a standby with a complete copy.",
+            "1 if the node is active or a synced standby.",
             u64::from(self.node.not_ready.is_none()),
         )?;
-        to.gauge(
+        out.gauge(
             "fairlock_journal_healthy",
-            "1 if a restart would find the present locks on the disk: they are to be kept, and can be written.",
+            "1 if the journal is enabled and writable.",
             u64::from(self.node.keeps_state),
         )?;
         if let Some(end) = self.node.certificate_ends {
-            to.one(
+            out.single(
                 "fairlock_tls_certificate_not_after",
-                "When the certificate ends that the node shows, in seconds since 1970.",
+                "Expiry of the server's TLS certificate, as a Unix timestamp.",
                 Some(&Unit::Seconds),
                 &ConstGauge::new(end),
             )?;
         }
-        to.gauge(
+        out.gauge(
             "fairlock_term",
-            "The term of the latest fencing tokens that the node knows of.",
+            "Highest known fencing token term.",
             self.node.term.into(),
         )
     }
 
-    fn now(&self, to: &mut Writer<'_>) -> Result<(), Error> {
+    fn state(&self, out: &mut Writer<'_>) -> Result<(), Error> {
         let stats = &self.node.stats;
         for (name, help, value) in [
             (
                 "fairlock_keys_held",
-                "Keys that are held. On a standby, those of its copy.",
+                "Held keys. A standby reports its replica.",
                 stats.held,
             ),
             (
                 "fairlock_requests_waiting",
-                "Requests that wait for a lock, those included whose connection has just broken. On a standby, those of its copy.",
+                "Queued acquires, including detached ones. A standby reports its replica.",
                 stats.waiting,
             ),
             (
                 "fairlock_requests_detached",
-                "Waiting requests whose connection has broken and whose client may still come back. On a standby, all of its copy.",
+                "Queued acquires without a connection. On a standby, all queued acquires.",
                 stats.detached,
             ),
             (
                 "fairlock_requests_pending",
-                "Requests that are parked: they wait for a node to become active.",
+                "Requests waiting for a node to become active.",
                 self.node.parked,
             ),
             (
                 "fairlock_connections_open",
-                "Connections of clients that are open.",
+                "Open client connections.",
                 self.node.connections,
             ),
             (
                 "fairlock_dedup_entries",
-                "Requests that are over and whose late copies would be recognised.",
+                "Completed requests in the deduplication cache.",
                 stats.attempts_remembered,
             ),
         ] {
-            to.gauge(name, help, value)?;
+            out.gauge(name, help, value)?;
         }
         let longest = self.busiest.queues.first();
-        to.gauge(
+        out.gauge(
             "fairlock_longest_queue_requests",
-            "How many wait for the key for which most do. With more than a hundred thousand keys, of those looked at so far.",
+            "Length of the longest wait queue. Large tables are scanned over several scrapes.",
             longest.map_or(0, |(_, length)| *length),
         )?;
         let oldest = self.busiest.oldest.first();
-        to.one(
+        out.single(
             "fairlock_oldest_hold",
-            "For how long the lock has been held that is held for longest. With more than a hundred thousand keys, of those looked at so far.",
+            "Age of the oldest held lock. Large tables are scanned over several scrapes.",
             Some(&Unit::Seconds),
             &ConstGauge::new(oldest.map_or(0.0, |lock| lock.held_for.as_secs_f64())),
         )
     }
 
-    fn totals(&self, to: &mut Writer<'_>) -> Result<(), Error> {
+    fn totals(&self, out: &mut Writer<'_>) -> Result<(), Error> {
         let (stats, counters) = (&self.node.stats, &self.node.counters);
-        to.counters(
+        out.counters(
             "fairlock_requests",
-            "Requests that were answered, by operation and what the answer was.",
+            "Completed requests, by operation and result.",
             counters.answers().map(|(operation, outcome, count)| {
                 let labels = [("operation", operation), ("result", outcome.as_str())];
                 (labels, count)
             }),
         )?;
-        to.counters(
+        out.counters(
             "fairlock_request_errors",
-            "Requests that were refused, by the code of the refusal.",
+            "Rejected requests, by error code.",
             counters
                 .refusals()
                 .map(|(code, count)| ([("code", code.as_str())], count)),
         )?;
-        to.counters(
+        out.counters(
             "fairlock_limits_reached",
-            "How often somebody met a limit, by the setting that it stands in.",
+            "Requests and connections that hit a limit, by limit.",
             counters
                 .limits()
                 .map(|(limit, count)| ([("limit", limit.as_str())], count)),
@@ -237,88 +234,88 @@ impl Numbers {
         for (name, help, value) in [
             (
                 "fairlock_grants",
-                "Locks that this node granted.",
+                "Locks granted by this node.",
                 stats.granted,
             ),
             (
                 "fairlock_handovers",
-                "Locks that this node granted to a request that had waited.",
+                "Locks granted to a queued request.",
                 stats.handed_over,
             ),
             (
                 "fairlock_releases",
-                "Locks that their holders gave back to this node.",
+                "Locks released by clients.",
                 stats.released,
             ),
             (
                 "fairlock_leases_expired",
-                "Locks that this node took back because their lease had ended.",
+                "Locks freed by lease expiry.",
                 stats.expired,
             ),
             (
                 "fairlock_grants_undelivered",
-                "Locks that were taken back because their holder could not be told.",
+                "Grants revoked because they could not be delivered.",
                 stats.undelivered,
             ),
             (
                 "fairlock_stale_retries_dropped",
-                "Late copies of requests that had gone on or were over.",
+                "Retries ignored because the request was superseded or complete.",
                 stats.dropped,
             ),
             (
                 "fairlock_dedup_evictions",
-                "Requests that were forgotten before their time, because there were too many to remember.",
+                "Entries evicted early from the full deduplication cache.",
                 stats.attempts_forgotten,
             ),
             (
                 "fairlock_requests_deferred",
-                "Requests that were parked until a node became active.",
+                "Requests that had to wait for a node to become active.",
                 counters.parked,
             ),
             (
                 "fairlock_redirects",
-                "Requests that were sent to the active node.",
+                "Requests redirected to the active node.",
                 counters.moved,
             ),
             (
                 "fairlock_journal_errors",
-                "How often the journal could not be written.",
+                "Journal write failures and fsync timeouts.",
                 counters.journal_failures,
             ),
             (
                 "fairlock_lines_read",
-                "Lines that were read.",
+                "Protocol lines received.",
                 counters.lines,
             ),
             (
                 "fairlock_reads",
-                "Reads of sockets that brought something.",
+                "Socket reads that returned data.",
                 counters.reads,
             ),
         ] {
-            to.counter(name, help, value)?;
+            out.counter(name, help, value)?;
         }
         Ok(())
     }
 
-    fn connections(&self, to: &mut Writer<'_>) -> Result<(), Error> {
+    fn connections(&self, out: &mut Writer<'_>) -> Result<(), Error> {
         let counters = &self.node.counters;
-        to.counter(
+        out.counter(
             "fairlock_connections_accepted",
-            "Connections that were taken.",
+            "Accepted connections.",
             counters.accepted,
         )?;
-        to.counter(
+        out.counter(
             "fairlock_accept_pauses",
-            "How often taking connections paused because the system had nothing left for another one.",
+            "Pauses after a failed accept, usually for lack of file descriptors.",
             counters.accept_paused,
         )?;
-        to.counter(
+        out.counter(
             "fairlock_admin_auth_failures",
-            "Requests to the admin page with a wrong secret.",
-            self.refused,
+            "Admin requests with invalid credentials.",
+            self.auth_failures,
         )?;
-        let cut_off = [
+        let dropped = [
             (
                 "slow_consumer",
                 counters.limit(Limit::Unread) + counters.limit(Limit::UnreadInAll),
@@ -331,103 +328,103 @@ impl Numbers {
             ("tls_error", counters.not_secured),
             ("max_handshakes", counters.limit(Limit::Handshakes)),
         ];
-        to.counters(
+        out.counters(
             "fairlock_connections_dropped",
-            "Connections that the node ended, by what their client had done or left undone.",
-            cut_off.map(|(reason, count)| ([("reason", reason)], count)),
+            "Connections closed by the server, by reason.",
+            dropped.map(|(reason, count)| ([("reason", reason)], count)),
         )
     }
 
-    fn times(&self, to: &mut Writer<'_>) -> Result<(), Error> {
-        to.histogram(
+    fn histograms(&self, out: &mut Writer<'_>) -> Result<(), Error> {
+        out.histogram(
             "fairlock_wait",
-            "From the reading of an acquire until its grant, those included that were granted at once.",
+            "Time from acquire to grant, including immediate grants.",
             &self.node.waits,
             6..=32,
         )?;
-        to.histogram(
+        out.histogram(
             "fairlock_hold",
-            "From a grant until it was given back or its lease ended.",
+            "Time from grant to release or expiry.",
             &self.node.holds,
             6..=36,
         )?;
-        to.histogram(
+        out.histogram(
             "fairlock_handover",
-            "From what freed a lock, as the node read or noticed it, until the grant to the next in line had been given to its socket.",
+            "Server-side time from a release or expiry to sending the next waiter's grant.",
             &self.node.counters.hand_over,
             1..=22,
         )
     }
 
-    fn cluster(&self, to: &mut Writer<'_>) -> Result<(), Error> {
+    fn cluster(&self, out: &mut Writer<'_>) -> Result<(), Error> {
         let peers = || self.node.nodes.iter().filter(|node| !node.own);
-        to.gauges(
+        out.gauges(
             "fairlock_peer_up",
-            "Whether another node of the cluster lives, as this one sees it.",
+            "1 if this node considers the peer alive.",
             peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.lives))),
         )?;
-        to.gauges(
+        out.gauges(
             "fairlock_peer_synced",
-            "Whether another node of the cluster has a complete copy, or is the original.",
+            "1 if the peer is active or has a complete replica.",
             peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.complete))),
         )?;
-        to.gauges(
+        out.gauges(
             "fairlock_replication_lag_records",
-            "On the active node: how many changes a standby has not confirmed yet.",
+            "Records that a standby has not acknowledged. Reported by the active node.",
             peers().filter_map(|peer| Some(([("peer", &*peer.address)], peer.lag?))),
         )
     }
 
-    fn process(&self, to: &mut Writer<'_>) -> Result<(), Error> {
+    fn process(&self, out: &mut Writer<'_>) -> Result<(), Error> {
         let process = &self.process;
-        to.one(
+        out.single(
             "process_cpu",
-            "Processor time that the process has used.",
+            "Total user and system CPU time.",
             Some(&Unit::Seconds),
             &ConstCounter::new(process.cpu_seconds),
         )?;
-        to.one(
+        out.single(
             "process_start_time",
-            "When the node was started, in seconds since 1970.",
+            "Start time of the server, as a Unix timestamp.",
             Some(&Unit::Seconds),
             &ConstGauge::new(started(self.node.up).as_millis() as f64 / 1e3),
         )?;
         for (name, help, unit, value) in [
             (
                 "process_resident_memory",
-                "Memory that the process has in use.",
+                "Resident memory size.",
                 Some(&Unit::Bytes),
                 process.resident_bytes,
             ),
             (
                 "process_virtual_memory",
-                "Memory that the process has asked for.",
+                "Virtual memory size.",
                 Some(&Unit::Bytes),
                 process.virtual_bytes,
             ),
             (
                 "process_open_fds",
-                "Descriptors that are open.",
+                "Open file descriptors.",
                 None,
-                process.open_descriptors,
+                process.open_fds,
             ),
             (
                 "process_max_fds",
-                "Descriptors that may be open.",
+                "Limit on open file descriptors.",
                 None,
-                process.most_descriptors,
+                process.max_fds,
             ),
         ] {
             if let Some(value) = value {
-                to.one(name, help, unit, &ConstGauge::new(value))?;
+                out.single(name, help, unit, &ConstGauge::new(value))?;
             }
         }
         Ok(())
     }
 }
 
-/// When a node was started that has run for so long, since 1970. Worked out once: what moved by a millisecond from one
-/// look to the next would count as a restart each time.
+/// Returns the start time since the Unix epoch. It is cached because alerts treat any change as a
+/// restart.
 fn started(up: Duration) -> Duration {
     static STARTED: OnceLock<Duration> = OnceLock::new();
     *STARTED.get_or_init(|| {
@@ -436,11 +433,11 @@ fn started(up: Duration) -> Duration {
     })
 }
 
-/// Writes whole families, each with its help.
+/// Encodes metric families.
 struct Writer<'a>(DescriptorEncoder<'a>);
 
 impl Writer<'_> {
-    fn one(
+    fn single(
         &mut self,
         name: &str,
         help: &str,
@@ -454,11 +451,11 @@ impl Writer<'_> {
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: u64) -> Result<(), Error> {
-        self.one(name, help, None, &ConstGauge::new(value))
+        self.single(name, help, None, &ConstGauge::new(value))
     }
 
     fn counter(&mut self, name: &str, help: &str, value: u64) -> Result<(), Error> {
-        self.one(name, help, None, &ConstCounter::new(value))
+        self.single(name, help, None, &ConstCounter::new(value))
     }
 
     fn gauges<'a, const N: usize>(
@@ -494,7 +491,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Times in seconds. Steps that are outside of `powers` of two of a microsecond join their neighbours.
+    /// Encodes a histogram in seconds, with a bucket bound of 2^n microseconds for each n in
+    /// `powers`.
     fn histogram(
         &mut self,
         name: &str,

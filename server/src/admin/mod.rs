@@ -1,36 +1,30 @@
-//! The admin page: numbers for Prometheus, health for whoever starts and stops nodes, and a page for people, over
-//! HTTP on a port of its own. It only looks: nothing can be changed from here.
+//! The read-only HTTP admin endpoint: dashboard, metrics, health checks and JSON API.
 //!
-//! ```text
-//! accept, limits ──▶ guard: who asks, under which name ──▶ routes ──▶ ServerView ──▶ JSON, metrics, page
-//!     http                    guard                        routes     (fairlock)
-//! ```
-//!
-//! All of it runs on a thread of its own, so that the node's thread never serves a page; what looks cost the node says
-//! `fairlock::node::ServerView`.
+//! It has its own port and thread, and reads the server's state through [`ServerView`]. A request
+//! passes through `http` (connection limits), `auth` and `routes`.
 
-mod answers;
-mod guard;
+mod auth;
 mod http;
+mod json;
 mod metrics;
 mod process;
 mod query;
 mod routes;
 
 use crate::exit::{self, Failure};
+use auth::Auth;
 use fairlock::node::{ServerView, Settings};
-use guard::Guard;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-/// The port of the admin page, taken before the node starts, so that one that is in use keeps it from starting.
+/// The admin listener. It is bound before the server starts, so that a port conflict fails early.
 pub(crate) struct Admin {
     listener: TcpListener,
-    guard: Guard,
+    auth: Auth,
 }
 
 impl Admin {
-    /// Takes the port, if the settings name one.
+    /// Binds the `admin` address, if it is set.
     pub(crate) fn bind(settings: &Settings) -> Result<Option<Admin>, Failure> {
         let addresses = settings.admin_addresses()?;
         let Some(first) = addresses.first() else {
@@ -39,26 +33,26 @@ impl Admin {
         let secret = settings
             .load_admin_secret()
             .map_err(|error| Failure::new(exit::FAILED, error))?;
-        let listener = TcpListener::bind(&*addresses).map_err(|error| refusal(first, &error))?;
+        let listener = TcpListener::bind(&*addresses).map_err(|error| bind_error(first, &error))?;
         listener
             .set_nonblocking(true)
-            .map_err(|error| refusal(first, &error))?;
+            .map_err(|error| bind_error(first, &error))?;
         let name = settings.admin.as_deref().unwrap_or_default();
-        let guard = Guard::new(secret, name);
-        Ok(Some(Admin { listener, guard }))
+        let auth = Auth::new(secret, name);
+        Ok(Some(Admin { listener, auth }))
     }
 
-    /// Serves until the process ends, and says where.
+    /// Starts serving on a background thread and returns the bound address.
     pub(crate) fn serve(self, view: ServerView) -> Result<SocketAddr, Failure> {
         let address = self.listener.local_addr();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
-            .max_blocking_threads(routes::LOOKS_AT_ONCE)
+            .max_blocking_threads(routes::BLOCKING_THREADS)
             .build();
         let (address, runtime) = address
             .and_then(|address| Ok((address, runtime?)))
             .map_err(|error| Failure::new(exit::FAILED, format_args!("admin: {error}")))?;
-        let router = routes::router(view, self.guard);
+        let router = routes::router(view, self.auth);
         std::thread::Builder::new()
             .name("fairlock-admin".to_owned())
             .spawn(move || runtime.block_on(http::serve(self.listener, router)))
@@ -67,10 +61,10 @@ impl Admin {
     }
 }
 
-fn refusal(address: &SocketAddr, error: &io::Error) -> Failure {
+fn bind_error(address: &SocketAddr, error: &io::Error) -> Failure {
     let text = match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "the address is in use; stop the other process or set `admin` to another one".to_owned()
+            "address in use; stop the other process or change `admin`".to_owned()
         }
         _ => error.to_string(),
     };

@@ -1,18 +1,17 @@
-//! What stands behind the `?`: keys of any bytes, as text (`key=`) or as hex digits (`key_hex=`), just as the answers
-//! spell them, and limits.
+//! Query string parsing. Keys may be arbitrary bytes, given percent-encoded (`key=`) or in
+//! hexadecimal (`key_hex=`).
 
 use percent_encoding::percent_decode;
 
-/// A query that has been taken apart.
+/// Decoded query parameters.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Query(Vec<(String, Vec<u8>)>);
 
-/// How many rows an answer has unless it is asked for fewer or more, and the most it has.
-pub(super) const ROWS: usize = 100;
-pub(super) const MOST_ROWS: usize = 1000;
+pub(super) const DEFAULT_LIMIT: usize = 100;
+pub(super) const MAX_LIMIT: usize = 1000;
 
 impl Query {
-    /// Takes a query apart; a field that is none of `known` is refused, and one without a value is as one that is absent.
+    /// Parses a query string. Rejects unknown and duplicate parameters, and ignores empty ones.
     pub(super) fn parse(text: Option<&str>, known: &[&str]) -> Result<Query, String> {
         let fields = text.unwrap_or_default().split('&');
         let mut query = Query::default();
@@ -22,7 +21,7 @@ impl Query {
             let bare = name.strip_suffix("_hex").unwrap_or(&name);
             if !known.contains(&bare) || (bare == "limit" && name != bare) {
                 return Err(format!(
-                    "there is no {name:?} here, but {}",
+                    "unknown parameter {name:?}, expected one of: {}",
                     known.join(", ")
                 ));
             }
@@ -31,7 +30,7 @@ impl Query {
                 .iter()
                 .any(|(other, _)| other.strip_suffix("_hex").unwrap_or(other) == bare)
             {
-                return Err(format!("{bare} is given twice"));
+                return Err(format!("duplicate parameter {bare}"));
             }
             query.0.push((name, decode(value)));
         }
@@ -39,31 +38,32 @@ impl Query {
         Ok(query)
     }
 
-    /// The bytes of a key or a part of one.
+    /// Returns the value of `name` or `name_hex`.
     pub(super) fn bytes(&self, name: &str) -> Result<Option<Vec<u8>>, String> {
-        for (given, value) in &self.0 {
-            if given == name {
+        for (parameter, value) in &self.0 {
+            if parameter == name {
                 return Ok(Some(value.clone()));
             }
-            if given.strip_suffix("_hex") == Some(name) {
-                let wrong = || format!("{given} is not made of pairs of hex digits");
-                return from_hex(value).map(Some).ok_or_else(wrong);
+            if parameter.strip_suffix("_hex") == Some(name) {
+                let invalid =
+                    || format!("{parameter} must be an even number of hexadecimal digits");
+                return from_hex(value).map(Some).ok_or_else(invalid);
             }
         }
         Ok(None)
     }
 
-    /// How many rows are wanted.
+    /// Returns the page size.
     pub(super) fn limit(&self) -> Result<usize, String> {
         let Some((_, value)) = self.0.iter().find(|(name, _)| name == "limit") else {
-            return Ok(ROWS);
+            return Ok(DEFAULT_LIMIT);
         };
         let number = std::str::from_utf8(value).ok();
         number
             .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
             .and_then(|text| text.parse().ok())
-            .filter(|limit| (1..=MOST_ROWS).contains(limit))
-            .ok_or_else(|| format!("limit is a whole number between 1 and {MOST_ROWS}"))
+            .filter(|limit| (1..=MAX_LIMIT).contains(limit))
+            .ok_or_else(|| format!("limit must be an integer between 1 and {MAX_LIMIT}"))
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_any_bytes_as_text_or_as_hex() {
+    fn decodes_binary_keys() {
         for (text, expected) in [
             ("key=a", &b"a"[..]),
             ("key=caf%C3%A9+bar", "café bar".as_bytes()),
@@ -106,8 +106,8 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
-        for wrong in [
+    fn rejects_invalid_queries() {
+        for invalid in [
             "kee=a",
             "key=a&key=b",
             "key=a&key_hex=61",
@@ -115,12 +115,15 @@ mod tests {
             "key_hex=xy",
             "limit_hex=31",
         ] {
-            assert!(bytes(wrong).is_err(), "{wrong}");
+            assert!(bytes(invalid).is_err(), "{invalid}");
         }
         let limit = |text: &str| Query::parse(Some(text), &["limit"])?.limit();
-        assert_eq!((limit(""), limit("limit=")), (Ok(ROWS), Ok(ROWS)));
+        assert_eq!(
+            (limit(""), limit("limit=")),
+            (Ok(DEFAULT_LIMIT), Ok(DEFAULT_LIMIT))
+        );
         assert_eq!(limit("limit=1000"), Ok(1000));
-        for wrong in [
+        for invalid in [
             "limit=0",
             "limit=1001",
             "limit=-1",
@@ -128,7 +131,7 @@ mod tests {
             "limit=1.5",
             "limit=99999999999999999999",
         ] {
-            assert!(limit(wrong).is_err(), "{wrong}");
+            assert!(limit(invalid).is_err(), "{invalid}");
         }
     }
 }

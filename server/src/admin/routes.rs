@@ -1,7 +1,7 @@
-//! What is asked for, and what is answered. Only looking: GET and HEAD.
+//! Routes and handlers. Only GET and HEAD are supported.
 
-use super::answers::{Locks, Problem, Queue, Status};
-use super::guard::Guard;
+use super::auth::Auth;
+use super::json::{ErrorBody, Locks, Queue, Status};
 use super::metrics::{self, Format};
 use super::query::Query;
 use axum::extract::{RawQuery, Request, State};
@@ -17,88 +17,85 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// The page: one file, with its script and its style.
+/// The dashboard, with its script and styles inline.
 const PAGE: &str = include_str!("page.html");
 
-/// How long a look at the node may take. A list that has to pass over millions of keys takes some seconds.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The same for whoever wants to know whether the node lives.
-const PROBE: Duration = Duration::from_secs(2);
-/// How long a look may wait for others of its kind. Whoever waits longer is told so, and may ask again.
-const TURN: Duration = Duration::from_secs(1);
+/// Generous, because listing locks may scan millions of keys.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a request may wait for a free thread before it gets a 503.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many looks of each kind may be under way. Each has a thread, so that no number of lists keeps a probe waiting: the
-/// platform would end a node for that which does its work.
-const PROBES: usize = 1;
-const FIGURES: usize = 1;
-const LISTS: usize = 2;
-/// How many threads that are.
-pub(super) const LOOKS_AT_ONCE: usize = PROBES + FIGURES + LISTS;
+/// Each kind of request has its own threads. Otherwise slow listings could delay a liveness probe
+/// and get a healthy server restarted.
+const PROBE_THREADS: usize = 1;
+const STATS_THREADS: usize = 1;
+const LIST_THREADS: usize = 2;
+pub(super) const BLOCKING_THREADS: usize = PROBE_THREADS + STATS_THREADS + LIST_THREADS;
 
 struct App {
     view: ServerView,
-    guard: Guard,
-    probes: Looks,
-    figures: Looks,
-    lists: Looks,
+    auth: Auth,
+    probes: ReadPool,
+    stats: ReadPool,
+    lists: ReadPool,
 }
 
 impl App {
-    fn new(view: ServerView, guard: Guard) -> App {
+    fn new(view: ServerView, auth: Auth) -> App {
         App {
             view,
-            guard,
-            probes: Looks::new(PROBES, PROBE),
-            figures: Looks::new(FIGURES, PATIENCE),
-            lists: Looks::new(LISTS, PATIENCE),
+            auth,
+            probes: ReadPool::new(PROBE_THREADS, PROBE_TIMEOUT),
+            stats: ReadPool::new(STATS_THREADS, READ_TIMEOUT),
+            lists: ReadPool::new(LIST_THREADS, READ_TIMEOUT),
         }
     }
 }
 
-/// Looks of one kind.
-struct Looks {
-    turns: Arc<Semaphore>,
-    patience: Duration,
+/// Runs blocking reads of the server's state, with a concurrency limit and a timeout.
+struct ReadPool {
+    permits: Arc<Semaphore>,
+    read_timeout: Duration,
 }
 
-/// Where a request comes from.
+/// The remote address of a request.
 #[derive(Clone, Copy)]
 pub(super) struct Peer(pub(super) SocketAddr);
 
 type Shared = State<Arc<App>>;
 
-/// An answer, or why there is none.
-type Answer<T> = Result<T, Refusal>;
+type HttpResult<T> = Result<T, HttpError>;
 
-pub(super) fn router(view: ServerView, guard: Guard) -> Router {
-    let app = Arc::new(App::new(view, guard));
-    let guarded = Router::new()
+pub(super) fn router(view: ServerView, auth: Auth) -> Router {
+    let app = Arc::new(App::new(view, auth));
+    let protected = Router::new()
         .route("/", get(page))
         .route("/metrics", get(metrics))
         .route("/status.json", get(status))
         .route("/locks.json", get(locks))
         .route("/waiters.json", get(waiters))
         .fallback(not_found)
-        .layer(middleware::from_fn_with_state(app.clone(), admit));
-    // For those who start and stop nodes, and have no secret.
+        .layer(middleware::from_fn_with_state(app.clone(), authenticate));
+    // Probes need no credentials.
     Router::new()
         .route("/healthz", get(health))
         .route("/readyz", get(readiness))
-        .merge(guarded)
-        .layer(middleware::map_response(harden))
+        .merge(protected)
+        .layer(middleware::map_response(security_headers))
         .with_state(app)
 }
 
-async fn admit(State(app): Shared, request: Request, next: Next) -> Response {
+async fn authenticate(State(app): Shared, request: Request, next: Next) -> Response {
     let peer = request.extensions().get().map(|Peer(peer)| *peer);
-    match app.guard.refuse(request.headers(), peer) {
-        Some(refusal) => refusal,
+    match app.auth.check(request.headers(), peer) {
+        Some(error) => error,
         None => next.run(request).await,
     }
 }
 
-/// Nothing of an answer is kept, framed, guessed at or read by other sites; and but for the page's own script nothing runs.
-async fn harden(mut response: Response) -> Response {
+/// Disables caching, framing, MIME sniffing, cross-origin reads and scripts.
+async fn security_headers(mut response: Response) -> Response {
     const FIXED: [(HeaderName, &str); 6] = [
         (header::CACHE_CONTROL, "no-store"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -125,11 +122,11 @@ async fn harden(mut response: Response) -> Response {
     response
 }
 
-/// The page, whose script and style are let run by a number that nobody can guess.
-async fn page() -> Answer<Response> {
+/// Serves the dashboard with a fresh Content Security Policy nonce.
+async fn page() -> HttpResult<Response> {
     let mut random = [0; 16];
     rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())
-        .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        .map_err(|error| HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     let nonce: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; \
@@ -139,33 +136,33 @@ async fn page() -> Answer<Response> {
     Ok(([(header::CONTENT_SECURITY_POLICY, policy)], page).into_response())
 }
 
-async fn metrics(State(app): Shared, headers: HeaderMap) -> Answer<Response> {
+async fn metrics(State(app): Shared, headers: HeaderMap) -> HttpResult<Response> {
     let accept = headers
         .get(header::ACCEPT)
         .and_then(|accept| accept.to_str().ok());
-    let format = Format::accepted(accept.unwrap_or_default());
-    let refused = app.guard.refused();
-    let look = move |view: &ServerView| metrics::text(view, format, refused);
-    let text = app.figures.look(&app.view, look).await?;
+    let format = Format::negotiate(accept.unwrap_or_default());
+    let auth_failures = app.auth.failures();
+    let read = move |view: &ServerView| metrics::render(view, format, auth_failures);
+    let text = app.stats.run(&app.view, read).await?;
     Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
 }
 
-/// Alive is a node whose thread lets itself be looked at.
-async fn health(State(app): Shared) -> Answer<&'static str> {
-    app.probes.look(&app.view, ServerView::snapshot).await?;
+/// Succeeds if the server's state can be read in time.
+async fn health(State(app): Shared) -> HttpResult<&'static str> {
+    app.probes.run(&app.view, ServerView::snapshot).await?;
     Ok("ok\n")
 }
 
-/// Ready is an active node, and a standby that could become one.
-async fn readiness(State(app): Shared) -> Answer<String> {
-    let node = app.probes.look(&app.view, ServerView::snapshot).await?;
+/// Succeeds on the active node and on synced standbys.
+async fn readiness(State(app): Shared) -> HttpResult<String> {
+    let node = app.probes.run(&app.view, ServerView::snapshot).await?;
     match node.not_ready {
-        // It serves as ever; taking its clients away would help nobody.
+        // A node with a failing journal still serves requests, so it stays ready.
         None => Ok(match node.not_kept {
             None => format!("ready: {}\n", node.role),
             Some(reason) => format!("ready: {}, but {reason}\n", node.role),
         }),
-        Some(reason) => Err(Refusal {
+        Some(reason) => Err(HttpError {
             status: StatusCode::SERVICE_UNAVAILABLE,
             text: format!("not ready: {reason}\n"),
             plain: true,
@@ -173,89 +170,89 @@ async fn readiness(State(app): Shared) -> Answer<String> {
     }
 }
 
-async fn status(State(app): Shared) -> Answer<Json<Status>> {
-    let both = |view: &ServerView| {
+async fn status(State(app): Shared) -> HttpResult<Json<Status>> {
+    let read = |view: &ServerView| {
         let busiest = view.busiest()?;
         Some(Status::new(&view.snapshot()?, &busiest))
     };
-    app.figures.look(&app.view, both).await.map(Json)
+    app.stats.run(&app.view, read).await.map(Json)
 }
 
-async fn locks(State(app): Shared, RawQuery(query): RawQuery) -> Answer<Json<Locks>> {
+async fn locks(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Locks>> {
     let query = Query::parse(query.as_deref(), &["prefix", "after", "limit"])?;
     let (prefix, after) = (query.bytes("prefix")?, query.bytes("after")?);
     let limit = query.limit()?;
     let list =
         move |view: &ServerView| view.locks(&prefix.unwrap_or_default(), after.as_deref(), limit);
-    let page = app.lists.look(&app.view, list).await?;
+    let page = app.lists.run(&app.view, list).await?;
     Ok(Json(page.into()))
 }
 
-async fn waiters(State(app): Shared, RawQuery(query): RawQuery) -> Answer<Json<Queue>> {
+async fn waiters(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Queue>> {
     let query = Query::parse(query.as_deref(), &["key", "limit"])?;
     let key = query.bytes("key")?;
-    let key = key.ok_or_else(|| "which key? say key= or key_hex=".to_owned())?;
+    let key = key.ok_or_else(|| "missing parameter key or key_hex".to_owned())?;
     let limit = query.limit()?;
     let list = move |view: &ServerView| Some(Queue::new(&key, &view.waiters(&key, limit)?));
-    app.lists.look(&app.view, list).await.map(Json)
+    app.lists.run(&app.view, list).await.map(Json)
 }
 
-async fn not_found() -> Refusal {
-    Refusal::new(
+async fn not_found() -> HttpError {
+    HttpError::new(
         StatusCode::NOT_FOUND,
-        "there are /, /metrics, /healthz, /readyz, /status.json, /locks.json and /waiters.json here",
+        "not found; try /, /metrics, /healthz, /readyz, /status.json, /locks.json or /waiters.json",
     )
 }
 
-impl Looks {
-    fn new(at_once: usize, patience: Duration) -> Looks {
-        Looks {
-            turns: Arc::new(Semaphore::new(at_once)),
-            patience,
+impl ReadPool {
+    fn new(threads: usize, read_timeout: Duration) -> ReadPool {
+        ReadPool {
+            permits: Arc::new(Semaphore::new(threads)),
+            read_timeout,
         }
     }
 
-    /// A look at the node on a thread that may wait for it. Whoever asked and hangs up, or waits no longer, ends it at its
-    /// next step.
-    async fn look<T: Send + 'static>(
+    /// Runs `read` on a blocking thread. Dropping the future cancels it at its next step.
+    async fn run<T: Send + 'static>(
         &self,
         view: &ServerView,
-        look: impl FnOnce(&ServerView) -> Option<T> + Send + 'static,
-    ) -> Answer<T> {
-        let unavailable = |text: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
-        let Ok(Ok(turn)) = timeout(TURN, Arc::clone(&self.turns).acquire_owned()).await else {
-            return Err(unavailable("others are being answered; ask again"));
+        read: impl FnOnce(&ServerView) -> Option<T> + Send + 'static,
+    ) -> HttpResult<T> {
+        let unavailable = |text: &str| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, text);
+        let Ok(Ok(permit)) =
+            timeout(QUEUE_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await
+        else {
+            return Err(unavailable("too many concurrent requests"));
         };
-        // Dropped with this future, whatever ends it.
-        let asker = Arc::new(());
-        let view = view.while_alive(&asker);
-        let seen = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            look(&view)
+        let alive = Arc::new(());
+        let view = view.while_alive(&alive);
+        let result = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            read(&view)
         });
-        match timeout(self.patience, seen).await {
-            Ok(Ok(Some(seen))) => Ok(seen),
-            Ok(Ok(None)) => Err(unavailable("the node does not run (yet, or any more)")),
-            Ok(Err(_)) => Err(Refusal::new(
+        match timeout(self.read_timeout, result).await {
+            Ok(Ok(Some(result))) => Ok(result),
+            Ok(Ok(None)) => Err(unavailable("server is not running")),
+            Ok(Err(_)) => Err(HttpError::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
-                "the look at the node has failed; the log says more",
+                "internal error; see the server log",
             )),
-            Err(_) => Err(unavailable("the node does not answer")),
+            Err(_) => Err(unavailable("timed out reading server state")),
         }
     }
 }
 
-/// Why there is no answer.
-struct Refusal {
+/// An error response.
+struct HttpError {
     status: StatusCode,
     text: String,
-    /// For probes, which show the text as it is.
+    /// Whether to send plain text instead of JSON.
     plain: bool,
 }
 
-impl Refusal {
-    fn new(status: StatusCode, text: impl Into<String>) -> Refusal {
-        Refusal {
+impl HttpError {
+    fn new(status: StatusCode, text: impl Into<String>) -> HttpError {
+        HttpError {
             status,
             text: text.into(),
             plain: false,
@@ -263,19 +260,19 @@ impl Refusal {
     }
 }
 
-/// A query that cannot be used.
-impl From<String> for Refusal {
-    fn from(text: String) -> Refusal {
-        Refusal::new(StatusCode::BAD_REQUEST, text)
+/// An invalid query string.
+impl From<String> for HttpError {
+    fn from(text: String) -> HttpError {
+        HttpError::new(StatusCode::BAD_REQUEST, text)
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         if self.plain {
             (self.status, self.text).into_response()
         } else {
-            (self.status, Json(Problem { error: self.text })).into_response()
+            (self.status, Json(ErrorBody { error: self.text })).into_response()
         }
     }
 }
@@ -285,65 +282,66 @@ mod tests {
     use super::*;
     use std::sync::mpsc;
 
-    const LIMIT: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// Goal: lists, however many are asked for, keep no probe waiting; and one that nobody waits for any more ends.
-    /// Method: as many lists as there may be that last until they see nothing any more.
     #[test]
-    fn lists_keep_no_probe_waiting_and_end_when_nobody_asks_for_them() {
+    fn slow_lists_are_isolated_and_cancellable() {
         let server = fairlock::Server::builder()
             .listen("127.0.0.1:0")
             .ephemeral()
             .start_blocking()
-            .expect("it starts");
-        let app = Arc::new(App::new(server.view(), Guard::new(None, "127.0.0.1:0")));
+            .expect("start");
+        let app = Arc::new(App::new(server.view(), Auth::new(None, "127.0.0.1:0")));
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
-            .max_blocking_threads(LOOKS_AT_ONCE)
+            .max_blocking_threads(BLOCKING_THREADS)
             .build()
             .expect("a runtime");
-        let (began, begins) = mpsc::channel();
-        let (ended, ends) = mpsc::channel();
+        let (started_tx, started_rx) = mpsc::channel();
+        let (finished_tx, finished_rx) = mpsc::channel();
         runtime.block_on(async {
             let list = || {
-                let (app, began, ended) = (Arc::clone(&app), began.clone(), ended.clone());
+                let (app, started_tx, finished_tx) =
+                    (Arc::clone(&app), started_tx.clone(), finished_tx.clone());
                 tokio::spawn(async move {
                     let endless = move |view: &ServerView| {
-                        began.send(()).expect("it is waited for");
+                        started_tx.send(()).expect("send");
                         while view.snapshot().is_some() {
                             std::thread::sleep(Duration::from_millis(1));
                         }
-                        ended.send(()).expect("it is waited for");
+                        finished_tx.send(()).expect("send");
                         None::<()>
                     };
-                    app.lists.look(&app.view, endless).await.map(drop)
+                    app.lists.run(&app.view, endless).await.map(drop)
                 })
             };
-            let under_way: Vec<_> = (0..LISTS).map(|_| list()).collect();
-            // The lists begin on their own threads once this one has let them.
-            for _ in 0..LISTS {
+            let in_flight: Vec<_> = (0..LIST_THREADS).map(|_| list()).collect();
+            // Yield so that the tasks can spawn their blocking work.
+            for _ in 0..LIST_THREADS {
                 tokio::task::yield_now().await;
-                begins.recv_timeout(LIMIT).expect("it begins");
+                started_rx.recv_timeout(TIMEOUT).expect("list starts");
             }
-            let one_more = app.lists.look(&app.view, |_| Some(())).await;
-            let refusal = one_more.expect_err("there are enough of them");
-            assert_eq!(refusal.status, StatusCode::SERVICE_UNAVAILABLE);
-            assert_eq!(refusal.text, "others are being answered; ask again");
-            let probe = app.probes.look(&app.view, ServerView::snapshot).await;
+            let one_more = app.lists.run(&app.view, |_| Some(())).await;
+            let error = one_more.expect_err("pool is full");
+            assert_eq!(error.status, StatusCode::SERVICE_UNAVAILABLE);
+            assert_eq!(error.text, "too many concurrent requests");
+            let probe = app.probes.run(&app.view, ServerView::snapshot).await;
             assert!(probe.is_ok());
-            let figures = app.figures.look(&app.view, ServerView::snapshot).await;
-            assert!(figures.is_ok());
-            // Who asked hangs up.
-            for list in under_way {
+            let stats = app.stats.run(&app.view, ServerView::snapshot).await;
+            assert!(stats.is_ok());
+            // Simulate the clients disconnecting.
+            for list in in_flight {
                 list.abort();
                 assert!(list.await.is_err_and(|error| error.is_cancelled()));
             }
-            for _ in 0..LISTS {
-                ends.recv_timeout(LIMIT).expect("it ends");
+            for _ in 0..LIST_THREADS {
+                finished_rx
+                    .recv_timeout(TIMEOUT)
+                    .expect("list is cancelled");
             }
-            let next = app.lists.look(&app.view, |_| Some(())).await;
-            assert!(next.is_ok(), "the turns are free again");
+            let next = app.lists.run(&app.view, |_| Some(())).await;
+            assert!(next.is_ok(), "permits were released");
         });
-        server.stop_blocking().expect("it stops");
+        server.stop_blocking().expect("stop");
     }
 }

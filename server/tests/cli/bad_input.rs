@@ -91,7 +91,7 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
             [
                 &unknown,
                 "line 3",
-                "no setting max_leese; perhaps max_lease",
+                "unknown setting max_leese; did you mean max_lease?",
             ],
         ),
         case(

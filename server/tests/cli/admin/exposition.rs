@@ -1,4 +1,4 @@
-//! A strict reader of what Prometheus reads: whatever is not exactly as it should be is a failed test.
+//! A strict OpenMetrics parser that panics on malformed input.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub(super) struct Scrape {
     pub(super) families: BTreeMap<String, Family>,
-    /// By name and labels, as they are written.
+    /// Values by series, such as `name{label="value"}`.
     pub(super) samples: BTreeMap<String, f64>,
 }
 
@@ -22,12 +22,12 @@ pub(super) struct Family {
 impl Scrape {
     pub(super) fn read(text: &str) -> Scrape {
         let mut scrape = Scrape::default();
-        let body = text.strip_suffix("# EOF\n").expect("the end is marked");
+        let body = text.strip_suffix("# EOF\n").expect("EOF marker");
         let mut open: Option<String> = None;
         for line in body.lines() {
             assert!(!line.is_empty(), "an empty line");
             match line.strip_prefix("# ") {
-                Some(about) => scrape.about(about, &mut open),
+                Some(metadata) => scrape.metadata(metadata, &mut open),
                 None => scrape.sample(line, open.as_deref()),
             }
         }
@@ -37,10 +37,10 @@ impl Scrape {
 
     pub(super) fn value(&self, series: &str) -> f64 {
         let value = self.samples.get(series);
-        *value.unwrap_or_else(|| panic!("there is no {series} in {:#?}", self.samples))
+        *value.unwrap_or_else(|| panic!("missing {series} in {:#?}", self.samples))
     }
 
-    fn about(&mut self, line: &str, open: &mut Option<String>) {
+    fn metadata(&mut self, line: &str, open: &mut Option<String>) {
         let (word, rest) = line.split_once(' ').expect("a word");
         let (name, value) = rest.split_once(' ').expect("a name and a value");
         assert!(is_name(name), "{name}");
@@ -49,19 +49,19 @@ impl Scrape {
             assert!(before.is_none(), "{name} is described in two places");
             *open = Some(name.to_owned());
         }
-        let family = self.families.get_mut(name).expect("it is there");
+        let family = self.families.get_mut(name).expect("exists");
         assert!(
             family.series.is_empty(),
             "{name} is described after its samples"
         );
-        let place = match word {
+        let field = match word {
             "HELP" => &mut family.help,
             "TYPE" => &mut family.kind,
             "UNIT" => &mut family.unit,
-            other => panic!("{other} says nothing"),
+            other => panic!("{other} is not a metadata keyword"),
         };
-        assert!(place.is_empty(), "{name} has two of {word}");
-        value.clone_into(place);
+        assert!(field.is_empty(), "{name} has two of {word}");
+        value.clone_into(field);
     }
 
     fn sample(&mut self, line: &str, open: Option<&str>) {
@@ -74,7 +74,7 @@ impl Scrape {
         {
             check_labels(labels);
         }
-        let family = self.families.get_mut(open).expect("it is open");
+        let family = self.families.get_mut(open).expect("current family");
         let suffix = name
             .strip_prefix(open)
             .unwrap_or_else(|| panic!("{name} among {open}"));
@@ -89,7 +89,7 @@ impl Scrape {
         let value: f64 = value.parse().unwrap_or_else(|_| panic!("{line}"));
         assert!(value.is_finite() && value >= 0.0, "{line}");
         let before = self.samples.insert(series.to_owned(), value);
-        assert!(before.is_none(), "{series} stands there twice");
+        assert!(before.is_none(), "{series} is duplicated");
     }
 
     fn check(&self) {
@@ -117,7 +117,7 @@ impl Scrape {
         }
     }
 
-    /// Buckets are in order, cumulative, and end with everything.
+    /// Checks that buckets are ordered, cumulative and end with `+Inf`.
     fn check_histogram(&self, name: &str) {
         let prefix = format!("{name}_bucket{{le=\"");
         let mut buckets: Vec<(f64, f64)> = self
@@ -150,8 +150,8 @@ impl Scrape {
         self.value(&format!("{name}_sum"));
     }
 
-    /// What only counts up has only counted up, and nothing has gone or become something else.
-    pub(super) fn follows(&self, earlier: &Scrape) {
+    /// Asserts that no counter decreased and no family disappeared or changed type.
+    pub(super) fn assert_monotonic(&self, earlier: &Scrape) {
         for (name, before) in &earlier.families {
             let now = &self.families[name];
             assert_eq!(
@@ -183,16 +183,16 @@ fn is_name(name: &str) -> bool {
 
 /// `{name="value",…}`
 fn check_labels(labels: &str) {
-    let mut rest = labels.strip_prefix('{').expect("labels begin so");
+    let mut rest = labels.strip_prefix('{').expect("opening brace");
     loop {
         let (name, after) = rest.split_once("=\"").unwrap_or_else(|| panic!("{labels}"));
         assert!(is_name(name), "{labels}");
         let mut end = None;
         let mut escaped = false;
-        for (at, letter) in after.char_indices() {
-            match letter {
+        for (at, ch) in after.char_indices() {
+            match ch {
                 _ if escaped => {
-                    assert!(matches!(letter, 'n' | '\\' | '"'), "{labels}");
+                    assert!(matches!(ch, 'n' | '\\' | '"'), "{labels}");
                     escaped = false;
                 }
                 '\\' => escaped = true,
@@ -212,7 +212,7 @@ fn check_labels(labels: &str) {
 }
 
 #[test]
-fn the_reader_sees_what_is_wrong() {
+fn parser_rejects_malformed_input() {
     let right = "# HELP a_seconds How long it took.\n# TYPE a_seconds gauge\n# UNIT a_seconds seconds\na_seconds{b=\"c\\\"\"} 1\n# EOF\n";
     Scrape::read(right);
     for (what, wrong) in [

@@ -1,38 +1,35 @@
-//! The admin page as scripts, Prometheus, orchestrators and attackers meet it. What people see of it is tested in
-//! a browser, in tests/admin.
+//! Tests of the admin HTTP endpoint. Browser tests are in `tests/admin`.
 
+mod endpoints;
 mod exposition;
 mod http;
 mod limits;
-mod numbers;
 mod rules;
 
 use crate::support::{Folder, Running, Server, eventually, fairlock, outcome};
 use exposition::Scrape;
 use fairlock::protocol::Key;
-use http::{Answer, ask, connect, exchange, get, read_answer};
+use http::{Response, connect, exchange, get, read_response, request};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 /// A server with an admin page.
-struct Watched {
+struct AdminServer {
     process: Running,
-    /// Where clients connect.
     address: String,
-    /// Where the page is.
     admin: String,
 }
 
-impl Watched {
-    fn start(arguments: &[&str], environment: &[(&str, &str)]) -> Watched {
+impl AdminServer {
+    fn start(arguments: &[&str], environment: &[(&str, &str)]) -> AdminServer {
         let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
         command.args(arguments).envs(environment.iter().copied());
-        Watched::of(Running::start(command))
+        AdminServer::from_process(Running::start(command))
     }
 
-    fn of(mut process: Running) -> Watched {
+    fn from_process(mut process: Running) -> AdminServer {
         let mut line = |begin: &str| {
             let line = process.line();
             let rest = line.strip_prefix(begin);
@@ -40,36 +37,36 @@ impl Watched {
                 .to_owned()
         };
         let (address, admin) = (line("listening on "), line("admin on "));
-        Watched {
+        AdminServer {
             process,
             address,
             admin,
         }
     }
 
-    fn alone() -> Watched {
-        Watched::start(&["--admin", "127.0.0.1:0"], &[])
+    fn single() -> AdminServer {
+        AdminServer::start(&["--admin", "127.0.0.1:0"], &[])
     }
 
-    fn get(&self, path: &str) -> Answer {
+    fn get(&self, path: &str) -> Response {
         get(&self.admin, path)
     }
 
     fn json(&self, path: &str) -> Value {
-        let answer = self.get(path);
-        assert_eq!(answer.status, 200, "{answer:?}");
-        answer.json()
+        let response = self.get(path);
+        assert_eq!(response.status, 200, "{response:?}");
+        response.json()
     }
 
-    /// The metrics, as Prometheus asks for them.
+    /// Fetches the metrics in OpenMetrics format.
     fn scrape(&self) -> Scrape {
         let accept = "Accept: application/openmetrics-text;version=1.0.0,text/plain;q=0.5";
-        let answer = ask(&self.admin, "GET", "/metrics", &[accept]);
+        let response = request(&self.admin, "GET", "/metrics", &[accept]);
         assert_eq!(
-            answer.header("content-type"),
+            response.header("content-type"),
             Some("application/openmetrics-text; version=1.0.0; charset=utf-8")
         );
-        Scrape::read(answer.text())
+        Scrape::read(response.text())
     }
 
     fn client(&self) -> Client {
@@ -77,7 +74,7 @@ impl Watched {
     }
 }
 
-/// A client that speaks the protocol by hand.
+/// A raw protocol client.
 struct Client(BufReader<TcpStream>);
 
 impl Client {
@@ -91,68 +88,66 @@ impl Client {
 
     fn send_bytes(&mut self, line: &[u8]) {
         let line = [line, b"\n"].concat();
-        self.0.get_mut().write_all(&line).expect("it reads");
+        self.0.get_mut().write_all(&line).expect("write");
     }
 
-    fn hear(&mut self) -> String {
+    fn receive(&mut self) -> String {
         let mut line = Vec::new();
-        self.0.read_until(b'\n', &mut line).expect("it answers");
+        self.0.read_until(b'\n', &mut line).expect("read reply");
         String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 
-    fn says(&mut self, line: &str) -> String {
+    fn request(&mut self, line: &str) -> String {
         self.send(line);
-        self.hear()
+        self.receive()
     }
 
-    /// Takes a lock and gives its token.
-    fn takes(&mut self, key: &[u8]) -> String {
+    /// Acquires a lock and returns its token.
+    fn acquire(&mut self, key: &[u8]) -> String {
         let key = Key::encode(key).expect("a key");
         let mut line = b"A ".to_vec();
         line.extend_from_slice(key.spelling());
         line.extend_from_slice(b" 600 -");
         self.send_bytes(&line);
-        let answer = self.hear();
-        assert!(answer.starts_with("A "), "{answer}");
-        answer.rsplit(' ').next().expect("a token").to_owned()
+        let response = self.receive();
+        assert!(response.starts_with("A "), "{response}");
+        response.rsplit(' ').next().expect("a token").to_owned()
     }
 }
 
 #[test]
-fn it_is_off_unless_it_is_asked_for_and_says_where_it_is() {
+fn disabled_by_default() {
     let mut plain = Server::start().process();
-    assert!(plain.line().starts_with("try it: "), "no line about it");
-    let mut watched = Watched::alone();
-    assert!(!watched.admin.ends_with(":0"), "{}", watched.admin);
-    assert!(watched.process.line().starts_with("try it: "));
+    assert!(plain.line().starts_with("try it: "), "no admin line");
+    let mut server = AdminServer::single();
+    assert!(!server.admin.ends_with(":0"), "{}", server.admin);
+    assert!(server.process.line().starts_with("try it: "));
 }
 
 #[test]
-fn a_port_in_use_keeps_the_server_from_starting() {
+fn port_in_use_fails_startup() {
     let holder = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = holder.local_addr().expect("bound").to_string();
-    let ended = outcome(fairlock([
+    let output = outcome(fairlock([
         "--listen",
         "127.0.0.1:0",
         "--ephemeral",
         "--admin",
         &address,
     ]));
-    assert_eq!((ended.code, &*ended.out), (1, ""), "{ended:?}");
-    let expected = format!("cannot listen on {address} for the admin page: the address is in use");
-    assert!(ended.err.contains(&expected), "{ended:?}");
+    assert_eq!((output.code, &*output.out), (1, ""), "{output:?}");
+    let expected = format!("cannot listen on {address} for the admin page: address in use");
+    assert!(output.err.contains(&expected), "{output:?}");
 }
 
-/// Method: one port for the page and for clients, said in each way in which one can say it; the second of two addresses of
-/// this machine is another port.
 #[test]
-fn the_port_of_clients_and_peers_cannot_be_that_of_the_page() {
+fn rejects_port_shared_with_listen() {
     let free = {
         let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
         free.local_addr().expect("bound").port()
     };
     let (address, other) = (format!("127.0.0.1:{free}"), format!("127.0.0.2:{free}"));
-    let everywhere = format!("0.0.0.0:{free}");
+    let wildcard = format!("0.0.0.0:{free}");
     let peers = format!("{address},127.0.0.1:1");
     for (arguments, clients) in [
         (
@@ -160,12 +155,12 @@ fn the_port_of_clients_and_peers_cannot_be_that_of_the_page() {
             ["`listen`", &*address],
         ),
         (
-            &["--listen", &address, "--admin", &everywhere, "--insecure"],
+            &["--listen", &address, "--admin", &wildcard, "--insecure"],
             ["`listen`", &address],
         ),
         (
-            &["--listen", &everywhere, "--admin", &address, "--insecure"],
-            ["`listen`", &everywhere],
+            &["--listen", &wildcard, "--admin", &address, "--insecure"],
+            ["`listen`", &wildcard],
         ),
         (
             &["--peers", &peers, "--node", &address, "--admin", &address],
@@ -178,20 +173,23 @@ fn the_port_of_clients_and_peers_cannot_be_that_of_the_page() {
     ] {
         let mut command = fairlock(["serve", "--ephemeral"]);
         command.args(arguments);
-        let ended = outcome(command);
-        assert_eq!((ended.code, &*ended.out), (64, ""), "{ended:?}");
+        let output = outcome(command);
+        assert_eq!((output.code, &*output.out), (64, ""), "{output:?}");
         for words in [&["--admin"][..], &clients[..], &["same port"]].concat() {
-            assert!(ended.err.contains(words), "{words}: {ended:?}");
+            assert!(output.err.contains(words), "{words}: {output:?}");
         }
     }
     let both = ["--listen", &address, "--admin", &other, "--insecure"];
     let mut command = fairlock(["serve", "--ephemeral"]);
     command.args(both);
-    assert_eq!(Watched::of(Running::start(command)).admin, other);
+    assert_eq!(
+        AdminServer::from_process(Running::start(command)).admin,
+        other
+    );
 }
 
 #[test]
-fn beyond_loopback_it_needs_a_secret_of_its_own() {
+fn public_address_requires_secret() {
     let words = |more: &[&str]| {
         let mut command = fairlock([
             "--listen",
@@ -216,11 +214,11 @@ fn beyond_loopback_it_needs_a_secret_of_its_own() {
     assert!(missing.err.contains("/nowhere/secret"), "{missing:?}");
     let folder = Folder::new("admin-secret");
     let file = folder.write("secret", "open sesame\n");
-    let watched = Watched::start(&["--admin", "0.0.0.0:0", "--admin-secret-file", &file], &[]);
-    let port = watched.admin.rsplit(':').next().expect("a port");
+    let server = AdminServer::start(&["--admin", "0.0.0.0:0", "--admin-secret-file", &file], &[]);
+    let port = server.admin.rsplit(':').next().expect("a port");
     let address = format!("127.0.0.1:{port}");
     assert_eq!(get(&address, "/status.json").status, 401);
-    let bearer = ask(
+    let bearer = request(
         &address,
         "GET",
         "/status.json",
@@ -229,10 +227,9 @@ fn beyond_loopback_it_needs_a_secret_of_its_own() {
     assert_eq!(bearer.status, 200, "{bearer:?}");
 }
 
-/// Goal: the secret is asked for everywhere but where orchestrators look, and never shown.
 #[test]
-fn with_a_secret_only_probes_are_open() {
-    let watched = Watched::start(
+fn only_probes_skip_authentication() {
+    let server = AdminServer::start(
         &["--admin", "127.0.0.1:0"],
         &[("FAIRLOCK_ADMIN_SECRET", "s3same")],
     );
@@ -244,24 +241,19 @@ fn with_a_secret_only_probes_are_open() {
         "/waiters.json?key=a",
         "/nowhere",
     ] {
-        let answer = watched.get(path);
-        assert_eq!(answer.status, 401, "{path}");
+        let response = server.get(path);
+        assert_eq!(response.status, 401, "{path}");
         assert!(
-            answer
+            response
                 .header("www-authenticate")
-                .is_some_and(|ask| ask.starts_with("Basic ")),
+                .is_some_and(|request| request.starts_with("Basic ")),
             "{path}"
         );
-        let wrong = ask(
-            &watched.admin,
-            "GET",
-            path,
-            &["Authorization: Bearer s3sam"],
-        );
+        let wrong = request(&server.admin, "GET", path, &["Authorization: Bearer s3sam"]);
         assert_eq!(wrong.status, 401, "{path}");
     }
     for path in ["/healthz", "/readyz"] {
-        assert_eq!(watched.get(path).status, 200, "{path}");
+        assert_eq!(server.get(path).status, 200, "{path}");
     }
     // x:s3same
     for line in [
@@ -269,19 +261,19 @@ fn with_a_secret_only_probes_are_open() {
         "Authorization: Bearer s3same",
     ] {
         for path in ["/", "/metrics", "/status.json"] {
-            let answer = ask(&watched.admin, "GET", path, &[line]);
-            assert_eq!(answer.status, 200, "{path}");
-            assert!(!answer.text().contains("s3same"), "{path}");
+            let response = request(&server.admin, "GET", path, &[line]);
+            assert_eq!(response.status, 200, "{path}");
+            assert!(!response.text().contains("s3same"), "{path}");
         }
     }
 }
 
 #[test]
-fn a_name_that_is_not_its_own_is_turned_away() {
-    let watched = Watched::alone();
+fn rejects_unknown_host() {
+    let server = AdminServer::single();
     let with_host = |host: &str| {
         exchange(
-            &watched.admin,
+            &server.admin,
             &format!("GET /status.json HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"),
         )
         .status
@@ -289,27 +281,27 @@ fn a_name_that_is_not_its_own_is_turned_away() {
     assert_eq!(with_host("localhost:1"), 200);
     assert_eq!(with_host("rebound.example"), 421);
     assert_eq!(
-        exchange(&watched.admin, "GET / HTTP/1.0\r\n\r\n").status,
+        exchange(&server.admin, "GET / HTTP/1.0\r\n\r\n").status,
         421
     );
 }
 
 #[test]
-fn it_only_looks_and_says_what_there_is() {
-    let watched = Watched::alone();
+fn rejects_invalid_requests() {
+    let server = AdminServer::single();
     for path in ["/", "/status.json", "/metrics", "/healthz"] {
         for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
-            let answer = ask(&watched.admin, method, path, &["Content-Length: 0"]);
+            let response = request(&server.admin, method, path, &["Content-Length: 0"]);
             assert_eq!(
-                (answer.status, answer.header("allow")),
+                (response.status, response.header("allow")),
                 (405, Some("GET,HEAD")),
                 "{method} {path}"
             );
         }
-        let head = ask(&watched.admin, "HEAD", path, &[]);
+        let head = request(&server.admin, "HEAD", path, &[]);
         assert_eq!((head.status, head.body.len()), (200, 0), "{path}");
     }
-    let unknown = watched.get("/admin.php");
+    let unknown = server.get("/admin.php");
     assert_eq!(unknown.status, 404);
     assert!(
         unknown.json()["error"]
@@ -322,15 +314,15 @@ fn it_only_looks_and_says_what_there_is() {
         "/waiters.json",
         "/waiters.json?key_hex=1",
     ] {
-        let answer = watched.get(path);
-        assert_eq!(answer.status, 400, "{path}");
-        assert!(answer.json()["error"].is_string(), "{path}");
+        let response = server.get(path);
+        assert_eq!(response.status, 400, "{path}");
+        assert!(response.json()["error"].is_string(), "{path}");
     }
 }
 
 #[test]
-fn every_answer_forbids_what_a_browser_could_make_of_it() {
-    let watched = Watched::alone();
+fn security_headers() {
+    let server = AdminServer::single();
     for path in [
         "/",
         "/status.json",
@@ -339,14 +331,16 @@ fn every_answer_forbids_what_a_browser_could_make_of_it() {
         "/nowhere",
         "/locks.json?limit=no",
     ] {
-        let answer = watched.get(path);
-        assert_eq!(answer.header("cache-control"), Some("no-store"), "{path}");
+        let response = server.get(path);
+        assert_eq!(response.header("cache-control"), Some("no-store"), "{path}");
         assert_eq!(
-            answer.header("x-content-type-options"),
+            response.header("x-content-type-options"),
             Some("nosniff"),
             "{path}"
         );
-        let policy = answer.header("content-security-policy").expect("a policy");
+        let policy = response
+            .header("content-security-policy")
+            .expect("a policy");
         assert!(
             policy.starts_with("default-src 'none'; "),
             "{path}: {policy}"
@@ -356,104 +350,103 @@ fn every_answer_forbids_what_a_browser_could_make_of_it() {
             "{path}: {policy}"
         );
     }
-    let nonce = |answer: &Answer| {
-        let policy = answer.header("content-security-policy").expect("a policy");
+    let nonce = |response: &Response| {
+        let policy = response
+            .header("content-security-policy")
+            .expect("a policy");
         let (_, rest) = policy.split_once("script-src 'nonce-").expect("a nonce");
         let nonce = rest.split_once('\'').expect("its end").0.to_owned();
         assert_eq!(
-            answer.text().matches(&format!("nonce=\"{nonce}\"")).count(),
+            response
+                .text()
+                .matches(&format!("nonce=\"{nonce}\""))
+                .count(),
             2,
             "the style and the script"
         );
-        assert!(!answer.text().contains("{{nonce}}"));
+        assert!(!response.text().contains("{{nonce}}"));
         nonce
     };
     assert_ne!(
-        nonce(&watched.get("/")),
-        nonce(&watched.get("/")),
-        "nobody can guess it"
+        nonce(&server.get("/")),
+        nonce(&server.get("/")),
+        "nonce is not reused"
     );
 }
 
-/// Goal: whoever does nothing keeps nobody out. Method: more idle connections than there may be, then a request.
 #[test]
-fn too_many_connections_cost_the_oldest_one() {
-    let watched = Watched::alone();
-    let mut idle: Vec<TcpStream> = (0..64).map(|_| connect(&watched.admin)).collect();
-    assert_eq!(watched.get("/healthz").status, 200);
+fn connection_limit_evicts_oldest() {
+    let server = AdminServer::single();
+    let mut idle: Vec<TcpStream> = (0..64).map(|_| connect(&server.admin)).collect();
+    assert_eq!(server.get("/healthz").status, 200);
     let mut byte = [0];
-    let ended = idle[0].read(&mut byte);
-    assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
-    // The others are served still.
+    let output = idle[0].read(&mut byte);
+    assert!(matches!(output, Ok(0) | Err(_)), "{output:?}");
+    // Newer connections stay open.
     let mut last = idle.pop().expect("one of them");
     last.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        .expect("it lives");
-    assert_eq!(read_answer(&mut last).status, 200);
+        .expect("write");
+    assert_eq!(read_response(&mut last).status, 200);
 }
 
 #[test]
-fn a_head_that_is_too_long_or_takes_too_long_is_cut_off() {
-    let watched = Watched::alone();
+fn header_limits() {
+    let server = AdminServer::single();
     let long = format!(
         "GET /?{} HTTP/1.1\r\nHost: localhost\r\n\r\n",
         "x".repeat(64 << 10)
     );
-    let mut socket = connect(&watched.admin);
-    // It may be refused before all of it is written.
+    let mut socket = connect(&server.admin);
+    // The server may close the connection before the write completes.
     let _ = socket.write_all(long.as_bytes());
-    let mut answer = Vec::new();
-    let _ = socket.read_to_end(&mut answer);
-    let answer = String::from_utf8_lossy(&answer);
+    let mut response = Vec::new();
+    let _ = socket.read_to_end(&mut response);
+    let response = String::from_utf8_lossy(&response);
     assert!(
-        answer.is_empty() || answer.starts_with("HTTP/1.1 431"),
-        "{answer}"
+        response.is_empty() || response.starts_with("HTTP/1.1 431"),
+        "{response}"
     );
     let many: String = (0..100)
         .map(|number| format!("x-{number}: y\r\n"))
         .collect();
     let many = exchange(
-        &watched.admin,
+        &server.admin,
         &format!("GET / HTTP/1.1\r\nHost: localhost\r\n{many}\r\n"),
     );
     assert_eq!(many.status, 431);
-    let mut slow = connect(&watched.admin);
+    let mut slow = connect(&server.admin);
     slow.write_all(b"GET /healthz HTTP/1.1\r\nHost:")
-        .expect("it reads");
+        .expect("write");
     let mut rest = Vec::new();
     slow.read_to_end(&mut rest)
-        .expect("it is closed within the limit");
+        .expect("closed before the timeout");
     assert!(rest.is_empty() || rest.starts_with(b"HTTP/1.1 408"));
 }
 
 #[test]
-fn probes_follow_a_lone_node_to_its_end() {
-    let watched = Watched::start(&["--admin", "127.0.0.1:0", "--drain-timeout", "60"], &[]);
-    let ready = watched.get("/readyz");
+fn probes_during_shutdown() {
+    let server = AdminServer::start(&["--admin", "127.0.0.1:0", "--drain-timeout", "60"], &[]);
+    let ready = server.get("/readyz");
     assert_eq!((ready.status, ready.text()), (200, "ready: active\n"));
     assert_eq!(
-        (
-            watched.get("/healthz").status,
-            watched.get("/healthz").text()
-        ),
+        (server.get("/healthz").status, server.get("/healthz").text()),
         (200, "ok\n")
     );
-    // A client that stays, so that the node has to wait for it.
-    let mut client = watched.client();
-    assert!(client.says("H 1").starts_with("H "));
-    client.says("A k 600 -");
-    watched.process.signal(Signal::TERM);
-    eventually("it says that it leaves", || {
-        let answer = watched.get("/readyz");
-        (answer.status, answer.text()) == (503, "not ready: shutting down\n")
+    // An open connection keeps the server draining.
+    let mut client = server.client();
+    assert!(client.request("H 1").starts_with("H "));
+    client.request("A k 600 -");
+    server.process.signal(Signal::TERM);
+    eventually("readiness reports the shutdown", || {
+        let response = server.get("/readyz");
+        (response.status, response.text()) == (503, "not ready: shutting down\n")
     });
-    assert_eq!(watched.get("/healthz").status, 200);
-    assert_eq!(watched.json("/status.json")["role"], "leaving");
+    assert_eq!(server.get("/healthz").status, 200);
+    assert_eq!(server.json("/status.json")["role"], "leaving");
 }
 
-/// Goal: an orchestrator sends clients only where they are served or would be. Method: a node whose better peer is
-/// silent, then two real nodes.
 #[test]
-fn probes_of_a_cluster_say_starting_standby_and_active() {
+fn probes_in_cluster() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let free = || {
         TcpListener::bind("127.0.0.1:0")
@@ -473,7 +466,7 @@ fn probes_of_a_cluster_say_starting_standby_and_active() {
             "127.0.0.1:0",
         ]);
         command.args(more);
-        Watched::of(Running::start(command))
+        AdminServer::from_process(Running::start(command))
     };
     let own = free();
     let starting = node(
@@ -481,9 +474,9 @@ fn probes_of_a_cluster_say_starting_standby_and_active() {
         &own,
         &["--discovery-timeout", "600"],
     );
-    let answer = starting.get("/readyz");
+    let response = starting.get("/readyz");
     assert_eq!(
-        (answer.status, answer.text()),
+        (response.status, response.text()),
         (503, "not ready: starting, no active node found yet\n")
     );
     assert_eq!(starting.get("/healthz").status, 200);
@@ -500,19 +493,19 @@ fn probes_of_a_cluster_say_starting_standby_and_active() {
     });
     assert_eq!(active.get("/readyz").text(), "ready: active\n");
     assert_eq!(standby.get("/readyz").text(), "ready: standby\n");
-    Client::new(&first).takes(b"k");
-    eventually("the standby has confirmed all", || {
+    Client::new(&first).acquire(b"k");
+    eventually("the standby has caught up", || {
         let status = active.json("/status.json");
         let seen = status["nodes"].as_array().expect("nodes");
         assert_eq!(
-            (&seen[0]["address"], &seen[0]["own"], &seen[0]["active"]),
+            (&seen[0]["address"], &seen[0]["local"], &seen[0]["active"]),
             (&json!(first), &json!(true), &json!(true))
         );
         assert_eq!(
-            (&seen[1]["address"], &seen[1]["own"], &seen[1]["active"]),
+            (&seen[1]["address"], &seen[1]["local"], &seen[1]["active"]),
             (&json!(second), &json!(false), &json!(false))
         );
-        (&seen[1]["role"], &seen[1]["complete"], &seen[1]["lag"])
+        (&seen[1]["role"], &seen[1]["synced"], &seen[1]["lag"])
             == (&json!("standby"), &json!(true), &json!(0))
     });
     let metrics = active.scrape();
@@ -535,6 +528,6 @@ fn probes_of_a_cluster_say_starting_standby_and_active() {
     assert_eq!(
         standby.json("/locks.json")["locks"][0]["key"],
         "k",
-        "a look at the copy"
+        "a standby lists its replica"
     );
 }

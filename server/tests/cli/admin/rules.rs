@@ -1,15 +1,14 @@
-//! What operators are told to look at is there: every series that docs/operations.md and the alert rules name is in a real scrape.
+//! Checks that the series in `docs/operations.md` and the alert rules exist in a real scrape.
 
-use super::{Scrape, Watched};
+use super::{AdminServer, Scrape};
 
-/// Names of series with their labels, as `(name, [(label, operator, value)])`.
-type Named<'a> = (&'a str, Vec<(&'a str, &'a str, &'a str)>);
+/// A series selector, as `(name, [(label, operator, value)])`.
+type Selector<'a> = (&'a str, Vec<(&'a str, &'a str, &'a str)>);
 
-/// All series that a text names: what begins with `fairlock_` or `process_` and is no part of a path.
-fn series(text: &str) -> Vec<Named<'_>> {
+/// Extracts the selectors that start with `fairlock_` or `process_`, skipping file names.
+fn series(text: &str) -> Vec<Selector<'_>> {
     let mut found = Vec::new();
-    let is_part =
-        |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_';
+    let is_part = |ch: char| ch.is_ascii_lowercase() || ch.is_ascii_digit() || ch == '_';
     for begin in ["fairlock_", "process_"] {
         for (at, _) in text.match_indices(begin) {
             let before = text[..at].chars().next_back().unwrap_or(' ');
@@ -17,7 +16,7 @@ fn series(text: &str) -> Vec<Named<'_>> {
                 continue;
             }
             let rest = &text[at..];
-            let end = rest.find(|letter| !is_part(letter)).unwrap_or(rest.len());
+            let end = rest.find(|ch| !is_part(ch)).unwrap_or(rest.len());
             let (name, rest) = rest.split_at(end);
             let labels = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
             let labels = labels.map_or(Vec::new(), |(labels, _)| {
@@ -37,10 +36,10 @@ fn label(text: &str) -> (&str, &str, &str) {
     (name, operator, rest[operator.len()..].trim_matches('"'))
 }
 
-/// Whether a scrape has it. Labels of the scraper are not looked at.
-fn has(scrape: &Scrape, (name, labels): &Named<'_>) -> bool {
+/// Whether the selector matches, ignoring labels that Prometheus adds.
+fn has(scrape: &Scrape, (name, labels): &Selector<'_>) -> bool {
     let families = &scrape.families;
-    let is_there = ["", "_total", "_bucket", "_sum", "_count"]
+    let exists = ["", "_total", "_bucket", "_sum", "_count"]
         .iter()
         .any(|suffix| {
             let family = name
@@ -55,7 +54,7 @@ fn has(scrape: &Scrape, (name, labels): &Named<'_>) -> bool {
     let mut labels = labels
         .iter()
         .filter(|(label, ..)| *label != "job" && *label != "instance");
-    is_there
+    exists
         && labels.all(|(label, operator, values)| {
             let values = values
                 .split('|')
@@ -73,26 +72,25 @@ fn has(scrape: &Scrape, (name, labels): &Named<'_>) -> bool {
 }
 
 #[test]
-fn every_metric_that_is_named_to_operators_is_in_a_scrape() {
-    let watched = Watched::alone();
-    // So that there is a sample of what is counted by operation.
-    watched.client().takes(b"k");
-    let scrape = watched.scrape();
+fn documented_metrics_exist() {
+    let server = AdminServer::single();
+    // Request counters appear only after the first request.
+    server.client().acquire(b"k");
+    let scrape = server.scrape();
     let rules = include_str!("../../../../packaging/prometheus-rules.yaml");
     let operations = include_str!("../../../../docs/operations.md");
-    for (text, least) in [(rules, 20), (operations, 20)] {
-        let named = series(text);
-        assert!(named.len() >= least, "only {named:?}");
-        for one in &named {
-            assert!(has(&scrape, one), "there is no {one:?}");
+    for (text, min) in [(rules, 20), (operations, 20)] {
+        let selectors = series(text);
+        assert!(selectors.len() >= min, "only {selectors:?}");
+        for one in &selectors {
+            assert!(has(&scrape, one), "missing {one:?}");
         }
     }
 }
 
-/// Goal: each limit of the table is counted as it says, and the table has all that are counted.
 #[test]
-fn every_limit_that_is_counted_stands_in_the_operations_page() {
-    let scrape = Watched::alone().scrape();
+fn all_limits_are_documented() {
+    let scrape = AdminServer::single().scrape();
     let operations = include_str!("../../../../docs/operations.md");
     let limits = scrape
         .samples
@@ -107,9 +105,9 @@ fn every_limit_that_is_counted_stands_in_the_operations_page() {
 }
 
 #[test]
-fn the_reader_of_names_finds_what_is_not_there() {
-    let scrape = Watched::alone().scrape();
-    for (text, is_there) in [
+fn matcher_detects_missing_series() {
+    let scrape = AdminServer::single().scrape();
+    for (text, exists) in [
         ("sum(fairlock_role{role=\"active\"}) < 1", true),
         (
             "fairlock_limits_reached_total{limit!~\"max_keys|max_waiters\"}",
@@ -125,9 +123,9 @@ fn the_reader_of_names_finds_what_is_not_there() {
         ("fairlock_wait_seconds", false),
         ("process_start_time", false),
     ] {
-        let named = series(text);
-        assert_eq!(named.len(), 1, "{text}");
-        assert_eq!(has(&scrape, &named[0]), is_there, "{text}");
+        let selectors = series(text);
+        assert_eq!(selectors.len(), 1, "{text}");
+        assert_eq!(has(&scrape, &selectors[0]), exists, "{text}");
     }
     assert!(series("credentials_file: /etc/prometheus/fairlock_admin_secret").is_empty());
 }

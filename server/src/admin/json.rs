@@ -1,10 +1,10 @@
-//! What the admin page answers as JSON. The fields are stable: scripts read them, and the page does. Keys and tokens are
-//! written as the commands write them.
+//! JSON response bodies. Keys and tokens are encoded as in the CLI's `--json` output, and durations
+//! are in seconds. Scripts depend on the field names.
 
 use crate::commands::{Key, seconds, text};
 use fairlock::engine::Histogram;
 use fairlock::node::{
-    Busiest, Counters, LockView, LocksView, NodeView, Outcome, QueueView, Snapshot, WaiterView,
+    Busiest, LockView, LocksView, NodeView, Outcome, QueueView, Snapshot, WaiterView,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -18,65 +18,65 @@ pub(super) struct Status {
     active: Option<String>,
     term: u32,
     ready: bool,
-    not_ready: Option<&'static str>,
-    keeps_state: bool,
+    not_ready_reason: Option<&'static str>,
+    journal_healthy: bool,
     uptime: f64,
     held: u64,
     keys: u64,
     waiting: u64,
     detached: u64,
-    parked: u64,
+    pending: u64,
     connections: u64,
     nodes: Vec<Node>,
     totals: Totals,
-    times: Times,
+    histograms: Histograms,
     longest_queues: Vec<QueueLength>,
     oldest_locks: Vec<Lock>,
-    /// Whether all keys have been looked at for the two lists.
-    all_seen: bool,
+    /// Whether the two lists above are based on a scan of all keys.
+    scan_complete: bool,
 }
 
 #[derive(Serialize)]
 struct Node {
     address: String,
-    own: bool,
-    lives: bool,
+    local: bool,
+    up: bool,
     role: String,
     active: bool,
     term: u32,
-    complete: bool,
+    synced: bool,
     lag: Option<u64>,
 }
 
-/// Numbers that count up from the start of the node.
+/// Counters since startup.
 #[derive(Serialize)]
 struct Totals {
     requests: BTreeMap<&'static str, BTreeMap<&'static str, u64>>,
-    refused: BTreeMap<&'static str, u64>,
+    errors: BTreeMap<&'static str, u64>,
     limits: BTreeMap<&'static str, u64>,
     granted: u64,
-    handed_over: u64,
+    handovers: u64,
     released: u64,
     expired: u64,
-    parked: u64,
-    moved: u64,
+    deferred: u64,
+    redirects: u64,
     accepted: u64,
 }
 
 #[derive(Serialize)]
-struct Times {
-    wait: Steps,
-    hold: Steps,
-    hand_over: Steps,
+struct Histograms {
+    wait: Buckets,
+    hold: Buckets,
+    handover: Buckets,
 }
 
-/// Counts of times: each entry says below how many seconds its times were, twice that of the entry before, and how many
-/// there are. Those without any are left out.
+/// A histogram with power-of-two buckets, as `(upper bound, count)`. Counts are not cumulative, and
+/// empty buckets are omitted.
 #[derive(Serialize)]
-struct Steps {
+struct Buckets {
     count: u64,
     sum: f64,
-    steps: Vec<(f64, u64)>,
+    buckets: Vec<(f64, u64)>,
 }
 
 #[derive(Serialize)]
@@ -86,7 +86,7 @@ struct QueueLength {
     waiters: u64,
 }
 
-/// A held key, with the fields of `fairlock locks --json`, and for how long it has been held.
+/// The fields of `fairlock locks --json`, plus the hold time.
 #[derive(Serialize)]
 pub(super) struct Lock {
     #[serde(flatten)]
@@ -103,7 +103,7 @@ pub(super) struct Lock {
 #[derive(Serialize)]
 pub(super) struct Locks {
     locks: Vec<Lock>,
-    /// What to give as `after` (or `after_hex`) for the next rows.
+    /// The `after` or `after_hex` parameter for the next page.
     next: Option<Key>,
 }
 
@@ -124,9 +124,8 @@ struct Waiter {
     address: String,
 }
 
-/// Why there is no answer.
 #[derive(Serialize)]
-pub(super) struct Problem {
+pub(super) struct ErrorBody {
     pub(super) error: String,
 }
 
@@ -143,60 +142,52 @@ impl Status {
             active: node.active.clone(),
             term: node.term,
             ready: node.not_ready.is_none(),
-            not_ready: node.not_ready,
-            keeps_state: node.keeps_state,
+            not_ready_reason: node.not_ready,
+            journal_healthy: node.keeps_state,
             uptime: seconds(node.up),
             held: node.stats.held,
             keys: node.stats.keys,
             waiting: node.stats.waiting,
             detached: node.stats.detached,
-            parked: node.parked,
+            pending: node.parked,
             connections: node.connections,
             nodes: node.nodes.iter().map(Node::from).collect(),
             totals: Totals::new(node),
-            times: Times {
-                wait: Steps::from(&node.waits),
-                hold: Steps::from(&node.holds),
-                hand_over: Steps::from(&node.counters.hand_over),
+            histograms: Histograms {
+                wait: Buckets::from(&node.waits),
+                hold: Buckets::from(&node.holds),
+                handover: Buckets::from(&node.counters.hand_over),
             },
             longest_queues: queues.collect(),
             oldest_locks: busiest.oldest.iter().map(Lock::from).collect(),
-            all_seen: busiest.complete,
+            scan_complete: busiest.complete,
         }
     }
 }
 
 impl Totals {
     fn new(node: &Snapshot) -> Totals {
-        let Counters {
-            parked,
-            moved,
-            accepted,
-            ..
-        } = node.counters;
         let mut requests: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for (operation, outcome, count) in node.counters.answers() {
             let outcomes = requests.entry(operation).or_default();
             outcomes.insert(Outcome::as_str(outcome), count);
         }
-        let refused = node.counters.refusals();
+        let errors = node.counters.refusals();
         Totals {
             requests,
-            refused: refused
-                .map(|(code, count)| (code.as_str(), count))
-                .collect(),
+            errors: errors.map(|(code, count)| (code.as_str(), count)).collect(),
             limits: node
                 .counters
                 .limits()
                 .map(|(limit, count)| (limit.as_str(), count))
                 .collect(),
             granted: node.stats.granted,
-            handed_over: node.stats.handed_over,
+            handovers: node.stats.handed_over,
             released: node.stats.released,
             expired: node.stats.expired,
-            parked,
-            moved,
-            accepted,
+            deferred: node.counters.parked,
+            redirects: node.counters.moved,
+            accepted: node.counters.accepted,
         }
     }
 }
@@ -205,24 +196,24 @@ impl From<&NodeView> for Node {
     fn from(node: &NodeView) -> Node {
         Node {
             address: node.address.clone(),
-            own: node.own,
-            lives: node.lives,
+            local: node.own,
+            up: node.lives,
             role: node.role.to_string(),
             active: node.active,
             term: node.term,
-            complete: node.complete,
+            synced: node.complete,
             lag: node.lag,
         }
     }
 }
 
-impl From<&Histogram> for Steps {
-    fn from(times: &Histogram) -> Steps {
-        let steps = times.steps().filter(|(_, count)| *count > 0);
-        Steps {
-            count: times.count(),
-            sum: times.sum(),
-            steps: steps
+impl From<&Histogram> for Buckets {
+    fn from(histogram: &Histogram) -> Buckets {
+        let buckets = histogram.steps().filter(|(_, count)| *count > 0);
+        Buckets {
+            count: histogram.count(),
+            sum: histogram.sum(),
+            buckets: buckets
                 .map(|(power, count)| (2_f64.powi(power.cast_signed()) / 1e6, count))
                 .collect(),
         }

@@ -1,51 +1,49 @@
-//! What the admin page says after a known course of things, and of keys that mean harm.
+//! The contents of `/metrics` and the JSON endpoints.
 
-use super::{Client, Watched};
+use super::{AdminServer, Client};
 use crate::support::eventually;
 use serde_json::{Value, json};
 
-/// Goal: every number is right. Method: one of everything by hand, then the metrics and the status.
 #[test]
-fn numbers_are_those_of_what_has_happened() {
-    let watched = Watched::alone();
-    let before = watched.scrape();
-    let (mut one, mut two) = (watched.client(), watched.client());
+fn counters_match_requests() {
+    let server = AdminServer::single();
+    let before = server.scrape();
+    let (mut one, mut two) = (server.client(), server.client());
     assert!(
-        one.says("H 1 id=00000000000000000000000000000001 name=worker")
+        one.request("H 1 id=00000000000000000000000000000001 name=worker")
             .starts_with("H 1 ")
     );
-    let token = one.takes(b"k");
-    assert_eq!(two.says("A k 30 -"), "T k");
-    assert_eq!(two.says("A k 30 0.05"), "T k");
+    let token = one.acquire(b"k");
+    assert_eq!(two.request("A k 30 -"), "T k");
+    assert_eq!(two.request("A k 30 0.05"), "T k");
     two.send("A k 30 60");
-    eventually("it waits", || watched.json("/status.json")["waiting"] == 1);
-    assert_eq!(one.says(&format!("R k {token}")), "R k ok");
-    let next = two.hear();
-    let next = next
-        .strip_prefix("A k ")
-        .expect("it is its turn")
-        .to_owned();
-    assert_eq!(one.says(&format!("R k {token}")), "R k stale");
-    assert_eq!(two.says(&format!("K k {next} 60")), "K k ok");
-    assert_eq!(two.says(&format!("K k {token} 60")), "K k stale");
-    assert_eq!(one.says("C k #77"), "C k none #77");
-    assert!(one.says("I k").starts_with("I k held"));
-    assert!(one.says("W k 5").starts_with("W k 0"));
+    eventually("the request is queued", || {
+        server.json("/status.json")["waiting"] == 1
+    });
+    assert_eq!(one.request(&format!("R k {token}")), "R k ok");
+    let next = two.receive();
+    let next = next.strip_prefix("A k ").expect("grant").to_owned();
+    assert_eq!(one.request(&format!("R k {token}")), "R k stale");
+    assert_eq!(two.request(&format!("K k {next} 60")), "K k ok");
+    assert_eq!(two.request(&format!("K k {token} 60")), "K k stale");
+    assert_eq!(one.request("C k #77"), "C k none #77");
+    assert!(one.request("I k").starts_with("I k held"));
+    assert!(one.request("W k 5").starts_with("W k 0"));
     one.send("L - 5");
-    assert!(one.hear().starts_with("l ") && one.hear().starts_with("L "));
-    assert_eq!(one.says("P"), "P");
-    assert!(one.says("S").starts_with("S "));
-    assert!(one.says("X").starts_with("E ? - syntax"));
-    assert!(one.says("A k 999999999 -").starts_with("E A k lease"));
-    let short = one.says("A short 0.05 -");
+    assert!(one.receive().starts_with("l ") && one.receive().starts_with("L "));
+    assert_eq!(one.request("P"), "P");
+    assert!(one.request("S").starts_with("S "));
+    assert!(one.request("X").starts_with("E ? - syntax"));
+    assert!(one.request("A k 999999999 -").starts_with("E A k lease"));
+    let short = one.request("A short 0.05 -");
     assert!(short.starts_with("A short "));
-    eventually("the lease has ended", || {
-        watched.json("/status.json")["totals"]["expired"] == 1
+    eventually("the lease expires", || {
+        server.json("/status.json")["totals"]["expired"] == 1
     });
 
-    let after = watched.scrape();
-    after.follows(&before);
-    // An alert on restarts counts its changes.
+    let after = server.scrape();
+    after.assert_monotonic(&before);
+    // The restart alert requires a constant start time.
     let started = "process_start_time_seconds";
     assert_eq!(after.value(started), before.value(started));
     let requests = |operation: &str, result: &str| {
@@ -93,7 +91,7 @@ fn numbers_are_those_of_what_has_happened() {
     ] {
         assert_eq!(after.value(&series), value, "{series}");
     }
-    // A lease is never shorter than it is: so much has been held.
+    // The expired lock was held for its full lease.
     assert!(after.value("fairlock_hold_seconds_sum") >= 0.05);
     assert!(after.value("fairlock_handover_seconds_sum") < 10.0);
     for series in [
@@ -105,9 +103,9 @@ fn numbers_are_those_of_what_has_happened() {
         assert!(after.value(series) > 0.0, "{series}");
     }
 
-    let status = watched.json("/status.json");
-    assert_eq!(status["node"], watched.address.as_str());
-    assert_eq!(status["active"], watched.address.as_str());
+    let status = server.json("/status.json");
+    assert_eq!(status["node"], server.address.as_str());
+    assert_eq!(status["active"], server.address.as_str());
     assert_eq!(
         (&status["held"], &status["waiting"], &status["connections"]),
         (&json!(1), &json!(0), &json!(2))
@@ -116,58 +114,58 @@ fn numbers_are_those_of_what_has_happened() {
         status["totals"]["requests"]["acquire"],
         json!({"ok": 3, "timeout": 2, "error": 1})
     );
-    assert_eq!(status["nodes"], json!([]), "a lone node");
-    assert_eq!(status["times"]["wait"]["count"], 3);
+    assert_eq!(status["nodes"], json!([]), "no peers");
+    assert_eq!(status["histograms"]["wait"]["count"], 3);
 }
 
-/// Goal: what Prometheus does not ask for in its newer format, people and older tools can read. Method: the two formats side
-/// by side, but for what changes from one look to the next.
 #[test]
-fn who_does_not_ask_for_open_metrics_gets_the_same_as_plain_text() {
-    let watched = Watched::alone();
-    watched.client().takes(b"k");
-    let older = watched.get("/metrics");
+fn classic_format_matches_openmetrics() {
+    let server = AdminServer::single();
+    server.client().acquire(b"k");
+    let classic = server.get("/metrics");
     assert_eq!(
-        older.header("content-type"),
+        classic.header("content-type"),
         Some("text/plain; version=0.0.4; charset=utf-8")
     );
-    let newer = watched.scrape();
+    let openmetrics = server.scrape();
     let mut kinds = 0;
     let mut samples = Vec::new();
-    for line in older.text().lines() {
+    for line in classic.text().lines() {
         let words: Vec<&str> = line.splitn(4, ' ').collect();
         match words[..] {
             ["#", "TYPE", name, kind] => {
                 let family = name.strip_suffix("_total").filter(|_| kind == "counter");
                 assert_eq!(family.is_some(), kind == "counter", "{line}");
-                assert_eq!(newer.families[family.unwrap_or(name)].kind, kind, "{line}");
+                assert_eq!(
+                    openmetrics.families[family.unwrap_or(name)].kind,
+                    kind,
+                    "{line}"
+                );
                 kinds += 1;
             }
             ["#", "HELP", name, _] => {
                 let next = format!("# TYPE {name} ");
-                assert!(older.text().contains(&next), "{line}");
+                assert!(classic.text().contains(&next), "{line}");
             }
             ["#", ..] => panic!("{line}"),
             _ => samples.push(line.rsplit_once(' ').expect("a value").0),
         }
     }
-    assert_eq!(kinds, newer.families.len());
+    assert_eq!(kinds, openmetrics.families.len());
     samples.sort_unstable();
-    assert_eq!(samples, newer.samples.keys().collect::<Vec<_>>());
+    assert_eq!(samples, openmetrics.samples.keys().collect::<Vec<_>>());
 }
 
-/// Goal: whoever looks for what blocks the others finds it. Method: three keys of different age and queues of
-/// different length.
 #[test]
-fn the_longest_queues_and_the_oldest_locks_come_first() {
-    let watched = Watched::alone();
-    let mut holder = watched.client();
-    holder.says("H 1 name=holder%20one");
+fn longest_queues_and_oldest_locks() {
+    let server = AdminServer::single();
+    let mut holder = server.client();
+    holder.request("H 1 name=holder%20one");
     let tokens: Vec<String> = [&b"old"[..], b"middle", b"young"]
         .iter()
-        .map(|key| holder.takes(key))
+        .map(|key| holder.acquire(key))
         .collect();
-    let mut waiter = watched.client();
+    let mut waiter = server.client();
     for key in ["middle", "young", "middle"] {
         waiter.send(&format!("A {key} 30 60"));
     }
@@ -180,11 +178,11 @@ fn the_longest_queues_and_the_oldest_locks_come_first() {
     };
     let mut status = Value::Null;
     eventually("both lists are right", || {
-        status = watched.json("/status.json");
+        status = server.json("/status.json");
         keys(&status["longest_queues"]) == ["middle", "young"]
             && keys(&status["oldest_locks"]) == ["old", "middle", "young"]
     });
-    assert_eq!(status["all_seen"], true);
+    assert_eq!(status["scan_complete"], true);
     assert_eq!(
         status["longest_queues"],
         json!([{"key": "middle", "waiters": 2}, {"key": "young", "waiters": 1}])
@@ -201,7 +199,7 @@ fn the_longest_queues_and_the_oldest_locks_come_first() {
             .is_some_and(|left| left > 500.0 && left <= 600.0)
     );
 
-    let queue = watched.json("/waiters.json?key=middle");
+    let queue = server.json("/waiters.json?key=middle");
     assert_eq!(
         (&queue["key"], &queue["count"]),
         (&json!("middle"), &json!(2))
@@ -212,40 +210,40 @@ fn the_longest_queues_and_the_oldest_locks_come_first() {
         [&json!(1), &json!(2)]
     );
     assert!(rows[0]["waited"].as_f64() >= rows[1]["waited"].as_f64());
-    let first = watched.json("/waiters.json?key=middle&limit=1");
+    let first = server.json("/waiters.json?key=middle&limit=1");
     assert_eq!(
         (&first["count"], first["waiters"].as_array().map(Vec::len)),
         (&json!(2), Some(1))
     );
     assert_eq!(
-        watched.json("/waiters.json?key=nobody")["waiters"],
+        server.json("/waiters.json?key=nobody")["waiters"],
         json!([])
     );
 
-    let scrape = watched.scrape();
+    let scrape = server.scrape();
     assert_eq!(scrape.value("fairlock_longest_queue_requests"), 2.0);
     let oldest = scrape.value("fairlock_oldest_hold_seconds");
     assert!(oldest > 0.0 && oldest < 600.0, "{oldest}");
 
-    // What has ended is named no longer, also within the second for which the lists are kept.
-    holder.says(&format!("R old {}", tokens[0]));
-    eventually("it is gone", || {
-        keys(&watched.json("/status.json")["oldest_locks"])[0] != "old"
+    // A released lock leaves the list.
+    holder.request(&format!("R old {}", tokens[0]));
+    eventually("the lock is no longer listed", || {
+        keys(&server.json("/status.json")["oldest_locks"])[0] != "old"
     });
 }
 
 #[test]
-fn pages_of_locks_cover_every_key_once() {
-    let watched = Watched::alone();
-    let mut client = watched.client();
+fn pagination_lists_each_key_once() {
+    let server = AdminServer::single();
+    let mut client = server.client();
     for number in 0..250 {
-        client.takes(format!("a:{number}").as_bytes());
-        client.takes(format!("b:{number}").as_bytes());
+        client.acquire(format!("a:{number}").as_bytes());
+        client.acquire(format!("b:{number}").as_bytes());
     }
     let mut seen: Vec<String> = Vec::new();
     let mut path = "/locks.json?prefix=a:&limit=100".to_owned();
     loop {
-        let page = watched.json(&path);
+        let page = server.json(&path);
         let rows = page["locks"].as_array().expect("rows");
         assert!(rows.len() <= 100);
         seen.extend(
@@ -263,15 +261,13 @@ fn pages_of_locks_cover_every_key_once() {
     assert_eq!(seen.len(), 250);
     assert!(seen.iter().all(|key| key.starts_with("a:")));
     assert_eq!(
-        watched.json("/locks.json")["locks"]
-            .as_array()
-            .map(Vec::len),
+        server.json("/locks.json")["locks"].as_array().map(Vec::len),
         Some(100),
-        "unless asked otherwise"
+        "default page size"
     );
 }
 
-/// Keys that would like to be something else than keys.
+/// Keys that attempt injection or are not valid UTF-8.
 fn hostile() -> Vec<Vec<u8>> {
     let mut keys: Vec<Vec<u8>> = (0..=255).map(|byte| vec![byte]).collect();
     keys.push((0..=255).collect());
@@ -291,7 +287,7 @@ fn hostile() -> Vec<Vec<u8>> {
     keys
 }
 
-/// The bytes that a row names.
+/// Decodes a row's key.
 fn bytes_of(row: &Value) -> Vec<u8> {
     match (row["key"].as_str(), row["key_hex"].as_str()) {
         (Some(text), None) => text.as_bytes().to_vec(),
@@ -304,19 +300,19 @@ fn bytes_of(row: &Value) -> Vec<u8> {
 }
 
 #[test]
-fn keys_and_names_of_any_bytes_go_through_unharmed() {
-    let watched = Watched::alone();
-    let mut client = watched.client();
+fn binary_keys_round_trip() {
+    let server = AdminServer::single();
+    let mut client = server.client();
     assert!(
         client
-            .says("H 1 name=</script>\"'<b>%0A")
+            .request("H 1 name=</script>\"'<b>%0A")
             .starts_with("H 1 ")
     );
     let mut tokens: Vec<(Vec<u8>, String)> = hostile()
         .into_iter()
-        .map(|key| (key.clone(), client.takes(&key)))
+        .map(|key| (key.clone(), client.acquire(&key)))
         .collect();
-    let page = watched.json("/locks.json?limit=1000");
+    let page = server.json("/locks.json?limit=1000");
     let rows = page["locks"].as_array().expect("rows");
     let mut listed: Vec<(Vec<u8>, String)> = rows
         .iter()
@@ -331,28 +327,28 @@ fn keys_and_names_of_any_bytes_go_through_unharmed() {
     listed.sort();
     assert_eq!(listed, tokens);
     assert!(rows.iter().all(|row| row["name"] == "</script>\"'<b>\n"));
-    let mut waiter = Client::new(&watched.address);
+    let mut waiter = Client::new(&server.address);
     for (key, _) in &tokens {
-        let spelled = fairlock::protocol::Key::encode(key).expect("a key");
+        let encoded = fairlock::protocol::Key::encode(key).expect("a key");
         let mut line = b"A ".to_vec();
-        line.extend_from_slice(spelled.spelling());
+        line.extend_from_slice(encoded.spelling());
         line.extend_from_slice(b" 30 0");
         waiter.send_bytes(&line);
     }
-    eventually("all wait", || {
-        watched.json("/status.json")["waiting"] == tokens.len()
+    eventually("all requests are queued", || {
+        server.json("/status.json")["waiting"] == tokens.len()
     });
     for (key, _) in &tokens {
         let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
         let percent: String = key.iter().map(|byte| format!("%{byte:02X}")).collect();
         for query in [format!("key_hex={hex}"), format!("key={percent}")] {
-            let queue = watched.json(&format!("/waiters.json?{query}"));
+            let queue = server.json(&format!("/waiters.json?{query}"));
             assert_eq!(
                 (bytes_of(&queue), &queue["count"]),
                 (key.clone(), &json!(1)),
                 "{query}"
             );
-            let found = watched.json(&format!(
+            let found = server.json(&format!(
                 "/locks.json?{}&limit=1000",
                 query.replacen("key", "prefix", 1)
             ));

@@ -1,4 +1,4 @@
-// Servers in processes of their own, and a client that speaks the protocol by hand.
+// A server process and a raw protocol client.
 import { spawn } from 'node:child_process'
 import net from 'node:net'
 import { createInterface } from 'node:readline'
@@ -8,7 +8,7 @@ export class Server {
     const server = new Server()
     server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', '--ephemeral', ...options],
       { env: { ...process.env, ...environment }, stdio: ['ignore', 'pipe', 'ignore'] })
-    server.ended = new Promise((resolve) => server.process.once('exit', resolve))
+    server.exited = new Promise((resolve) => server.process.once('exit', resolve))
     const lines = createInterface({ input: server.process.stdout })[Symbol.asyncIterator]()
     const after = async (begin) => {
       const { value } = await lines.next()
@@ -23,7 +23,7 @@ export class Server {
 
   async kill() {
     this.process.kill('SIGKILL')
-    await this.ended
+    await this.exited
   }
 }
 
@@ -32,35 +32,35 @@ export class Client {
     const client = new Client()
     const port = Number(address.split(':').pop())
     client.socket = net.connect(port, '127.0.0.1')
-    // The end of a connection is told by what is heard.
+    // receive() reports a closed connection as undefined.
     client.socket.on('error', () => {})
     client.lines = createInterface({ input: client.socket })[Symbol.asyncIterator]()
-    await client.says(`H 1 name=${spell(Buffer.from(name))}`)
+    await client.request(`H 1 name=${encode(Buffer.from(name))}`)
     return client
   }
 
   send(line) { this.socket.write(line + '\n') }
 
-  async hear() { return (await this.lines.next()).value }
+  async receive() { return (await this.lines.next()).value }
 
-  async says(line) {
+  async request(line) {
     this.send(line)
-    return this.hear()
+    return this.receive()
   }
 
-  async takes(key, lease = 600) {
-    const answer = await this.says(`A ${spell(key)} ${lease} -`)
-    if (!answer.startsWith('A ')) throw new Error(answer)
-    return answer.split(' ').pop()
+  async acquire(key, lease = 600) {
+    const reply = await this.request(`A ${encode(key)} ${lease} -`)
+    if (!reply.startsWith('A ')) throw new Error(reply)
+    return reply.split(' ').pop()
   }
 
-  waits(key) { this.send(`A ${spell(key)} 600 0`) }
+  enqueue(key) { this.send(`A ${encode(key)} 600 0`) }
 
   close() { this.socket.destroy() }
 }
 
-// Bytes as the protocol spells them. What is no ASCII is text in UTF-8 here.
-export function spell(key) {
+// Percent-encodes a UTF-8 key for the wire protocol.
+export function encode(key) {
   const text = Buffer.from(key).toString('utf8')
-  return text.replace(/[\0-\x20\x7f%]/g, (letter) => '%' + letter.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0'))
+  return text.replace(/[\0-\x20\x7f%]/g, (char) => '%' + char.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0'))
 }
