@@ -1,5 +1,5 @@
-# Three nodes on one machine, for a look at a cluster and for the tests of programs that use one. A cluster that
-# is to survive a machine needs one node on each of three: `fairlock.service` or `kubernetes/` beside this file.
+# A three-node cluster on one host, for development and testing. In production, run the nodes on
+# separate hosts (see systemd/ and kubernetes/).
 #
 #   for name in secret cluster_secret; do openssl rand -hex 32 >packaging/$name && chmod 644 packaging/$name; done
 #   docker compose -f packaging/compose.yaml up --build --detach --wait
@@ -7,8 +7,8 @@
 #   fairlock status
 #   fairlock run my-key -- echo "I hold the lock"
 #
-# Clients on this machine are told the published ports. For clients in containers of the same network leave out
-# FAIRLOCK_ADVERTISE and `ports`, and give them node-1:7420,node-2:7420,node-3:7420.
+# The nodes advertise their published ports, for clients on the host. For clients on the Compose
+# network, remove FAIRLOCK_ADVERTISE and `ports`, and use node-1:7420,node-2:7420,node-3:7420.
 name: fairlock
 
 x-node: &node
@@ -16,13 +16,13 @@ x-node: &node
   build:
     context: ..
     dockerfile: packaging/Dockerfile
-  # Longer than the node takes at most to hand over (`drain_timeout`, twice).
+  # A graceful shutdown can take twice `drain_timeout`.
   stop_grace_period: 15s
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # `max_connections`, and what a node needs besides.
+  # `max_connections` plus headroom for peers and files.
   ulimits:
     nofile:
       soft: 131072
@@ -38,7 +38,7 @@ x-node: &node
 x-environment: &environment
   FAIRLOCK_PEERS: node-1:7420,node-2:7420,node-3:7420
   FAIRLOCK_SECRET_FILE: /run/secrets/fairlock_secret
-  # For nodes alone: with it who knows the clients' secret cannot join as a node.
+  # A separate secret prevents clients from joining as peers.
   FAIRLOCK_CLUSTER_SECRET_FILE: /run/secrets/fairlock_cluster_secret
 
 services:
@@ -76,8 +76,7 @@ volumes:
   data-3:
 
 secrets:
-  # Both are made by the first command above. The containers' user has to be able to read them; where others use the machine,
-  # `chown 10001` and `chmod 400` instead, so that nobody else is.
+  # UID 10001 must be able to read these files. On a shared host, use `chown 10001` and `chmod 400`.
   fairlock_secret:
     file: ./secret
   fairlock_cluster_secret:

@@ -1,15 +1,16 @@
 #!/bin/sh
-# Installs the server and its commands: the binary, its manual pages, completions for bash, zsh and fish, the
-# systemd unit with its user, and the sample settings.
+# Installs the fairlock binary, man pages, shell completions, documentation and systemd unit.
 #
-#   packaging/install.sh                            builds a release and installs to /usr/local
-#   packaging/install.sh /usr                       installs somewhere else (an absolute path; --prefix=/usr is the same)
-#   packaging/install.sh $HOME/.local               for yourself alone: without the unit, its user and /etc/fairlock
-#   DESTDIR=/tmp/package packaging/install.sh /usr  for packagers
-#   BINARY=target/debug/fairlock packaging/install.sh  takes what is built already
+# Usage: packaging/install.sh [PREFIX | --prefix=PREFIX]
 #
-# /etc/fairlock/fairlock.toml is made of the sample where there is none; one that is there stays as it is.
-# The C library has a script of its own: bindings/c/install.sh.
+#   PREFIX   absolute installation path (default: /usr/local)
+#
+# Environment:
+#   DESTDIR  staging directory, for building packages
+#   BINARY   install this binary instead of building a release
+#
+# The systemd files and /etc/fairlock are skipped for non-root users and for prefixes under $HOME.
+# An existing /etc/fairlock/fairlock.toml is kept. For the C library, see bindings/c/install.sh.
 set -eu
 
 help() {
@@ -40,7 +41,7 @@ if [ -z "$binary" ]; then
     binary=${CARGO_TARGET_DIR:-$project/target}/release/fairlock
 fi
 
-# What belongs to the system is for those who may change it. A package is for them in any case.
+# Install system files only for a system-wide installation or a package.
 system=yes
 case $prefix/ in
 "${HOME:-/nowhere}"/*) system= ;;
@@ -48,14 +49,14 @@ esac
 [ "$(id -u)" = 0 ] || system=
 [ -z "$destdir" ] || system=yes
 
-# What is installed says what it is by itself.
+# The binary generates its own man pages and completions.
 target=$destdir$prefix
 install -d "$target/bin" "$target/share/man/man1"
 install -m 755 "$binary" "$target/bin/fairlock"
 "$target/bin/fairlock" man --dir "$target/share/man/man1"
 chmod 644 "$target"/share/man/man1/fairlock*.1
 
-completions() { # shell, folder under share, file
+completions() { # shell, directory under share, file
     install -d "$target/share/$2"
     "$target/bin/fairlock" completions "$1" >"$target/share/$2/$3"
     chmod 644 "$target/share/$2/$3"
@@ -65,15 +66,18 @@ completions zsh zsh/site-functions _fairlock
 completions fish fish/vendor_completions.d fairlock.fish
 
 install -d "$target/share/doc/fairlock"
-for file in README.md CHANGELOG.md SECURITY.md LICENSE-APACHE LICENSE-MIT fairlock.sample.toml docs/operations.md \
+for file in README.md CHANGELOG.md SECURITY.md LICENSE-APACHE LICENSE-MIT fairlock.sample.toml \
     packaging/systemd/secret.conf; do
     install -m 644 "$project/$file" "$target/share/doc/fairlock/"
 done
+install -d "$target/share/doc/fairlock/docs"
+find "$project/docs" -maxdepth 1 \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) \
+    -exec install -m 644 -t "$target/share/doc/fairlock/docs" {} +
 
 "$target/bin/fairlock" --version
 if [ -z "$system" ]; then
-    echo "installed to $target, without the systemd unit, its user and /etc/fairlock, which are for root and a prefix outside of a home"
-    echo "all settings are explained in $target/share/doc/fairlock/fairlock.sample.toml"
+    echo "installed to $target, without the systemd unit and /etc/fairlock (user installation)"
+    echo "sample configuration: $target/share/doc/fairlock/fairlock.sample.toml"
     exit 0
 fi
 
@@ -85,10 +89,10 @@ install -m 644 "$here/systemd/sysusers.conf" "$target/lib/sysusers.d/fairlock.co
 settings=$destdir/etc/fairlock/fairlock.toml
 [ -e "$settings" ] || install -D -m 644 "$project/fairlock.sample.toml" "$settings"
 
-echo "installed to $target; the settings are in $settings"
+echo "installed to $target; configuration: $settings"
 case $prefix in
 /usr | /usr/local) ;;
-*) # Where systemd does not look by itself.
-    echo "for systemd: systemd-sysusers $prefix/lib/sysusers.d/fairlock.conf && systemctl link $prefix/lib/systemd/system/fairlock.service"
+*) # Outside systemd's search path.
+    echo "to register the service: systemd-sysusers $prefix/lib/sysusers.d/fairlock.conf && systemctl link $prefix/lib/systemd/system/fairlock.service"
     ;;
 esac

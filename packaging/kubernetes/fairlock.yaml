@@ -1,4 +1,4 @@
-# Three nodes of fairlock, each on a machine of its own.
+# A three-node fairlock cluster, spread across hosts.
 #
 #   cd "$(mktemp -d)"
 #   for name in secret cluster_secret admin_secret; do openssl rand -hex 32 >$name; done
@@ -7,18 +7,16 @@
 #   kubectl apply -f packaging/kubernetes/fairlock.yaml
 #   kubectl exec fairlock-0 -- fairlock status
 #
-# Secrets go from files, because every process of a machine can read arguments. `cluster_secret` is for nodes alone: with it
-# who knows the clients' secret cannot join as a node.
+# Give clients only `secret`. The separate `cluster_secret` prevents them from joining as peers.
 #
-# Clients in the cluster are given `fairlock.NAMESPACE.svc:7420` and the same `secret`: any ready node tells them
-# which one is active, and they go there by its own name.
+# Clients connect to fairlock.NAMESPACE.svc:7420 and are redirected to the active pod.
 #
-# The page for people: kubectl port-forward fairlock-0 7429, then http://localhost:7429/ with any user name and `admin_secret`
-# as the password. Prometheus scrapes port `admin` of each pod with `admin_secret` as its bearer token.
+# For the admin page, run `kubectl port-forward fairlock-0 7429` and open http://localhost:7429/.
+# Log in with any user name and `admin_secret`. Prometheus sends that secret as a bearer token.
 #
-# In a cluster without IPv4: FAIRLOCK_LISTEN and FAIRLOCK_ADMIN are [::]:7420 and [::]:7429.
+# On IPv6-only clusters, set FAIRLOCK_LISTEN to [::]:7420 and FAIRLOCK_ADMIN to [::]:7429.
 ---
-# The names of the nodes: fairlock-0.fairlock-nodes and so on.
+# Headless service that gives the pods stable names, such as fairlock-0.fairlock-nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -27,8 +25,7 @@ metadata:
     app.kubernetes.io/name: fairlock
 spec:
   clusterIP: None
-  # A node is ready when it has a copy of everything or is active; to become that it has to find the others first,
-  # and a client that the active node's name leads to must not lose it for a moment of not being ready.
+  # Pods must resolve each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: fairlock
@@ -40,7 +37,7 @@ spec:
       port: 7429
       targetPort: admin
 ---
-# Where clients begin: any node that is ready.
+# The entry point for clients.
 apiVersion: v1
 kind: Service
 metadata:
@@ -55,7 +52,7 @@ spec:
       port: 7420
       targetPort: fairlock
 ---
-# Machines are emptied one by one: while a node is away, the others have the copies.
+# Evict one pod at a time, so that a synced standby remains.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -68,8 +65,8 @@ spec:
     matchLabels:
       app.kubernetes.io/name: fairlock
 ---
-# Clients and other nodes reach port 7420; the admin page only whoever watches. Adjust: the namespace of your Prometheus.
-# (Probes and port-forward come from the pod's own machine, which policies let through.)
+# Restricts the admin port to the `monitoring` namespace; change it to match your Prometheus. Probes
+# and port-forward are not affected.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -103,10 +100,9 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: fairlock
-  # All at once: a node that starts asks the others, and does not wait for a lower number to be ready.
+  # Start together, so that the pod with the newest journal takes part in the election.
   podManagementPolicy: Parallel
-  # Updates go from the last to the first, each ready before the next, so the active node, which is the first
-  # one that lives, comes last and hands over to one that is new already.
+  # Updates run in reverse ordinal order, so fairlock-0, normally the active node, restarts last.
   updateStrategy:
     type: RollingUpdate
   template:
@@ -114,22 +110,22 @@ spec:
       labels:
         app.kubernetes.io/name: fairlock
     spec:
-      # Longer than a node takes at most to hand over (`drain_timeout`, twice).
+      # A graceful shutdown can take twice `drain_timeout`.
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
-      # Otherwise the service `fairlock` would put variables FAIRLOCK_… of its own beside the settings.
+      # Service links would inject unrelated FAIRLOCK_* variables.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
-        # The volume and the secret are this group's to use.
+        # Grants access to the data volume and the secrets.
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
-        # Two nodes on one machine die together, so they wait for another one instead.
+        # Spread the pods across hosts and, if possible, zones.
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
@@ -154,7 +150,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            # The order is the priority. More nodes: at the end, and `replicas`.
+            # Highest priority first. To add a node, append it here and raise `replicas`.
             - name: FAIRLOCK_PEERS
               value: fairlock-0.fairlock-nodes.$(POD_NAMESPACE).svc:7420,fairlock-1.fairlock-nodes.$(POD_NAMESPACE).svc:7420,fairlock-2.fairlock-nodes.$(POD_NAMESPACE).svc:7420
             - name: FAIRLOCK_NODE
@@ -167,10 +163,8 @@ spec:
               value: 0.0.0.0:7429
             - name: FAIRLOCK_ADMIN_SECRET_FILE
               value: /run/secrets/fairlock/admin_secret
-            # What these admit fits into the limit of memory below: keys of 20 bytes take 0.35 GB, waiting requests 0.3 GB (with a
-            # connection each, 0.1 GB more for the 100,000 of them that there may be), what clients leave unread 0.25 GB, and requests
-            # that are parked as much; the rest is for copies to standbys, TLS, and for longer keys and names. Who raises one raises
-            # the limit: docs/operations.md, Sizing.
+            # These three limits are sized for the memory limit below, assuming short keys. Change
+            # them together; see "Sizing" in docs/operations.md.
             - name: FAIRLOCK_MAX_KEYS
               value: "3000000"
             - name: FAIRLOCK_MAX_WAITERS
@@ -182,7 +176,7 @@ spec:
               containerPort: 7420
             - name: admin
               containerPort: 7429
-          # The two paths ask for no secret. A node answers from the moment it listens, also while it looks for the others.
+          # Probes need no credentials.
           startupProbe:
             httpGet:
               path: /healthz
@@ -190,7 +184,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 30
-          # Fails only when the node's thread has not answered for two seconds, three times: then a restart helps.
+          # /healthz fails if the server is unresponsive for two seconds.
           livenessProbe:
             httpGet:
               path: /healthz
@@ -198,8 +192,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 3
             failureThreshold: 3
-          # Ready is an active node, and a standby with a complete copy. So an update goes on to the next node only when this
-          # one could take over.
+          # Ready means active or a synced standby, so a rolling update waits for replication.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -211,10 +204,8 @@ spec:
             requests:
               cpu: 500m
               memory: 256Mi
-            # No limit of processor time: one that is used up stops the node for up to a tenth of a second,
-            # again and again, and with it every lock; and after `failure_timeout` the others count it as dead.
+            # No CPU limit: throttling stalls every request and can trigger a failover.
             limits:
-              # Goes with FAIRLOCK_MAX_KEYS, FAIRLOCK_MAX_WAITERS and FAIRLOCK_MAX_OUTPUT_BUFFER_TOTAL above.
               memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
@@ -241,5 +232,5 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            # The journal of as many keys and requests as FAIRLOCK_MAX_KEYS and FAIRLOCK_MAX_WAITERS admit, while a new one is made.
+            # Room for two journals during compaction, at the limits above.
             storage: 4Gi

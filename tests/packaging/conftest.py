@@ -1,4 +1,4 @@
-"""Nodes in processes of their own, started as the files of packaging/ say, on loopback addresses of their own."""
+"""Helpers for running servers with the configuration in packaging/."""
 
 import json
 import os
@@ -19,56 +19,55 @@ sys.dont_write_bytecode = True
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGING = ROOT / "packaging"
 BINARY = Path(os.environ["FAIRLOCK_BIN"])
-# How long anything may take on a busy machine.
-LIMIT = 40.0
+# Seconds; generous for slow machines.
+TIMEOUT = 40.0
 
 
-def clean(extra=None):
-    """The environment without what it says about fairlock, and with what a test says."""
+def clean_env(extra=None):
+    """Return the environment without inherited FAIRLOCK_* variables, plus `extra`."""
     base = {name: value for name, value in os.environ.items() if not name.startswith("FAIRLOCK_")}
     return base | (extra or {})
 
 
 def run(*command, env=None, **options):
-    """Runs a program to its end."""
     return subprocess.run(
-        [str(word) for word in command], env=clean(env), capture_output=True, text=True, timeout=LIMIT, **options
+        [str(word) for word in command], env=clean_env(env), capture_output=True, text=True, timeout=TIMEOUT, **options
     )
 
 
 def succeed(*command, **options):
-    """Runs a program that has to succeed, and gives its output."""
+    """Run a command, assert that it succeeds, and return its standard output."""
     done = run(*command, **options)
-    assert done.returncode == 0, f"{command} ended with {done.returncode}:\n{done.stdout}{done.stderr}"
+    assert done.returncode == 0, f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
     return done.stdout
 
 
 def skip(reason):
-    """Skips a test, and says so where `tests/run` counts it."""
+    """Skip the test and report the skip to `tests/run`."""
     if path := os.environ.get("FAIRLOCK_SKIPPED"):
         with open(path, "a") as file:
             file.write(f"packaging: {reason}\n")
     pytest.skip(reason)
 
 
-def need(program):
-    """The path of a program that not every machine has."""
-    return shutil.which(program) or skip(f"there is no {program}")
+def require(program):
+    """Return the path of a program, or skip the test if it is missing."""
+    return shutil.which(program) or skip(f"{program} not found")
 
 
 def loopback():
-    """An address of this machine that no other test uses: the whole of 127/8 is its own."""
+    """Return a random address in 127/8, so that tests can use fixed ports."""
     return ".".join(["127", *(str(random.randint(1, 254)) for _ in range(3))])
 
 
 class Node:
-    """A server in a process of its own; its log is kept."""
+    """A server process with captured output."""
 
     def __init__(self, arguments, env, program=(BINARY,)):
         self.log = []
         self.process = subprocess.Popen(
             [*map(str, program), *map(str, arguments)],
-            env=clean(env),
+            env=clean_env(env),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -84,19 +83,19 @@ class Node:
                 self.listening.set()
         self.listening.set()
 
-    def wait_until_it_listens(self):
-        self.listening.wait(LIMIT)
+    def wait_until_listening(self):
+        self.listening.wait(TIMEOUT)
         assert any(line.startswith("listening on ") for line in self.log), "".join(self.log)
         return self
 
     def stop(self):
         self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(LIMIT)
+        return self.process.wait(TIMEOUT)
 
 
 @pytest.fixture
 def start():
-    """Starts nodes that end with the test."""
+    """Yield a function that starts servers. They are killed after the test."""
     nodes = []
 
     def start(arguments, env, **options):
@@ -107,42 +106,34 @@ def start():
     for node in nodes:
         if node.process.poll() is None:
             node.process.kill()
-        node.process.wait(LIMIT)
+        node.process.wait(TIMEOUT)
 
 
-def wait_for(question, what):
-    """Asks until the answer is something."""
-    end = time.monotonic() + LIMIT
+def wait_for(condition, what):
+    """Poll until `condition` returns a true value."""
+    end = time.monotonic() + TIMEOUT
     while time.monotonic() < end:
-        if answer := question():
-            return answer
+        if result := condition():
+            return result
         time.sleep(0.05)
-    raise AssertionError(f"{what}: not within {LIMIT} s")
+    raise AssertionError(f"{what}: timed out after {TIMEOUT} s")
 
 
-def roles(servers, env):
-    """What each node of a cluster says that it is."""
-    done = run(BINARY, "status", "--json", env=env | {"FAIRLOCK_SERVERS": ",".join(servers)})
-    if done.returncode != 0:
-        return {}
-    return {node["server"]: node["role"] for node in json.loads(done.stdout)["nodes"]}
+def wait_for_cluster(servers, env):
+    """Wait until the first server is active and all others are synced."""
 
-
-def whole_cluster_comes_up(servers, env):
-    """Waits until the first of `servers` is active and has a copy at each of the others."""
-
-    def question():
+    def condition():
         done = run(BINARY, "status", "--json", env=env | {"FAIRLOCK_SERVERS": servers[0]})
         if done.returncode != 0:
             return None
         first = [node for node in json.loads(done.stdout)["nodes"] if node["server"] == servers[0]]
         return first and first[0]["role"] == "active" and len(first[0]["standbys"]) == len(servers) - 1
 
-    wait_for(question, "the first node is active and the others have copies")
+    wait_for(condition, "cluster formation")
 
 
 def dockerfile():
-    """The instructions of the last stage of the Dockerfile, and its environment."""
+    """Return the instructions and environment of the Dockerfile's final stage."""
     text = (PACKAGING / "Dockerfile").read_text()
     text = re.sub(r"^#.*\n", "", text, flags=re.M).replace("\\\n", " ")
     stage = text[text.rindex("\nFROM ") :].strip().splitlines()
@@ -155,5 +146,5 @@ def dockerfile():
 
 
 def command_of(instructions, word):
-    """The words of CMD or ENTRYPOINT."""
+    """Return the arguments of CMD or ENTRYPOINT."""
     return next(json.loads(rest) for name, rest in instructions if name == word)

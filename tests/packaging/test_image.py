@@ -1,4 +1,4 @@
-"""The image: linted, its context complete, and what it would hold run in a root of its own."""
+"""Lint the Dockerfile and run the image's file system in a chroot."""
 
 import fnmatch
 import os
@@ -7,14 +7,14 @@ import shutil
 import subprocess
 
 import pytest
-from conftest import BINARY, PACKAGING, ROOT, clean, command_of, dockerfile, loopback, run, skip, succeed
+from conftest import BINARY, PACKAGING, ROOT, clean_env, command_of, dockerfile, loopback, run, skip, succeed
 
 
-def test_the_dockerfile_has_nothing_that_hadolint_knows_better():
+def test_hadolint():
     succeed("hadolint", "--failure-threshold", "style", PACKAGING / "Dockerfile")
 
 
-def test_bases_are_pinned_and_the_last_user_is_not_root():
+def test_pinned_base_and_non_root_user():
     text = (PACKAGING / "Dockerfile").read_text()
     arguments = dict(re.findall(r"^ARG (\w+)=(\S+)$", text, re.M))
     for base in re.findall(r"^FROM (\S+)", text, re.M):
@@ -26,23 +26,22 @@ def test_bases_are_pinned_and_the_last_user_is_not_root():
     assert re.fullmatch(r"[1-9]\d*:[1-9]\d*", user), user
 
 
-def test_every_file_names_the_version_of_the_binary():
+def test_versions_match_binary():
     _, version = succeed(BINARY, "--version").split()
-    named = []
     for path in [PACKAGING / "Dockerfile", PACKAGING / "compose.yaml", *(PACKAGING / "kubernetes").iterdir()]:
-        named += re.findall(r'(?:fairlock:|image\.version=")(\d+\.\d+\.\d+)', path.read_text())
-    assert len(named) >= 5 and set(named) == {version}
+        versions = re.findall(r'(?:fairlock:|image\.version=")(\d+\.\d+\.\d+)', path.read_text())
+        assert set(versions) == {version}, path
 
 
-def in_the_context(path, rules):
-    """Whether a builder sends a file: of the rules that match it or a folder above it, the last one counts."""
+def in_context(path, rules):
+    """Apply .dockerignore rules: the last one that matches the path or a parent wins."""
     sent = True
     parts = path.split("/")
     for rule in rules:
         keep = rule.startswith("!")
         pattern = rule.removeprefix("!")
         for depth in range(1, len(parts) + 1):
-            # `**/x` is x in any folder, the uppermost too.
+            # `**/x` matches at any depth, including the root.
             above = "/".join(parts[:depth])
             names = [above, *("/".join(parts[start:depth]) for start in range(1, depth))]
             wanted = pattern.removeprefix("**/")
@@ -53,17 +52,17 @@ def in_the_context(path, rules):
     return sent
 
 
-def test_the_context_has_all_that_the_build_reads_and_no_secret(tmp_path):
+def test_build_context(tmp_path):
     rules = (PACKAGING / "Dockerfile.dockerignore").read_text().splitlines()
     rules = [rule for rule in rules if rule and not rule.startswith("#")]
-    for strange in ["packaging/secret", ".git/config", "target/debug/fairlock", "core/target/x", ".env", "ca.key"]:
-        assert not in_the_context(strange, rules), strange
+    for excluded in ["packaging/secret", ".git/config", "target/debug/fairlock", "core/target/x", ".env", "ca.key"]:
+        assert not in_context(excluded, rules), excluded
     files = succeed("git", "-C", ROOT, "ls-files", "--cached", "--others", "--exclude-standard").splitlines()
     for file in files:
-        if in_the_context(file, rules) and (ROOT / file).exists():
+        if in_context(file, rules) and (ROOT / file).exists():
             (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / file, tmp_path / file)
-    # The whole workspace is there, with a lock file that fits, and so is what the sources take in.
+    # The context must contain the workspace, its lock file and all included files.
     succeed("cargo", "tree", "--locked", "--offline", "--package", "fairlock-server", cwd=tmp_path)
     assert (tmp_path / "packaging/image-root.sh").stat().st_mode & 0o111
     for source in [*(tmp_path / "core/src").rglob("*.rs"), *(tmp_path / "server/src").rglob("*.rs")]:
@@ -73,25 +72,25 @@ def test_the_context_has_all_that_the_build_reads_and_no_secret(tmp_path):
 
 @pytest.fixture
 def image(tmp_path):
-    """What the image holds, as a folder."""
+    """The image's root file system."""
     if os.getuid() != 0:
-        skip("only root can give a process another root folder")
+        skip("chroot requires root")
     root = tmp_path / "image"
     succeed(PACKAGING / "image-root.sh", BINARY, root)
-    # The container's platform brings these.
+    # Normally provided by the container runtime.
     (root / "proc").mkdir()
     (root / "run").mkdir()
     return root
 
 
 def inside(image, *command):
-    """A command as a process of the image's user, with the image as its root."""
+    """Wrap a command to run in the chroot as the image's user."""
     instructions, _ = dockerfile()
     user = [rest for word, rest in instructions if word == "USER"][-1]
     return ["chroot", f"--userspec={user}", str(image), *command]
 
 
-def test_what_the_image_holds_is_enough_to_serve_and_to_be_healthy(image, start):
+def test_image_serves_and_passes_healthcheck(image, start):
     instructions, env = dockerfile()
     host = loopback()
     (image / "run/secret").write_text("open sesame\n")
@@ -99,32 +98,32 @@ def test_what_the_image_holds_is_enough_to_serve_and_to_be_healthy(image, start)
     command = command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
     health = next(rest for word, rest in instructions if word == "HEALTHCHECK")
     health = re.search(r"CMD (\[.*\])", health)[1].strip("[]").replace('"', "").split(", ")
-    asked = env | {"FAIRLOCK_SERVERS": f"{host}:7420"}
+    client_env = env | {"FAIRLOCK_SERVERS": f"{host}:7420"}
 
-    assert run(*inside(image, *health), env=asked).returncode == 69, "nobody serves yet"
-    node = start([], env, program=inside(image, *command)).wait_until_it_listens()
-    succeed(*inside(image, *health), env=asked)
-    succeed(*inside(image, "/usr/bin/fairlock", "acquire", "k"), env=asked)
-    # Its data is in the volume, and it is its user's.
+    assert run(*inside(image, *health), env=client_env).returncode == 69, "no server yet"
+    node = start([], env, program=inside(image, *command)).wait_until_listening()
+    succeed(*inside(image, *health), env=client_env)
+    succeed(*inside(image, "/usr/bin/fairlock", "acquire", "k"), env=client_env)
+    # Data goes to the volume and is owned by the image's user.
     volume = next(rest for word, rest in instructions if word == "VOLUME").strip('[]"')
     assert env["STATE_DIRECTORY"] == volume
     assert (image / volume.strip("/") / "term").stat().st_uid == 10001
-    # Names are looked up by what the image holds, too.
+    # Host name resolution works with only the image's libraries.
     (image / "etc/hosts").write_text(f"{host} here.example\n")
-    named = asked | {"FAIRLOCK_SERVERS": "here.example:7420"}
+    named = client_env | {"FAIRLOCK_SERVERS": "here.example:7420"}
     succeed(*inside(image, *health), env=named)
     assert node.stop() == 0
 
 
-def test_an_image_without_a_secret_refuses_to_listen_and_says_what_to_do(image):
+def test_image_requires_authentication(image):
     instructions, env = dockerfile()
     command = command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
-    done = subprocess.run(inside(image, *command), env=clean(env), capture_output=True, text=True, timeout=30)
+    done = subprocess.run(inside(image, *command), env=clean_env(env), capture_output=True, text=True, timeout=30)
     assert done.returncode == 64
     assert "secret_file" in done.stderr and "insecure" in done.stderr
 
 
-def test_the_image_is_small_and_has_no_shell(image):
+def test_image_is_minimal(image):
     names = {path.name for path in image.rglob("*") if path.is_file()}
     assert not names & {"sh", "bash", "dash", "busybox", "ls", "apt"}
     libraries = sum(path.stat().st_size for path in image.rglob("*") if path.is_file() and path.name != "fairlock")

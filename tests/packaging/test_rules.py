@@ -1,20 +1,19 @@
-"""The alert rules: well-formed, and each with all that somebody needs who is woken by it. That the metrics in them exist is tested
-with the server, in server/tests/cli/admin/rules.rs."""
+"""Test the alert rules. server/tests/cli/admin/rules.rs checks that their metrics exist."""
 
 import re
 
 import yaml
-from conftest import PACKAGING, ROOT, need, run
+from conftest import PACKAGING, ROOT, require, run
 
 RULES = PACKAGING / "prometheus-rules.yaml"
 
 
 class Strict(yaml.SafeLoader):
-    """YAML without keys that stand there twice."""
+    """A YAML loader that rejects duplicate keys."""
 
     def construct_mapping(self, node, deep=False):
         keys = [self.construct_object(key, deep=True) for key, _ in node.value]
-        assert len(keys) == len(set(keys)), f"twice in {node.start_mark}: {keys}"
+        assert len(keys) == len(set(keys)), f"duplicate key at {node.start_mark}: {keys}"
         return super().construct_mapping(node, deep)
 
 
@@ -22,7 +21,7 @@ def groups():
     return yaml.load(RULES.read_text(), Strict)["groups"]
 
 
-def test_every_rule_says_what_is_wrong_and_what_to_do():
+def test_rule_structure():
     names = [group["name"] for group in groups()]
     assert len(names) == len(set(names))
     rules = [rule for group in groups() for rule in group["rules"]]
@@ -45,19 +44,19 @@ def test_every_rule_says_what_is_wrong_and_what_to_do():
 
 
 def check_brackets(expression):
-    """Brackets and quotes are closed in their order."""
+    """Assert that brackets and quotes are balanced."""
     opened = []
     bare = re.sub(r'"[^"]*"', "", expression)
     assert '"' not in bare, expression
-    for letter in bare:
-        if letter in "([{":
-            opened.append(letter)
-        elif letter in ")]}":
-            assert opened and "([{".index(opened.pop()) == ")]}".index(letter), expression
+    for char in bare:
+        if char in "([{":
+            opened.append(char)
+        elif char in ")]}":
+            assert opened and "([{".index(opened.pop()) == ")]}".index(char), expression
     assert not opened, expression
 
 
-def test_every_alert_stands_in_the_operations_page():
+def test_alerts_are_documented():
     page = (ROOT / "docs/operations.md").read_text()
     for group in groups():
         for rule in group["rules"]:
@@ -68,7 +67,7 @@ ON = '{job="fairlock",instance="%s"%s}'
 
 
 def on(name, values, labels="", instance="a"):
-    """A series of a node, one value each half a minute: `1x90` stays, `0+1x90` rises."""
+    """A series in promtool notation, sampled every 30 s: `1x90` is constant, `0+1x90` increases."""
     labels = ON % (instance, f",{labels}" if labels else "")
     return {"series": name + labels, "values": values}
 
@@ -81,50 +80,50 @@ def times(name, *buckets):
     return [on(f"fairlock_{name}_seconds_bucket", values, f'le="{bound}"') for bound, values in buckets]
 
 
-# For each alert series with which it fires, and series that look much the same and with which it must not.
+# For each alert: series that must trigger it, and similar series that must not.
 CASES = {
     "FairlockNoActiveNode": ([active("0x90")], [active("0x90"), active("1x90", "b")]),
-    "FairlockTwoActiveNodes": ([active("1x90"), active("1x90", "b")], [active("1x90"), active("0x90", "b")]),
+    "FairlockSplitBrain": ([active("1x90"), active("1x90", "b")], [active("1x90"), active("0x90", "b")]),
     "FairlockNodeDown": ([on("up", "0x90")], [on("up", "1x90")]),
     "FairlockPeerDown": (
         [on("fairlock_peer_up", "0x90", 'peer="c"'), on("fairlock_peer_up", "0x90", 'peer="c"', "b")],
         [on("fairlock_peer_up", "0x90", 'peer="c"'), on("fairlock_peer_up", "1x90", 'peer="c"', "b")],
     ),
     "FairlockNotReady": ([on("fairlock_ready", "0x90")], [on("fairlock_ready", "1x90")]),
-    "FairlockNothingCouldTakeOver": (
-        # What a standby says of the active node does not count.
+    "FairlockNoSyncedStandby": (
+        # A standby's view of the active node must be ignored.
         [active("1x90"), on("fairlock_peer_synced", "0x90", 'peer="b"'), active("0x90", "b")]
         + [on("fairlock_peer_synced", "1x90", 'peer="a"', "b")],
         [active("1x90"), on("fairlock_peer_synced", "0x90", 'peer="b"')]
         + [on("fairlock_peer_synced", "1x90", 'peer="c"')],
     ),
-    "FairlockStandbyLags": (
+    "FairlockReplicationLag": (
         [on("fairlock_replication_lag_records", "200000x90", 'peer="b"')],
         [on("fairlock_replication_lag_records", "50x90", 'peer="b"')],
     ),
-    "FairlockRestarts": (
+    "FairlockFrequentRestarts": (
         [on("process_start_time_seconds", "1x19 2x19 3x19 4x40")],
         [on("process_start_time_seconds", "1x39 2x60")],
     ),
-    "FairlockLockHeldLong": (
+    "FairlockLongHeldLock": (
         [active("1x90"), on("fairlock_oldest_hold_seconds", "90000x90")],
         [active("0x90"), on("fairlock_oldest_hold_seconds", "90000x90")],
     ),
-    "FairlockQueueLong": (
+    "FairlockLongQueue": (
         [active("1x90"), on("fairlock_longest_queue_requests", "2000x90")],
         [active("0x90"), on("fairlock_longest_queue_requests", "2000x90")],
     ),
-    "FairlockWaitsLong": (
+    "FairlockHighWaitTime": (
         times("wait", ("64", "0x90"), ("128", "0+10x90"), ("+Inf", "0+10x90")),
         times("wait", ("1", "0+10x90"), ("128", "0+10x90"), ("+Inf", "0+10x90")),
     ),
-    "FairlockHandOversSlow": (
+    "FairlockHighHandoverLatency": (
         times("handover", ("0.01", "0x90"), ("0.1", "0+10x90"), ("+Inf", "0+10x90")),
         times("handover", ("0.001", "0+10x90"), ("0.1", "0+10x90"), ("+Inf", "0+10x90")),
     ),
-    "FairlockLeasesExpire": (
+    "FairlockHighExpiryRate": (
         [on("fairlock_leases_expired_total", "0+2x90"), on("fairlock_grants_total", "0+10x90")],
-        # A standby counts nothing of its copy.
+        # A standby's counters stay at zero.
         [on("fairlock_leases_expired_total", "0+2x90"), on("fairlock_grants_total", "0+100x90")]
         + [on("fairlock_leases_expired_total", "0x90", "", "b"), on("fairlock_grants_total", "0x90", "", "b")],
     ),
@@ -132,35 +131,35 @@ CASES = {
         [on("fairlock_limits_reached_total", "0+1x90", 'limit="max_keys"')],
         [on("fairlock_limits_reached_total", "0+1x90", 'limit="idle_timeout"')],
     ),
-    "FairlockDescriptorsRunOut": (
+    "FairlockHighFdUsage": (
         [on("process_open_fds", "95x90"), on("process_max_fds", "100x90")],
         [on("process_open_fds", "50x90"), on("process_max_fds", "100x90")],
     ),
-    "FairlockJournalFails": (
+    "FairlockJournalErrors": (
         [on("fairlock_journal_errors_total", "0+1x90")],
         [on("fairlock_journal_errors_total", "7x90")],
     ),
-    "FairlockCannotAccept": ([on("fairlock_accept_pauses_total", "0+1x90")], [on("fairlock_accept_pauses_total", "7x90")]),
-    "FairlockWrongSecrets": (
+    "FairlockAcceptErrors": ([on("fairlock_accept_pauses_total", "0+1x90")], [on("fairlock_accept_pauses_total", "7x90")]),
+    "FairlockAuthFailures": (
         [on("fairlock_connections_dropped_total", "0+30x90", 'reason="auth_failed"')],
         [on("fairlock_connections_dropped_total", "0+1x90", 'reason="auth_failed"')],
     ),
-    "FairlockWrongAdminSecrets": (
+    "FairlockAdminAuthFailures": (
         [on("fairlock_admin_auth_failures_total", "0+30x90")],
         [on("fairlock_admin_auth_failures_total", "0+1x90")],
     ),
-    "FairlockHandshakesFail": (
+    "FairlockTlsErrors": (
         [on("fairlock_connections_dropped_total", "0+30x90", 'reason="max_handshakes"')],
         [on("fairlock_connections_dropped_total", "0+30x90", 'reason="idle_timeout"')],
     ),
-    "FairlockDenied": (
+    "FairlockPermissionDenied": (
         [on("fairlock_request_errors_total", "0+60x90", 'code="denied"')],
         [on("fairlock_request_errors_total", "0+60x90", 'code="busy"')],
     ),
 }
 
 
-def test_every_rule_fires_when_it_should_and_is_silent_when_it_should(tmp_path):
+def test_alerts_fire(tmp_path):
     assert set(CASES) == {rule["alert"] for group in groups() for rule in group["rules"]}
     tests = []
     for alert, cases in CASES.items():
@@ -177,10 +176,10 @@ def test_every_rule_fires_when_it_should_and_is_silent_when_it_should(tmp_path):
             )
     file = tmp_path / "rules.yaml"
     file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "evaluation_interval": "30s", "tests": tests}))
-    done = run(need("promtool"), "test", "rules", file)
+    done = run(require("promtool"), "test", "rules", file)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_prometheus_takes_them():
-    done = run(need("promtool"), "check", "rules", RULES)
+def test_promtool_check():
+    done = run(require("promtool"), "check", "rules", RULES)
     assert done.returncode == 0, done.stdout + done.stderr

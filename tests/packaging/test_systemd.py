@@ -1,4 +1,4 @@
-"""The unit: right, as closed as it can be, and wide enough for the real server."""
+"""Validate the systemd unit and check its sandbox against the real server."""
 
 import os
 import re
@@ -6,14 +6,14 @@ import signal
 import socket
 
 import pytest
-from conftest import BINARY, PACKAGING, loopback, need, run, skip, succeed
+from conftest import BINARY, PACKAGING, loopback, require, run, skip, succeed
 
 UNIT = PACKAGING / "systemd/fairlock.service"
 SECRET = PACKAGING / "systemd/secret.conf"
 
 
 def settings(path):
-    """The assignments of a unit, in order."""
+    """Return a unit's assignments in order."""
     return re.findall(r"^(\w+)=(.*)$", path.read_text(), re.M)
 
 
@@ -23,46 +23,46 @@ def value(name, path=UNIT):
 
 @pytest.fixture
 def installed(tmp_path):
-    """The unit as it is once the binary is where it says."""
-    folder = tmp_path / "units"
-    (folder / "fairlock.service.d").mkdir(parents=True)
+    """A copy of the unit that points to the binary under test."""
+    directory = tmp_path / "units"
+    (directory / "fairlock.service.d").mkdir(parents=True)
     program = value("ExecStart").split()[0]
-    (folder / "fairlock.service").write_text(UNIT.read_text().replace(program, str(BINARY)))
-    (folder / "fairlock.service.d/secret.conf").write_text(SECRET.read_text())
-    return folder / "fairlock.service"
+    (directory / "fairlock.service").write_text(UNIT.read_text().replace(program, str(BINARY)))
+    (directory / "fairlock.service.d/secret.conf").write_text(SECRET.read_text())
+    return directory / "fairlock.service"
 
 
-def test_systemd_reads_the_unit_without_a_word(installed):
-    need("systemd-analyze")
+def test_unit_verifies(installed):
+    require("systemd-analyze")
     done = run(
         "systemd-analyze", "verify", "--man=no", installed, env={"SYSTEMD_UNIT_PATH": f"{installed.parent}:"}
     )
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
     broken = installed.parent / "broken.service"
     broken.write_text(installed.read_text().replace("RestartSec=3", "RestartSec=soon"))
-    assert run("systemd-analyze", "verify", "--man=no", broken).stderr, "systemd notices what is wrong"
+    assert run("systemd-analyze", "verify", "--man=no", broken).stderr, "an invalid unit is reported"
 
 
-def test_the_service_is_exposed_no_more_than_a_server_has_to_be(installed):
-    need("systemd-analyze")
-    # In tenths; without any of the unit's doors it would be 9.2.
+def test_security_score(installed):
+    require("systemd-analyze")
+    # The threshold is in tenths: an exposure score of at most 1.2.
     succeed("systemd-analyze", "security", "--offline=true", "--threshold=12", "--no-pager", installed)
 
 
-def test_the_user_of_the_unit_is_made():
+def test_sysusers_creates_user():
     if not run("systemd-sysusers", "--version").stdout:
-        skip("there is no systemd-sysusers")
+        skip("systemd-sysusers not found")
     made = run("systemd-sysusers", "--dry-run", PACKAGING / "systemd/sysusers.conf")
     assert made.returncode == 0 and value("User") in made.stdout + made.stderr
 
 
-def started_as_the_unit_says(tmp_path, start, program):
-    """The server with the arguments and the environment of the unit and of the drop-in for the secret."""
+def start_like_unit(tmp_path, start, program):
+    """Start the server with the arguments and environment of the unit and its drop-in."""
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc/secret").write_text("open sesame\n")
     sample = PACKAGING.parent / "fairlock.sample.toml"
     (tmp_path / "etc/fairlock.toml").write_text(sample.read_text())
-    places = {"%S": str(tmp_path), "%d": str(tmp_path / "etc"), "/etc/fairlock/": f"{tmp_path}/etc/"}
+    substitutions = {"%S": str(tmp_path), "%d": str(tmp_path / "etc"), "/etc/fairlock/": f"{tmp_path}/etc/"}
     # As systemd does for a unit with a StateDirectory.
     env = {"STATE_DIRECTORY": f"{tmp_path}/{value('StateDirectory')}"}
     for path in [UNIT, SECRET]:
@@ -71,7 +71,7 @@ def started_as_the_unit_says(tmp_path, start, program):
                 key, _, text = text.partition("=")
                 env[key] = text
     arguments = value("ExecStart").split()[1:]
-    for shown, real in places.items():
+    for shown, real in substitutions.items():
         env = {key: text.replace(shown, real) for key, text in env.items()}
         arguments = [word.replace(shown, real) for word in arguments]
     env["FAIRLOCK_LISTEN"] = f"{loopback()}:7420"
@@ -83,15 +83,15 @@ def started_as_the_unit_says(tmp_path, start, program):
     return start(arguments, env, program=program), env, notify
 
 
-def test_the_unit_starts_the_server_and_is_told_how_far_it_is(tmp_path, start):
-    node, env, notify = started_as_the_unit_says(tmp_path, start, [BINARY])
+def test_start_reload_stop(tmp_path, start):
+    node, env, notify = start_like_unit(tmp_path, start, [BINARY])
     assert value("Type") == "notify"
     assert notify.recv(100) == b"READY=1"
-    node.wait_until_it_listens()
+    node.wait_until_listening()
     client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"]}
-    assert run(BINARY, "status", env=client).returncode != 0, "without the secret nobody is answered"
+    assert run(BINARY, "status", env=client).returncode != 0, "the secret is required"
     succeed(BINARY, "status", env=client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]})
-    assert (tmp_path / "fairlock/term").exists(), "the state folder is where the data goes"
+    assert (tmp_path / "fairlock/term").exists(), "data is in the state directory"
     node.process.send_signal(getattr(signal, "SIG" + re.search(r"-(\w+)", value("ExecReload"))[1]))
     succeed(BINARY, "status", env=client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]})
     node.process.send_signal(signal.SIGTERM)
@@ -99,26 +99,26 @@ def test_the_unit_starts_the_server_and_is_told_how_far_it_is(tmp_path, start):
     assert node.process.wait(30) == 0
 
 
-def test_the_settings_file_has_the_last_word():
-    """What the unit says in its environment would beat what operators are told to edit."""
+def test_unit_sets_no_environment():
+    """Environment variables would override the configuration file."""
     assert not [text for name, text in settings(UNIT) if name == "Environment"]
 
 
-def test_what_may_be_there_later_is_tried_again_for_ever():
+def test_restarts_after_transient_errors():
     assert value("StartLimitIntervalSec") == "0"
     done = run(BINARY, "serve", "--ephemeral", "--listen", "no-such-host.invalid:7420")
-    assert done.returncode == 1 and "no-such-host.invalid" in done.stderr, "a name that is not known yet"
+    assert done.returncode == 1 and "no-such-host.invalid" in done.stderr
     assert value("Restart") == "on-failure"
 
 
-def test_wrong_settings_end_the_service_for_good(tmp_path):
+def test_no_restart_after_configuration_error(tmp_path):
     wrong = tmp_path / "wrong.toml"
     wrong.write_text("lisen = 1\n")
     assert run(BINARY, "serve", "--config", wrong).returncode == int(value("RestartPreventExitStatus"))
 
 
 def allowed_calls():
-    """The system calls that the unit's filters leave."""
+    """Return the system calls that the unit's filters allow."""
     allowed = set()
     for name, text in settings(UNIT):
         if name != "SystemCallFilter":
@@ -127,7 +127,7 @@ def allowed_calls():
         for group in text.removeprefix("~").split():
             calls |= expand(group)
         allowed = allowed - calls if text.startswith("~") else allowed | calls
-    # What `ExecStart` itself needs is allowed whatever a filter says.
+    # systemd always allows these.
     return allowed | {"execve", "exit", "exit_group", "getrlimit", "rt_sigreturn"}
 
 
@@ -142,13 +142,13 @@ def expand(group):
     return calls
 
 
-def test_the_filter_lets_through_all_that_the_server_calls(tmp_path, start):
-    need("systemd-analyze")
+def test_syscall_filter_allows_server(tmp_path, start):
+    require("systemd-analyze")
     trace = tmp_path / "trace"
-    program = [need("strace"), "-f", "-qq", "-o", trace, BINARY]
+    program = [require("strace"), "-f", "-qq", "-o", trace, BINARY]
     if run(*program[:-1], "true").returncode != 0:
-        skip("strace may not trace here")
-    node, env, notify = started_as_the_unit_says(tmp_path, start, program)
+        skip("ptrace is not permitted")
+    node, env, notify = start_like_unit(tmp_path, start, program)
     assert notify.recv(100) == b"READY=1"
     client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"], "FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]}
     succeed(BINARY, "run", "k", "--", "true", env=client)

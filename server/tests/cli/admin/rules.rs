@@ -98,7 +98,8 @@ fn all_limits_are_documented() {
         .filter(|series| series.starts_with("fairlock_limits_reached_total{"));
     let mut count = 0;
     for series in limits {
-        assert!(operations.contains(&format!("`{series}`")), "{series}");
+        let limit = series.split('"').nth(1).expect("a label value");
+        assert!(operations.contains(&format!("\n| `{limit}` |")), "{series}");
         count += 1;
     }
     assert_eq!(count, fairlock::node::Limit::ALL.len());
