@@ -335,11 +335,11 @@ impl std::error::Error for Error {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::Code;
+    use crate::protocol::ErrorCode;
 
     #[test]
     fn every_wire_code_stands_in_exactly_one_row() {
-        for code in Code::ALL {
+        for code in ErrorCode::ALL {
             let rows = ERRORS
                 .iter()
                 .filter(|row| row.wire.contains(&code.as_str()))

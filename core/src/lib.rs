@@ -25,7 +25,6 @@ mod error;
 mod fence;
 #[cfg(any(feature = "client", feature = "server"))]
 mod mutation;
-pub mod protocol;
 #[cfg(any(feature = "server", feature = "tls"))]
 mod stamps;
 pub mod tls;
@@ -42,6 +41,7 @@ pub use client::{
     wait_for_background_thread,
 };
 pub use error::{ERRORS, Error, ErrorKind, ErrorRow, InvalidDuration, LostReason};
+pub use fairlock_protocol as protocol;
 pub use fence::Fence;
 pub use protocol::{Role, Token};
 

@@ -3,7 +3,7 @@
 //! alone.
 #![cfg(feature = "server")]
 
-#[path = "../../fuzz/bodies/engine.rs"]
+#[path = "../../tests/fuzz/bodies/engine.rs"]
 mod body;
 
 const STEPS: usize = 1_000_000;

@@ -4,17 +4,17 @@
 use std::path::Path;
 
 #[cfg(feature = "server")]
-#[path = "../../fuzz/bodies/engine.rs"]
+#[path = "../../tests/fuzz/bodies/engine.rs"]
 mod engine;
 #[cfg(feature = "server")]
-#[path = "../../fuzz/bodies/journal.rs"]
+#[path = "../../tests/fuzz/bodies/journal.rs"]
 mod journal;
-#[path = "../../fuzz/bodies/line.rs"]
+#[path = "../../tests/fuzz/bodies/line.rs"]
 mod line;
 
 fn replay(target: &str, check: fn(&[u8])) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../fuzz/seeds")
+        .join("../tests/fuzz/seeds")
         .join(target);
     let mut count = 0;
     for entry in std::fs::read_dir(&folder).expect("the kept inputs are part of the sources") {
@@ -50,7 +50,7 @@ fn the_reader_of_journals_holds_over_the_kept_inputs() {
 #[cfg(feature = "server")]
 #[test]
 fn a_journal_that_is_cut_or_altered_is_refused_or_believed_up_to_there() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/seeds/journal/whole");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds/journal/whole");
     let whole = std::fs::read(path).expect("the kept inputs are part of the sources");
     assert_eq!(journal::check_file(&whole), Some(whole.len() as u64));
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;

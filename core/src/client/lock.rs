@@ -77,7 +77,7 @@ impl Lock {
     pub fn key(&self) -> &[u8] {
         match &self.inner.decoded {
             Some(key) => key,
-            None => self.inner.key.spelling(),
+            None => self.inner.key.encoded(),
         }
     }
 

@@ -10,7 +10,7 @@
 
 use super::frame::VERSION;
 use super::members::{Members, MembersError};
-use crate::protocol::{Code, SecretRef};
+use crate::protocol::{ErrorCode, SecretRef};
 
 /// Who opens a link, and what it believes the cluster to be.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,12 +62,12 @@ pub enum GreetingError {
 impl GreetingError {
     /// The code of the reply.
     #[must_use]
-    pub fn code(&self) -> Code {
+    pub fn code(&self) -> ErrorCode {
         match self {
-            GreetingError::Version(_) => Code::Version,
+            GreetingError::Version(_) => ErrorCode::Version,
             GreetingError::Syntax(_)
             | GreetingError::List { .. }
-            | GreetingError::Contradiction { .. } => Code::Syntax,
+            | GreetingError::Contradiction { .. } => ErrorCode::Syntax,
         }
     }
 }
@@ -89,7 +89,7 @@ impl<'a> Greeting<'a> {
         .into_bytes();
         if let Some(secret) = self.secret {
             line.extend_from_slice(b" secret=");
-            line.extend_from_slice(secret.spelling());
+            line.extend_from_slice(secret.encoded());
         }
         line.push(b'\n');
         line
@@ -212,42 +212,42 @@ mod tests {
     fn what_cannot_be_taken_says_why() {
         let same = Members::new(["a:1", "b:2"], "a:1").expect("a list");
         for (line, code, text) in [
-            ("J 2 whatever=x", Code::Version, "version 2"),
-            ("J", Code::Version, "unsupported peer protocol"),
-            ("J 1 node=b:2", Code::Syntax, "list= is missing"),
+            ("J 2 whatever=x", ErrorCode::Version, "version 2"),
+            ("J", ErrorCode::Version, "unsupported peer protocol"),
+            ("J 1 node=b:2", ErrorCode::Syntax, "list= is missing"),
             (
                 "J 1 node=b:2 list=a:1,b:2",
-                Code::Syntax,
+                ErrorCode::Syntax,
                 "public= is missing",
             ),
             (
                 "J 1 node=b:2 list=a:1,b:2 public=",
-                Code::Syntax,
+                ErrorCode::Syntax,
                 "public= is not an address",
             ),
             (
                 "J 1 node=b:2 list=a:1,b:2 public=b:2 secret=",
-                Code::Syntax,
+                ErrorCode::Syntax,
                 "invalid secret=",
             ),
             (
                 "J 1 node=b:2 list=a:1,b:2 public=b:2 secret=s more",
-                Code::Syntax,
+                ErrorCode::Syntax,
                 "unexpected field",
             ),
             (
                 "J 1 node=b:2 list=b:2,a:1 public=b:2",
-                Code::Syntax,
+                ErrorCode::Syntax,
                 "a:1,b:2 here, b:2,a:1 on b:2",
             ),
             (
                 "J 1 node=a:1 list=a:1,b:2 public=b:2",
-                Code::Syntax,
+                ErrorCode::Syntax,
                 "incompatible peer lists",
             ),
             (
                 "J 1 node=x:9 list=a:1,b:2 public=b:2",
-                Code::Syntax,
+                ErrorCode::Syntax,
                 "node x:9 is not in the peer list",
             ),
         ] {

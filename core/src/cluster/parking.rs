@@ -124,7 +124,7 @@ impl Parking {
             } => now.after(*wait).min(most),
             Request::Acquire { .. }
             | Request::Release { .. }
-            | Request::Keep { .. }
+            | Request::Renew { .. }
             | Request::Cancel { .. }
             | Request::Inspect { .. }
             | Request::Waiters { .. }

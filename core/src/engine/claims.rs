@@ -308,7 +308,7 @@ impl Engine {
         let Some(key) = self.unserved.pop_front() else {
             return;
         };
-        let hash = self.hashes.key(key.spelling());
+        let hash = self.hashes.key(key.encoded());
         if let Some(lock) = self.find_lock(hash, key.as_ref()) {
             self.serve_next(now, lock);
         }

@@ -33,7 +33,7 @@ impl Owner {
     pub fn new(client: Option<ClientId>, name: NameRef<'_>, address: &str) -> Owner {
         Owner {
             client,
-            name: name.spelling().into(),
+            name: name.encoded().into(),
             address: address.into(),
         }
     }

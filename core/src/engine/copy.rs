@@ -316,7 +316,7 @@ impl Engine {
         if self.claims.get(claim.0).is_some() || claim.0 > self.settings.highest_claim() {
             return Err(Diverged);
         }
-        let hash = self.hashes.key(key.spelling());
+        let hash = self.hashes.key(key.encoded());
         let lock = match self.find_lock(hash, key.as_ref()) {
             Some(lock) => lock,
             None => self.add_lock(key.as_ref(), hash),

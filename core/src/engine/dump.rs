@@ -128,7 +128,7 @@ impl Engine {
     }
 
     fn forget_key(&mut self, key: &Key) {
-        let hash = self.hashes.key(key.spelling());
+        let hash = self.hashes.key(key.encoded());
         while let Some(lock) = self.find_lock(hash, key.as_ref()) {
             let claim = self.holders(lock).chain(self.queued(lock)).next();
             // A lock that is in the table has a claim.

@@ -51,7 +51,7 @@ impl Engine {
 
     fn check_shape(&self, number: u32) {
         let lock = &self.locks[number];
-        let hash = self.hashes.key(lock.key.spelling());
+        let hash = self.hashes.key(lock.key.encoded());
         assert_eq!(self.find_lock(hash, lock.key.as_ref()), Some(number));
         let holders = self.holders(number).count();
         assert!(

@@ -11,9 +11,9 @@ use crate::protocol::{ClientId, KeyRef, Token};
 impl Engine {
     #[inline(always)]
     pub(super) fn find_lock(&self, hash: u64, key: KeyRef<'_>) -> Option<u32> {
-        let spelling = key.spelling();
+        let spelling = key.encoded();
         self.keys
-            .find(hash, |lock| self.locks[lock].key.spelling() == spelling)
+            .find(hash, |lock| self.locks[lock].key.encoded() == spelling)
     }
 
     /// The claim that holds `key`, which has this hash, with `token`.
@@ -82,14 +82,14 @@ impl Engine {
         });
         let (locks, hashes) = (&self.locks, &self.hashes);
         self.keys
-            .insert(hash, lock, |lock| hashes.key(locks[lock].key.spelling()));
+            .insert(hash, lock, |lock| hashes.key(locks[lock].key.encoded()));
         lock
     }
 
     /// `hash` is that of the key, where the caller knows it.
     pub(super) fn remove_lock(&mut self, lock: u32, hash: Option<u64>) {
         let (locks, hashes) = (&self.locks, &self.hashes);
-        let hash_of = |lock: u32| hashes.key(locks[lock].key.spelling());
+        let hash_of = |lock: u32| hashes.key(locks[lock].key.encoded());
         let hash = hash.unwrap_or_else(|| hash_of(lock));
         self.keys.remove(hash, lock, hash_of);
         self.locks.discard(lock);

@@ -38,9 +38,9 @@ pub(super) struct Claim {
     tagged: bool,
 }
 
-// These two and the table make a held key 120 bytes at most.
+// These two and the table make a held key 128 bytes at most.
 const _: () = assert!(size_of::<Option<Claim>>() == 72);
-const _: () = assert!(size_of::<Option<Lock>>() == 32);
+const _: () = assert!(size_of::<Lock>() <= 40);
 
 /// Where a claim stands in the list of holders, or of waiters, of its lock.
 #[derive(Clone, Copy)]

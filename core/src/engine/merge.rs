@@ -159,7 +159,7 @@ impl Engine {
     }
 
     fn lock_for(&mut self, key: &Key) -> u32 {
-        let hash = self.hashes.key(key.spelling());
+        let hash = self.hashes.key(key.encoded());
         self.find_lock(hash, key.as_ref())
             .unwrap_or_else(|| self.add_lock(key.as_ref(), hash))
     }

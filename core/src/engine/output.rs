@@ -3,7 +3,7 @@
 
 use super::connections::{ConnectionId, Owner};
 use super::time::Time;
-use crate::protocol::{ClientId, Code, Key, KeyRef, Millis, Tag, Token};
+use crate::protocol::{ClientId, ErrorCode, Key, KeyRef, Millis, Tag, Token};
 use std::sync::Arc;
 
 /// Names a request inside the engine, from its receipt until it waits and holds no longer. Numbers
@@ -57,15 +57,15 @@ pub enum Refusal {
 impl Refusal {
     /// The code of the `E` that answers.
     #[must_use]
-    pub const fn code(self) -> Code {
+    pub const fn code(self) -> ErrorCode {
         match self {
             Refusal::Keys
             | Refusal::WaitersOfKey
             | Refusal::Waiters
-            | Refusal::WaitingOfConnection => Code::Busy,
-            Refusal::TokensUsedUp => Code::Internal,
-            Refusal::Leaving => Code::Unavailable,
-            Refusal::Denied => Code::Denied,
+            | Refusal::WaitingOfConnection => ErrorCode::Busy,
+            Refusal::TokensUsedUp => ErrorCode::Internal,
+            Refusal::Leaving => ErrorCode::Unavailable,
+            Refusal::Denied => ErrorCode::Denied,
         }
     }
 

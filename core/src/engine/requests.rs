@@ -40,7 +40,7 @@ impl Engine {
         speaker.spoke = true;
         let client = speaker.client;
         self.wheel.catch_up(now);
-        let hash = self.hashes.key(key.spelling());
+        let hash = self.hashes.key(key.encoded());
         let request = Acquire {
             now,
             connection: connection.index,
@@ -71,7 +71,7 @@ impl Engine {
 
     /// Handles `R`: whether the token held the key. Anybody who knows the token may release.
     pub fn release(&mut self, now: Time, key: KeyRef<'_>, token: Token) -> bool {
-        let hash = self.hashes.key(key.spelling());
+        let hash = self.hashes.key(key.encoded());
         // Most locks are held by one and wanted by nobody else: those go in one step, with their only look-up.
         match self.take_lock_if_alone(hash, key, token) {
             None => false,
@@ -94,7 +94,7 @@ impl Engine {
     fn take_lock_if_alone(&mut self, hash: u64, key: KeyRef<'_>, token: Token) -> Option<Found> {
         let (locks, claims) = (&self.locks, &self.claims);
         let forgets = !self.settings.mutation.is(Mutation::KeepIdleKeys);
-        let is_it = |lock: u32| locks[lock].key.spelling() == key.spelling();
+        let is_it = |lock: u32| locks[lock].key.encoded() == key.encoded();
         let is_alone = |lock: u32| {
             let lock = &locks[lock];
             let holder = claims.get(lock.holders);
@@ -102,7 +102,7 @@ impl Engine {
                 holder.is_some_and(|claim| claim.next == NIL && claim.token() == Some(token));
             holds && lock.queue == NIL && forgets
         };
-        let hash_of = |lock: u32| self.hashes.key(locks[lock].key.spelling());
+        let hash_of = |lock: u32| self.hashes.key(locks[lock].key.encoded());
         self.keys.take_if(hash, is_it, is_alone, hash_of)
     }
 
@@ -121,7 +121,7 @@ impl Engine {
     /// Handles `K`: whether the token holds the key. Its lease ends `lease` from now, or when it would
     /// have ended anyway if that is later.
     pub fn keep(&mut self, now: Time, key: KeyRef<'_>, token: Token, lease: Millis) -> bool {
-        let hash = self.hashes.key(key.spelling());
+        let hash = self.hashes.key(key.encoded());
         let Some(claim) = self.find_grant(hash, key, token) else {
             return false;
         };
@@ -183,7 +183,7 @@ impl Engine {
         }) else {
             return false;
         };
-        let hash = self.hashes.key(key.spelling());
+        let hash = self.hashes.key(key.encoded());
         let lock = self.find_lock(hash, key);
         let Some(claim) = self.find_claim(lock, client, tag.number) else {
             self.remember(now, client, tag.number, tag.attempt);

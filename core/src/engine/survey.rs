@@ -149,7 +149,7 @@ impl Engine {
             if shown.len() == at_most || shown.contains(token) {
                 continue;
             }
-            let hash = self.hashes.key(key.spelling());
+            let hash = self.hashes.key(key.encoded());
             if let Some(claim) = self.find_grant(hash, key.as_ref(), *token) {
                 row(self.row_of(now, claim, *token));
                 shown.push(*token);

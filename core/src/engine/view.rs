@@ -87,7 +87,7 @@ impl ListCursor {
     #[must_use]
     pub fn new(prefix: Prefix<'_>, after: Option<KeyRef<'_>>) -> ListCursor {
         ListCursor {
-            prefix: prefix.spelling().into(),
+            prefix: prefix.encoded().into(),
             after: after.map(KeyRef::to_key),
             shard: 0,
             found: Vec::new(),
@@ -115,7 +115,7 @@ impl Engine {
     /// Handles `I`.
     #[must_use]
     pub fn inspect(&self, now: Time, key: KeyRef<'_>) -> Inspection<'_> {
-        let Some(lock) = self.find_lock(self.hashes.key(key.spelling()), key) else {
+        let Some(lock) = self.find_lock(self.hashes.key(key.encoded()), key) else {
             return Inspection::Free { waiters: 0 };
         };
         match self.row(now, lock) {
@@ -129,7 +129,7 @@ impl Engine {
     /// Whose grant this is, as seen from a connection.
     #[must_use]
     pub fn whose(&self, connection: ConnectionId, key: KeyRef<'_>, token: Token) -> Whose {
-        let Some(claim) = self.find_grant(self.hashes.key(key.spelling()), key, token) else {
+        let Some(claim) = self.find_grant(self.hashes.key(key.encoded()), key, token) else {
             return Whose::Nobodys;
         };
         let Some(speaker) = self.speaker_ref(connection) else {
@@ -151,7 +151,7 @@ impl Engine {
         key: KeyRef<'_>,
         behind: Option<QueuePlace>,
     ) -> impl Iterator<Item = WaiterRow<'a>> + use<'a> {
-        let lock = self.find_lock(self.hashes.key(key.spelling()), key);
+        let lock = self.find_lock(self.hashes.key(key.encoded()), key);
         let first = lock.map_or(NIL, |lock| self.first_behind(lock, behind));
         let position = behind.map_or(1, |place| place.position + 1);
         let queue = (position..).zip(self.follow(first));
@@ -173,7 +173,7 @@ impl Engine {
     /// How many wait for a key.
     #[must_use]
     pub fn queue_length(&self, key: KeyRef<'_>) -> u64 {
-        let lock = self.find_lock(self.hashes.key(key.spelling()), key);
+        let lock = self.find_lock(self.hashes.key(key.encoded()), key);
         lock.map_or(0, |lock| self.queue_length_of(lock))
     }
 
@@ -192,7 +192,7 @@ impl Engine {
         loop {
             while let Some(key) = cursor.found.pop_if(|_| rows < at_most) {
                 // It may have been released since it was found.
-                let hash = self.hashes.key(key.spelling());
+                let hash = self.hashes.key(key.encoded());
                 let lock = self.find_lock(hash, key.as_ref());
                 if let Some(held) = lock.and_then(|lock| self.row(now, lock)) {
                     row(held);
@@ -245,7 +245,7 @@ impl Engine {
     /// Finds the keys of the cursor's shard in their order. Returns how many keys the shard has.
     fn look_into_next_shard(&self, cursor: &mut ListCursor) -> usize {
         if let Some(after) = &cursor.after {
-            let first = self.keys.shard_of(self.hashes.key(after.spelling()));
+            let first = self.keys.shard_of(self.hashes.key(after.encoded()));
             if cursor.shard < first {
                 cursor.shard = first;
             } else if cursor.shard > first {
@@ -258,7 +258,7 @@ impl Engine {
             seen += 1;
             let key = &self.locks[lock].key;
             let behind = cursor.after.as_ref().is_none_or(|after| key > after);
-            if behind && key.spelling().starts_with(&cursor.prefix) {
+            if behind && key.encoded().starts_with(&cursor.prefix) {
                 cursor.found.push(key.clone());
             }
         }

@@ -9,7 +9,7 @@ use super::state::{Node, Shared, now};
 use super::stream::Stream;
 use super::tls;
 use crate::engine::Time;
-use crate::protocol::{Code, Reply, Split, limits, split};
+use crate::protocol::{ErrorCode, Reply, limits, split_line};
 use crate::tls::Acceptor;
 use std::future::poll_fn;
 use std::io;
@@ -110,7 +110,7 @@ fn turn_away(
     let node = node.clone();
     tokio::spawn(async move {
         let mut stream = None;
-        let mut why = (Code::Busy, format!("max_connections reached: {most}"));
+        let mut why = (ErrorCode::Busy, format!("max_connections reached: {most}"));
         if let Some(entry) = entry {
             let begin = tokio::select! {
                 begin = async {
@@ -181,19 +181,23 @@ async fn first_line(stream: &mut Stream) -> Option<Vec<u8>> {
 }
 
 /// Whether this begins with the line that opens a link, and if so whether the link may be opened.
-fn link_of(node: &Shared, address: SocketAddr, begin: &[u8]) -> Option<Result<(), (Code, String)>> {
-    match split(begin) {
-        Split::Line { line, .. } if crate::cluster::opens_link(line) => {
+fn link_of(
+    node: &Shared,
+    address: SocketAddr,
+    begin: &[u8],
+) -> Option<Result<(), (ErrorCode, String)>> {
+    match split_line(begin) {
+        Ok(Some((line, _))) if crate::cluster::opens_link(line) => {
             Some(node.lock().check_link(address, line))
         }
         _ => None,
     }
 }
 
-async fn say_why(node: &Shared, stream: Stream, code: Code, text: &str) {
+async fn say_why(node: &Shared, stream: Stream, code: ErrorCode, text: &str) {
     let mut line = Vec::new();
-    Reply::Refused {
-        operation: None,
+    Reply::Error {
+        opcode: None,
         key: b"-",
         code: code.as_str(),
         tag: None,

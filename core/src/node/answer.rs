@@ -9,7 +9,7 @@ use super::users::Admission;
 use crate::cluster::Event;
 use crate::engine::{Answer, ConnectionId, Grant, Inspection, Refusal, Time};
 use crate::protocol::{
-    AddressList, Code, Hello, HelloReply, KeyRef, Millis, Operation, Reply, Request, Role,
+    AddressList, ErrorCode, Hello, HelloReply, KeyRef, Millis, Opcode, Reply, Request, Role,
     StatusReply, Tag, Wait,
 };
 
@@ -49,14 +49,14 @@ impl Node {
                 };
                 self.answer_hello(now, id, &hello, admission)
             }
-            Err(refusal) if refusal.code == Code::Version => self.handle_line(now, id, line),
+            Err(refusal) if refusal.code == ErrorCode::Version => self.handle_line(now, id, line),
             _ if self.asks_who_speaks() => {
                 let (operation, key, tag) = match &request {
                     Ok(request) => subject(request),
-                    Err(refusal) => (Operation::of_letter(refusal.op), refusal.key, refusal.tag),
+                    Err(refusal) => (refusal.opcode, refusal.key, refusal.tag),
                 };
                 let text = "authentication required: send a hello with auth= first";
-                self.refuse_admission(operation, key, tag, Code::Auth, text)
+                self.refuse_admission(operation, key, tag, ErrorCode::Auth, text)
             }
             _ => self.handle_line(now, id, line),
         };
@@ -88,7 +88,7 @@ impl Node {
             Ok(request) => request,
             Err(refusal) => {
                 self.answer(&Reply::from(refusal));
-                return if refusal.code.closes() {
+                return if refusal.code.is_fatal() {
                     Flow::Close
                 } else {
                     Flow::On
@@ -138,7 +138,7 @@ impl Node {
     fn handle_rarer(&mut self, now: Time, id: ConnectionId, request: Request<'_>) -> Flow {
         match request {
             Request::Acquire { .. } | Request::Release { .. } => unreachable!("these are not rare"),
-            Request::Keep {
+            Request::Renew {
                 key,
                 token,
                 lease,
@@ -147,9 +147,9 @@ impl Node {
                 if self.is_lease_allowed(lease) {
                     let ok = self.engine.keep(now, key, token, lease);
                     self.deliver();
-                    self.answer(&Reply::Kept { key, ok, tag });
+                    self.answer(&Reply::Renewed { key, ok, tag });
                 } else {
-                    self.refuse_lease(Operation::Keep, key, tag);
+                    self.refuse_lease(Opcode::Renew, key, tag);
                 }
             }
             Request::Cancel { key, tag } => {
@@ -188,10 +188,10 @@ impl Node {
             }
             Request::Hello(_) => {
                 let text = "hello is only allowed as the first request";
-                self.answer(&Reply::refused(
-                    Operation::Hello,
+                self.answer(&Reply::error(
+                    Opcode::Hello,
                     b"-",
-                    Code::Syntax,
+                    ErrorCode::Syntax,
                     None,
                     text,
                 ));
@@ -206,7 +206,7 @@ impl Node {
     #[inline(always)]
     pub(crate) fn answer(&mut self, reply: &Reply<'_>) {
         self.counters.note(reply);
-        reply.encode_with(&mut self.spelled, &mut self.replies);
+        reply.encode(&mut self.replies);
     }
 
     #[inline(always)]
@@ -220,11 +220,11 @@ impl Node {
         tag: Option<Tag>,
     ) {
         if !self.is_lease_allowed(lease) {
-            return self.refuse_lease(Operation::Acquire, key, tag);
+            return self.refuse_lease(Opcode::Acquire, key, tag);
         }
         if self.role == Role::Leaving {
             let (code, text) = (Refusal::Leaving.code(), Refusal::Leaving.text());
-            let reply = Reply::refused(Operation::Acquire, key.spelling(), code, tag, text);
+            let reply = Reply::error(Opcode::Acquire, key.encoded(), code, tag, text);
             return self.answer(&reply);
         }
         let answer = self.engine.acquire(now, id, key, lease, wait, tag);
@@ -242,15 +242,15 @@ impl Node {
             Answer::Refused(refusal) => {
                 self.counters.refused(refusal);
                 let (code, text) = (refusal.code(), refusal.text());
-                Reply::refused(Operation::Acquire, key.spelling(), code, tag, text)
+                Reply::error(Opcode::Acquire, key.encoded(), code, tag, text)
             }
         };
         self.answer(&reply);
     }
 
-    fn refuse_lease(&mut self, operation: Operation, key: KeyRef<'_>, tag: Option<Tag>) {
+    fn refuse_lease(&mut self, operation: Opcode, key: KeyRef<'_>, tag: Option<Tag>) {
         let text = &self.lease_text;
-        let reply = Reply::refused(operation, key.spelling(), Code::Lease, tag, text);
+        let reply = Reply::error(operation, key.encoded(), ErrorCode::Lease, tag, text);
         self.counters.note(&reply);
         reply.encode(&mut self.replies);
     }
@@ -278,29 +278,29 @@ impl Node {
                 return self.hello(now, id, hello);
             }
             Admission::Later => return Flow::Later,
-            Admission::Refused => (Code::Auth, "wrong or missing secret"),
+            Admission::Refused => (ErrorCode::Auth, "wrong or missing secret"),
             Admission::Busy => {
                 let text = "too many pending authentications, retry later";
-                (Code::Busy, text)
+                (ErrorCode::Busy, text)
             }
         };
-        self.refuse_admission(Some(Operation::Hello), b"-", None, code, text)
+        self.refuse_admission(Some(Opcode::Hello), b"-", None, code, text)
     }
 
     fn refuse_admission(
         &mut self,
-        operation: Option<Operation>,
+        operation: Option<Opcode>,
         key: &[u8],
         tag: Option<Tag>,
-        code: Code,
+        code: ErrorCode,
         text: &str,
     ) -> Flow {
         match code {
-            Code::Busy => self.counters.reached(Limit::SecretChecks),
+            ErrorCode::Busy => self.counters.reached(Limit::SecretChecks),
             _ => self.counters.not_admitted += 1,
         }
-        self.answer(&Reply::Refused {
-            operation,
+        self.answer(&Reply::Error {
+            opcode: operation,
             key,
             code: code.as_str(),
             tag,
@@ -403,18 +403,18 @@ impl Node {
 }
 
 /// What a refusal of a request names.
-pub(crate) fn subject<'a>(request: &Request<'a>) -> (Option<Operation>, &'a [u8], Option<Tag>) {
+pub(crate) fn subject<'a>(request: &Request<'a>) -> (Option<Opcode>, &'a [u8], Option<Tag>) {
     let (operation, key, tag) = match *request {
-        Request::Acquire { key, tag, .. } => (Operation::Acquire, key.spelling(), tag),
-        Request::Release { key, tag, .. } => (Operation::Release, key.spelling(), tag),
-        Request::Keep { key, tag, .. } => (Operation::Keep, key.spelling(), tag),
-        Request::Cancel { key, tag } => (Operation::Cancel, key.spelling(), Some(tag)),
-        Request::Inspect { key, tag } => (Operation::Inspect, key.spelling(), tag),
-        Request::Waiters { key, tag, .. } => (Operation::Waiters, key.spelling(), tag),
-        Request::List { prefix, tag, .. } => (Operation::List, prefix.field(), tag),
-        Request::Hello(_) => (Operation::Hello, &b"-"[..], None),
-        Request::Ping { tag } => (Operation::Ping, &b"-"[..], tag),
-        Request::Status => (Operation::Status, &b"-"[..], None),
+        Request::Acquire { key, tag, .. } => (Opcode::Acquire, key.encoded(), tag),
+        Request::Release { key, tag, .. } => (Opcode::Release, key.encoded(), tag),
+        Request::Renew { key, tag, .. } => (Opcode::Renew, key.encoded(), tag),
+        Request::Cancel { key, tag } => (Opcode::Cancel, key.encoded(), Some(tag)),
+        Request::Inspect { key, tag } => (Opcode::Inspect, key.encoded(), tag),
+        Request::Waiters { key, tag, .. } => (Opcode::Waiters, key.encoded(), tag),
+        Request::List { prefix, tag, .. } => (Opcode::List, prefix.field(), tag),
+        Request::Hello(_) => (Opcode::Hello, &b"-"[..], None),
+        Request::Ping { tag } => (Opcode::Ping, &b"-"[..], tag),
+        Request::Status => (Opcode::Status, &b"-"[..], None),
     };
     (Some(operation), key, tag)
 }

@@ -4,7 +4,7 @@
 //! limit is a [`Limit`]; a reply counts itself when it is given.
 
 use crate::engine::{Histogram, Refusal};
-use crate::protocol::{Code, Operation, Reply};
+use crate::protocol::{ErrorCode, Opcode, Reply};
 
 /// Counts up from the start of the node.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +37,7 @@ pub struct Counters {
     pub hand_over: Histogram,
     /// By operation, the last row for lines without one, and by outcome.
     answers: [[u64; Outcome::ALL.len()]; OPERATIONS.len() + 1],
-    by_code: [u64; Code::ALL.len()],
+    by_code: [u64; ErrorCode::ALL.len()],
     by_limit: [u64; Limit::ALL.len()],
 }
 
@@ -162,17 +162,17 @@ impl Outcome {
 }
 
 /// Operations in the order of their numbers, with their names in metrics.
-const OPERATIONS: [(Operation, &str); 10] = [
-    (Operation::Acquire, "acquire"),
-    (Operation::Release, "release"),
-    (Operation::Keep, "renew"),
-    (Operation::Cancel, "cancel"),
-    (Operation::Inspect, "inspect"),
-    (Operation::Waiters, "waiters"),
-    (Operation::List, "list"),
-    (Operation::Hello, "hello"),
-    (Operation::Ping, "ping"),
-    (Operation::Status, "status"),
+const OPERATIONS: [(Opcode, &str); 10] = [
+    (Opcode::Acquire, "acquire"),
+    (Opcode::Release, "release"),
+    (Opcode::Renew, "renew"),
+    (Opcode::Cancel, "cancel"),
+    (Opcode::Inspect, "inspect"),
+    (Opcode::Waiters, "waiters"),
+    (Opcode::List, "list"),
+    (Opcode::Hello, "hello"),
+    (Opcode::Ping, "ping"),
+    (Opcode::Status, "status"),
 ];
 
 impl Counters {
@@ -189,8 +189,8 @@ impl Counters {
     }
 
     /// How many requests were refused with each code.
-    pub fn refusals(&self) -> impl Iterator<Item = (Code, u64)> + '_ {
-        Code::ALL.into_iter().zip(self.by_code.iter().copied())
+    pub fn refusals(&self) -> impl Iterator<Item = (ErrorCode, u64)> + '_ {
+        ErrorCode::ALL.into_iter().zip(self.by_code.iter().copied())
     }
 
     /// How often each limit was met.
@@ -220,45 +220,49 @@ impl Counters {
     #[inline(always)]
     pub(crate) fn note(&mut self, reply: &Reply<'_>) {
         let (operation, outcome) = match reply {
-            Reply::Granted { .. } => (Operation::Acquire, Outcome::Ok),
-            Reply::TimedOut { .. } => (Operation::Acquire, Outcome::TimedOut),
-            Reply::Released { ok: true, .. } => (Operation::Release, Outcome::Ok),
-            Reply::Released { .. } => (Operation::Release, Outcome::Stale),
-            Reply::Kept { ok: true, .. } => (Operation::Keep, Outcome::Ok),
-            Reply::Kept { .. } => (Operation::Keep, Outcome::Stale),
-            Reply::Cancelled { found: true, .. } => (Operation::Cancel, Outcome::Ok),
-            Reply::Cancelled { .. } => (Operation::Cancel, Outcome::None),
-            Reply::Free { .. } | Reply::Held { .. } => (Operation::Inspect, Outcome::Ok),
-            Reply::Hello(_) => (Operation::Hello, Outcome::Ok),
-            Reply::Pong { .. } => (Operation::Ping, Outcome::Ok),
-            Reply::Status(_) => (Operation::Status, Outcome::Ok),
-            Reply::Moved { operation, .. } => {
+            Reply::Granted { .. } => (Opcode::Acquire, Outcome::Ok),
+            Reply::TimedOut { .. } => (Opcode::Acquire, Outcome::TimedOut),
+            Reply::Released { ok: true, .. } => (Opcode::Release, Outcome::Ok),
+            Reply::Released { .. } => (Opcode::Release, Outcome::Stale),
+            Reply::Renewed { ok: true, .. } => (Opcode::Renew, Outcome::Ok),
+            Reply::Renewed { .. } => (Opcode::Renew, Outcome::Stale),
+            Reply::Cancelled { found: true, .. } => (Opcode::Cancel, Outcome::Ok),
+            Reply::Cancelled { .. } => (Opcode::Cancel, Outcome::None),
+            Reply::Free { .. } | Reply::Held { .. } => (Opcode::Inspect, Outcome::Ok),
+            Reply::Hello(_) => (Opcode::Hello, Outcome::Ok),
+            Reply::Pong { .. } => (Opcode::Ping, Outcome::Ok),
+            Reply::Status(_) => (Opcode::Status, Outcome::Ok),
+            Reply::Redirect {
+                opcode: operation, ..
+            } => {
                 self.moved += 1;
                 (*operation, Outcome::Moved)
             }
-            Reply::Refused {
-                operation, code, ..
+            Reply::Error {
+                opcode: operation,
+                code,
+                ..
             } => return self.note_refusal(*operation, code),
             // Parts of an answer that is counted as a whole, and what nobody has asked for.
             Reply::Waiters { .. }
             | Reply::Listed { .. }
             | Reply::WaiterRow { .. }
             | Reply::LockRow { .. }
-            | Reply::ActiveAt { .. } => return,
+            | Reply::ActiveChanged { .. } => return,
         };
         self.answers[operation as usize][outcome as usize] += 1;
     }
 
     /// An answer of many rows has been made to its end.
-    pub(crate) fn listed(&mut self, operation: Operation) {
+    pub(crate) fn listed(&mut self, operation: Opcode) {
         self.answers[operation as usize][Outcome::Ok as usize] += 1;
     }
 
     #[cold]
-    fn note_refusal(&mut self, operation: Option<Operation>, code: &str) {
+    fn note_refusal(&mut self, operation: Option<Opcode>, code: &str) {
         let row = operation.map_or(OPERATIONS.len(), |operation| operation as usize);
         self.answers[row][Outcome::Refused as usize] += 1;
-        if let Some(code) = Code::parse(code) {
+        if let Some(code) = ErrorCode::parse(code) {
             self.by_code[code as usize] += 1;
         }
     }
@@ -276,7 +280,7 @@ mod tests {
         for (number, outcome) in Outcome::ALL.into_iter().enumerate() {
             assert_eq!(outcome as usize, number);
         }
-        for (number, code) in Code::ALL.into_iter().enumerate() {
+        for (number, code) in ErrorCode::ALL.into_iter().enumerate() {
             assert_eq!(code as usize, number);
         }
         for (number, limit) in Limit::ALL.into_iter().enumerate() {
@@ -287,17 +291,17 @@ mod tests {
     #[test]
     fn a_refusal_counts_by_its_operation_and_by_its_code() {
         let mut counters = Counters::default();
-        counters.note(&Reply::refused(
-            Operation::Keep,
+        counters.note(&Reply::error(
+            Opcode::Renew,
             b"k",
-            Code::Lease,
+            ErrorCode::Lease,
             None,
             "no",
         ));
-        counters.note(&Reply::Refused {
-            operation: None,
+        counters.note(&Reply::Error {
+            opcode: None,
             key: b"-",
-            code: Code::Syntax.as_str(),
+            code: ErrorCode::Syntax.as_str(),
             tag: None,
             text: "what",
         });
@@ -311,6 +315,6 @@ mod tests {
             .refusals()
             .filter(|(_, count)| *count > 0)
             .collect();
-        assert_eq!(refused, [(Code::Syntax, 1), (Code::Lease, 1)]);
+        assert_eq!(refused, [(ErrorCode::Syntax, 1), (ErrorCode::Lease, 1)]);
     }
 }

@@ -34,7 +34,7 @@ pub(crate) async fn see_off(node: &Shared, connection: &mut Connection, more_may
     if ended.is_ok() && more_may_come {
         let linger = match node.lock().role {
             Role::Leaving => LINGER_WHEN_LEAVING,
-            Role::Starting | Role::Standby | Role::Active => LINGER,
+            _ => LINGER,
         };
         // Over time is as good as over: what was due has left.
         let _ = tokio::time::timeout(linger, discard(connection)).await;

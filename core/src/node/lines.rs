@@ -7,7 +7,7 @@ use super::serve::crowd;
 use super::state::Node;
 use super::tls;
 use crate::engine::{ConnectionId, Time};
-use crate::protocol::{Code, Reply, Request, Split, split};
+use crate::protocol::{ErrorCode, LineTooLong, Reply, split_line};
 
 /// Why no further line of a batch was handled.
 pub(super) enum Stop {
@@ -46,14 +46,8 @@ impl Node {
         let enough_replies = ENOUGH_REPLIES / crowd(self.yielding);
         let mut used = 0;
         loop {
-            if self.serves && !(first | limited) {
-                used += self.handle_ahead(now, id, &bytes[used..], enough_replies);
-                if used > 0 && self.replies.len() >= enough_replies {
-                    return (Stop::Pause, used);
-                }
-            }
-            match split(&bytes[used..]) {
-                Split::Line { line, used: length } => {
+            match split_line(&bytes[used..]) {
+                Ok(Some((line, length))) => {
                     used += length;
                     self.counters.lines += 1;
                     let flow = if std::mem::take(&mut first) {
@@ -84,13 +78,13 @@ impl Node {
                         return (Stop::Pause, used);
                     }
                 }
-                Split::Partial => return (Stop::Partial, used),
-                Split::TooLong => {
+                Ok(None) => return (Stop::Partial, used),
+                Err(LineTooLong) => {
                     self.counters.too_long += 1;
-                    self.answer(&Reply::Refused {
-                        operation: None,
+                    self.answer(&Reply::Error {
+                        opcode: None,
                         key: b"-",
-                        code: Code::TooLong.as_str(),
+                        code: ErrorCode::TooLong.as_str(),
                         tag: None,
                         text: "line exceeds 4096 bytes",
                     });
@@ -98,28 +92,6 @@ impl Node {
                 }
             }
         }
-    }
-
-    /// Handles the plain acquires and releases that `bytes` begin with, until there are `enough_replies`. Returns how
-    /// many bytes that were. Nearly all requests go this way, so it is a loop of its own.
-    #[inline(never)]
-    fn handle_ahead(
-        &mut self,
-        now: Time,
-        id: ConnectionId,
-        bytes: &[u8],
-        enough_replies: usize,
-    ) -> usize {
-        let mut rest = bytes;
-        while let Some((request, length)) = Request::parse_ahead(rest) {
-            rest = &rest[length..];
-            self.counters.lines += 1;
-            self.handle_request(now, id, &request);
-            if self.replies.len() >= enough_replies {
-                break;
-            }
-        }
-        bytes.len() - rest.len()
     }
 
     /// Makes rows of the list under way.

@@ -4,7 +4,7 @@
 use super::counters::Counters;
 use super::users::User;
 use crate::engine::{Engine, ListCursor, LockRow, Owner, QueuePlace, Time};
-use crate::protocol::{Code, Holder, Key, KeyRef, Operation, Prefix, Reply, Tag};
+use crate::protocol::{ErrorCode, Holder, Key, KeyRef, Opcode, Prefix, Reply, Tag};
 use std::sync::Arc;
 
 /// A list under way.
@@ -89,10 +89,10 @@ impl Listing {
     }
 
     /// Which request it answers.
-    fn operation(&self) -> Operation {
+    fn operation(&self) -> Opcode {
         match self.rows {
-            Rows::Locks { .. } => Operation::List,
-            Rows::Waiters { .. } => Operation::Waiters,
+            Rows::Locks { .. } => Opcode::List,
+            Rows::Waiters { .. } => Opcode::Waiters,
         }
     }
 
@@ -197,13 +197,13 @@ impl Listing {
     }
 
     fn denial(&self, text: &'static str) -> Reply<'_> {
-        Reply::Refused {
-            operation: Some(self.operation()),
+        Reply::Error {
+            opcode: Some(self.operation()),
             key: match &self.rows {
                 Rows::Locks { prefix, .. } => prefix,
-                Rows::Waiters { key, .. } => key.as_ref().spelling(),
+                Rows::Waiters { key, .. } => key.as_ref().encoded(),
             },
-            code: Code::Denied.as_str(),
+            code: ErrorCode::Denied.as_str(),
             tag: self.tag,
             text,
         }
@@ -249,7 +249,7 @@ mod tests {
             engine.acquire(now, connection, key.as_ref(), Millis(1), Wait::No, None);
         }
         let turns = |crowd| {
-            let prefix = Prefix::of_spelling(b"zz");
+            let prefix = Prefix::from_encoded(b"zz");
             let mut listing = Listing::locks(prefix, None, 1, None, None);
             let (mut counters, mut out) = (Counters::default(), Vec::new());
             let mut turns = 1;

@@ -3,7 +3,7 @@
 //! Empty for nearly every connection at nearly every moment, and then without memory of its own.
 
 use super::stream::Stream;
-use crate::protocol::{KeyRef, Reply, Split, Token, split};
+use crate::protocol::{KeyRef, Reply, Token, split_line};
 use std::io;
 
 /// Unsent lines.
@@ -99,7 +99,7 @@ fn line_start(lines: &[u8], at: usize) -> usize {
 /// The grants among whole lines.
 pub(crate) fn grants(mut lines: &[u8]) -> impl Iterator<Item = (KeyRef<'_>, Token)> {
     std::iter::from_fn(move || {
-        while let Split::Line { line, used } = split(lines) {
+        while let Ok(Some((line, used))) = split_line(lines) {
             lines = &lines[used..];
             if let Some(Reply::Granted { key, token, .. }) = Reply::parse(line) {
                 return Some((key, token));

@@ -22,7 +22,7 @@ use super::timers::{IdleChecks, TimerHandle};
 use super::unread::{Load, Unread};
 use super::users::Users;
 use crate::engine::{ConnectionId, Effect, Engine, EngineSettings, Grant, Refusal, Time};
-use crate::protocol::{Millis, Operation, Reply, Role, SpelledToken};
+use crate::protocol::{Millis, Opcode, Reply, Role};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
@@ -116,8 +116,6 @@ pub(crate) struct Node {
     pub(crate) input: Box<[u8]>,
     /// The replies to the connection that is being served.
     pub(crate) replies: Vec<u8>,
-    /// The token that a client was told last.
-    pub(crate) spelled: SpelledToken,
     /// The connection that is being served.
     pub(crate) serving: Option<ConnectionId>,
     /// How many connections have more to do, and wait for their next turn.
@@ -181,7 +179,6 @@ impl Node {
             term_opened: None,
             input: vec![0; INPUT_BYTES].into(),
             replies: Vec::with_capacity(INPUT_BYTES),
-            spelled: SpelledToken::new(),
             serving: None,
             yielding: 0,
             touched: Vec::new(),
@@ -297,8 +294,8 @@ impl Node {
                     refusal,
                 } => {
                     self.counters.refused(*refusal);
-                    let (key, code) = (key.as_ref().spelling(), refusal.code());
-                    let reply = Reply::refused(Operation::Acquire, key, code, *tag, refusal.text());
+                    let (key, code) = (key.as_ref().encoded(), refusal.code());
+                    let reply = Reply::error(Opcode::Acquire, key, code, *tag, refusal.text());
                     self.tell(*connection, &reply);
                 }
                 Effect::Moved {
@@ -308,9 +305,9 @@ impl Node {
                 } => {
                     // Only a node with peers is ever told to send its clients elsewhere.
                     if let Some(address) = self.active.clone() {
-                        let reply = Reply::Moved {
-                            operation: Operation::Acquire,
-                            key: key.as_ref().spelling(),
+                        let reply = Reply::Redirect {
+                            opcode: Opcode::Acquire,
+                            key: key.as_ref().encoded(),
                             address: &address,
                             tag: *tag,
                         };
@@ -334,9 +331,9 @@ impl Node {
     pub(crate) fn tell(&mut self, id: ConnectionId, reply: &Reply<'_>) {
         self.counters.note(reply);
         if self.serving == Some(id) {
-            reply.encode_with(&mut self.spelled, &mut self.replies);
+            reply.encode(&mut self.replies);
         } else if let Some(connection) = self.connections.get_mut(id) {
-            reply.encode_with(&mut self.spelled, connection.outbox.lines(&mut self.spare));
+            reply.encode(connection.outbox.lines(&mut self.spare));
             if !connection.touched {
                 connection.touched = true;
                 self.touched.push(id);

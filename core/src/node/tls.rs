@@ -8,7 +8,7 @@ use super::settings::Settings;
 use super::state::{Node, Shared, now};
 use super::stream::Stream;
 use crate::engine::ConnectionId;
-use crate::protocol::{Code, Reply};
+use crate::protocol::{ErrorCode, Reply};
 use crate::tls::{
     Acceptor, Channel, ClientFiles, Clients, Connector, ConnectorError, FileError, Progress,
     ServerFiles, with_room,
@@ -255,10 +255,10 @@ fn plain_refusal() -> Vec<u8> {
 
 fn refusal(text: &str) -> Vec<u8> {
     let mut line = Vec::new();
-    Reply::Refused {
-        operation: None,
+    Reply::Error {
+        opcode: None,
         key: b"-",
-        code: Code::Syntax.as_str(),
+        code: ErrorCode::Syntax.as_str(),
         tag: None,
         text,
     }

@@ -291,9 +291,9 @@ impl ServerView {
                 Err(_) => return Some(view),
             },
         };
-        let spelling = spelled.as_ref().map_or(&b""[..], Key::spelling);
+        let spelling = spelled.as_ref().map_or(&b""[..], Key::encoded);
         let after = after.and_then(|after| Key::encode(after).ok());
-        let prefix = Prefix::of_spelling(spelling);
+        let prefix = Prefix::from_encoded(spelling);
         let mut cursor = ListCursor::new(prefix, after.as_ref().map(Key::as_ref));
         let mut more = true;
         for round in 0.. {
@@ -457,6 +457,7 @@ fn not_ready(node: &Node) -> Option<&'static str> {
             (!complete).then_some("standby is not synced yet")
         }
         Role::Leaving => Some("shutting down"),
+        _ => Some("unknown role"),
     }
 }
 

@@ -5,7 +5,7 @@ use crate::nodes::server_with;
 use crate::raw::{LIMIT, Peer, until};
 use fairlock::Server;
 use fairlock::node::{Limit, hash_secret};
-use fairlock::protocol::Code;
+use fairlock::protocol::ErrorCode;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -264,7 +264,7 @@ fn a_flood_of_hellos_is_bounded_and_leaves_the_others_alone() {
     let busy = node
         .counters
         .refusals()
-        .find(|(code, _)| *code == Code::Busy);
+        .find(|(code, _)| *code == ErrorCode::Busy);
     let busy = busy.expect("every code is there").1;
     assert!(busy > 0);
     assert_eq!(node.counters.limit(Limit::SecretChecks), busy);

@@ -1,7 +1,9 @@
 //! One connection of the load: buffers around a socket.
 
 use crate::exit::{self, Failure};
-use fairlock::protocol::{Hello, NameRef, Reply, Request, Role, SecretRef, Split, split};
+use fairlock::protocol::{
+    Hello, LineTooLong, NameRef, Reply, Request, Role, SecretRef, split_line,
+};
 use fairlock::tls::{Channel, Connector, Progress, with_room};
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -213,13 +215,13 @@ impl Link {
     pub(super) fn each_line(&mut self, mut handle: impl FnMut(Option<Reply<'_>>)) {
         let mut start = 0;
         loop {
-            match split(&self.received[start..]) {
-                Split::Line { line, used } => {
+            match split_line(&self.received[start..]) {
+                Ok(Some((line, used))) => {
                     handle(Reply::parse(line));
                     start += used;
                 }
-                Split::Partial => break,
-                Split::TooLong => {
+                Ok(None) => break,
+                Err(LineTooLong) => {
                     handle(None);
                     start = self.received.len();
                     break;
@@ -248,7 +250,7 @@ fn welcome(reply: Option<Reply<'_>>, address: &str) -> Result<(), Failure> {
                 hello.active.unwrap_or("not known to it")
             ),
         )),
-        Some(Reply::Refused { code, text, .. }) => Err(Failure::new(
+        Some(Reply::Error { code, text, .. }) => Err(Failure::new(
             exit::REFUSED,
             format_args!("{address} refuses ({code}): {text}"),
         )),

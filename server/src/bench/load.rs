@@ -250,11 +250,11 @@ impl News {
             Some(Reply::Released { .. }) => {
                 Failure::new(exit::LOST, "the server lost a lock of the load")
             }
-            Some(Reply::Refused { code, text, .. }) => Failure::new(
+            Some(Reply::Error { code, text, .. }) => Failure::new(
                 exit::REFUSED,
                 format_args!("the server refuses ({code}): {text}"),
             ),
-            Some(Reply::Moved { address, .. }) => Failure::new(
+            Some(Reply::Redirect { address, .. }) => Failure::new(
                 exit::UNREACHABLE,
                 format_args!("the active node is now {address}"),
             ),

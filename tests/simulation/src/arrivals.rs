@@ -4,7 +4,7 @@ use crate::checker::Rule;
 use crate::network::{Item, Machine};
 use crate::world::World;
 use fairlock::cluster::{Copy, Event, Slot, Unit, split_frame};
-use fairlock::protocol::{Split, split};
+use fairlock::protocol::split_line;
 
 impl World {
     /// Takes everything that has arrived over one direction of a connection.
@@ -357,7 +357,7 @@ impl World {
             visitor.input.extend_from_slice(bytes);
             let input = std::mem::take(&mut visitor.input);
             let mut rest = &input[..];
-            while let Split::Line { line, used } = split(rest) {
+            while let Ok(Some((line, used))) = split_line(rest) {
                 rest = &rest[used..];
                 process.handle_line(work, connection, line);
             }

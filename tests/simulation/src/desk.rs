@@ -6,7 +6,7 @@ use crate::node::Process;
 use crate::plan::Harm;
 use fairlock::cluster::{Now, Slot, Stance};
 use fairlock::engine::{Answer, Grant, Inspection};
-use fairlock::protocol::{Code, KeyRef, Millis, Operation, Reply, Request, Tag, Wait};
+use fairlock::protocol::{ErrorCode, KeyRef, Millis, Opcode, Reply, Request, Tag, Wait};
 
 /// What one step of a node works with.
 pub(crate) struct Work<'a> {
@@ -36,7 +36,7 @@ impl Process {
             Request::Ping { tag } => return self.say(connection, &Reply::Pong { tag }, None),
             Request::Acquire { .. }
             | Request::Release { .. }
-            | Request::Keep { .. }
+            | Request::Renew { .. }
             | Request::Cancel { .. }
             | Request::Inspect { .. }
             | Request::Waiters { .. }
@@ -54,7 +54,7 @@ impl Process {
                     .park(work.now.time, id, &request, line)
                     .is_err();
                 if full {
-                    self.refuse(connection, &request, Code::Busy);
+                    self.refuse(connection, &request, ErrorCode::Busy);
                 }
             }
             Stance::Serve | Stance::Redirect(_) | Stance::Leave(_) => {
@@ -74,8 +74,8 @@ impl Process {
                 self.send_elsewhere(work, connection, request, slot);
             }
             // A copy is not the state: what it says of a release would be a guess.
-            Stance::Leave(None) if operation == Operation::Acquire || !self.was_active => {
-                self.refuse(connection, request, Code::Unavailable);
+            Stance::Leave(None) if operation == Opcode::Acquire || !self.was_active => {
+                self.refuse(connection, request, ErrorCode::Unavailable);
             }
             Stance::Serve
             | Stance::Redirect(_)
@@ -102,13 +102,13 @@ impl Process {
     pub(crate) fn moved(
         &mut self,
         connection: usize,
-        operation: Operation,
+        operation: Opcode,
         key: &[u8],
         address: &str,
         tag: Option<Tag>,
     ) {
-        let reply = Reply::Moved {
-            operation,
+        let reply = Reply::Redirect {
+            opcode: operation,
             key,
             address,
             tag,
@@ -116,9 +116,9 @@ impl Process {
         self.say(connection, &reply, None);
     }
 
-    pub(crate) fn refuse(&mut self, connection: usize, request: &Request<'_>, code: Code) {
+    pub(crate) fn refuse(&mut self, connection: usize, request: &Request<'_>, code: ErrorCode) {
         let (operation, key, tag) = subject(request);
-        let reply = Reply::refused(operation, key, code, tag, "no node is active");
+        let reply = Reply::error(operation, key, code, tag, "no node is active");
         self.say(connection, &reply, None);
     }
 
@@ -144,7 +144,7 @@ impl Process {
                     self.say(connection, &Reply::Released { key, ok, tag }, None);
                 }
             }
-            Request::Keep {
+            Request::Renew {
                 key,
                 token,
                 lease,
@@ -153,7 +153,7 @@ impl Process {
                 let ok = self.engine.keep(time, key, token, lease);
                 work.coverage.count("keep");
                 self.deliver(work);
-                self.say(connection, &Reply::Kept { key, ok, tag }, None);
+                self.say(connection, &Reply::Renewed { key, ok, tag }, None);
             }
             Request::Cancel { key, tag } => {
                 let Some(visitor) = self.visitors.get(&connection) else {
@@ -164,7 +164,7 @@ impl Process {
                 work.coverage.count("cancel");
                 if let Some(client) = client.filter(|_| found) {
                     let request = (client, tag.number);
-                    let at = (work.node, key_number(key.spelling()));
+                    let at = (work.node, key_number(key.encoded()));
                     work.checker.order.gone(at, request);
                 }
                 self.deliver(work);
@@ -199,7 +199,7 @@ impl Process {
             return;
         };
         let (id, client) = (visitor.id, visitor.client);
-        let number = key_number(key.spelling());
+        let number = key_number(key.encoded());
         let time = work.now.time;
         let waiting = self.engine.stats().waiting;
         let answer = self.engine.acquire(time, id, key, lease, wait, tag);
@@ -238,7 +238,7 @@ impl Process {
             Answer::Refused(refusal) => {
                 self.deliver(work);
                 let (code, text) = (refusal.code(), refusal.text());
-                let reply = Reply::refused(Operation::Acquire, key.spelling(), code, tag, text);
+                let reply = Reply::error(Opcode::Acquire, key.encoded(), code, tag, text);
                 self.say(connection, &reply, None);
             }
         }
@@ -258,17 +258,17 @@ impl Process {
     }
 }
 
-fn subject<'a>(request: &Request<'a>) -> (Operation, &'a [u8], Option<Tag>) {
+fn subject<'a>(request: &Request<'a>) -> (Opcode, &'a [u8], Option<Tag>) {
     match *request {
-        Request::Acquire { key, tag, .. } => (Operation::Acquire, key.spelling(), tag),
-        Request::Release { key, tag, .. } => (Operation::Release, key.spelling(), tag),
-        Request::Keep { key, tag, .. } => (Operation::Keep, key.spelling(), tag),
-        Request::Cancel { key, tag } => (Operation::Cancel, key.spelling(), Some(tag)),
-        Request::Inspect { key, tag } => (Operation::Inspect, key.spelling(), tag),
-        Request::Waiters { key, tag, .. } => (Operation::Waiters, key.spelling(), tag),
-        Request::List { prefix, tag, .. } => (Operation::List, prefix.field(), tag),
-        Request::Hello(_) => (Operation::Hello, b"-", None),
-        Request::Ping { tag } => (Operation::Ping, b"-", tag),
-        Request::Status => (Operation::Status, b"-", None),
+        Request::Acquire { key, tag, .. } => (Opcode::Acquire, key.encoded(), tag),
+        Request::Release { key, tag, .. } => (Opcode::Release, key.encoded(), tag),
+        Request::Renew { key, tag, .. } => (Opcode::Renew, key.encoded(), tag),
+        Request::Cancel { key, tag } => (Opcode::Cancel, key.encoded(), Some(tag)),
+        Request::Inspect { key, tag } => (Opcode::Inspect, key.encoded(), tag),
+        Request::Waiters { key, tag, .. } => (Opcode::Waiters, key.encoded(), tag),
+        Request::List { prefix, tag, .. } => (Opcode::List, prefix.field(), tag),
+        Request::Hello(_) => (Opcode::Hello, b"-", None),
+        Request::Ping { tag } => (Opcode::Ping, b"-", tag),
+        Request::Status => (Opcode::Status, b"-", None),
     }
 }

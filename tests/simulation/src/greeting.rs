@@ -103,7 +103,7 @@ impl Process {
         for connection in greeted {
             work.coverage.count("active node told");
             let address = &address;
-            self.say(connection, &Reply::ActiveAt { address }, None);
+            self.say(connection, &Reply::ActiveChanged { address }, None);
         }
     }
 }

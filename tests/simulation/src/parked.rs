@@ -4,7 +4,7 @@ use crate::desk::Work;
 use crate::node::Process;
 use fairlock::cluster::{Overdue, Parked, Stance, wait_left};
 use fairlock::engine::{ConnectionId, Refusal};
-use fairlock::protocol::{Code, Reply, Request};
+use fairlock::protocol::{ErrorCode, Reply, Request};
 
 impl Process {
     /// What was parked is served or sent elsewhere, now that the node knows where.
@@ -60,7 +60,7 @@ impl Process {
                 }
                 (Overdue::TimedOut | Overdue::Unavailable, _) => {
                     work.coverage.count("parked request unavailable");
-                    self.refuse(to, &request, Code::Unavailable);
+                    self.refuse(to, &request, ErrorCode::Unavailable);
                 }
             }
         }

@@ -378,7 +378,7 @@ impl World {
                 token,
                 until,
             });
-            debug_assert_eq!(key_number(key(number).spelling()), number);
+            debug_assert_eq!(key_number(key(number).encoded()), number);
             if draining {
                 user.go_home(&mut self.random, now);
             }

@@ -5,7 +5,7 @@ use crate::desk::{Work, key_number};
 use crate::node::Process;
 use crate::plan::Harm;
 use fairlock::engine::{ConnectionId, Effect, Grant};
-use fairlock::protocol::{ClientId, Key, KeyRef, Operation, Reply, Tag};
+use fairlock::protocol::{ClientId, Key, KeyRef, Opcode, Reply, Tag};
 
 /// Ten milliseconds, and a little for a wait that was rounded.
 const LATE: u64 = 11_000;
@@ -48,8 +48,8 @@ impl Process {
                     self.gone(work, connection, &key, tag);
                     if let Some(to) = self.visitor_of(connection) {
                         let (code, text) = (refusal.code(), refusal.text());
-                        let key = key.spelling();
-                        let reply = Reply::refused(Operation::Acquire, key, code, tag, text);
+                        let key = key.encoded();
+                        let reply = Reply::error(Opcode::Acquire, key, code, tag, text);
                         self.say(to, &reply, None);
                     }
                 }
@@ -61,15 +61,15 @@ impl Process {
                     if let Some(request) = self.request_of(connection, tag) {
                         work.checker
                             .order
-                            .moved((work.node, key_number(key.spelling())), request);
+                            .moved((work.node, key_number(key.encoded())), request);
                     }
                     work.coverage.count("request moved");
                     let active = self.member.active();
                     let address = active.and_then(|slot| self.member.members().address(slot));
                     let address = address.unwrap_or("-").to_owned();
                     if let Some(to) = self.visitor_of(connection) {
-                        let key = key.spelling();
-                        self.moved(to, Operation::Acquire, key, &address, tag);
+                        let key = key.encoded();
+                        self.moved(to, Opcode::Acquire, key, &address, tag);
                     }
                 }
                 Effect::TermHalfUsed { .. } | Effect::TermOpened { .. } => {}
@@ -91,7 +91,7 @@ impl Process {
             .get(&connection)
             .and_then(|visitor| visitor.client);
         if let (Some(client), Some(tag)) = (client, tag) {
-            let number = key_number(key.spelling());
+            let number = key_number(key.encoded());
             let of = GrantOf {
                 key: number,
                 client,
@@ -138,7 +138,7 @@ impl Process {
 
     pub(crate) fn gone(&self, work: &mut Work<'_>, id: ConnectionId, key: &Key, tag: Option<Tag>) {
         if let Some(request) = self.request_of(id, tag) {
-            let at = (work.node, key_number(key.spelling()));
+            let at = (work.node, key_number(key.encoded()));
             work.checker.order.gone(at, request);
         }
     }
@@ -154,7 +154,7 @@ impl Process {
         let Some(request) = self.request_of(id, tag) else {
             return;
         };
-        let key = key_number(key.spelling());
+        let key = key_number(key.encoded());
         let node = work.node;
         if let Some(until) = work.checker.order.until((node, key), request) {
             let time = work.now.time.0;

@@ -490,7 +490,7 @@ pub(super) enum Confirmed {
 }
 
 fn wait_timeout(key: &Key, asked: bool) -> Error {
-    let key = String::from_utf8_lossy(key.spelling());
+    let key = String::from_utf8_lossy(key.encoded());
     let why = match asked {
         true => "others hold it or wait for it before this caller",
         false => "there was no way yet to the node that is active now",

@@ -65,7 +65,7 @@ impl Seeded {
 
 impl Seeded {
     pub(super) fn hashed(self, key: Key) -> HashedKey {
-        let hash = self.hash(key.spelling());
+        let hash = self.hash(key.encoded());
         HashedKey { key, hash }
     }
 

@@ -5,7 +5,7 @@ use super::hash::HashedKey;
 use super::recent::REMEMBERED_FOR;
 use super::repeat::Release;
 use super::slab::{LockId, OperationId};
-use super::{Effect, FaceId, MILLISECOND, Micros, Outcome, Session};
+use super::{Effect, FaceId, Micros, Outcome, Session};
 use crate::error::{Error, LostReason};
 use crate::protocol::{Millis, Tag, Token};
 
@@ -59,12 +59,6 @@ pub(crate) struct LockView {
     pub(crate) remaining: Micros,
     pub(crate) held: bool,
     pub(crate) lost: Option<LostReason>,
-}
-
-impl Millis {
-    pub(super) fn micros(self) -> Micros {
-        self.0 * MILLISECOND
-    }
 }
 
 impl HeldLock {

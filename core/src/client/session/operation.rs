@@ -9,7 +9,7 @@ use super::slab::OperationId;
 use super::tags::Tags;
 use super::tries::Tries;
 use super::{FaceId, Micros, Session};
-use crate::protocol::{Key, Operation as Letter, Tag, Wait};
+use crate::protocol::{Key, Opcode, Tag, Wait};
 
 pub(super) struct Operation {
     /// Who hears the result; nobody for what goes on in the background.
@@ -89,13 +89,13 @@ impl Operation {
     }
 
     /// The letter that its requests begin with.
-    pub(super) fn letter(&self) -> Option<Letter> {
+    pub(super) fn letter(&self) -> Option<Opcode> {
         match &self.kind {
-            Kind::Acquire(_) => Some(Letter::Acquire),
+            Kind::Acquire(_) => Some(Opcode::Acquire),
             Kind::Query(query) => query.letter(),
-            Kind::Release(..) => Some(Letter::Release),
-            Kind::Cancel(..) => Some(Letter::Cancel),
-            Kind::Keep(..) => Some(Letter::Keep),
+            Kind::Release(..) => Some(Opcode::Release),
+            Kind::Cancel(..) => Some(Opcode::Cancel),
+            Kind::Keep(..) => Some(Opcode::Renew),
         }
     }
 

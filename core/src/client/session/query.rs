@@ -7,9 +7,7 @@ use super::slab::OperationId;
 use super::tries::Tries;
 use super::{Ask, FaceId, Micros, Outcome, Session};
 use crate::error::Error;
-use crate::protocol::{
-    Holder, Key, KeyRef, Operation as Letter, Prefix, Request, StatusReply, Tag,
-};
+use crate::protocol::{Holder, Key, KeyRef, Opcode, Prefix, Request, StatusReply, Tag};
 
 pub(super) struct Query {
     what: What,
@@ -41,13 +39,13 @@ impl Query {
         }
     }
 
-    pub(super) fn letter(&self) -> Option<Letter> {
+    pub(super) fn letter(&self) -> Option<Opcode> {
         match &self.what {
             What::Connected => None,
-            What::Inspect(_) => Some(Letter::Inspect),
-            What::Waiters { .. } => Some(Letter::Waiters),
-            What::Locks { .. } => Some(Letter::List),
-            What::Status => Some(Letter::Status),
+            What::Inspect(_) => Some(Opcode::Inspect),
+            What::Waiters { .. } => Some(Opcode::Waiters),
+            What::Locks { .. } => Some(Opcode::List),
+            What::Status => Some(Opcode::Status),
         }
     }
 }
@@ -131,7 +129,7 @@ impl Session {
                 Request::List {
                     prefix: prefix
                         .as_ref()
-                        .map_or(Prefix::ALL, |prefix| Prefix::of_spelling(prefix.spelling())),
+                        .map_or(Prefix::ALL, |prefix| Prefix::from_encoded(prefix.encoded())),
                     limit: *limit,
                     after: after.as_ref().map(Key::as_ref),
                     tag: Some(tag),
@@ -292,5 +290,5 @@ pub(super) fn waiter(
 
 /// Whether a reply about `key` fits an operation about `mine`.
 pub(super) fn same_key(mine: Option<&Key>, key: KeyRef<'_>) -> bool {
-    mine.is_some_and(|mine| mine.spelling() == key.spelling())
+    mine.is_some_and(|mine| mine.encoded() == key.encoded())
 }

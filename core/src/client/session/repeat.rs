@@ -288,7 +288,7 @@ impl Session {
                 request.encode(outgoing);
             }
             Kind::Keep(repeat, keep) => {
-                let request = Request::Keep {
+                let request = Request::Renew {
                     key: repeat.key.as_ref(),
                     token: keep.token,
                     lease: keep.lease,

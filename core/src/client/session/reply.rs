@@ -9,7 +9,7 @@ use super::{ConnectionId, Micros, Session};
 use crate::error::{Error, ErrorKind};
 use crate::mutation::Mutation;
 use crate::protocol::{
-    Code, HelloReply, KeyRef, Operation as Letter, Reply, Split, Tag, Token, split,
+    ErrorCode, HelloReply, KeyRef, LineTooLong, Opcode, Reply, Tag, Token, split_line,
 };
 
 /// A server that says this is none, or not one that this client can follow.
@@ -46,43 +46,13 @@ impl Session {
         loop {
             let rest = &bytes[at..];
             let index = id.index as usize;
-            let ahead = match self.connections[index].state {
-                State::Up => Reply::parse_ahead(rest),
-                State::Down { .. } | State::Trying | State::Greeting => None,
-            };
-            let garbage = match ahead {
-                Some((
-                    Reply::Granted {
-                        key,
-                        token,
-                        tag: Some(tag),
-                    },
-                    used,
-                )) => {
+            let garbage = match split_line(rest) {
+                Ok(None) => return at,
+                Err(LineTooLong) => Some(Garbage("a line without end".to_owned())),
+                Ok(Some((line, used))) => {
                     at += used;
-                    let line = &rest[..used - 1];
-                    self.handle_grant(index, key, token, tag, line, now).err()
+                    self.handle_line(index, line, now).err()
                 }
-                Some((
-                    Reply::Released {
-                        key,
-                        ok,
-                        tag: Some(tag),
-                    },
-                    used,
-                )) => {
-                    at += used;
-                    let line = &rest[..used - 1];
-                    self.handle_release(index, key, ok, tag, line, now).err()
-                }
-                _ => match split(rest) {
-                    Split::Partial => return at,
-                    Split::TooLong => Some(Garbage("a line without end".to_owned())),
-                    Split::Line { line, used } => {
-                        at += used;
-                        self.handle_line(index, line, now).err()
-                    }
-                },
             };
             if let Some(Garbage(what)) = garbage {
                 let text = format!("the server says what no fairlock server says: {what}");
@@ -104,14 +74,14 @@ impl Session {
                 self.handle_hello(index, &hello, now);
                 Ok(())
             }
-            (_, Reply::Refused { code, text, .. }) => {
+            (_, Reply::Error { code, text, .. }) => {
                 let text = advice(text, cfg!(feature = "tls"));
                 let text = format!("the server refuses this client: {code}: {text}");
                 let failure = Failure::refused(code, text);
                 self.drop_connection(index, failure, now);
                 Ok(())
             }
-            (_, Reply::ActiveAt { address }) => {
+            (_, Reply::ActiveChanged { address }) => {
                 self.handle_active_at(address, now);
                 Ok(())
             }
@@ -149,7 +119,7 @@ impl Session {
                 self.handle_grant(index, key, token, tag, line, now)?;
             }
             Reply::TimedOut { key, tag } => {
-                if let Some((id, age)) = self.settle(index, Letter::Acquire, key, tag, line)?
+                if let Some((id, age)) = self.settle(index, Opcode::Acquire, key, tag, line)?
                     && age == Age::Current
                 {
                     self.handle_timed_out(id, now);
@@ -159,26 +129,26 @@ impl Session {
                 let tag = tag.ok_or_else(|| excerpt(line))?;
                 self.handle_release(index, key, ok, tag, line, now)?;
             }
-            Reply::Kept { key, ok, tag } => {
+            Reply::Renewed { key, ok, tag } => {
                 let tag = tag.ok_or_else(|| excerpt(line))?;
-                if let Some((id, sent, _)) = self.find(index, Letter::Keep, key, tag, line)? {
+                if let Some((id, sent, _)) = self.find(index, Opcode::Renew, key, tag, line)? {
                     self.note_answer(index, sent.sequence, sent.at, true);
                     self.handle_kept(id, sent, ok, now);
                 }
             }
             Reply::Cancelled { key, tag, .. } => {
-                if let Some((id, _)) = self.settle(index, Letter::Cancel, key, Some(tag), line)? {
+                if let Some((id, _)) = self.settle(index, Opcode::Cancel, key, Some(tag), line)? {
                     self.handle_cancelled(id, index, tag, now);
                 }
             }
             Reply::Free { key, waiters, tag } => {
-                if let Some(id) = self.settle_query(index, Letter::Inspect, key, tag, line)? {
+                if let Some(id) = self.settle_query(index, Opcode::Inspect, key, tag, line)? {
                     self.handle_free(id, waiters);
                 }
             }
             Reply::Held { ref holder, tag } => {
                 if let Some(id) =
-                    self.settle_query(index, Letter::Inspect, holder.key, tag, line)?
+                    self.settle_query(index, Opcode::Inspect, holder.key, tag, line)?
                 {
                     self.handle_held(id, holder);
                 }
@@ -191,22 +161,22 @@ impl Session {
                 tag,
                 ..
             } => {
-                if let Some(id) = self.peek(index, Letter::Waiters, tag) {
+                if let Some(id) = self.peek(index, Opcode::Waiters, tag) {
                     self.handle_waiter_row(id, waiter(position, waited, name, address));
                 }
             }
             Reply::Waiters { key, count, tag } => {
-                if let Some(id) = self.settle_query(index, Letter::Waiters, key, tag, line)? {
+                if let Some(id) = self.settle_query(index, Opcode::Waiters, key, tag, line)? {
                     self.handle_waiters(id, count);
                 }
             }
             Reply::LockRow { ref holder, tag } => {
-                if let Some(id) = self.peek(index, Letter::List, tag) {
+                if let Some(id) = self.peek(index, Opcode::List, tag) {
                     self.handle_lock_row(id, holder);
                 }
             }
             Reply::Listed { tag, .. } => {
-                if let Some((id, sent, age)) = self.take(index, Letter::List, tag) {
+                if let Some((id, sent, age)) = self.take(index, Opcode::List, tag) {
                     self.note_answer(index, sent.sequence, sent.at, true);
                     if age == Age::Current {
                         self.handle_listed(id);
@@ -216,8 +186,8 @@ impl Session {
             Reply::Hello(_) => return Err(excerpt(line)),
             Reply::Pong { tag } => self.handle_pong(index, tag),
             Reply::Status(ref status) => self.handle_status(index, status),
-            Reply::Moved {
-                operation,
+            Reply::Redirect {
+                opcode: operation,
                 address,
                 tag,
                 ..
@@ -234,9 +204,9 @@ impl Session {
                     }
                 }
             }
-            Reply::ActiveAt { address } => self.handle_active_at(address, now),
-            Reply::Refused {
-                operation,
+            Reply::ActiveChanged { address } => self.handle_active_at(address, now),
+            Reply::Error {
+                opcode: operation,
                 code,
                 tag,
                 text,
@@ -257,7 +227,7 @@ impl Session {
         now: Micros,
     ) -> Result<(), Garbage> {
         self.note_token(token);
-        match self.find(index, Letter::Acquire, key, tag, line)? {
+        match self.find(index, Opcode::Acquire, key, tag, line)? {
             Some((id, sent, age)) => {
                 self.handle_granted(id, index, sent, age, token, now);
                 self.note_answer(index, sent.sequence, sent.at, true);
@@ -277,7 +247,7 @@ impl Session {
         line: &[u8],
         now: Micros,
     ) -> Result<(), Garbage> {
-        if let Some((id, sent, _)) = self.find(index, Letter::Release, key, tag, line)? {
+        if let Some((id, sent, _)) = self.find(index, Opcode::Release, key, tag, line)? {
             self.note_answer(index, sent.sequence, sent.at, true);
             self.handle_released(id, index, ok, now);
         }
@@ -287,13 +257,13 @@ impl Session {
     fn handle_refused(
         &mut self,
         index: usize,
-        operation: Option<Letter>,
+        operation: Option<Opcode>,
         code: &str,
         tag: Option<Tag>,
         text: &str,
         now: Micros,
     ) -> Result<(), Garbage> {
-        if operation == Some(Letter::Status) {
+        if operation == Some(Opcode::Status) {
             let error = Error::new(ErrorKind::of_wire_code(code), format!("{code}: {text}"));
             self.refuse_status(index, error);
             return Ok(());
@@ -301,7 +271,7 @@ impl Session {
         let Some(tag) = tag else {
             // About the connection, not about a request: every request of this client has a tag.
             let text = format!("the server refuses this client: {code}: {text}");
-            let failure = if code == Code::Auth.as_str() {
+            let failure = if code == ErrorCode::Auth.as_str() {
                 Failure::refused(code, text)
             } else {
                 // Whatever else was wrong with this connection, another one may be all right.
@@ -330,7 +300,7 @@ impl Session {
             let operation = session.operations.get(id);
             let key = operation.and_then(|operation| operation.key());
             let about = key.map_or_else(String::new, |key| {
-                format!(" about {}", beginning(key.spelling()))
+                format!(" about {}", beginning(key.encoded()))
             });
             let text = format!("the server refused the request{about}: {code}: {text}");
             Error::new(ErrorKind::of_wire_code(code), text)
@@ -403,7 +373,7 @@ impl Session {
     }
 
     /// The operation that a row is about.
-    fn peek(&self, index: usize, letter: Letter, tag: Option<Tag>) -> Option<OperationId> {
+    fn peek(&self, index: usize, letter: Opcode, tag: Option<Tag>) -> Option<OperationId> {
         let tag = tag?;
         let id = self.tags.get(tag.number)?;
         let operation = self.operations.get(id)?;
@@ -420,7 +390,7 @@ impl Session {
     fn take(
         &mut self,
         index: usize,
-        letter: Letter,
+        letter: Opcode,
         tag: Option<Tag>,
     ) -> Option<(OperationId, Sent, Age)> {
         let tag = tag?;
@@ -439,7 +409,7 @@ impl Session {
     fn find(
         &mut self,
         index: usize,
-        letter: Letter,
+        letter: Opcode,
         key: KeyRef<'_>,
         tag: Tag,
         line: &[u8],
@@ -464,7 +434,7 @@ impl Session {
     fn settle(
         &mut self,
         index: usize,
-        letter: Letter,
+        letter: Opcode,
         key: KeyRef<'_>,
         tag: Option<Tag>,
         line: &[u8],
@@ -482,7 +452,7 @@ impl Session {
     fn settle_query(
         &mut self,
         index: usize,
-        letter: Letter,
+        letter: Opcode,
         key: KeyRef<'_>,
         tag: Option<Tag>,
         line: &[u8],

@@ -181,7 +181,7 @@ impl Frame {
                 to.u32(tokens.len() as u32);
                 for GivenBack { token, key } in tokens {
                     to.u64(token.get());
-                    to.text(key.as_ref().map_or(b"", Key::spelling));
+                    to.text(key.as_ref().map_or(b"", Key::encoded));
                 }
             }
         }
@@ -273,13 +273,10 @@ pub(super) fn split_changes(body: &[u8]) -> Option<((Stream, u64), u32, &[u8])> 
 pub(super) fn change_bytes(change: &Change) -> usize {
     match change {
         Change::Granted { key, owner, .. } | Change::Enqueued { key, owner, .. } => {
-            REST_BYTES
-                + key.spelling().len()
-                + owner.name().spelling().len()
-                + owner.address().len()
+            REST_BYTES + key.encoded().len() + owner.name().encoded().len() + owner.address().len()
         }
         Change::Resent { owner, .. } => {
-            REST_BYTES + owner.name().spelling().len() + owner.address().len()
+            REST_BYTES + owner.name().encoded().len() + owner.address().len()
         }
         Change::Released { .. }
         | Change::Expired { .. }
@@ -294,7 +291,7 @@ pub(super) fn change_bytes(change: &Change) -> usize {
 #[must_use]
 pub(super) fn given_back_bytes(given_back: &GivenBack) -> usize {
     let key = given_back.key.as_ref();
-    10 + key.map_or(0, |key| key.spelling().len())
+    10 + key.map_or(0, |key| key.encoded().len())
 }
 
 /// The stages by their numbers.

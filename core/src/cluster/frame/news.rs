@@ -51,7 +51,7 @@ pub(crate) struct NewsWriter<'a> {
     high: u64,
     /// Whether the terse forms are used. For them: how the key of the last grant begins, and the last token released.
     terse: bool,
-    key: [u64; 3],
+    key: [u8; 24],
     released: u64,
 }
 
@@ -77,7 +77,7 @@ impl<'a> NewsWriter<'a> {
             left: 0,
             high: 0,
             terse: false,
-            key: [0; 3],
+            key: [0; 24],
             released: 0,
         }
     }
@@ -138,7 +138,7 @@ impl<'a> NewsWriter<'a> {
         let token = held.token.get();
         let left = self.to.left(held.ends);
         let ahead = token.wrapping_sub(self.token);
-        let key = held.key.spelling();
+        let key = held.key.encoded();
         let number = match held.tag {
             None => Some(0),
             Some(tag) if tag.attempt == 0 => u32::try_from(tag.number).ok(),
@@ -187,18 +187,17 @@ impl<'a> NewsWriter<'a> {
         }
     }
 
-    /// Returns how many of its first bytes a key has in common with the one before, at most 24.
-    #[inline(always)]
+    /// Records `key` and returns the length of the prefix it shares with the previous key, up to 24.
     fn note_key(&mut self, key: KeyRef<'_>) -> usize {
-        let before = std::mem::replace(&mut self.key, key.first_words());
-        let differs = |word: usize| before[word] ^ self.key[word];
-        let bits = match (differs(0), differs(1), differs(2)) {
-            (0, 0, third) => 128 + third.trailing_zeros(),
-            (0, second, _) => 64 + second.trailing_zeros(),
-            (first, ..) => first.trailing_zeros(),
-        };
-        // No spelling has a zero in it, so only the same key goes on alike behind its end.
-        key.spelling().len().min(bits as usize / 8)
+        let key = key.encoded();
+        let shared = (key.iter().zip(&self.key))
+            .take_while(|(a, b)| a == b)
+            .count();
+        // The padding never matches, because an encoded key contains no zero byte.
+        let len = key.len().min(self.key.len());
+        self.key.fill(0);
+        self.key[..len].copy_from_slice(&key[..len]);
+        shared
     }
 
     #[inline(never)]
@@ -315,7 +314,7 @@ impl Reader<'_> {
         let [common, rest] = self.array()?;
         let rest = self.bytes(rest.into())?;
         let before = self.before.key.as_ref();
-        let common = before.and_then(|key| key.spelling().get(..common.into()));
+        let common = before.and_then(|key| key.encoded().get(..common.into()));
         let spelling = [common.ok_or(FrameError::Field("key"))?, rest].concat();
         Reader::new(&spelling, self.now).key_of(spelling.len())
     }

@@ -334,10 +334,10 @@ fn a_journal_leaves_out_what_a_key_has_in_common_with_the_one_before() {
                 granted(1, other, 4),
             ];
             tersely(&changes);
-            let pairs = one.spelling().iter().zip(other.spelling());
+            let pairs = one.encoded().iter().zip(other.encoded());
             let common = pairs.take_while(|(a, b)| a == b).count().min(24);
             let second = tersely(&changes[..2]) - tersely(&changes[..1]);
-            assert_eq!(second, 6 + other.spelling().len() - common);
+            assert_eq!(second, 6 + other.encoded().len() - common);
         }
     }
 }

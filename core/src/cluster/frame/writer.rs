@@ -139,7 +139,7 @@ impl Writer<'_> {
 
     /// A grant.
     pub(super) fn holding(&mut self, held: &Holding<'_>) {
-        let key = held.key.spelling();
+        let key = held.key.encoded();
         let [a, b, c, d] = held.claim.number().to_le_bytes();
         let [low, high] = (key.len() as u16).to_le_bytes();
         self.out.extend_from_slice(&[0, a, b, c, d, low, high]);
@@ -198,7 +198,7 @@ impl Writer<'_> {
             } => {
                 self.u8(4);
                 self.u32(claim.number());
-                self.text(key.spelling());
+                self.text(key.encoded());
                 self.owner(owner);
                 self.tag(*tag);
                 self.u64(lease.0);

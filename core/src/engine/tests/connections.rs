@@ -230,7 +230,7 @@ fn who_may_not_lock_a_key_any_more_waits_for_it_no_longer_and_for_others_as_befo
     }
     rig.queue(three, "a", first(1));
     let forbidden = named("a");
-    let allowed = |key: KeyRef<'_>| key.spelling() != forbidden.spelling();
+    let allowed = |key: KeyRef<'_>| key.encoded() != forbidden.encoded();
     let (engine, now) = (&mut rig.engine, rig.now);
     let looked_at = engine.refuse_waiting_for(now, two, Refusal::Denied, allowed);
     assert_eq!(looked_at, 4);

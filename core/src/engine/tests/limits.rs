@@ -2,7 +2,7 @@
 
 use super::{Answer, Rig, SECOND, again, first, granted};
 use crate::engine::{EngineSettings, Refusal};
-use crate::protocol::{Code, Wait};
+use crate::protocol::{ErrorCode, Wait};
 
 fn tight() -> EngineSettings {
     EngineSettings {
@@ -64,8 +64,8 @@ fn a_refusal_names_its_code_and_its_setting() {
         Refusal::Waiters,
         Refusal::WaitingOfConnection,
     ] {
-        assert_eq!(refusal.code(), Code::Busy);
+        assert_eq!(refusal.code(), ErrorCode::Busy);
         assert!(refusal.text().starts_with("max_"), "{}", refusal.text());
     }
-    assert_eq!(Refusal::TokensUsedUp.code(), Code::Internal);
+    assert_eq!(Refusal::TokensUsedUp.code(), ErrorCode::Internal);
 }

@@ -59,12 +59,12 @@ fn found(engine: &Engine, rig: &Rig, survey: &mut Survey, most: usize) -> Found 
     let queues = engine.longest_queues(survey, most).into_iter();
     let mut found = Found {
         queues: queues
-            .map(|(key, length)| (String::from_utf8_lossy(key.spelling()).into_owned(), length))
+            .map(|(key, length)| (String::from_utf8_lossy(key.encoded()).into_owned(), length))
             .collect(),
         oldest: Vec::new(),
     };
     engine.oldest_grants(rig.now, survey, most, |row| {
-        let key = String::from_utf8_lossy(row.key.spelling()).into_owned();
+        let key = String::from_utf8_lossy(row.key.encoded()).into_owned();
         found.oldest.push((key, row.held_for));
     });
     found

@@ -21,7 +21,7 @@ fn an_inspection_tells_holder_lease_and_queue() {
     assert_eq!((row.key, row.token), (key.as_ref(), grant.token));
     assert_eq!((row.remaining, row.waiters), (Millis(20 * SECOND), 1));
     assert_eq!(
-        (row.owner.name().spelling(), row.owner.address()),
+        (row.owner.name().encoded(), row.owner.address()),
         (&b"one"[..], "one:1")
     );
 }
@@ -158,10 +158,10 @@ fn a_list_has_every_held_key_once_and_goes_on_behind_any() {
         let rest = list(&rig, Prefix::ALL, Some(all[place].as_ref()), 1000);
         assert_eq!(rest, all[place + 1..]);
     }
-    let jobs = list(&rig, Prefix::of_spelling(b"job:"), None, 7);
-    let of_all = all.iter().filter(|key| key.spelling().starts_with(b"job:"));
+    let jobs = list(&rig, Prefix::from_encoded(b"job:"), None, 7);
+    let of_all = all.iter().filter(|key| key.encoded().starts_with(b"job:"));
     assert!(jobs.iter().eq(of_all));
-    assert_eq!(list(&rig, Prefix::of_spelling(b"none"), None, 7), []);
+    assert_eq!(list(&rig, Prefix::from_encoded(b"none"), None, 7), []);
     let not_held = named("not held");
     let rest = list(&rig, Prefix::ALL, Some(not_held.as_ref()), 1000);
     assert!(all.ends_with(&rest), "behind where it would be");

@@ -11,7 +11,7 @@ use crate::node::answer::{Flow, subject};
 use crate::node::connection::Greeting;
 use crate::node::counters::Limit;
 use crate::node::state::now;
-use crate::protocol::{Code, Reply, Request};
+use crate::protocol::{ErrorCode, Reply, Request};
 
 /// How many requests are answered, or clients told, before others get their turn.
 const AT_ONCE: usize = 512;
@@ -82,10 +82,10 @@ impl Node {
                             Full::Bytes => self.counters.reached(Limit::ParkedBytes),
                         }
                         let (operation, key, tag) = subject(request);
-                        self.answer(&Reply::Refused {
-                            operation,
+                        self.answer(&Reply::Error {
+                            opcode: operation,
                             key,
-                            code: Code::Busy.as_str(),
+                            code: ErrorCode::Busy.as_str(),
                             tag,
                             text: &full.to_string(),
                         });
@@ -99,8 +99,8 @@ impl Node {
     fn send_elsewhere(&mut self, request: &Request<'_>) {
         let (operation, key, tag) = subject(request);
         if let (Some(operation), Some(address)) = (operation, &self.active) {
-            let reply = Reply::Moved {
-                operation,
+            let reply = Reply::Redirect {
+                opcode: operation,
                 key,
                 address,
                 tag,
@@ -114,8 +114,8 @@ impl Node {
     pub(crate) fn refuse_leaving(&mut self, request: &Request<'_>) {
         let (operation, key, tag) = subject(request);
         let (code, text) = (Refusal::Leaving.code().as_str(), Refusal::Leaving.text());
-        self.answer(&Reply::Refused {
-            operation,
+        self.answer(&Reply::Error {
+            opcode: operation,
             key,
             code,
             tag,
@@ -144,10 +144,10 @@ impl Node {
                     self.tell(parked.connection, &Reply::TimedOut { key, tag });
                 }
                 _ => {
-                    let reply = Reply::Refused {
-                        operation,
+                    let reply = Reply::Error {
+                        opcode: operation,
                         key,
-                        code: Code::Unavailable.as_str(),
+                        code: ErrorCode::Unavailable.as_str(),
                         tag,
                         text: "timed out waiting for an active node",
                     };
@@ -251,7 +251,7 @@ impl Node {
                 connection.greeting,
                 Greeting::Introduced | Greeting::Identified
             ) {
-                self.tell(*id, &Reply::ActiveAt { address });
+                self.tell(*id, &Reply::ActiveChanged { address });
             }
             if leaving && let Some(connection) = self.connections.get_mut(*id) {
                 // Its task lets the client go.

@@ -6,7 +6,7 @@
 use crate::cluster::is_welcome;
 use crate::node::stream::Stream;
 use crate::node::tls::handshake;
-use crate::protocol::{Reply, Split, split};
+use crate::protocol::{LineTooLong, Reply, split_line};
 use crate::tls::Connector;
 use std::future::poll_fn;
 use std::io;
@@ -79,7 +79,7 @@ pub(super) async fn dial(
         return Ok(stream);
     }
     Err(match Reply::parse(&line) {
-        Some(Reply::Refused { text, .. }) => Failure::Rejected(text.to_owned()),
+        Some(Reply::Error { text, .. }) => Failure::Rejected(text.to_owned()),
         _ => Failure::NoNode("not a fairlock server".to_owned()),
     })
 }
@@ -151,10 +151,10 @@ async fn introduce(stream: &mut Stream, greeting: &[u8]) -> io::Result<Vec<u8>> 
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => answer.extend_from_slice(&buffer[..count]),
         }
-        match split(&answer) {
-            Split::Line { line, .. } => return Ok(line.to_vec()),
-            Split::Partial => {}
-            Split::TooLong => return Err(io::ErrorKind::InvalidData.into()),
+        match split_line(&answer) {
+            Ok(Some((line, _))) => return Ok(line.to_vec()),
+            Ok(None) => {}
+            Err(LineTooLong) => return Err(io::ErrorKind::InvalidData.into()),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::node::log::now_and_then;
 use crate::node::serve::panic_text;
 use crate::node::state::now;
 use crate::node::stream::Stream;
-use crate::protocol::{Code, Reply};
+use crate::protocol::{ErrorCode, Reply};
 use std::fmt;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -42,8 +42,8 @@ impl Node {
                     let address = connection.stream.peer_address();
                     self.complain_of_link(address, &refusal.text);
                 }
-                self.answer(&Reply::Refused {
-                    operation: None,
+                self.answer(&Reply::Error {
+                    opcode: None,
                     key: b"-",
                     code: refusal.code.as_str(),
                     tag: None,
@@ -59,7 +59,7 @@ impl Node {
         &mut self,
         address: SocketAddr,
         line: &[u8],
-    ) -> Result<(), (Code, String)> {
+    ) -> Result<(), (ErrorCode, String)> {
         let checked = self.check_greeting(line).map(|_| ());
         checked.map_err(|refusal| {
             self.complain_of_link(address, &refusal.text);
@@ -71,7 +71,7 @@ impl Node {
     fn check_greeting<'a>(&mut self, line: &'a [u8]) -> Result<(Greeting<'a>, Members), Refusal> {
         let Some(cluster) = &mut self.cluster else {
             return Err(Refusal {
-                code: Code::Syntax,
+                code: ErrorCode::Syntax,
                 text: "this node has no peers".to_owned(),
             });
         };
@@ -83,7 +83,7 @@ impl Node {
         };
         if !knows_secret {
             return Err(Refusal {
-                code: Code::Auth,
+                code: ErrorCode::Auth,
                 text: "wrong or missing cluster secret".to_owned(),
             });
         }
@@ -214,13 +214,13 @@ impl Node {
 
 /// Why a link is refused.
 struct Refusal {
-    code: Code,
+    code: ErrorCode,
     text: String,
 }
 
 fn not_a_peer(node: &str) -> Refusal {
     Refusal {
-        code: Code::Syntax,
+        code: ErrorCode::Syntax,
         text: format!("{node} is not a peer of this node"),
     }
 }

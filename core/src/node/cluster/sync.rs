@@ -9,7 +9,7 @@ use crate::cluster::HeldGrant;
 use crate::engine::{ConnectionId, Grant, Time};
 use crate::node::log::now_and_then;
 use crate::node::state::now;
-use crate::protocol::{Code, KeyRef, Operation, Reply, Tag};
+use crate::protocol::{ErrorCode, KeyRef, Opcode, Reply, Tag};
 
 impl Node {
     /// A grant was made, or asked for again, on a node whose replies wait for standbys.
@@ -124,9 +124,9 @@ impl Node {
             return;
         };
         while let Some(grant) = self.pop_held() {
-            let reply = Reply::Moved {
-                operation: Operation::Acquire,
-                key: grant.key.spelling(),
+            let reply = Reply::Redirect {
+                opcode: Opcode::Acquire,
+                key: grant.key.encoded(),
                 address: &address,
                 tag: grant.tag,
             };
@@ -155,8 +155,8 @@ impl Node {
     }
 
     fn refuse_grant(&mut self, grant: &HeldGrant, text: &str) {
-        let (key, code) = (grant.key.spelling(), Code::Unavailable);
-        let reply = Reply::refused(Operation::Acquire, key, code, grant.tag, text);
+        let (key, code) = (grant.key.encoded(), ErrorCode::Unavailable);
+        let reply = Reply::error(Opcode::Acquire, key, code, grant.tag, text);
         self.tell(grant.connection, &reply);
     }
 }

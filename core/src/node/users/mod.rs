@@ -118,9 +118,9 @@ impl User {
 
     /// Whether the key is among its keys.
     pub(crate) fn knows(&self, key: KeyRef<'_>) -> bool {
-        let spelling = key.spelling();
+        let spelling = key.encoded();
         let mut prefixes = self.prefixes.iter();
-        self.every_key || prefixes.any(|prefix| spelling.starts_with(prefix.spelling()))
+        self.every_key || prefixes.any(|prefix| spelling.starts_with(prefix.encoded()))
     }
 
     /// Whether the file does not name it any more, or not so.

@@ -6,7 +6,7 @@ use super::{Right, User};
 use crate::engine::{ConnectionId, Time, Whose};
 use crate::node::answer::{Flow, subject};
 use crate::node::state::Node;
-use crate::protocol::{Code, KeyRef, Reply, Request};
+use crate::protocol::{ErrorCode, KeyRef, Reply, Request};
 use std::sync::Arc;
 
 impl User {
@@ -44,10 +44,10 @@ impl Node {
             None => self.handle_request(now, id, request),
             Some(text) => {
                 let (operation, key, tag) = subject(request);
-                self.answer(&Reply::Refused {
-                    operation,
+                self.answer(&Reply::Error {
+                    opcode: operation,
                     key,
-                    code: Code::Denied.as_str(),
+                    code: ErrorCode::Denied.as_str(),
                     tag,
                     text,
                 });
@@ -68,7 +68,7 @@ impl Node {
                 let allowed = whose == Whose::Own || may_touch(user, whose, key);
                 (allowed, "no permission to release this lock")
             }
-            Request::Keep { key, token, .. } => {
+            Request::Renew { key, token, .. } => {
                 let whose = self.engine.whose(id, key, token);
                 (
                     may_touch(user, whose, key),

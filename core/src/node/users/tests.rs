@@ -234,7 +234,7 @@ fn a_list_under_way_ends_where_its_reader_may_not_have_the_rest() {
         let key = Key::encode(key.as_bytes()).expect("a key");
         Listing::waiters(key.as_ref(), 9, tag)
     };
-    let list = || Listing::locks(Prefix::of_spelling(b"k"), None, 9, tag, None);
+    let list = || Listing::locks(Prefix::from_encoded(b"k"), None, 9, tag, None);
     let (no_look, no_list) = (
         "no permission to inspect this key",
         "no permission to list keys",

@@ -6,7 +6,7 @@ use crate::engine::{ConnectionId, Refusal, Time};
 use crate::node::connection::Connection;
 use crate::node::farewell;
 use crate::node::state::{Node, Shared, now};
-use crate::protocol::{Code, KeyRef, Reply};
+use crate::protocol::{ErrorCode, KeyRef, Reply};
 use crate::stamps::Stamps;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -170,10 +170,10 @@ impl Node {
         let mut connection = self.disconnect(now, id, &[])?;
         connection.listing = None;
         connection.unhandled = Vec::new();
-        let reply = Reply::Refused {
-            operation: None,
+        let reply = Reply::Error {
+            opcode: None,
             key: b"-",
-            code: Code::Auth.as_str(),
+            code: ErrorCode::Auth.as_str(),
             tag: None,
             text: "credentials revoked",
         };

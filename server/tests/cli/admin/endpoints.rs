@@ -331,7 +331,7 @@ fn binary_keys_round_trip() {
     for (key, _) in &tokens {
         let encoded = fairlock::protocol::Key::encode(key).expect("a key");
         let mut line = b"A ".to_vec();
-        line.extend_from_slice(encoded.spelling());
+        line.extend_from_slice(encoded.encoded());
         line.extend_from_slice(b" 30 0");
         waiter.send_bytes(&line);
     }

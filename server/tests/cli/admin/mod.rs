@@ -106,7 +106,7 @@ impl Client {
     fn acquire(&mut self, key: &[u8]) -> String {
         let key = Key::encode(key).expect("a key");
         let mut line = b"A ".to_vec();
-        line.extend_from_slice(key.spelling());
+        line.extend_from_slice(key.encoded());
         line.extend_from_slice(b" 600 -");
         self.send_bytes(&line);
         let response = self.receive();

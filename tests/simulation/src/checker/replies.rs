@@ -1,9 +1,9 @@
 //! Exactly one reply a request, on each connection of a client.
 
-use fairlock::protocol::{Operation, Reply, Request, Split, Tag, split};
+use fairlock::protocol::{Opcode, Reply, Request, Tag, split_line};
 use std::collections::BTreeMap;
 
-type Name = (Operation, u64, u32);
+type Name = (Opcode, u64, u32);
 
 /// What a client has asked over one connection and what came.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ impl Replies {
     /// Bytes leave the client.
     pub(crate) fn sent(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
-        while let Split::Line { line, used } = split(rest) {
+        while let Ok(Some((line, used))) = split_line(rest) {
             rest = &rest[used..];
             if let Some(name) = Request::parse(line).ok().as_ref().and_then(name_of_request) {
                 *self.open.entry(name).or_default() += 1;
@@ -29,7 +29,7 @@ impl Replies {
         self.input.extend_from_slice(bytes);
         let input = std::mem::take(&mut self.input);
         let mut rest = &input[..];
-        while let Split::Line { line, used } = split(rest) {
+        while let Ok(Some((line, used))) = split_line(rest) {
             rest = &rest[used..];
             let text = || String::from_utf8_lossy(line).into_owned();
             let Some(reply) = Reply::parse(line) else {
@@ -56,19 +56,19 @@ impl Replies {
         let name = self
             .open
             .keys()
-            .find(|(operation, ..)| *operation != Operation::Acquire)?;
+            .find(|(operation, ..)| *operation != Opcode::Acquire)?;
         Some(format!("{name:?} was never answered"))
     }
 }
 
 fn name_of_request(request: &Request<'_>) -> Option<Name> {
     let (operation, tag) = match *request {
-        Request::Acquire { tag, .. } => (Operation::Acquire, tag),
-        Request::Release { tag, .. } => (Operation::Release, tag),
-        Request::Keep { tag, .. } => (Operation::Keep, tag),
-        Request::Cancel { tag, .. } => (Operation::Cancel, Some(tag)),
-        Request::Inspect { tag, .. } => (Operation::Inspect, tag),
-        Request::Ping { tag } => (Operation::Ping, tag),
+        Request::Acquire { tag, .. } => (Opcode::Acquire, tag),
+        Request::Release { tag, .. } => (Opcode::Release, tag),
+        Request::Renew { tag, .. } => (Opcode::Renew, tag),
+        Request::Cancel { tag, .. } => (Opcode::Cancel, Some(tag)),
+        Request::Inspect { tag, .. } => (Opcode::Inspect, tag),
+        Request::Ping { tag } => (Opcode::Ping, tag),
         Request::Waiters { .. } | Request::List { .. } | Request::Hello(_) | Request::Status => {
             return None;
         }
@@ -78,15 +78,19 @@ fn name_of_request(request: &Request<'_>) -> Option<Name> {
 
 fn name_of_reply(reply: &Reply<'_>) -> Option<Name> {
     let (operation, tag) = match *reply {
-        Reply::Granted { tag, .. } | Reply::TimedOut { tag, .. } => (Operation::Acquire, tag),
-        Reply::Released { tag, .. } => (Operation::Release, tag),
-        Reply::Kept { tag, .. } => (Operation::Keep, tag),
-        Reply::Cancelled { tag, .. } => (Operation::Cancel, Some(tag)),
-        Reply::Free { tag, .. } | Reply::Held { tag, .. } => (Operation::Inspect, tag),
-        Reply::Pong { tag } => (Operation::Ping, tag),
-        Reply::Moved { operation, tag, .. } => (operation, tag),
-        Reply::Refused {
-            operation: Some(operation),
+        Reply::Granted { tag, .. } | Reply::TimedOut { tag, .. } => (Opcode::Acquire, tag),
+        Reply::Released { tag, .. } => (Opcode::Release, tag),
+        Reply::Renewed { tag, .. } => (Opcode::Renew, tag),
+        Reply::Cancelled { tag, .. } => (Opcode::Cancel, Some(tag)),
+        Reply::Free { tag, .. } | Reply::Held { tag, .. } => (Opcode::Inspect, tag),
+        Reply::Pong { tag } => (Opcode::Ping, tag),
+        Reply::Redirect {
+            opcode: operation,
+            tag,
+            ..
+        } => (operation, tag),
+        Reply::Error {
+            opcode: Some(operation),
             tag,
             ..
         } => (operation, tag),
@@ -96,12 +100,12 @@ fn name_of_reply(reply: &Reply<'_>) -> Option<Name> {
         | Reply::Listed { .. }
         | Reply::Hello(_)
         | Reply::Status(_)
-        | Reply::ActiveAt { .. }
-        | Reply::Refused { .. } => return None,
+        | Reply::ActiveChanged { .. }
+        | Reply::Error { .. } => return None,
     };
     name(operation, tag)
 }
 
-fn name(operation: Operation, tag: Option<Tag>) -> Option<Name> {
+fn name(operation: Opcode, tag: Option<Tag>) -> Option<Name> {
     tag.map(|tag| (operation, tag.number, tag.attempt))
 }

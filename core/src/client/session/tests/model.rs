@@ -110,10 +110,10 @@ impl Model {
                 tag,
             } => {
                 let tag = tag.expect("every request has a tag");
-                self.acquire(client, line, key.spelling(), lease, wait, tag, now);
+                self.acquire(client, line, key.encoded(), lease, wait, tag, now);
             }
             Request::Release { key, token, tag } => {
-                let lock = self.keys.entry(key.spelling().to_vec()).or_default();
+                let lock = self.keys.entry(key.encoded().to_vec()).or_default();
                 let ok = lock
                     .holder
                     .as_ref()
@@ -121,27 +121,27 @@ impl Model {
                 if ok {
                     lock.holder = None;
                 }
-                self.serve(key.spelling(), now);
+                self.serve(key.encoded(), now);
                 self.reply(line, &Reply::Released { key, ok, tag });
             }
-            Request::Keep {
+            Request::Renew {
                 key,
                 token,
                 lease,
                 tag,
             } => {
-                let lock = self.keys.entry(key.spelling().to_vec()).or_default();
+                let lock = self.keys.entry(key.encoded().to_vec()).or_default();
                 let holder = lock.holder.as_mut().filter(|holder| holder.token == token);
                 let ok = holder.is_some();
                 if let Some(holder) = holder {
                     holder.ends = holder.ends.max(now + lease.0 * MS);
                 }
-                self.reply(line, &Reply::Kept { key, ok, tag });
+                self.reply(line, &Reply::Renewed { key, ok, tag });
             }
             Request::Cancel { key, tag } => {
                 let seen = self.attempts.entry((client, tag.number)).or_default();
                 *seen = tag.attempt.max(*seen);
-                let lock = self.keys.entry(key.spelling().to_vec()).or_default();
+                let lock = self.keys.entry(key.encoded().to_vec()).or_default();
                 let mine = |owner: usize, number: u64| owner == client && number == tag.number;
                 let before = lock.queue.len();
                 lock.queue
@@ -155,7 +155,7 @@ impl Model {
                     lock.holder = None;
                     found = true;
                 }
-                self.serve(key.spelling(), now);
+                self.serve(key.encoded(), now);
                 self.reply(line, &Reply::Cancelled { key, found, tag });
             }
             Request::Ping { tag } => self.reply(line, &Reply::Pong { tag }),

@@ -270,7 +270,7 @@ impl Storm {
             let held = self.sessions[client].key_of(grant.lock).expect("a lock");
             let key = KEYS
                 .into_iter()
-                .find(|key| key.as_bytes() == held.spelling());
+                .find(|key| key.as_bytes() == held.encoded());
             let key = key.expect("a key that was asked for");
             self.in_hand[client].push((grant.lock, grant.token, key));
         }

@@ -1,29 +1,26 @@
-//! Goal: the lines of the protocol page, good and bad, mean what the page says.
-//! Method: round trips of whole values, a table of lines with what they get, and random bytes.
+//! Round trips, malformed input and randomized input.
 
 use super::*;
+use crate::codec::Encode;
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What a server that does nothing but read would answer: the request itself where the line is good.
-fn answer(line: &[u8]) -> String {
+/// Parses a request and returns its encoding, or the error reply if it is malformed.
+fn reencode(line: &[u8]) -> String {
     let mut out = Vec::new();
     match Request::parse(line) {
         Ok(request) => request.encode(&mut out),
-        Err(refusal) => Reply::from(refusal).encode(&mut out),
+        Err(error) => Reply::from(error).encode(&mut out),
     }
-    text(
-        out.strip_suffix(b"\n")
-            .expect("every message ends its line"),
-    )
+    text(out.strip_suffix(b"\n").expect("missing line terminator"))
 }
 
 const LONG_KEY: &[u8] = &[b'k'; limits::KEY_BYTES];
 
 #[test]
-fn every_good_request_line_comes_back_as_it_was() {
+fn requests_round_trip() {
     for line in [
         "A order:42 30 5",
         "A order:42 0.25 0 #7",
@@ -59,19 +56,19 @@ fn every_good_request_line_comes_back_as_it_was() {
         "P #5",
         "S",
     ] {
-        assert_eq!(answer(line.as_bytes()), line);
+        assert_eq!(reencode(line.as_bytes()), line);
     }
     let longest = [b"I ", LONG_KEY].concat();
-    assert_eq!(answer(&longest), text(&longest));
+    assert_eq!(reencode(&longest), text(&longest));
     let escaped = [b"I ".to_vec(), b"%00".repeat(limits::KEY_BYTES)].concat();
-    assert_eq!(answer(&escaped), text(&escaped));
+    assert_eq!(reencode(&escaped), text(&escaped));
     let not_text = b"I \xFF\xFE\x80";
-    assert_eq!(answer(not_text), text(not_text));
+    assert_eq!(reencode(not_text), text(not_text));
 }
 
 #[test]
-fn a_spelling_that_is_allowed_but_not_ours_means_the_same() {
-    for (line, ours) in [
+fn equivalent_forms_are_normalized() {
+    for (line, expected) in [
         ("A k 30.0 5.10", "A k 30 5.1"),
         ("A k 0.250 31536000.000", "A k 0.25 31536000"),
         (
@@ -79,14 +76,14 @@ fn a_spelling_that_is_allowed_but_not_ours_means_the_same() {
             "H 1 id=0123456789abcdef0123456789abcdef name=n seen=5 auth=s",
         ),
     ] {
-        assert_eq!(answer(line.as_bytes()), ours, "{line}");
+        assert_eq!(reencode(line.as_bytes()), expected, "{line}");
     }
 }
 
 #[test]
-fn every_bad_request_line_is_refused_with_its_code_key_and_tag() {
+fn malformed_requests_are_rejected() {
     for (line, expected) in [
-        // No operation that could be read.
+        // Unknown opcodes.
         ("", "E ? - syntax"),
         (" ", "E ? - syntax"),
         ("X", "E ? - syntax"),
@@ -191,7 +188,7 @@ fn every_bad_request_line_is_refused_with_its_code_key_and_tag() {
         ("I k #7.4294967296", "E I k syntax"),
         ("I k #18446744073709551616", "E I k syntax"),
         ("I k #7.1.1", "E I k syntax"),
-        // Hellos.
+        // Handshakes.
         ("H", "E H - syntax"),
         ("H x", "E H - syntax"),
         ("H 2", "E H - version"),
@@ -208,24 +205,24 @@ fn every_bad_request_line_is_refused_with_its_code_key_and_tag() {
         ("H 1 more=1", "E H - syntax"),
         ("H 1 #7", "E H - syntax #7"),
     ] {
-        let got = answer(line.as_bytes());
+        let got = reencode(line.as_bytes());
         let (head, tail) = got.split_at(expected.len().min(got.len()));
         assert_eq!(head, expected, "{line:?} got {got:?}");
         assert!(
             tail.starts_with(' ') && !tail.starts_with(" #") && tail.len() > 2,
-            "{line:?} got {got:?}: a text for people stands last and does not begin with #"
+            "{line:?} got {got:?}: expected a trailing description"
         );
     }
     for (count, op) in [(limits::KEY_BYTES + 1, "I"), (limits::KEY_BYTES + 1, "R")] {
         let line = format!("{op} {} 1", "k".repeat(count));
-        assert!(answer(line.as_bytes()).starts_with(&format!("E {op} - key ")));
+        assert!(reencode(line.as_bytes()).starts_with(&format!("E {op} - key ")));
         let line = format!("{op} {} 1", "%00".repeat(count));
-        assert!(answer(line.as_bytes()).starts_with(&format!("E {op} - key ")));
+        assert!(reencode(line.as_bytes()).starts_with(&format!("E {op} - key ")));
     }
 }
 
 #[test]
-fn every_reply_line_comes_back_as_it_was() {
+fn replies_round_trip() {
     for line in [
         "A order:42 123695058124800001",
         "A order:42 123695058124800001 #7.1",
@@ -255,12 +252,13 @@ fn every_reply_line_comes_back_as_it_was() {
         "M A order:42 10.0.0.1:7420 #7",
         "M L - 10.0.0.1:7420",
         "N 10.0.0.1:7420",
-        "E A - key escape of a byte that needs none",
+        "E A - key key is empty",
         "E ? - syntax #7 unknown operation",
         "E L %2D busy #7.1 more than 5 lists",
-        "E A k laterword #7 of another version",
+        "E A k newcode #7 from a newer server",
     ] {
-        let reply = Reply::parse(line.as_bytes()).unwrap_or_else(|| panic!("{line} is a reply"));
+        let reply =
+            Reply::parse(line.as_bytes()).unwrap_or_else(|| panic!("failed to parse {line}"));
         let mut out = Vec::new();
         reply.encode(&mut out);
         assert_eq!(text(&out), format!("{line}\n"));
@@ -268,7 +266,7 @@ fn every_reply_line_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_no_server_says_is_no_reply() {
+fn malformed_replies_are_rejected() {
     for line in [
         "",
         " ",
@@ -321,7 +319,7 @@ fn what_no_server_says_is_no_reply() {
 }
 
 #[test]
-fn later_fields_of_hello_and_status_are_passed_over() {
+fn extra_reply_fields_are_ignored() {
     for line in [
         "H 1 role=active node=a:1 active=a:1 peers=a:1 server=9.0 load=3",
         "S role=active node=a:1 active=a:1 term=1 held=0 waiting=0 connections=0 standbys=- uptime=3",
@@ -331,36 +329,36 @@ fn later_fields_of_hello_and_status_are_passed_over() {
 }
 
 #[test]
-fn every_key_has_exactly_one_spelling() {
+fn key_encoding_is_canonical() {
     for byte in 0..=255u8 {
         let key = Key::encode(&[byte]).expect("one byte is a key");
         assert_eq!(key.decode(), [byte]);
         assert_eq!(
-            KeyRef::parse(key.spelling()).map(KeyRef::to_key),
+            KeyRef::parse(key.encoded()).map(KeyRef::to_key),
             Ok(key.clone())
         );
         let escaped = format!("%{byte:02X}");
         let bare = [byte];
-        let other: &[u8] = if key.spelling() == bare {
+        let other: &[u8] = if key.encoded() == bare {
             escaped.as_bytes()
         } else {
             &bare
         };
         assert!(
             KeyRef::parse(other).is_err(),
-            "{byte:#04x} is also spelled {other:?}"
+            "{byte:#04x} has a second encoding: {other:?}"
         );
     }
-    assert_eq!(Key::encode(b""), Err(SpellingError::Empty));
-    assert_eq!(Key::encode(&[0; 513]), Err(SpellingError::TooLong));
+    assert_eq!(Key::encode(b""), Err(EscapeError::Empty));
+    assert_eq!(Key::encode(&[0; 513]), Err(EscapeError::TooLong));
 }
 
 #[test]
-fn short_and_long_keys_are_the_same_to_their_users() {
+fn inline_and_heap_keys_agree() {
     for length in [1, 22, 23, 24, 25, 512] {
         let bytes = vec![b'k'; length];
         let key = Key::encode(&bytes).expect("a key");
-        assert_eq!((key.spelling(), key.decode()), (&bytes[..], bytes.clone()));
+        assert_eq!((key.encoded(), key.decode()), (&bytes[..], bytes.clone()));
         assert_eq!(key, key.clone());
         assert_eq!(
             key.cmp(&Key::encode(b"j").expect("a key")),
@@ -370,11 +368,11 @@ fn short_and_long_keys_are_the_same_to_their_users() {
 }
 
 #[test]
-fn names_and_prefixes_keep_the_lone_dash_for_none() {
-    for (name, spelling) in [("", "-"), ("-", "%2D"), ("--", "--"), ("a b", "a%20b")] {
+fn dash_denotes_no_name_or_prefix() {
+    for (name, encoded) in [("", "-"), ("-", "%2D"), ("--", "--"), ("a b", "a%20b")] {
         let mut out = Vec::new();
         NameRef::encode(name.as_bytes(), &mut out);
-        assert_eq!(text(&out), spelling);
+        assert_eq!(text(&out), encoded);
         let back = NameRef::parse(&out).expect("a name").decode();
         assert_eq!(back.unwrap_or_default(), name.as_bytes());
     }
@@ -382,41 +380,43 @@ fn names_and_prefixes_keep_the_lone_dash_for_none() {
     NameRef::encode(&[b' '; 200], &mut long);
     assert!(
         NameRef::parse(&long).is_ok(),
-        "a name is cut to what is allowed"
+        "long names must be truncated"
     );
     for (start, field) in [("", "-"), ("-", "%2D"), ("order:", "order:")] {
-        let prefix = Prefix::of_spelling(start.as_bytes());
+        let prefix = Prefix::from_encoded(start.as_bytes());
         assert_eq!(text(prefix.field()), field);
         assert_eq!(
-            Prefix::parse(field.as_bytes()).map(Prefix::spelling),
+            Prefix::parse(field.as_bytes()).map(Prefix::encoded),
             Ok(start.as_bytes())
         );
     }
 }
 
 #[test]
-fn lines_end_with_lf_and_one_cr_before_it_is_ignored() {
-    let line = |line, used| Split::Line { line, used };
-    assert_eq!(split(b""), Split::Partial);
-    assert_eq!(split(b"P"), Split::Partial);
-    assert_eq!(split(b"P\r"), Split::Partial);
-    assert_eq!(split(b"P\nS\n"), line(b"P", 2));
-    assert_eq!(split(b"P\r\nS"), line(b"P", 3));
-    assert_eq!(split(b"P\r\r\n"), line(b"P\r", 4));
-    assert_eq!(split(b"\n"), line(b"", 1));
+fn line_framing() {
+    fn line(line: &[u8], consumed: usize) -> Result<Option<(&[u8], usize)>, LineTooLong> {
+        Ok(Some((line, consumed)))
+    }
+    assert_eq!(split_line(b""), Ok(None));
+    assert_eq!(split_line(b"P"), Ok(None));
+    assert_eq!(split_line(b"P\r"), Ok(None));
+    assert_eq!(split_line(b"P\nS\n"), line(b"P", 2));
+    assert_eq!(split_line(b"P\r\nS"), line(b"P", 3));
+    assert_eq!(split_line(b"P\r\r\n"), line(b"P\r", 4));
+    assert_eq!(split_line(b"\n"), line(b"", 1));
     let mut longest = vec![b'x'; limits::LINE_BYTES - 1];
-    assert_eq!(split(&longest), Split::Partial);
+    assert_eq!(split_line(&longest), Ok(None));
     longest.push(b'\n');
     assert_eq!(
-        split(&longest),
+        split_line(&longest),
         line(&longest[..limits::LINE_BYTES - 1], limits::LINE_BYTES)
     );
     longest.insert(0, b'x');
-    assert_eq!(split(&longest), Split::TooLong);
+    assert_eq!(split_line(&longest), Err(LineTooLong));
 }
 
 #[test]
-fn times_are_exact_to_the_millisecond() {
+fn durations_round_trip() {
     for (field, millis) in [
         ("0", 0),
         ("0.001", 1),
@@ -448,19 +448,19 @@ fn times_are_exact_to_the_millisecond() {
 }
 
 #[test]
-fn codes_and_operations_have_one_spelling_each() {
-    for code in Code::ALL {
-        assert_eq!(Code::parse(code.as_str()), Some(code));
+fn codes_round_trip() {
+    for code in ErrorCode::ALL {
+        assert_eq!(ErrorCode::parse(code.as_str()), Some(code));
     }
     for letter in 0..=255u8 {
-        match Operation::of_letter(letter) {
-            Some(operation) => assert_eq!(operation.letter(), letter),
+        match Opcode::from_byte(letter) {
+            Some(opcode) => assert_eq!(opcode.as_byte(), letter),
             None => assert!(!b"ARKCIWLHPS".contains(&letter)),
         }
     }
 }
 
-/// A small generator, so that a failure repeats from its seed.
+/// A seeded xorshift generator.
 struct Random(u64);
 
 impl Random {
@@ -473,7 +473,7 @@ impl Random {
 }
 
 #[test]
-fn any_bytes_are_read_without_a_panic_and_mean_what_their_spelling_means() {
+fn random_lines_round_trip() {
     const WORDS: &[&[u8]] = &[
         b"A",
         b"R",
@@ -521,8 +521,8 @@ fn any_bytes_are_read_without_a_panic_and_mean_what_their_spelling_means() {
     for step in 0..200_000 {
         let count = 1 + random.below(7);
         let mut line = Vec::new();
-        for place in 0..count {
-            if place > 0 {
+        for index in 0..count {
+            if index > 0 {
                 line.push(b' ');
             }
             line.extend_from_slice(WORDS[random.below(WORDS.len())]);
@@ -543,12 +543,12 @@ fn any_bytes_are_read_without_a_panic_and_mean_what_their_spelling_means() {
                     text(&line)
                 );
             }
-            Err(refusal) => {
-                Reply::from(refusal).encode(&mut out);
+            Err(error) => {
+                Reply::from(error).encode(&mut out);
                 out.pop();
                 assert_eq!(
                     Reply::parse(&out),
-                    Some(refusal.into()),
+                    Some(error.into()),
                     "step {step}: {:?}",
                     text(&line)
                 );
@@ -566,4 +566,20 @@ fn any_bytes_are_read_without_a_panic_and_mean_what_their_spelling_means() {
             );
         }
     }
+}
+
+#[test]
+fn take_line_consumes_complete_lines() {
+    let mut buffer = bytes::BytesMut::from("P\r\nS\nI k");
+    assert_eq!(take_line(&mut buffer), Ok(Some("P".into())));
+    assert_eq!(take_line(&mut buffer), Ok(Some("S".into())));
+    assert_eq!(take_line(&mut buffer), Ok(None));
+    assert_eq!(buffer, "I k");
+    buffer.resize(limits::LINE_BYTES, b'k');
+    assert_eq!(take_line(&mut buffer), Err(LineTooLong));
+}
+
+#[test]
+fn key_is_compact() {
+    assert!(size_of::<Key>() <= 32);
 }

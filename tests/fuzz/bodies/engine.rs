@@ -339,7 +339,7 @@ impl Pair {
             }
         }
 
-        let prefix = Prefix::of_spelling([&b""[..], b"a", b"a%", b"q"][choices.below(4) as usize]);
+        let prefix = Prefix::from_encoded([&b""[..], b"a", b"a%", b"q"][choices.below(4) as usize]);
         let mut cursor = ListCursor::new(prefix, None);
         let mut listed = Vec::new();
         while self
@@ -353,7 +353,7 @@ impl Pair {
             .filter(|claim| claim.token.is_some());
         let mut expected: Vec<Key> = held
             .map(|claim| claim.key.clone())
-            .filter(|key| key.spelling().starts_with(prefix.spelling()))
+            .filter(|key| key.encoded().starts_with(prefix.encoded()))
             .collect();
         if let Some(after) = choices.pick(&listed) {
             let place = listed.iter().position(|key| key == after);

@@ -1,0 +1,159 @@
+//! Line framing, and reading and writing the fields of a line.
+
+use crate::limits::LINE_BYTES;
+use bytes::{BufMut, BytesMut};
+use memchr::memchr;
+
+/// The peer sent [`LINE_BYTES`] bytes without a line terminator. The connection must be closed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("line exceeds {LINE_BYTES} bytes")]
+pub struct LineTooLong;
+
+/// Returns the first line of `buffer` without its LF or CRLF, and the number of bytes consumed.
+/// Returns `None` if the line is incomplete.
+///
+/// # Errors
+///
+/// Fails if the line exceeds [`LINE_BYTES`].
+pub fn split_line(buffer: &[u8]) -> Result<Option<(&[u8], usize)>, LineTooLong> {
+    match memchr(b'\n', &buffer[..buffer.len().min(LINE_BYTES)]) {
+        Some(end) => {
+            let line = &buffer[..end];
+            Ok(Some((line.strip_suffix(b"\r").unwrap_or(line), end + 1)))
+        }
+        None if buffer.len() >= LINE_BYTES => Err(LineTooLong),
+        None => Ok(None),
+    }
+}
+
+/// Like [`split_line`], but removes the line from `buffer` without copying it.
+///
+/// # Errors
+///
+/// Fails if the line exceeds [`LINE_BYTES`].
+pub fn take_line(buffer: &mut BytesMut) -> Result<Option<BytesMut>, LineTooLong> {
+    let Some((line, consumed)) = split_line(buffer)? else {
+        return Ok(None);
+    };
+    let len = line.len();
+    let mut line = buffer.split_to(consumed);
+    line.truncate(len);
+    Ok(Some(line))
+}
+
+/// Iterates over the fields of a line. A leading, trailing or repeated space yields an empty field.
+pub(crate) struct Fields<'a>(Option<&'a [u8]>);
+
+impl<'a> Fields<'a> {
+    pub(crate) fn new(line: &'a [u8]) -> Self {
+        Fields(Some(line))
+    }
+
+    /// Returns the unread part of the line, or `None` after the last field.
+    pub(crate) fn rest(&self) -> Option<&'a [u8]> {
+        self.0
+    }
+}
+
+impl<'a> Iterator for Fields<'a> {
+    type Item = &'a [u8];
+
+    fn next(&mut self) -> Option<&'a [u8]> {
+        let (field, rest) = split_once(self.0?, b' ');
+        self.0 = rest;
+        Some(field)
+    }
+}
+
+/// Splits at the first `separator`. The second part is `None` if there is no separator.
+pub(crate) fn split_once(bytes: &[u8], separator: u8) -> (&[u8], Option<&[u8]>) {
+    match bytes.iter().position(|&byte| byte == separator) {
+        Some(at) => (&bytes[..at], Some(&bytes[at + 1..])),
+        None => (bytes, None),
+    }
+}
+
+/// Parses a canonical decimal number. Unlike `str::parse`, it rejects `+` and leading zeros.
+pub(crate) fn parse_u64(field: &[u8]) -> Option<u64> {
+    match field {
+        [] | [b'0', _, ..] => None,
+        _ => parse_digits(field),
+    }
+}
+
+/// Parses decimal digits, allowing leading zeros. Returns `None` on overflow.
+pub(crate) fn parse_digits(digits: &[u8]) -> Option<u64> {
+    digits.iter().try_fold(0_u64, |number, &byte| {
+        let digit = char::from(byte).to_digit(10)?;
+        number.checked_mul(10)?.checked_add(digit.into())
+    })
+}
+
+/// A value that can be written as a field.
+pub(crate) trait Encode {
+    fn encode(self, out: &mut impl BufMut);
+}
+
+impl Encode for &[u8] {
+    fn encode(self, out: &mut impl BufMut) {
+        out.put_slice(self);
+    }
+}
+
+impl Encode for &str {
+    fn encode(self, out: &mut impl BufMut) {
+        out.put_slice(self.as_bytes());
+    }
+}
+
+impl Encode for u64 {
+    fn encode(self, out: &mut impl BufMut) {
+        itoa::Buffer::new().format(self).encode(out);
+    }
+}
+
+impl Encode for u32 {
+    fn encode(self, out: &mut impl BufMut) {
+        u64::from(self).encode(out);
+    }
+}
+
+/// A `name=value` field.
+pub(crate) struct Named<T>(pub(crate) &'static str, pub(crate) T);
+
+impl<T: Encode> Encode for Named<T> {
+    fn encode(self, out: &mut impl BufMut) {
+        self.0.encode(out);
+        out.put_u8(b'=');
+        self.1.encode(out);
+    }
+}
+
+/// Writes one line, field by field.
+#[must_use = "call `finish` to terminate the line"]
+pub(crate) struct LineWriter<'a, B>(&'a mut B);
+
+impl<'a, B: BufMut> LineWriter<'a, B> {
+    /// Starts a line with the letter that identifies the message type.
+    pub(crate) fn new(out: &'a mut B, letter: u8) -> Self {
+        out.put_u8(letter);
+        LineWriter(out)
+    }
+
+    pub(crate) fn field(self, value: impl Encode) -> Self {
+        self.0.put_u8(b' ');
+        value.encode(self.0);
+        self
+    }
+
+    pub(crate) fn optional(self, value: Option<impl Encode>) -> Self {
+        match value {
+            Some(value) => self.field(value),
+            None => self,
+        }
+    }
+
+    pub(crate) fn finish(self) {
+        self.0.put_u8(b'\n');
+    }
+}

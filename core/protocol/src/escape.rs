@@ -1,0 +1,92 @@
+//! Canonical percent-encoding.
+//!
+//! Bytes 0x00 to 0x20, 0x7F and `%` are written as `%XX` with upper-case hex digits. No other byte
+//! may be escaped, so every value has exactly one encoding.
+
+/// The reason why a key, prefix, name or secret is invalid.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum EscapeError {
+    /// The value is empty.
+    #[error("empty")]
+    Empty,
+    /// The decoded value exceeds its length limit.
+    #[error("too long")]
+    TooLong,
+    /// A space or control character is not escaped.
+    #[error("unescaped space or control character")]
+    UnescapedByte,
+    /// A `%` is not followed by two upper-case hex digits.
+    #[error("invalid escape sequence")]
+    InvalidEscape,
+    /// A byte that must appear literally is escaped.
+    #[error("unnecessary escape sequence")]
+    UnnecessaryEscape,
+}
+
+const fn needs_escape(byte: u8) -> bool {
+    byte <= 0x20 || byte == 0x7F || byte == b'%'
+}
+
+pub(crate) fn validate_len(len: usize, max: usize) -> Result<(), EscapeError> {
+    match len {
+        0 => Err(EscapeError::Empty),
+        _ if len > max => Err(EscapeError::TooLong),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that `field` is the canonical encoding of 1 to `max` bytes.
+pub(crate) fn validate(field: &[u8], max: usize) -> Result<(), EscapeError> {
+    let mut decoded_len = field.len();
+    let mut rest = field;
+    while let Some(at) = rest.iter().position(|&byte| needs_escape(byte)) {
+        if rest[at] != b'%' {
+            return Err(EscapeError::UnescapedByte);
+        }
+        let (byte, tail) = split_escape(&rest[at..]).ok_or(EscapeError::InvalidEscape)?;
+        if !needs_escape(byte) {
+            return Err(EscapeError::UnnecessaryEscape);
+        }
+        decoded_len -= 2;
+        rest = tail;
+    }
+    validate_len(decoded_len, max)
+}
+
+/// Passes the encoding of `value` to `write`, in chunks.
+pub(crate) fn encode(mut value: &[u8], mut write: impl FnMut(&[u8])) {
+    let hex = |nibble: u8| b"0123456789ABCDEF"[usize::from(nibble)];
+    while let Some(at) = value.iter().position(|&byte| needs_escape(byte)) {
+        write(&value[..at]);
+        write(&[b'%', hex(value[at] >> 4), hex(value[at] & 15)]);
+        value = &value[at + 1..];
+    }
+    write(value);
+}
+
+/// Decodes a validated field.
+pub(crate) fn decode(mut field: &[u8]) -> Vec<u8> {
+    let mut value = Vec::with_capacity(field.len());
+    while let [first, tail @ ..] = field {
+        let (byte, rest) = split_escape(field).unwrap_or((*first, tail));
+        value.push(byte);
+        field = rest;
+    }
+    value
+}
+
+/// Decodes a leading `%XX` and returns it with the remaining bytes.
+fn split_escape(bytes: &[u8]) -> Option<(u8, &[u8])> {
+    let [b'%', high, low, rest @ ..] = bytes else {
+        return None;
+    };
+    Some(((hex_value(*high)? << 4) | hex_value(*low)?, rest))
+}
+
+fn hex_value(digit: u8) -> Option<u8> {
+    match digit {
+        b'0'..=b'9' => Some(digit - b'0'),
+        b'A'..=b'F' => Some(digit - b'A' + 10),
+        _ => None,
+    }
+}

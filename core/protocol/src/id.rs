@@ -1,0 +1,77 @@
+//! Request and client identifiers.
+
+use crate::codec::{Encode, parse_u64, split_once};
+use bytes::BufMut;
+use std::fmt;
+
+/// Correlates a reply with its request: `#number`, or `#number.attempt` for a retry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Tag {
+    /// The request number, unique within one client.
+    pub number: u64,
+    /// The attempt number, starting at 0. Zero is omitted on the wire.
+    pub attempt: u32,
+}
+
+impl Tag {
+    /// Returns the tag of a request's first attempt.
+    #[must_use]
+    pub const fn first(number: u64) -> Tag {
+        Tag { number, attempt: 0 }
+    }
+
+    pub(crate) fn parse(field: &[u8]) -> Option<Tag> {
+        let (number, attempt) = split_once(field.strip_prefix(b"#")?, b'.');
+        let number = parse_u64(number)?;
+        let attempt = match attempt {
+            None => 0,
+            Some(b"0") => return None,
+            Some(digits) => u32::try_from(parse_u64(digits)?).ok()?,
+        };
+        Some(Tag { number, attempt })
+    }
+}
+
+impl Encode for Tag {
+    fn encode(self, out: &mut impl BufMut) {
+        out.put_u8(b'#');
+        self.number.encode(out);
+        if self.attempt != 0 {
+            out.put_u8(b'.');
+            self.attempt.encode(out);
+        }
+    }
+}
+
+/// Identifies a client across its connections: 128 random bits, encoded as 32 hex digits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClientId(pub [u8; 16]);
+
+impl ClientId {
+    pub(crate) fn parse(field: &[u8]) -> Option<ClientId> {
+        let digits: &[u8; 32] = field.try_into().ok()?;
+        let mut id = 0_u128;
+        for &digit in digits {
+            id = (id << 4) | u128::from(char::from(digit).to_digit(16)?);
+        }
+        Some(ClientId(id.to_be_bytes()))
+    }
+}
+
+impl Encode for ClientId {
+    fn encode(self, out: &mut impl BufMut) {
+        out.put_slice(self.to_string().as_bytes());
+    }
+}
+
+impl fmt::Display for ClientId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+impl fmt::Debug for ClientId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ClientId({self})")
+    }
+}

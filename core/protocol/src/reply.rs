@@ -1,0 +1,564 @@
+//! Messages from server to client.
+
+use crate::codec::{Fields, LineWriter, Named, parse_u64};
+use crate::{
+    ErrorCode, KeyRef, Millis, NameRef, Opcode, ParseError, Prefix, Role, Tag, Token, limits,
+};
+use bytes::BufMut;
+
+/// A reply or notification, borrowing from the line it was parsed from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reply<'a> {
+    /// `A`: the lock was granted.
+    Granted {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The fencing token of the grant.
+        token: Token,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `T`: the wait elapsed without a grant.
+    TimedOut {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `R`: the result of a release.
+    Released {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// False if the token did not hold the lock.
+        ok: bool,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `K`: the result of a renewal.
+    Renewed {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// False if the token did not hold the lock.
+        ok: bool,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `C`: the result of a cancellation.
+    Cancelled {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// Whether the server found the acquire request.
+        found: bool,
+        /// The tag of the acquire request.
+        tag: Tag,
+    },
+    /// `I key free`: the lock has no holder.
+    Free {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The length of the queue, which can be non-zero while the first waiter reconnects.
+        waiters: u64,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `I key held`: the lock has a holder.
+    Held {
+        /// The lock and its holder.
+        holder: Holder<'a>,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `w`: one row of a waiter list.
+    WaiterRow {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The position in the queue, starting at 1.
+        position: u64,
+        /// The time spent in the queue.
+        waited: Millis,
+        /// The client's name.
+        name: NameRef<'a>,
+        /// The client's address.
+        address: &'a str,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `W`: the end of a waiter list.
+    Waiters {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The length of the queue, which may exceed the number of rows.
+        count: u64,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `l`: one row of a lock list.
+    LockRow {
+        /// The lock and its holder.
+        holder: Holder<'a>,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `L`: the end of a lock list.
+    Listed {
+        /// The key prefix to match.
+        prefix: Prefix<'a>,
+        /// The number of rows sent.
+        count: u64,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `H`: the handshake succeeded.
+    Hello(HelloReply<'a>),
+    /// `P`: the reply to a ping.
+    Pong {
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `S`: the node's status.
+    Status(StatusReply<'a>),
+    /// `M`: the request had no effect and must be sent to the active node.
+    Redirect {
+        /// The request's opcode.
+        opcode: Opcode,
+        /// The request's key or prefix field.
+        key: &'a [u8],
+        /// The address of the active node.
+        address: &'a str,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `N`: an unsolicited notification that the active node has changed.
+    ActiveChanged {
+        /// The address of the active node.
+        address: &'a str,
+    },
+    /// `E`: the request was rejected and had no effect.
+    Error {
+        /// The request's opcode, if it was recognized.
+        opcode: Option<Opcode>,
+        /// The request's key or prefix field, or `-`.
+        key: &'a [u8],
+        /// The name of an [`ErrorCode`], kept as text because newer servers may add codes.
+        code: &'a str,
+        /// The request's tag.
+        tag: Option<Tag>,
+        /// A human-readable description. It must be one line and not start with `#`.
+        text: &'a str,
+    },
+}
+
+/// A held lock and its holder.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Holder<'a> {
+    /// The lock's key.
+    pub key: KeyRef<'a>,
+    /// The fencing token of the grant.
+    pub token: Token,
+    /// The time until the lease expires.
+    pub remaining: Millis,
+    /// The length of the queue.
+    pub waiters: u64,
+    /// The client's name.
+    pub name: NameRef<'a>,
+    /// The client's address.
+    pub address: &'a str,
+}
+
+/// The server's side of the handshake.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HelloReply<'a> {
+    /// The node's role.
+    pub role: Role,
+    /// The node's advertised address.
+    pub node: &'a str,
+    /// The address of the active node, if known.
+    pub active: Option<&'a str>,
+    /// The cluster's nodes in priority order.
+    pub peers: AddressList<'a>,
+    /// The server's software version.
+    pub server: &'a str,
+}
+
+/// A summary of a node's state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StatusReply<'a> {
+    /// The node's role.
+    pub role: Role,
+    /// The node's advertised address.
+    pub node: &'a str,
+    /// The address of the active node, if known.
+    pub active: Option<&'a str>,
+    /// The current token term.
+    pub term: u32,
+    /// The number of held locks.
+    pub held: u64,
+    /// The number of queued requests.
+    pub waiting: u64,
+    /// The number of open connections.
+    pub connections: u64,
+    /// The standbys that have a replica of the state.
+    pub standbys: AddressList<'a>,
+}
+
+/// Comma-separated addresses. `-` denotes an empty list or a vacant position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AddressList<'a>(pub &'a str);
+
+impl<'a> AddressList<'a> {
+    /// Iterates over the addresses, skipping vacant positions.
+    pub fn iter(self) -> impl Iterator<Item = &'a str> {
+        self.0
+            .split(',')
+            .filter(|address| !matches!(*address, "" | "-"))
+    }
+}
+
+impl<'a> From<ParseError<'a>> for Reply<'a> {
+    fn from(error: ParseError<'a>) -> Reply<'a> {
+        Reply::Error {
+            opcode: error.opcode,
+            key: error.key,
+            code: error.code.as_str(),
+            tag: error.tag,
+            text: error.text,
+        }
+    }
+}
+
+impl<'a> Reply<'a> {
+    /// Creates an error reply to a well-formed request.
+    #[must_use]
+    pub fn error(
+        opcode: Opcode,
+        key: &'a [u8],
+        code: ErrorCode,
+        tag: Option<Tag>,
+        text: &'a str,
+    ) -> Reply<'a> {
+        Reply::Error {
+            opcode: Some(opcode),
+            key,
+            code: code.as_str(),
+            tag,
+            text,
+        }
+    }
+
+    /// Parses a line without its terminator. Returns `None` if it is malformed.
+    ///
+    /// Extra fields at the end of `H` and `S` replies are ignored for forward compatibility.
+    #[must_use]
+    pub fn parse(line: &'a [u8]) -> Option<Reply<'a>> {
+        let mut fields = Fields::new(line);
+        let fields = &mut fields;
+        let reply = match letter(fields.next()?)? {
+            b'A' => Reply::Granted {
+                key: key(fields)?,
+                token: Token::parse(fields.next()?)?,
+                tag: tag(fields)?,
+            },
+            b'T' => Reply::TimedOut {
+                key: key(fields)?,
+                tag: tag(fields)?,
+            },
+            b'R' => Reply::Released {
+                key: key(fields)?,
+                ok: one_of(fields, b"ok", b"stale")?,
+                tag: tag(fields)?,
+            },
+            b'K' => Reply::Renewed {
+                key: key(fields)?,
+                ok: one_of(fields, b"ok", b"stale")?,
+                tag: tag(fields)?,
+            },
+            b'C' => Reply::Cancelled {
+                key: key(fields)?,
+                found: one_of(fields, b"ok", b"none")?,
+                tag: tag(fields)??,
+            },
+            b'I' => {
+                let key = key(fields)?;
+                if one_of(fields, b"free", b"held")? {
+                    Reply::Free {
+                        key,
+                        waiters: number(fields)?,
+                        tag: tag(fields)?,
+                    }
+                } else {
+                    Reply::Held {
+                        holder: Holder::parse_details(key, fields)?,
+                        tag: tag(fields)?,
+                    }
+                }
+            }
+            b'w' => Reply::WaiterRow {
+                key: key(fields)?,
+                position: number(fields)?,
+                waited: Millis::parse(fields.next()?)?,
+                name: NameRef::parse(fields.next()?).ok()?,
+                address: text(fields.next()?)?,
+                tag: tag(fields)?,
+            },
+            b'W' => Reply::Waiters {
+                key: key(fields)?,
+                count: number(fields)?,
+                tag: tag(fields)?,
+            },
+            b'l' => Reply::LockRow {
+                holder: Holder::parse_details(key(fields)?, fields)?,
+                tag: tag(fields)?,
+            },
+            b'L' => Reply::Listed {
+                prefix: Prefix::parse(fields.next()?).ok()?,
+                count: number(fields)?,
+                tag: tag(fields)?,
+            },
+            b'H' => {
+                if fields.next()? != b"1" {
+                    return None;
+                }
+                return Some(Reply::Hello(parse_hello(fields)?));
+            }
+            b'P' => Reply::Pong { tag: tag(fields)? },
+            b'S' => return Some(Reply::Status(parse_status(fields)?)),
+            b'M' => Reply::Redirect {
+                opcode: Opcode::parse(fields.next()?)?,
+                key: prefix_or_key(fields.next()?)?,
+                address: address(fields)?,
+                tag: tag(fields)?,
+            },
+            b'N' => Reply::ActiveChanged {
+                address: address(fields)?,
+            },
+            b'E' => return parse_error(fields),
+            _ => return None,
+        };
+        fields.rest().is_none().then_some(reply)
+    }
+
+    /// Appends the reply to `out`, including the line terminator.
+    pub fn encode(&self, out: &mut impl BufMut) {
+        let line = match *self {
+            Reply::Granted { key, token, tag } => LineWriter::new(out, b'A')
+                .field(key)
+                .field(token)
+                .optional(tag),
+            Reply::TimedOut { key, tag } => LineWriter::new(out, b'T').field(key).optional(tag),
+            Reply::Released { key, ok, tag } => LineWriter::new(out, b'R')
+                .field(key)
+                .field(if ok { "ok" } else { "stale" })
+                .optional(tag),
+            Reply::Renewed { key, ok, tag } => LineWriter::new(out, b'K')
+                .field(key)
+                .field(if ok { "ok" } else { "stale" })
+                .optional(tag),
+            Reply::Cancelled { key, found, tag } => LineWriter::new(out, b'C')
+                .field(key)
+                .field(if found { "ok" } else { "none" })
+                .field(tag),
+            Reply::Free { key, waiters, tag } => LineWriter::new(out, b'I')
+                .field(key)
+                .field("free")
+                .field(waiters)
+                .optional(tag),
+            Reply::Held { holder, tag } => {
+                let line = LineWriter::new(out, b'I').field(holder.key).field("held");
+                holder.encode_details(line).optional(tag)
+            }
+            Reply::WaiterRow {
+                key,
+                position,
+                waited,
+                name,
+                address,
+                tag,
+            } => LineWriter::new(out, b'w')
+                .field(key)
+                .field(position)
+                .field(waited)
+                .field(name.encoded())
+                .field(address)
+                .optional(tag),
+            Reply::Waiters { key, count, tag } => LineWriter::new(out, b'W')
+                .field(key)
+                .field(count)
+                .optional(tag),
+            Reply::LockRow { holder, tag } => {
+                let line = LineWriter::new(out, b'l').field(holder.key);
+                holder.encode_details(line).optional(tag)
+            }
+            Reply::Listed { prefix, count, tag } => LineWriter::new(out, b'L')
+                .field(prefix.field())
+                .field(count)
+                .optional(tag),
+            Reply::Hello(hello) => LineWriter::new(out, b'H')
+                .field(limits::VERSION)
+                .field(Named("role", hello.role.as_str()))
+                .field(Named("node", or_dash(hello.node)))
+                .field(Named("active", hello.active.map_or("-", or_dash)))
+                .field(Named("peers", or_dash(hello.peers.0)))
+                .field(Named("server", or_dash(hello.server))),
+            Reply::Pong { tag } => LineWriter::new(out, b'P').optional(tag),
+            Reply::Status(status) => LineWriter::new(out, b'S')
+                .field(Named("role", status.role.as_str()))
+                .field(Named("node", or_dash(status.node)))
+                .field(Named("active", status.active.map_or("-", or_dash)))
+                .field(Named("term", status.term))
+                .field(Named("held", status.held))
+                .field(Named("waiting", status.waiting))
+                .field(Named("connections", status.connections))
+                .field(Named("standbys", or_dash(status.standbys.0))),
+            Reply::Redirect {
+                opcode,
+                key,
+                address,
+                tag,
+            } => LineWriter::new(out, b'M')
+                .field(opcode)
+                .field(key)
+                .field(address)
+                .optional(tag),
+            Reply::ActiveChanged { address } => LineWriter::new(out, b'N').field(address),
+            Reply::Error {
+                opcode,
+                key,
+                code,
+                tag,
+                text,
+            } => LineWriter::new(out, b'E')
+                .field([opcode.map_or(b'?', Opcode::as_byte)].as_slice())
+                .field(key)
+                .field(code)
+                .optional(tag)
+                .field(text),
+        };
+        line.finish();
+    }
+}
+
+impl<'a> Holder<'a> {
+    fn encode_details<'b, B: BufMut>(&self, line: LineWriter<'b, B>) -> LineWriter<'b, B> {
+        line.field(self.token)
+            .field(self.remaining)
+            .field(self.waiters)
+            .field(self.name.encoded())
+            .field(self.address)
+    }
+
+    fn parse_details(key: KeyRef<'a>, fields: &mut Fields<'a>) -> Option<Holder<'a>> {
+        Some(Holder {
+            key,
+            token: Token::parse(fields.next()?)?,
+            remaining: Millis::parse(fields.next()?)?,
+            waiters: number(fields)?,
+            name: NameRef::parse(fields.next()?).ok()?,
+            address: text(fields.next()?)?,
+        })
+    }
+}
+
+fn key<'a>(fields: &mut Fields<'a>) -> Option<KeyRef<'a>> {
+    KeyRef::parse(fields.next()?).ok()
+}
+
+fn prefix_or_key(field: &[u8]) -> Option<&[u8]> {
+    Prefix::parse(field).ok().map(Prefix::field)
+}
+
+fn number(fields: &mut Fields<'_>) -> Option<u64> {
+    parse_u64(fields.next()?)
+}
+
+/// Parses the optional trailing tag. Returns `Some(None)` if it is absent.
+fn tag(fields: &mut Fields<'_>) -> Option<Option<Tag>> {
+    match fields.next() {
+        None => Some(None),
+        Some(field) => Tag::parse(field).map(Some),
+    }
+}
+
+/// Parses a field with two possible values and returns whether it is the first.
+fn one_of(fields: &mut Fields<'_>, first: &[u8], second: &[u8]) -> Option<bool> {
+    let word = fields.next()?;
+    (word == first || word == second).then(|| word == first)
+}
+
+fn text(field: &[u8]) -> Option<&str> {
+    std::str::from_utf8(field).ok()
+}
+
+fn letter(field: &[u8]) -> Option<u8> {
+    match field {
+        [letter] => Some(*letter),
+        _ => None,
+    }
+}
+
+fn address<'a>(fields: &mut Fields<'a>) -> Option<&'a str> {
+    text(fields.next()?).filter(|address| (1..=limits::ADDRESS_BYTES).contains(&address.len()))
+}
+
+/// Returns the value of a `name=value` field. `name` includes the `=`.
+fn named<'a>(fields: &mut Fields<'a>, name: &str) -> Option<&'a str> {
+    text(fields.next()?.strip_prefix(name.as_bytes())?)
+}
+
+fn parse_identity<'a>(fields: &mut Fields<'a>) -> Option<(Role, &'a str, Option<&'a str>)> {
+    let role = Role::parse(named(fields, "role=")?)?;
+    let node = named(fields, "node=")?;
+    let active = Some(named(fields, "active=")?).filter(|address| *address != "-");
+    Some((role, node, active))
+}
+
+fn parse_hello<'a>(fields: &mut Fields<'a>) -> Option<HelloReply<'a>> {
+    let (role, node, active) = parse_identity(fields)?;
+    Some(HelloReply {
+        role,
+        node,
+        active,
+        peers: AddressList(named(fields, "peers=")?),
+        server: named(fields, "server=")?,
+    })
+}
+
+fn parse_status<'a>(fields: &mut Fields<'a>) -> Option<StatusReply<'a>> {
+    let (role, node, active) = parse_identity(fields)?;
+    let mut count = |name| parse_u64(named(fields, name)?.as_bytes());
+    Some(StatusReply {
+        role,
+        node,
+        active,
+        term: u32::try_from(count("term=")?).ok()?,
+        held: count("held=")?,
+        waiting: count("waiting=")?,
+        connections: count("connections=")?,
+        standbys: AddressList(named(fields, "standbys=")?),
+    })
+}
+
+fn parse_error<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
+    let opcode = match letter(fields.next()?)? {
+        b'?' => None,
+        letter => Some(Opcode::from_byte(letter)?),
+    };
+    let key = prefix_or_key(fields.next()?)?;
+    let code = text(fields.next()?).filter(|code| !code.is_empty())?;
+    let mut rest = fields.rest().unwrap_or_default();
+    let mut tag = None;
+    if rest.starts_with(b"#") {
+        tag = Some(Tag::parse(fields.next()?)?);
+        rest = fields.rest().unwrap_or_default();
+    }
+    Some(Reply::Error {
+        opcode,
+        key,
+        code,
+        tag,
+        text: text(rest)?,
+    })
+}
+
+fn or_dash(value: &str) -> &str {
+    if value.is_empty() { "-" } else { value }
+}

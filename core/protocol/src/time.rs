@@ -1,0 +1,95 @@
+//! Leases and waits. Values that do not fit are rejected by the parser, never rounded or clamped.
+
+use crate::codec::{Encode, parse_digits, parse_u64, split_once};
+use crate::limits::{TIME_MAX_MS, TIME_MIN_MS};
+use bytes::BufMut;
+use std::time::Duration;
+
+/// A duration in milliseconds, encoded as seconds with up to three decimal places.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct Millis(pub u64);
+
+impl Millis {
+    /// Converts to a [`Duration`].
+    #[must_use]
+    pub const fn duration(self) -> Duration {
+        Duration::from_millis(self.0)
+    }
+
+    /// Converts to microseconds, saturating on overflow.
+    #[must_use]
+    pub const fn micros(self) -> u64 {
+        self.0.saturating_mul(1000)
+    }
+
+    /// Rounds `duration` up to whole milliseconds, saturating on overflow.
+    #[must_use]
+    pub fn at_least(duration: Duration) -> Millis {
+        Millis(u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+    }
+
+    pub(crate) fn parse(field: &[u8]) -> Option<Millis> {
+        let (seconds, fraction) = split_once(field, b'.');
+        let millis = match fraction {
+            None => 0,
+            Some(digits @ [_]) => parse_digits(digits)? * 100,
+            Some(digits @ [_, _]) => parse_digits(digits)? * 10,
+            Some(digits @ [_, _, _]) => parse_digits(digits)?,
+            Some(_) => return None,
+        };
+        parse_u64(seconds)?
+            .checked_mul(1000)?
+            .checked_add(millis)
+            .map(Millis)
+    }
+
+    /// Parses a duration in the range that requests allow.
+    pub(crate) fn parse_bounded(field: &[u8]) -> Option<Millis> {
+        Millis::parse(field).filter(|millis| (TIME_MIN_MS..=TIME_MAX_MS).contains(&millis.0))
+    }
+}
+
+impl Encode for Millis {
+    fn encode(self, out: &mut impl BufMut) {
+        (self.0 / 1000).encode(out);
+        let mut fraction = self.0 % 1000;
+        if fraction != 0 {
+            out.put_u8(b'.');
+        }
+        while fraction != 0 {
+            out.put_u8(b'0' + (fraction / 100) as u8);
+            fraction = fraction % 100 * 10;
+        }
+    }
+}
+
+/// How long an acquire request may stay in the queue.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Wait {
+    /// `-`: do not wait.
+    No,
+    /// Wait at most this long.
+    For(Millis),
+    /// `0`: wait indefinitely.
+    Forever,
+}
+
+impl Wait {
+    pub(crate) fn parse(field: &[u8]) -> Option<Wait> {
+        match field {
+            b"-" => Some(Wait::No),
+            b"0" => Some(Wait::Forever),
+            _ => Millis::parse_bounded(field).map(Wait::For),
+        }
+    }
+}
+
+impl Encode for Wait {
+    fn encode(self, out: &mut impl BufMut) {
+        match self {
+            Wait::No => out.put_u8(b'-'),
+            Wait::For(millis) => millis.encode(out),
+            Wait::Forever => out.put_u8(b'0'),
+        }
+    }
+}
