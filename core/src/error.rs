@@ -1,43 +1,33 @@
-//! What can go wrong, in one table: the kind that Rust code matches, the wire codes that end in it,
-//! and its name in each of the other languages. Bindings take their names and numbers from
-//! [`ERRORS`], or are tested against it; nobody else makes up an error.
+//! The error type of the client.
 
-use crate::protocol::limits;
-use std::borrow::Cow;
+use crate::protocol::{ErrorCode, limits};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Why a lock is no longer held although nobody released it through this client.
+/// Why a lock was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub enum LostReason {
-    /// The lease is nearly over by the client's own count: an eighth or less of it is left.
+    /// The lease was not renewed, and at most an eighth of it remains.
     Expired,
-    /// The server says that the token does not hold the key: an operator released it, or the grant
-    /// did not survive a change of the active node.
+    /// The server no longer has the grant, for example after a forced release or a failover.
     Taken,
-    /// Renewals were sent and none was confirmed before an eighth of the lease was left.
+    /// No server confirmed a renewal before the last eighth of the lease.
     Unconfirmed,
     /// The client was closed.
     Closed,
 }
 
 impl LostReason {
-    /// Every reason.
-    pub const ALL: [LostReason; 4] = [
-        LostReason::Expired,
-        LostReason::Taken,
-        LostReason::Unconfirmed,
-        LostReason::Closed,
-    ];
-
-    /// The word for it, the same in every language.
+    /// Returns the lower-case name, which is the same in every language.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            LostReason::Expired => "expired",
-            LostReason::Taken => "taken",
-            LostReason::Unconfirmed => "unconfirmed",
-            LostReason::Closed => "closed",
+            Self::Expired => "expired",
+            Self::Taken => "taken",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Closed => "closed",
         }
     }
 }
@@ -48,335 +38,214 @@ impl fmt::Display for LostReason {
     }
 }
 
-/// What went wrong, to be matched.
+/// The category of an [`Error`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The lock was not had within `wait`. Nothing is left behind on the server.
+    /// The lock was not acquired within the wait. The request is removed from the queue.
     WaitTimeout,
-    /// No server was reached, or none of those reached is active. The text names each address and
-    /// what went wrong there.
+    /// No active node was reachable. The message lists each address and its failure.
     ConnectionFailed,
-    /// An argument is out of its limits. Nothing was done.
+    /// An argument or option is invalid. The operation had no effect.
     InvalidArgument,
-    /// The server refused the request and did nothing.
+    /// The server rejected the request. The operation had no effect.
     Refused {
-        /// The code on the wire: `auth`, `denied`, `busy`, `version`, `internal`, …
-        code: Cow<'static, str>,
+        /// The server's error code.
+        code: ErrorCode,
     },
-    /// The lock had been lost before.
+    /// The lock was lost.
     LockLost {
-        /// How.
+        /// Why it was lost.
         reason: LostReason,
     },
-    /// No server confirmed a release in time: only the end of the lease will free the lock.
+    /// No server confirmed a release. The key may stay locked until the lease expires.
     ReleaseUnconfirmed,
-    /// A [`Fence`](crate::Fence) has seen a higher token of this key: whoever comes with this one
-    /// no longer holds the lock.
+    /// A [`Fence`](crate::Fence) has already seen a higher token for the key.
     StaleToken,
-    /// The client has been closed.
+    /// The client is closed.
     Closed,
-    /// The object belongs to the process that this one was forked from.
+    /// The lock or call belongs to the parent of this forked process.
     Forked,
-    /// The caller gave up.
+    /// The caller cancelled the operation.
     Cancelled,
 }
 
-/// One line of the table of errors.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ErrorRow {
-    /// The variant of [`ErrorKind`].
-    pub kind: &'static str,
-    /// The codes of `E` that become this kind. Codes that stand nowhere become `Refused`.
-    pub wire: &'static [&'static str],
-    /// The name in C.
-    pub c: &'static str,
-    /// The number in C; 0 is success.
-    pub number: i32,
-    /// The exception class in Python.
-    pub python: &'static str,
-    /// The `code` of the error in Node; empty where Node has its own kind of error for it.
-    pub node: &'static str,
-}
-
-const fn row(
-    kind: &'static str,
-    wire: &'static [&'static str],
-    c: &'static str,
-    number: i32,
-    python: &'static str,
-    node: &'static str,
-) -> ErrorRow {
-    ErrorRow {
-        kind,
-        wire,
-        c,
-        number,
-        python,
-        node,
-    }
-}
-
-/// The table of errors.
-#[rustfmt::skip]
-pub const ERRORS: [ErrorRow; 10] = [
-    row("WaitTimeout", &[], "FAIRLOCK_WAIT_TIMEOUT", 1, "WaitTimeout", "ERR_WAIT_TIMEOUT"),
-    row("ConnectionFailed", &["unavailable"], "FAIRLOCK_CONNECTION_FAILED", 2, "ConnectionFailed", "ERR_CONNECTION_FAILED"),
-    row("InvalidArgument", &["key", "lease", "wait"], "FAIRLOCK_INVALID_ARGUMENT", 3, "ValueError", ""),
-    row("Refused", &["syntax", "version", "toolong", "auth", "denied", "busy", "internal"], "FAIRLOCK_REFUSED", 4, "Refused", "ERR_REFUSED"),
-    row("LockLost", &[], "FAIRLOCK_LOCK_LOST", 5, "LockLost", "ERR_LOCK_LOST"),
-    row("ReleaseUnconfirmed", &[], "FAIRLOCK_RELEASE_UNCONFIRMED", 6, "ReleaseUnconfirmed", "ERR_RELEASE_UNCONFIRMED"),
-    row("StaleToken", &[], "FAIRLOCK_STALE_TOKEN", 7, "StaleToken", "ERR_STALE_TOKEN"),
-    row("Closed", &[], "FAIRLOCK_CLOSED", 8, "ClientClosed", "ERR_CLOSED"),
-    row("Forked", &[], "FAIRLOCK_FORKED", 9, "ForkedClient", ""),
-    row("Cancelled", &[], "FAIRLOCK_CANCELLED", 10, "CancelledError", "ABORT_ERR"),
-];
-
 impl ErrorKind {
-    const fn index(&self) -> usize {
+    /// Returns whether the same call may succeed later.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
         match self {
-            ErrorKind::WaitTimeout => 0,
-            ErrorKind::ConnectionFailed => 1,
-            ErrorKind::InvalidArgument => 2,
-            ErrorKind::Refused { .. } => 3,
-            ErrorKind::LockLost { .. } => 4,
-            ErrorKind::ReleaseUnconfirmed => 5,
-            ErrorKind::StaleToken => 6,
-            ErrorKind::Closed => 7,
-            ErrorKind::Forked => 8,
-            ErrorKind::Cancelled => 9,
+            Self::WaitTimeout | Self::ConnectionFailed | Self::ReleaseUnconfirmed => true,
+            Self::Refused { code } => *code == ErrorCode::Busy,
+            _ => false,
         }
     }
 
-    /// The line of the table.
-    #[must_use]
-    pub const fn row(&self) -> &'static ErrorRow {
-        &ERRORS[self.index()]
-    }
-
-    /// What an `E` with this code becomes.
-    #[must_use]
-    pub fn of_wire_code(code: &str) -> ErrorKind {
-        for row in &ERRORS {
-            if let Some(known) = row.wire.iter().find(|known| **known == code) {
-                return match row.number {
-                    2 => ErrorKind::ConnectionFailed,
-                    3 => ErrorKind::InvalidArgument,
-                    _ => ErrorKind::Refused {
-                        code: Cow::Borrowed(known),
-                    },
-                };
-            }
-        }
-        ErrorKind::Refused {
-            code: Cow::Owned(code.to_owned()),
-        }
-    }
-
-    /// Whether the same call may succeed when it is made again later.
-    #[must_use]
-    pub fn try_again(&self) -> bool {
-        match self {
-            ErrorKind::WaitTimeout
-            | ErrorKind::ConnectionFailed
-            | ErrorKind::ReleaseUnconfirmed => true,
-            ErrorKind::Refused { code } => code == "busy",
-            ErrorKind::InvalidArgument
-            | ErrorKind::LockLost { .. }
-            | ErrorKind::StaleToken
-            | ErrorKind::Closed
-            | ErrorKind::Forked
-            | ErrorKind::Cancelled => false,
+    pub(crate) fn from_wire_code(code: &str) -> Self {
+        match ErrorCode::parse(code).unwrap_or(ErrorCode::Unknown) {
+            ErrorCode::Unavailable => Self::ConnectionFailed,
+            ErrorCode::Key | ErrorCode::Lease | ErrorCode::Wait => Self::InvalidArgument,
+            code => Self::Refused { code },
         }
     }
 }
 
-/// What went wrong: a [kind](Error::kind) to match and a text that tells people what to do.
-#[derive(Clone, PartialEq, Eq)]
+/// An error with a [`kind`](Self::kind), a message and, for I/O and TLS failures, a `source`.
+#[derive(Clone)]
 pub struct Error(Box<Inner>);
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone)]
 struct Inner {
     kind: ErrorKind,
-    text: Cow<'static, str>,
+    message: String,
+    wire_code: Option<String>,
     invalid_duration: Option<InvalidDuration>,
-}
-
-/// A time that is out of its limits, for languages that write times in a unit of their own.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct InvalidDuration {
-    /// The option that it was given as.
-    pub option: &'static str,
-    /// What was given.
-    pub time: Duration,
-    takes: &'static str,
-}
-
-impl InvalidDuration {
-    /// The sentence with the option and the time as a language writes them.
-    #[must_use]
-    pub fn sentence(&self, option: impl fmt::Display, time: impl fmt::Display) -> String {
-        format!("{option} is {time}; give {}", self.takes)
-    }
+    source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
 impl Error {
-    /// An error of this kind.
-    #[must_use]
-    pub fn new(kind: ErrorKind, text: impl Into<Cow<'static, str>>) -> Error {
-        Error(Box::new(Inner {
-            kind,
-            text: text.into(),
-            invalid_duration: None,
-        }))
-    }
-
-    /// Bytes that no lock can have as its key.
-    pub(crate) fn wrong_key(key: &[u8]) -> Error {
-        let text = format!(
-            "the key has {} bytes; a key has 1 to {}",
-            key.len(),
-            limits::KEY_BYTES
-        );
-        Error::new(ErrorKind::InvalidArgument, text)
-    }
-
-    #[cfg(feature = "client")]
-    pub(crate) fn argument(text: impl Into<Cow<'static, str>>) -> Error {
-        Error::new(ErrorKind::InvalidArgument, text)
-    }
-
-    /// `takes`: which times the option takes.
-    #[cfg(feature = "client")]
-    pub(crate) fn invalid_duration(
-        option: &'static str,
-        time: Duration,
-        takes: &'static str,
-    ) -> Error {
-        let wrong = InvalidDuration {
-            option,
-            time,
-            takes,
-        };
-        let mut error = Error::argument(wrong.sentence(option, format_args!("{time:?}")));
-        error.0.invalid_duration = Some(wrong);
-        error
-    }
-
-    #[cfg(feature = "client")]
-    pub(crate) fn closed() -> Error {
-        Error::new(
-            ErrorKind::Closed,
-            "this client has been closed; make a new one",
-        )
-    }
-
-    #[cfg(feature = "client")]
-    pub(crate) fn forked() -> Error {
-        Error::new(
-            ErrorKind::Forked,
-            "this lock belongs to the process that forked; only that process can release or keep it",
-        )
-    }
-
-    #[cfg(feature = "client")]
-    pub(crate) fn cancelled() -> Error {
-        Error::new(ErrorKind::Cancelled, "the caller gave up")
-    }
-
-    /// What is said of a lock that was lost in this way.
-    #[cfg(feature = "client")]
-    #[must_use]
-    pub fn lost(reason: LostReason) -> Error {
-        let text = match reason {
-            LostReason::Expired => "the lock has been lost: its lease is over",
-            LostReason::Taken => {
-                "the lock has been lost: the server says that this token does not hold the key"
-            }
-            LostReason::Unconfirmed => "the lock has been lost: no renewal was confirmed in time",
-            LostReason::Closed => "the lock has been lost: the client was closed",
-        };
-        Error::new(ErrorKind::LockLost { reason }, text)
-    }
-
-    /// What went wrong, to be matched.
+    /// Returns the category of the error.
     #[must_use]
     pub fn kind(&self) -> &ErrorKind {
         &self.0.kind
     }
 
-    /// The time that is out of its limits, if that is what went wrong.
+    /// Returns whether the same call may succeed later.
     #[must_use]
-    pub fn time_out_of_limits(&self) -> Option<&InvalidDuration> {
+    pub fn is_retryable(&self) -> bool {
+        self.0.kind.is_retryable()
+    }
+
+    /// For [`ErrorKind::Refused`], returns the code as the server sent it, even if it is unknown.
+    #[must_use]
+    pub fn code(&self) -> Option<&str> {
+        match self.0.kind {
+            ErrorKind::Refused { code } => self.0.wire_code.as_deref().or(Some(code.as_str())),
+            _ => None,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn as_invalid_duration(&self) -> Option<&InvalidDuration> {
         self.0.invalid_duration.as_ref()
     }
 
-    /// Whether the same call may succeed when it is made again later.
-    #[must_use]
-    pub fn try_again(&self) -> bool {
-        self.0.kind.try_again()
+    #[doc(hidden)]
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self(Box::new(Inner {
+            kind,
+            message: message.into(),
+            wire_code: None,
+            invalid_duration: None,
+            source: None,
+        }))
+    }
+
+    #[doc(hidden)]
+    pub fn lost(reason: LostReason) -> Self {
+        let cause = match reason {
+            LostReason::Expired => "the lease expired",
+            LostReason::Taken => "the token no longer holds the key",
+            LostReason::Unconfirmed => "no renewal was confirmed in time",
+            LostReason::Closed => "the client was closed",
+        };
+        Self::new(ErrorKind::LockLost { reason }, format!("lock lost: {cause}"))
+    }
+
+    pub(crate) fn with_source(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
+        self.0.source = Some(Arc::new(source));
+        self
+    }
+
+    /// Converts an `E` reply.
+    pub(crate) fn from_wire(code: &str, message: impl Into<String>) -> Self {
+        let mut error = Self::new(ErrorKind::from_wire_code(code), message);
+        error.0.wire_code = Some(code.to_owned());
+        error
+    }
+
+    pub(crate) fn invalid_argument(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidArgument, message)
+    }
+
+    pub(crate) fn invalid_key(key: &[u8]) -> Self {
+        let (max, len) = (limits::KEY_BYTES, key.len());
+        Self::invalid_argument(format!("key must be 1 to {max} bytes long, got {len}"))
+    }
+
+    pub(crate) fn invalid_duration(option: &'static str, value: Duration, expected: &'static str) -> Self {
+        let details = InvalidDuration { option, value, expected };
+        let mut error = Self::invalid_argument(details.message(option, format_args!("{value:?}")));
+        error.0.invalid_duration = Some(details);
+        error
+    }
+
+    pub(crate) fn closed() -> Self {
+        Self::new(ErrorKind::Closed, "client is closed")
+    }
+
+    pub(crate) fn forked() -> Self {
+        let message = "a forked child cannot use its parent's locks or pending calls";
+        Self::new(ErrorKind::Forked, message)
+    }
+
+    pub(crate) fn cancelled() -> Self {
+        Self::new(ErrorKind::Cancelled, "operation cancelled")
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.text)
+        f.write_str(&self.0.message)
     }
 }
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.0.kind, self.0.text)
+        write!(f, "{:?}: {}", self.0.kind, self.0.message)
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(self.0.source.as_deref()?)
+    }
+}
+
+/// A duration that is out of range. Bindings use it to report the error in their own units.
+#[derive(Clone, Copy, Debug)]
+pub struct InvalidDuration {
+    /// The Rust name of the option.
+    pub option: &'static str,
+    /// The rejected value.
+    pub value: Duration,
+    expected: &'static str,
+}
+
+impl InvalidDuration {
+    /// Formats the message with a binding's option name and value.
+    pub fn message(&self, option: impl fmt::Display, value: impl fmt::Display) -> String {
+        format!("{option} must be {}, got {value}", self.expected)
+    }
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::ErrorCode;
 
     #[test]
-    fn every_wire_code_stands_in_exactly_one_row() {
-        for code in ErrorCode::ALL {
-            let rows = ERRORS
-                .iter()
-                .filter(|row| row.wire.contains(&code.as_str()))
-                .count();
-            assert_eq!(rows, 1, "{code}");
-            let kind = ErrorKind::of_wire_code(code.as_str());
-            assert!(kind.row().wire.contains(&code.as_str()), "{code}");
-        }
+    fn preserves_unknown_wire_code() {
+        let error = Error::from_wire("quota", "over quota");
+        let code = ErrorCode::Unknown;
+        assert_eq!(error.kind(), &ErrorKind::Refused { code });
+        assert_eq!(error.code(), Some("quota"));
     }
 
     #[test]
-    fn numbers_are_the_places_in_the_table_and_names_are_unique() {
-        for (place, row) in ERRORS.iter().enumerate() {
-            assert_eq!(row.number, i32::try_from(place).expect("ten rows") + 1);
-            assert_eq!(ERRORS.iter().filter(|other| other.c == row.c).count(), 1);
-        }
-    }
-
-    #[cfg(feature = "client")]
-    #[test]
-    fn a_invalid_duration_can_be_said_in_the_unit_of_each_language() {
-        let error = Error::invalid_duration("max_hold", Duration::ZERO, "more");
-        assert_eq!(error.to_string(), "max_hold is 0ns; give more");
-        let wrong = error.time_out_of_limits().expect("that it is");
-        let sentence = wrong.sentence("maxHoldMs", wrong.time.as_millis());
-        assert_eq!(sentence, "maxHoldMs is 0; give more");
-        assert!(Error::argument("x").time_out_of_limits().is_none());
-    }
-
-    #[test]
-    fn a_code_of_a_later_server_is_kept_as_it_came() {
-        let kind = ErrorKind::of_wire_code("quota");
-        assert_eq!(
-            kind,
-            ErrorKind::Refused {
-                code: "quota".into()
-            }
-        );
+    fn reformats_invalid_duration() {
+        let error = Error::invalid_duration("max_hold", Duration::ZERO, "positive");
+        assert_eq!(error.to_string(), "max_hold must be positive, got 0ns");
+        let message = error.as_invalid_duration().unwrap().message("maxHoldMs", 0);
+        assert_eq!(message, "maxHoldMs must be positive, got 0");
     }
 }

@@ -1,28 +1,40 @@
-//! For the protected resource: refuses whoever comes with a token older than the last one seen.
+//! Fencing token checks for in-memory resources.
 
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Token, limits};
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-/// Remembers the highest token seen of each key and refuses smaller ones.
+/// Records the highest fencing token of each key and rejects lower ones.
 ///
-/// A lock service alone cannot stop a holder that stood still past the end of its lease and writes on
-/// when it wakes. The resource can: each grant has a higher token than the grants before it, so a
-/// resource that remembers the highest one knows an old holder when it comes. Use a `Fence` where
-/// the writes happen. This one lives in memory; where the resource outlives the process, store the
-/// mark in the resource itself, in the same transaction as the write
-/// (`UPDATE … SET token = ? WHERE token <= ?`), as the examples do.
+/// A paused holder can resume after its lease has expired, and only the resource can stop it.
+/// Fencing a read-modify-write takes two checks:
+///
+/// 1. Check the token **before reading**. From then on, earlier holders cannot write.
+/// 2. Check it again **atomically with the write**, for example under the resource's mutex.
+///
+/// Checking only at the write loses updates. A `Fence` is kept in memory; a persistent resource
+/// must store the token itself. See `docs/fencing.md`.
 ///
 /// ```
-/// use fairlock::{ErrorKind, Fence, Token};
+/// use fairlock::{Error, Fence, Token};
+/// use std::sync::Mutex;
 ///
-/// let fence = Fence::new();
-/// let (older, newer) = (Token::new(1).unwrap(), Token::new(2).unwrap());
-/// fence.check("order:42", newer)?;
-/// fence.check("order:42", newer)?; // the same holder again
-/// assert_eq!(fence.check("order:42", older).unwrap_err().kind(), &ErrorKind::StaleToken);
-/// # Ok::<(), fairlock::Error>(())
+/// let (fence, counter) = (Fence::new(), Mutex::new(0));
+/// let read = |token| {
+///     let counter = counter.lock().unwrap();
+///     fence.check("counter", token).map(|()| *counter)
+/// };
+/// let write = |token, value| {
+///     let mut counter = counter.lock().unwrap();
+///     fence.check("counter", token).map(|()| *counter = value)
+/// };
+///
+/// let (old, new) = (Token::new(1).unwrap(), Token::new(2).unwrap());
+/// let (old_value, new_value) = (read(old)?, read(new)?);
+/// assert!(write(old, old_value + 1).is_err());
+/// write(new, new_value + 1)?;
+/// # Ok::<(), Error>(())
 /// ```
 #[derive(Debug, Default)]
 pub struct Fence {
@@ -30,29 +42,29 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// A fence that has seen nothing.
+/// Creates an empty fence.
     #[must_use]
     pub fn new() -> Fence {
         Fence::default()
     }
 
-    /// Lets `token` pass if it is at least the highest one seen of `key`, and remembers it. May be
-    /// called from any thread; never blocks for long.
-    ///
-    /// # Errors
-    /// [`ErrorKind::StaleToken`] if a higher token of this key has been seen,
-    /// [`ErrorKind::InvalidArgument`] if no lock can have this key.
+/// Accepts and records `token` unless a higher one was recorded for `key`.
+///
+/// # Errors
+///
+/// [`ErrorKind::StaleToken`] if a higher token was recorded, or
+/// [`ErrorKind::InvalidArgument`] if the key is not 1 to 512 bytes long.
     pub fn check(&self, key: impl AsRef<[u8]>, token: Token) -> Result<(), Error> {
         let key = key.as_ref();
         if !(1..=limits::KEY_BYTES).contains(&key.len()) {
-            return Err(Error::wrong_key(key));
+            return Err(Error::invalid_key(key));
         }
         let mut highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
         match highest.get_mut(key) {
             Some(seen) if token < *seen => Err(Error::new(
                 ErrorKind::StaleToken,
                 format!(
-                    "token {token} is older than {seen}, the highest seen of this key: its holder no longer has the lock and must not write"
+                    "stale fencing token {token}: the highest token seen is {seen}"
                 ),
             )),
             Some(seen) => {
@@ -66,13 +78,13 @@ impl Fence {
         }
     }
 
-    /// The highest token seen of `key`.
+/// Returns the highest token recorded for `key`.
     pub fn highest(&self, key: impl AsRef<[u8]>) -> Option<Token> {
         let highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
         highest.get(key.as_ref()).copied()
     }
 
-    /// Forgets `key`, for resources that are gone. A token of it that comes later passes.
+/// Removes the record for a deleted resource. The next token for `key` is always accepted.
     pub fn forget(&self, key: impl AsRef<[u8]>) {
         let mut highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
         highest.remove(key.as_ref());
@@ -84,25 +96,25 @@ mod tests {
     use super::*;
 
     fn token(number: u64) -> Token {
-        Token::new(number).expect("a small number")
+        Token::new(number).unwrap()
     }
 
     #[test]
-    fn rule_4_10_smaller_tokens_are_refused_key_by_key() {
+    fn rejects_lower_tokens_per_key() {
         let fence = Fence::new();
-        fence.check("a", token(5)).expect("first");
-        fence.check("a", token(5)).expect("the same holder");
-        fence.check("b", token(3)).expect("another key");
-        let error = fence.check("a", token(4)).expect_err("older");
+        fence.check("a", token(5)).unwrap();
+        fence.check("a", token(5)).unwrap();
+        fence.check("b", token(3)).unwrap();
+        let error = fence.check("a", token(4)).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::StaleToken);
-        fence.check("a", token(6)).expect("newer");
+        fence.check("a", token(6)).unwrap();
         assert_eq!(fence.highest("a"), Some(token(6)));
         fence.forget("a");
         assert_eq!(fence.highest("a"), None);
-        for no_key in [&[][..], &[b'x'; 513]] {
-            let error = fence.check(no_key, token(7)).expect_err("no key");
+        for invalid in [&[][..], &[b'x'; 513]] {
+            let error = fence.check(invalid, token(7)).unwrap_err();
             assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
-            assert_eq!(fence.highest(no_key), None);
+            assert_eq!(fence.highest(invalid), None);
         }
     }
 }

@@ -1,59 +1,85 @@
-//! Fair distributed locks with leases and fencing tokens: a client, and a server to run inside a process.
+//! Distributed FIFO locks with leases and fencing tokens.
 //!
-//! `Client` (feature `client`, on by default) works under any async runtime, with callbacks, and blocking
-//! (`blocking::Client`). `Server` (feature `server`) is one node; several with the same list of peers are a
-//! cluster (`ServerBuilder::cluster`): the first that lives is active, the others have a copy of its state
-//! and take over when it is gone. A client that is given the addresses of all nodes notices a pause at most.
+//! ```no_run
+//! # async fn example() -> Result<(), fairlock::Error> {
+//! use std::time::Duration;
 //!
-//! # What this does not promise
+//! let client = fairlock::Client::connect("127.0.0.1:7420").await?;
+//! let lock = client.acquire("order:42").wait(Duration::from_secs(5)).await?;
+//! println!("fencing token: {}", lock.token());
+//! lock.release().await?;
+//! # Ok(()) }
+//! ```
 //!
-//! A holder that stands still can wake up after its lease has ended and go on as if it had the lock. And
-//! there is no quorum: while the network is split both sides may have an active node, and what was granted
-//! in the last instant before a node died may be unknown to the one that takes over. So let the thing that
-//! is protected remember the highest [`Token`] it has seen and refuse smaller ones ([`Fence`] does it):
-//! tokens only ever rise, over takeovers too, and no two nodes give out the same one.
+//! [`Client`] performs its I/O on a background thread, so its futures work with any executor.
+//! [`blocking::Client`] needs no executor. Both log reconnects, failovers and lost locks through
+//! `tracing`.
+//!
+//! # Guarantees
+//!
+//! A lock alone does not guarantee mutual exclusion. A paused holder can resume after its lease has
+//! expired, a failover can lose the most recent grants, and both sides of a network partition can
+//! grant the same key. Where that matters, the resource must check the fencing token as described
+//! at [`Fence`]. `docs/semantics.md` lists the exact rules.
+//!
+//! # Features
+//!
+//! - `tls`: TLS 1.3 connections, using rustls.
+//! - `server`: `Server`, which runs a node inside the process. Implies `tls`.
 
-#[cfg(any(feature = "client", feature = "server"))]
-mod background;
-#[cfg(feature = "client")]
 mod client;
-#[cfg(feature = "server")]
-pub mod cluster;
-#[cfg(feature = "server")]
-pub mod engine;
 mod error;
 mod fence;
-#[cfg(any(feature = "client", feature = "server"))]
-mod mutation;
-#[cfg(any(feature = "server", feature = "tls"))]
-mod stamps;
-pub mod tls;
+mod sys;
 
-/// For bindings that run code of the program on threads of their own.
-#[cfg(any(feature = "client", feature = "server"))]
-#[doc(hidden)]
-pub use background::Signals;
-#[cfg(feature = "client")]
-pub use client::{
-    Acquire, Call, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT, DEFAULT_LEASE, DEFAULT_ROWS,
-    EventLoop, FollowRedirects, HeldLock, IntoServers, KeyState, Lock, LockPage, Lost, Pending,
-    Running, Status, TryAcquire, Waiter, Waiters, blocking, fork_generation,
-    wait_for_background_thread,
-};
-pub use error::{ERRORS, Error, ErrorKind, ErrorRow, InvalidDuration, LostReason};
-pub use fairlock_protocol as protocol;
-pub use fence::Fence;
-pub use protocol::{Role, Token};
-
-/// For tests/simulation and nobody else.
-#[cfg(feature = "simulation")]
-#[doc(hidden)]
-pub mod simulation {
-    pub use crate::client::simulation::*;
-    pub use crate::mutation::Mutation;
-}
-
+// Public only so that `__internal` can re-export them.
 #[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod cluster;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod engine;
+#[cfg(feature = "server")]
+mod mutation;
+mod net;
+#[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod node;
+
+#[doc(hidden)]
+pub use fairlock_protocol as protocol;
+
+pub use client::{
+    Acquire, Call, CallFuture, CancelHandle, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT,
+    DEFAULT_LEASE, FollowRedirects, HeldLock, IntoServers, KeyState, Lock, LockPage, Status,
+    TryAcquire, Waiter, Waiters, blocking,
+};
+pub use error::{Error, ErrorKind, LostReason};
+pub use fence::Fence;
 #[cfg(feature = "server")]
 pub use node::{Server, ServerBuilder, ServerError};
+pub use protocol::{ErrorCode, Role, Token};
+
+/// Internals for the bindings, the `fairlock` command and the tests. Not covered by semver.
+#[doc(hidden)]
+pub mod __internal {
+    pub use crate::client::call::Block;
+    pub use crate::client::cork::{cork, uncork};
+    pub use crate::client::runtime::join_background_thread;
+    pub use crate::client::session;
+    pub use crate::error::InvalidDuration;
+    #[cfg(feature = "simulation")]
+    pub use crate::mutation::Mutation;
+    pub use crate::sys::fork::{PerProcess, generation as fork_generation};
+    pub use crate::sys::thread::SignalMask;
+    #[cfg(feature = "server")]
+    pub use crate::{cluster, engine, node};
+    pub use fairlock_protocol as protocol;
+
+    pub mod net {
+        pub use crate::net::*;
+    }
+
+    /// The default `limit` of `waiters` and `locks` in the bindings.
+    pub const DEFAULT_ROWS: u32 = 1000;
+}

@@ -1,210 +1,159 @@
-//! Builders of the two operations that end in a lock.
+//! The builder for acquiring a lock.
 
-use super::call::{Call, FromOutcome, Pending, Running};
-use super::instance::Handle;
+use super::call::{Call, CallFuture, CancelHandle};
+use super::handle::Handle;
 use super::lock::Lock;
-use super::session::Ask;
-use super::{DEFAULT_LEASE, TIMES, wire_key, wire_lease, wire_time};
+use super::session::{AcquireOptions, Command, Outcome};
+use super::state::OnLost;
+use super::validate;
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Wait};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) type OnLost = Box<dyn FnOnce(LostReason) + Send>;
+/// The default of [`Acquire::lease`].
+pub const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 
-/// What both builders collect.
-struct Wish {
-    handle: Arc<Handle>,
+const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
+
+/// The builder returned by [`Client::acquire`](crate::Client::acquire). Set options, then await it.
+///
+/// Durations are rounded down to whole milliseconds.
+#[must_use = "the lock is not requested until this is awaited or submitted"]
+pub struct Acquire<T = Lock> {
+    handle: Result<Arc<Handle>, Error>,
     key: Result<Key, Error>,
     lease: Duration,
+    wait: Result<Wait, Error>,
     keep_alive: bool,
     max_hold: Option<Duration>,
     on_lost: Option<OnLost>,
+    convert: fn(Option<Lock>) -> T,
 }
 
-impl Wish {
-    fn new(handle: &Arc<Handle>, key: &[u8]) -> Wish {
-        Wish {
-            handle: handle.clone(),
-            key: wire_key(key),
+/// The builder returned by [`Client::try_acquire`](crate::Client::try_acquire).
+pub type TryAcquire = Acquire<Option<Lock>>;
+
+impl Acquire<Lock> {
+    /// Sets how long to wait for the lock, including reconnects and retries.
+    ///
+    /// **Zero, the default, waits without limit.** To avoid waiting, use
+    /// [`Client::try_acquire`](crate::Client::try_acquire).
+    pub fn wait(mut self, wait: Duration) -> Self {
+        self.wait = validate::wait(wait);
+        self
+    }
+}
+
+impl<T: Send + 'static> Acquire<T> {
+    pub(super) fn new(
+        handle: Result<Arc<Handle>, Error>,
+        key: &[u8],
+        wait: Wait,
+        convert: fn(Option<Lock>) -> T,
+    ) -> Self {
+        Self {
+            handle,
+            key: validate::key(key),
             lease: DEFAULT_LEASE,
+            wait: Ok(wait),
             keep_alive: false,
             max_hold: None,
             on_lost: None,
+            convert,
         }
     }
 
-    #[inline(always)]
-    fn into_call<T: FromOutcome>(self, wait: Result<Wait, Error>) -> Call<T> {
-        let ask = (|| {
-            if self.keep_alive && self.lease < Duration::from_secs(1) {
-                let takes = "at least a second, or no keep_alive";
-                return Err(Error::invalid_duration("lease", self.lease, takes));
-            }
-            Ok(Ask::Acquire {
-                key: self.key?,
-                lease: wire_lease(self.lease)?,
-                wait: wait?,
-                keep_alive: self.keep_alive,
-                max_hold: self
-                    .max_hold
-                    .map(|time| wire_time("max_hold", time, TIMES))
-                    .transpose()?,
-            })
-        })();
-        Call::with_on_lost(self.handle, ask, self.on_lost)
-    }
-}
-
-macro_rules! options_of_a_grant {
-    () => {
-        /// How long the lock is held at most without being kept; 30 s by default, at least a
-        /// millisecond, counted in whole milliseconds. Generous, but no longer than a dead client may
-        /// block the others: if this process dies, everybody else waits until the lease is over.
-        pub fn lease(mut self, lease: Duration) -> Self {
-            self.wish.lease = lease;
-            self
-        }
-
-        /// Renews the lock at every third of its lease on the client's own thread, whatever the
-        /// caller's thread or event loop does, until it is released. The lease has to be at least a
-        /// second.
-        pub fn keep_alive(mut self) -> Self {
-            self.wish.keep_alive = true;
-            self
-        }
-
-        /// After this time [`keep_alive`](Self::keep_alive) renews no more, so that work that hangs
-        /// does not hold the lock for ever.
-        pub fn max_hold(mut self, time: Duration) -> Self {
-            self.wish.max_hold = Some(time);
-            self
-        }
-
-        /// Is told, once, if the lock is lost, on the client's own thread or on one that is just calling
-        /// this client; never if it is released before. It must not block and must not panic.
-        pub fn on_lost(mut self, told: impl FnOnce(LostReason) + Send + 'static) -> Self {
-            self.wish.on_lost = Some(Box::new(told));
-            self
-        }
-    };
-}
-
-macro_rules! faces {
-    ($output:ty) => {
-        /// Does it, blocking this thread.
-        ///
-        /// # Errors
-        /// As when awaited, and [`InvalidArgument`](crate::ErrorKind::InvalidArgument) in a callback on the
-        /// client's own thread, where it would wait for itself.
-        pub fn call(self) -> Result<$output, Error> {
-            self.into_call().call()
-        }
-
-        /// Does it, blocking this thread, and asks `go_on` at least once in every `every`, and when a
-        /// signal interrupts the wait. When it says false the operation is cancelled as if its future
-        /// were dropped.
-        ///
-        /// # Errors
-        /// As when awaited, and [`Cancelled`](crate::ErrorKind::Cancelled) when told to stop.
-        pub fn call_checking(
-            self,
-            every: Duration,
-            go_on: impl FnMut() -> bool,
-        ) -> Result<$output, Error> {
-            self.into_call().call_checking(every, go_on)
-        }
-
-        /// Starts it; `done` gets the result exactly once: on the client's own thread, on one that is just
-        /// calling this client, or, if it is known at once, on this one. `done` must not block.
-        pub fn submit(self, done: impl FnOnce(Result<$output, Error>) + Send + 'static) -> Pending {
-            self.into_call().submit(done)
-        }
-    };
-}
-
-/// Locks a key, waiting in line for it: set what is to be set, then await it.
-///
-/// Dropping the future, also at a moment when the lock has just been granted, leaves nothing behind: the
-/// request is cancelled on the server, and a grant on its way is released.
-///
-/// # Errors
-/// [`WaitTimeout`](crate::ErrorKind::WaitTimeout),
-/// [`ConnectionFailed`](crate::ErrorKind::ConnectionFailed) with each address and why it failed,
-/// [`Refused`](crate::ErrorKind::Refused), [`InvalidArgument`](crate::ErrorKind::InvalidArgument) before
-/// anything is sent, [`Closed`](crate::ErrorKind::Closed).
-#[must_use = "nothing is sent until it is awaited, called or submitted"]
-pub struct Acquire {
-    wish: Wish,
-    wait: Duration,
-}
-
-impl Acquire {
-    pub(crate) fn new(handle: &Arc<Handle>, key: &[u8]) -> Acquire {
-        Acquire {
-            wish: Wish::new(handle, key),
-            wait: Duration::ZERO,
-        }
-    }
-
-    options_of_a_grant!();
-
-    /// How long to wait for the lock, one budget over everything that the client tries; zero, the
-    /// default, waits without limit. Counted in whole milliseconds.
-    pub fn wait(mut self, wait: Duration) -> Self {
-        self.wait = wait;
+    /// Sets how long the lock lasts unless it is renewed. The default is 30 s.
+    ///
+    /// The range is 1 ms to the server's `max_lease`. If this process dies, other clients wait
+    /// until the lease expires.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.lease = lease;
         self
     }
 
-    faces!(Lock);
-
-    fn into_call(self) -> Call<Lock> {
-        let wait = if self.wait.is_zero() {
-            Ok(Wait::Forever)
-        } else {
-            let takes = "a time from a millisecond to a year, or 0 to wait without limit";
-            wire_time("wait", self.wait, takes).map(Wait::For)
-        };
-        self.wish.into_call(wait)
+    /// Renews the lock in the background after every third of the lease, until it is released.
+    ///
+    /// Renewals continue while the caller's thread is busy. The lease must be at least 1 s.
+    pub fn keep_alive(mut self) -> Self {
+        self.keep_alive = true;
+        self
     }
-}
 
-impl IntoFuture for Acquire {
-    type Output = Result<Lock, Error>;
-    type IntoFuture = Running<Lock>;
-
-    fn into_future(self) -> Running<Lock> {
-        self.into_call().into_future()
+    /// Stops renewing this long after the grant, so that a hung task cannot hold the lock forever.
+    ///
+    /// Requires [`keep_alive`](Self::keep_alive). By default there is no limit.
+    pub fn max_hold(mut self, max_hold: Duration) -> Self {
+        self.max_hold = Some(max_hold);
+        self
     }
-}
 
-/// Locks a key if it is free at this moment. Otherwise as [`Acquire`].
-#[must_use = "nothing is sent until it is awaited, called or submitted"]
-pub struct TryAcquire {
-    wish: Wish,
-}
+    /// Registers `callback` with [`Lock::on_lost`] as soon as the lock is granted.
+    pub fn on_lost(mut self, callback: impl FnOnce(LostReason) + Send + 'static) -> Self {
+        self.on_lost = Some(Box::new(callback));
+        self
+    }
 
-impl TryAcquire {
-    pub(crate) fn new(handle: &Arc<Handle>, key: &[u8]) -> TryAcquire {
-        TryAcquire {
-            wish: Wish::new(handle, key),
+    /// Requests the lock and passes the result to `callback`. See [`Call::submit`].
+    pub fn submit(self, callback: impl FnOnce(Result<T, Error>) + Send + 'static) -> CancelHandle {
+        Call::from(self).submit(callback)
+    }
+
+    fn command(&self) -> Result<Command, Error> {
+        if self.keep_alive && self.lease < MIN_KEEP_ALIVE_LEASE {
+            let expected = "at least 1 s with keep_alive";
+            return Err(Error::invalid_duration("lease", self.lease, expected));
         }
-    }
-
-    options_of_a_grant!();
-
-    faces!(Option<Lock>);
-
-    fn into_call(self) -> Call<Option<Lock>> {
-        self.wish.into_call(Ok(Wait::No))
+        let key = self.key.clone()?;
+        let max_hold = self.max_hold.map(|value| validate::duration("max_hold", value));
+        let options = AcquireOptions {
+            lease: validate::duration("lease", self.lease)?,
+            wait: self.wait.clone()?,
+            keep_alive: self.keep_alive,
+            max_hold: max_hold.transpose()?,
+        };
+        if self.max_hold.is_some() && !self.keep_alive {
+            return Err(Error::invalid_argument("max_hold requires keep_alive"));
+        }
+        Ok(Command::Acquire { key, options })
     }
 }
 
-impl IntoFuture for TryAcquire {
-    type Output = Result<Option<Lock>, Error>;
-    type IntoFuture = Running<Option<Lock>>;
+impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
+    fn from(acquire: Acquire<T>) -> Self {
+        let command = acquire.command();
+        let Acquire { handle, on_lost, convert, .. } = acquire;
+        Call::new(handle, command, move |outcome, handle| {
+            let Outcome::Acquired { lock, key, token } = outcome else {
+                return convert(None);
+            };
+            if let Some(on_lost) = on_lost {
+                handle.on_lost(lock, on_lost);
+            }
+            convert(Some(Lock::new(handle, lock, &key, token)))
+        })
+    }
+}
 
-    fn into_future(self) -> Running<Option<Lock>> {
-        self.into_call().into_future()
+impl<T: Send + 'static> IntoFuture for Acquire<T> {
+    type Output = Result<T, Error>;
+    type IntoFuture = CallFuture<T>;
+
+    fn into_future(self) -> CallFuture<T> {
+        Call::from(self).into_future()
+    }
+}
+
+impl<T> fmt::Debug for Acquire<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Acquire")
+            .field("key", &self.key)
+            .field("lease", &self.lease)
+            .field("wait", &self.wait)
+            .field("keep_alive", &self.keep_alive)
+            .field("max_hold", &self.max_hold)
+            .finish_non_exhaustive()
     }
 }

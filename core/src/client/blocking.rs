@@ -1,149 +1,184 @@
-//! The same client for threads that may block: each operation is a plain call.
+//! A blocking client, for programs without an async runtime.
 //!
 //! ```no_run
 //! use std::time::Duration;
 //!
 //! let client = fairlock::blocking::Client::connect("127.0.0.1:7420")?;
 //! let lock = client.acquire_with("order:42", |acquire| acquire.wait(Duration::from_secs(5)))?;
-//! println!("fencing token {}", lock.token());
+//! println!("fencing token: {}", lock.token());
 //! lock.release()?;
 //! # Ok::<(), fairlock::Error>(())
 //! ```
+//!
+//! To set client options, convert an asynchronous client:
+//!
+//! ```no_run
+//! let client: fairlock::blocking::Client = fairlock::Client::builder().name("cron").build()?.into();
+//! # Ok::<(), fairlock::Error>(())
+//! ```
+//!
+//! In a callback on the background thread, a call that would block fails with
+//! [`InvalidArgument`](crate::ErrorKind::InvalidArgument) instead of deadlocking.
 
-use super::{Acquire, IntoServers, KeyState, LockPage, Status, TryAcquire, Waiters};
+use super::acquire::{Acquire, TryAcquire};
+use super::call::Block;
+use super::config::IntoServers;
+use super::types::{KeyState, LockPage, Status, Waiters};
 use crate::error::Error;
 use crate::protocol::Token;
 use std::ops::Deref;
 use std::time::Duration;
 
-/// [`fairlock::Client`](crate::Client) with blocking calls.
+/// The blocking counterpart of [`fairlock::Client`](crate::Client).
 #[derive(Clone, Debug)]
 pub struct Client(crate::Client);
 
 impl Client {
-    /// A client of these servers, which connects in the background.
+    /// Creates a client that connects in the background.
     ///
     /// # Errors
-    /// As [`fairlock::Client::new`](crate::Client::new).
+    ///
+    /// See [`fairlock::Client::new`](crate::Client::new).
     pub fn new(servers: impl IntoServers) -> Result<Client, Error> {
         crate::Client::new(servers).map(Client)
     }
 
-    /// A client of these servers, as soon as one connection is up.
+    /// Creates a client and waits until it is connected to a server.
     ///
     /// # Errors
-    /// As [`fairlock::Client::connect`](crate::Client::connect).
+    ///
+    /// See [`fairlock::Client::connect`](crate::Client::connect).
     pub fn connect(servers: impl IntoServers) -> Result<Client, Error> {
         let client = Client::new(servers)?;
-        client.0.connected().call()?;
+        client.connected()?;
         Ok(client)
     }
 
-    /// Locks `key` with the default lease, waiting without limit.
+    /// Waits until the client is connected to a server.
     ///
     /// # Errors
-    /// As [`Acquire`].
+    ///
+    /// See [`fairlock::Client::connected`](crate::Client::connected).
+    pub fn connected(&self) -> Result<(), Error> {
+        self.0.connected().block()
+    }
+
+    /// Acquires the lock on `key` with a 30 s lease, waiting without limit.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::acquire`](crate::Client::acquire).
     pub fn acquire(&self, key: impl AsRef<[u8]>) -> Result<Lock, Error> {
         self.acquire_with(key, |acquire| acquire)
     }
 
-    /// Locks `key` as `options` says.
+    /// Acquires the lock on `key` with the options that the closure sets.
     ///
     /// # Errors
-    /// As [`Acquire`].
+    ///
+    /// See [`fairlock::Client::acquire`](crate::Client::acquire).
     pub fn acquire_with(
         &self,
         key: impl AsRef<[u8]>,
         options: impl FnOnce(Acquire) -> Acquire,
     ) -> Result<Lock, Error> {
-        options(self.0.acquire(key)).call().map(Lock)
+        options(self.0.acquire(key)).block().map(Lock)
     }
 
-    /// Locks `key` with the default lease if it is free at this moment.
+    /// Acquires the lock on `key` with a 30 s lease if it is free.
     ///
     /// # Errors
-    /// As [`TryAcquire`].
+    ///
+    /// See [`fairlock::Client::try_acquire`](crate::Client::try_acquire).
     pub fn try_acquire(&self, key: impl AsRef<[u8]>) -> Result<Option<Lock>, Error> {
         self.try_acquire_with(key, |acquire| acquire)
     }
 
-    /// Locks `key` as `options` says if it is free at this moment.
+    /// Acquires the lock on `key` if it is free, with the options that the closure sets.
     ///
     /// # Errors
-    /// As [`TryAcquire`].
+    ///
+    /// See [`fairlock::Client::try_acquire`](crate::Client::try_acquire).
     pub fn try_acquire_with(
         &self,
         key: impl AsRef<[u8]>,
         options: impl FnOnce(TryAcquire) -> TryAcquire,
     ) -> Result<Option<Lock>, Error> {
-        let lock = options(self.0.try_acquire(key)).call()?;
+        let lock = options(self.0.try_acquire(key)).block()?;
         Ok(lock.map(Lock))
     }
 
-    /// As [`fairlock::Client::release`](crate::Client::release).
+    /// Releases a lock by its token. Returns false if `token` does not hold `key`.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// See [`fairlock::Client::release`](crate::Client::release).
     pub fn release(&self, key: impl AsRef<[u8]>, token: Token) -> Result<bool, Error> {
-        self.0.release(key, token).call()
+        self.0.release(key, token).block()
     }
 
-    /// As [`fairlock::Client::keep`](crate::Client::keep).
+    /// Renews a lock by its token. Returns false if `token` does not hold `key`.
     ///
     /// # Errors
-    /// As there.
-    pub fn keep(
+    ///
+    /// See [`fairlock::Client::renew`](crate::Client::renew).
+    pub fn renew(
         &self,
         key: impl AsRef<[u8]>,
         token: Token,
         lease: Duration,
     ) -> Result<bool, Error> {
-        self.0.keep(key, token, lease).call()
+        self.0.renew(key, token, lease).block()
     }
 
-    /// As [`fairlock::Client::inspect`](crate::Client::inspect).
+    /// Returns the holder of `key`, if any, and the length of its queue.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// See [`fairlock::Client::inspect`](crate::Client::inspect).
     pub fn inspect(&self, key: impl AsRef<[u8]>) -> Result<KeyState, Error> {
-        self.0.inspect(key).call()
+        self.0.inspect(key).block()
     }
 
-    /// As [`fairlock::Client::waiters`](crate::Client::waiters).
+    /// Returns the length of the queue for `key` and its first `limit` waiters.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// See [`fairlock::Client::waiters`](crate::Client::waiters).
     pub fn waiters(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Waiters, Error> {
-        self.0.waiters(key, limit).call()
+        self.0.waiters(key, limit).block()
     }
 
-    /// As [`fairlock::Client::locks`](crate::Client::locks).
+    /// Lists up to `limit` held locks whose keys start with `prefix`.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// See [`fairlock::Client::locks`](crate::Client::locks).
     pub fn locks(
         &self,
         prefix: impl AsRef<[u8]>,
         after: Option<&[u8]>,
         limit: u32,
     ) -> Result<LockPage, Error> {
-        self.0.locks(prefix, after, limit).call()
+        self.0.locks(prefix, after, limit).block()
     }
 
-    /// As [`fairlock::Client::status`](crate::Client::status).
+    /// Returns the status of the node that serves this client.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// See [`fairlock::Client::status`](crate::Client::status).
     pub fn status(&self) -> Result<Status, Error> {
-        self.0.status().call()
+        self.0.status().block()
     }
 
-    /// As [`fairlock::Client::close`](crate::Client::close).
+    /// Closes the client and releases its locks, waiting at most 1 s.
     ///
     /// # Errors
-    /// None.
+    ///
+    /// See [`fairlock::Client::close`](crate::Client::close).
     pub fn close(&self) -> Result<(), Error> {
-        self.0.close().call()
+        self.0.close().block()
     }
 }
 
@@ -153,37 +188,40 @@ impl From<crate::Client> for Client {
     }
 }
 
-/// [`fairlock::Lock`](crate::Lock) with blocking calls; all else is as there.
+/// The blocking counterpart of [`fairlock::Lock`](crate::Lock), to which it dereferences.
 #[derive(Debug)]
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock(crate::Lock);
 
 impl Lock {
-    /// As [`fairlock::Lock::release`](crate::Lock::release).
+    /// Releases the lock. Returns false if it had already been lost.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// See [`fairlock::Lock::release`](crate::Lock::release).
     pub fn release(&self) -> Result<bool, Error> {
-        self.0.release().call()
+        self.0.release().block()
     }
 
-    /// As [`fairlock::Lock::keep`](crate::Lock::keep).
+    /// Renews the lease for its full length.
     ///
     /// # Errors
-    /// As there.
-    pub fn keep(&self) -> Result<(), Error> {
-        self.0.keep().call()
+    ///
+    /// See [`fairlock::Lock::renew`](crate::Lock::renew).
+    pub fn renew(&self) -> Result<(), Error> {
+        self.0.renew().block()
     }
 
-    /// As [`fairlock::Lock::renew_for`](crate::Lock::renew_for).
+    /// Renews the lock so that it expires no earlier than `lease` from now.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// See [`fairlock::Lock::renew_for`](crate::Lock::renew_for).
     pub fn renew_for(&self, lease: Duration) -> Result<(), Error> {
-        self.0.renew_for(lease).call()
+        self.0.renew_for(lease).block()
     }
 
-    /// As [`fairlock::Lock::detach`](crate::Lock::detach).
+    /// Stops renewing the lock and returns its token, without releasing it.
     pub fn detach(self) -> Token {
         self.0.detach()
     }

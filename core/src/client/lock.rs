@@ -1,245 +1,240 @@
 //! A held lock.
 
-use super::acquire::OnLost;
 use super::call::Call;
-use super::instance::{Here, Instance};
-use super::session::{Ask, Grant, LockId};
-use super::wire_lease;
+use super::handle::Handle;
+use super::session::{Command, LockId, LockStatus, Outcome};
+use super::validate;
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Token};
 use std::fmt;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// A held lock. Not bound to a thread, a task or a connection: who has this object holds the lock.
+/// A held lock. It is not tied to a thread, task or connection.
 ///
-/// Dropping it releases the lock in the background, without blocking; [`release`](Self::release) says whether that
-/// worked. A lock can be lost (its lease ends, an operator takes it, the client is closed):
-/// [`is_held`](Self::is_held), [`lost`](Self::lost) and [`on_lost`](Self::on_lost) tell so before anybody
-/// else can get it. What protects the resource itself is the fencing [`token`](Self::token).
+/// Dropping it releases the lock without blocking. Use [`release`](Self::release) to wait for the
+/// server's confirmation.
+///
+/// A lock can be lost. The client reports lease expiry when an eighth of the lease remains, and so
+/// before the key is granted again, unless this process is paused. A forced release or lost server
+/// state is detected only afterwards. Protect the resource with the fencing [`token`](Self::token).
+/// See "Leases" and "Failures" in `docs/semantics.md`.
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
-    inner: Arc<LockInner>,
-}
-
-/// The lock itself, alive while the [`Lock`] or one of its calls is.
-pub(crate) struct LockInner {
-    here: Here,
-    id: LockId,
-    key: Key,
-    /// The key as the user wrote it where its spelling differs.
-    decoded: Option<Box<[u8]>>,
+    guard: Arc<ReleaseOnDrop>,
+    key: Vec<u8>,
     token: Token,
 }
 
-impl LockInner {
-    pub(crate) fn here(&self) -> &Here {
-        &self.here
-    }
-
-    /// Where the lock lives, unless this process was forked from the one that holds it.
-    pub(crate) fn instance(&self) -> Result<&Arc<Instance>, Error> {
-        let instance = self.here.instance();
-        if instance.is_of_this_process() {
-            Ok(instance)
-        } else {
-            Err(Error::forked())
-        }
-    }
+/// Shared by a [`Lock`] and its calls, which may outlive it.
+struct ReleaseOnDrop {
+    handle: Arc<Handle>,
+    id: LockId,
 }
 
-impl Drop for LockInner {
+impl Drop for ReleaseOnDrop {
     fn drop(&mut self) {
-        if let Ok(instance) = self.instance() {
-            instance.drop_lock(self.id);
-        }
+        self.handle.drop_lock(self.id);
     }
 }
 
 impl Lock {
-    pub(crate) fn new(here: Here, key: Key, grant: Grant) -> Lock {
-        let decoded = (key.is_escaped()).then(|| key.decode().into_boxed_slice());
-        Lock {
-            inner: Arc::new(LockInner {
-                here,
-                id: grant.lock,
-                key,
-                decoded,
-                token: grant.token,
-            }),
+    pub(super) fn new(handle: Arc<Handle>, id: LockId, key: &Key, token: Token) -> Self {
+        Self {
+            guard: Arc::new(ReleaseOnDrop { handle, id }),
+            key: key.decode(),
+            token,
         }
     }
 
-    /// What is locked.
+    /// Returns the locked key.
     #[must_use]
     pub fn key(&self) -> &[u8] {
-        match &self.inner.decoded {
-            Some(key) => key,
-            None => self.inner.key.encoded(),
-        }
+        &self.key
     }
 
-    /// The fencing token: greater than that of every grant before. Give it to the protected resource
-    /// with each write.
+    /// Returns the fencing token. See [`Fence`](crate::Fence) for how to use it.
     #[must_use]
     pub fn token(&self) -> Token {
-        self.inner.token
+        self.token
     }
 
-    /// The lease by which the lock ends: that of the acquire, or of the latest [`renew_for`](Self::renew_for) that has put its end off.
+    /// Returns the length of the lease: the one acquired, or the last one that extended the lock.
     #[must_use]
     pub fn lease(&self) -> Duration {
-        match self.inner.instance() {
-            Ok(instance) => instance.lock_view(self.inner.id).lease,
-            Err(_) => Duration::ZERO,
-        }
+        self.status().lease
     }
 
-    /// How long the lock is held at least, if nobody takes it: never too long, and counted by a clock
-    /// that goes on while the machine sleeps. Zero if it is lost or released.
+    /// Returns a lower bound on the time until the lease expires, or zero if the lock is not held.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        match self.inner.instance() {
-            Ok(instance) => instance.lock_view(self.inner.id).remaining,
-            Err(_) => Duration::ZERO,
-        }
+        self.status().remaining
     }
 
-    /// Whether the lock is held as far as this client knows. False in a forked process.
+    /// Returns whether the lock is held, without contacting the server. False in a forked child.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        match self.inner.instance() {
-            Ok(instance) => instance.lock_view(self.inner.id).held,
-            Err(_) => false,
-        }
+        self.status().held
     }
 
-    /// How the lock was lost, if it was.
+    /// Returns why the lock was lost, or `None` if it is held or was released.
     #[must_use]
     pub fn lost_reason(&self) -> Option<LostReason> {
-        let instance = self.inner.instance().ok()?;
-        instance.lock_view(self.inner.id).lost
+        self.status().lost
     }
 
-    /// Renews the lock: the lease ends no earlier than its length from now. Sent again until it is
-    /// confirmed or only an eighth of the lease is left.
+    /// Renews the lease for its full length.
+    ///
+    /// The request is retried until it is confirmed or the lock is lost. A cancelled renewal may
+    /// still take effect on the server.
     ///
     /// # Errors
-    /// [`LockLost`](crate::ErrorKind::LockLost), [`Forked`](crate::ErrorKind::Forked).
-    pub fn keep(&self) -> Call<()> {
-        self.keep_as(Ok(None))
+    ///
+    /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost,
+    /// [`Closed`](crate::ErrorKind::Closed) if the client is closed, or
+    /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(lock: fairlock::Lock) -> Result<(), fairlock::Error> {
+    /// for batch in 0..10 {
+    ///     println!("processing batch {batch}");
+    ///     lock.renew().await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn renew(&self) -> Call<()> {
+        let lock = self.guard.id;
+        self.call(Ok(Command::RenewLock { lock, lease: None }), drop)
     }
 
-    /// Renews the lock with another lease. A lock never ends earlier by that.
+    /// Renews the lock so that it expires no earlier than `lease` from now. Never shortens it.
     ///
     /// # Errors
-    /// As [`keep`](Self::keep), and [`InvalidArgument`](crate::ErrorKind::InvalidArgument).
+    ///
+    /// The errors of [`renew`](Self::renew), or
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `lease` is out of range.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(lock: fairlock::Lock) -> Result<(), fairlock::Error> {
+    /// lock.renew_for(std::time::Duration::from_secs(300)).await?;
+    /// # Ok(()) }
+    /// ```
     pub fn renew_for(&self, lease: Duration) -> Call<()> {
-        self.keep_as(wire_lease(lease).map(Some))
+        let command = validate::duration("lease", lease).map(|lease| Command::RenewLock {
+            lock: self.guard.id,
+            lease: Some(lease),
+        });
+        self.call(command, drop)
     }
 
-    fn keep_as(&self, lease: Result<Option<crate::protocol::Millis>, Error>) -> Call<()> {
-        let lock = self.inner.id;
-        Call::of_lock(
-            &self.inner,
-            lease.map(|lease| Ask::KeepLock { lock, lease }),
-        )
-    }
-
-    /// Releases the lock, and says whether it was still held: false means that it had been lost
-    /// before. Sent every 200 ms over any connection until a server confirms it. Cancelling the call does
-    /// not stop it. A lock that is released already stays so: true.
+    /// Releases the lock. Returns false if it had already been lost.
+    ///
+    /// The request is retried every 200 ms for 5 s, even if the call is cancelled. Releasing again
+    /// returns the same result.
     ///
     /// # Errors
-    /// [`ReleaseUnconfirmed`](crate::ErrorKind::ReleaseUnconfirmed) if no server answered for 5 s: only
-    /// the lease will free the lock, or another try of this. [`Forked`](crate::ErrorKind::Forked).
+    ///
+    /// [`ReleaseUnconfirmed`](crate::ErrorKind::ReleaseUnconfirmed) if no server replied, or
+    /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(lock: fairlock::Lock) -> Result<(), fairlock::Error> {
+    /// if !lock.release().await? {
+    ///     eprintln!("the lock was lost before the work finished");
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn release(&self) -> Call<bool> {
-        let lock = self.inner.id;
-        Call::of_lock(&self.inner, Ok(Ask::ReleaseLock { lock }))
+        let lock = self.guard.id;
+        self.call(Ok(Command::ReleaseLock { lock }), |outcome| {
+            matches!(outcome, Outcome::Confirmed)
+        })
     }
 
-    /// Waits until the lock is lost, for ever if it is released instead.
-    pub fn lost(&self) -> Lost<'_> {
-        Lost {
-            lock: self,
-            watcher: None,
+    /// Waits until the lock is lost and returns the reason, or `None` if it is released instead.
+    ///
+    /// This method is cancel safe.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn work() {}
+    /// # async fn example(lock: fairlock::Lock) {
+    /// tokio::select! {
+    ///     () = work() => {}
+    ///     Some(reason) = lock.lost() => eprintln!("lock lost: {reason}"),
+    /// }
+    /// # }
+    /// ```
+    pub async fn lost(&self) -> Option<LostReason> {
+        if let Some(mut ended) = self.guard.handle.watch_lock(self.guard.id) {
+            let _ = ended.changed().await;
         }
+        self.lost_reason()
     }
 
-    /// Calls `told` once when the lock is lost, on the client's own thread or on one that is just calling
-    /// this client, or on this one and at once if it has been lost. Never if the lock is released before. It must not block and must not panic.
-    pub fn on_lost(&self, told: impl FnOnce(LostReason) + Send + 'static) {
-        if let Ok(instance) = self.inner.instance() {
-            let told: OnLost = Box::new(told);
-            instance.on_lost(self.inner.id, told);
-        }
+    /// Calls `callback` once when the lock is lost, or immediately if it already is.
+    ///
+    /// The callback is dropped if the lock is released first. The rules of [`Call::submit`] apply
+    /// to it; in particular, it must not block.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # fn example(lock: fairlock::Lock) {
+    /// lock.on_lost(|reason| eprintln!("lock lost: {reason}"));
+    /// # }
+    /// ```
+    pub fn on_lost(&self, callback: impl FnOnce(LostReason) + Send + 'static) {
+        self.guard.handle.on_lost(self.guard.id, Box::new(callback));
     }
 
-    /// Gives the object up without releasing the lock: it is held until its lease ends or somebody
-    /// releases it by its token. It is no longer renewed.
+    /// Stops renewing the lock and returns its token, without releasing it.
+    ///
+    /// The key stays locked until the lease expires or the token is passed to
+    /// [`Client::release`](crate::Client::release).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let token = client.acquire("job").await?.detach();
+    /// client.release("job", token).await?;
+    /// # Ok(()) }
+    /// ```
     pub fn detach(self) -> Token {
-        if let Ok(instance) = self.inner.instance() {
-            instance.detach(self.inner.id);
-        }
-        self.inner.token
+        self.guard.handle.detach_lock(self.guard.id);
+        self.token
+    }
+
+    fn status(&self) -> LockStatus {
+        self.guard.handle.lock_status(self.guard.id)
+    }
+
+    fn call<T: Send + 'static>(
+        &self,
+        command: Result<Command, Error>,
+        convert: fn(Outcome) -> T,
+    ) -> Call<T> {
+        let guard = self.guard.clone();
+        Call::new(Ok(guard.handle.clone()), command, move |outcome, _| {
+            drop(guard);
+            convert(outcome)
+        })
     }
 }
 
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lock")
-            .field("key", &String::from_utf8_lossy(self.key()))
-            .field("token", &self.inner.token)
+            .field("key", &String::from_utf8_lossy(&self.key))
+            .field("token", &self.token)
             .finish_non_exhaustive()
-    }
-}
-
-/// Ready when the lock is lost. Made by [`Lock::lost`].
-#[must_use = "futures do nothing unless polled"]
-pub struct Lost<'a> {
-    lock: &'a Lock,
-    watcher: Option<u64>,
-}
-
-impl Future for Lost<'_> {
-    type Output = LostReason;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<LostReason> {
-        let lock = &self.lock.inner;
-        match lock.instance() {
-            Ok(instance) => instance.poll_lost(lock.id, &mut self.watcher, context.waker()),
-            Err(_) => Poll::Pending,
-        }
-    }
-}
-
-impl Drop for Lost<'_> {
-    fn drop(&mut self) {
-        let lock = &self.lock.inner;
-        if let Some(watcher) = self.watcher
-            && let Ok(instance) = lock.instance()
-        {
-            instance.forget_watcher(lock.id, watcher);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Lock;
-    use crate::client::blocking;
-
-    #[test]
-    fn the_compiler_warns_who_lets_a_lock_go_at_once() {
-        #[expect(unused_must_use, reason = "the warning is what this proves")]
-        let _forgets = |lock: Lock| {
-            std::convert::identity(lock);
-        };
-        #[expect(unused_must_use, reason = "the warning is what this proves")]
-        let _forgets = |lock: blocking::Lock| {
-            std::convert::identity(lock);
-        };
     }
 }

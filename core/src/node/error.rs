@@ -1,7 +1,7 @@
 //! Server errors.
 
 use super::settings::SettingError;
-use crate::tls::{ConnectorError, FileError};
+use crate::net::tls::ConfigError;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -121,20 +121,11 @@ pub enum ServerError {
     Internal(String),
 }
 
-impl From<ConnectorError> for ServerError {
-    fn from(error: ConnectorError) -> ServerError {
+impl From<ConfigError> for ServerError {
+    fn from(error: ConfigError) -> ServerError {
         match error {
-            ConnectorError::File(error) => error.into(),
-            ConnectorError::System(text) => ServerError::System(io::Error::other(text)),
-        }
-    }
-}
-
-impl From<FileError> for ServerError {
-    fn from(error: FileError) -> ServerError {
-        ServerError::TlsFile {
-            path: error.path,
-            problem: error.problem,
+            ConfigError::File { path, problem } => ServerError::TlsFile { path, problem },
+            ConfigError::SystemRoots(_) => ServerError::System(io::Error::other(error)),
         }
     }
 }

@@ -44,6 +44,7 @@ mod term_file;
 mod terms;
 mod timers;
 mod tls;
+mod tls_channel;
 mod unread;
 mod users;
 mod view;

@@ -24,7 +24,7 @@ use super::view::Window;
 use crate::cluster::{Beginning, Copy, Event, Members};
 use crate::engine::Engine;
 use crate::protocol::Role;
-use crate::tls::{Acceptor, Connector};
+use crate::net::tls::{Acceptor, Connector};
 use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
 use std::io;

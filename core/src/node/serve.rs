@@ -553,7 +553,7 @@ pub(super) mod tests {
         use std::io::Write;
         run(async {
             let (mut node, id, mut client) = connected().await;
-            let (mut sealed, channel) = crate::tls::pair(1 << 20);
+            let (mut sealed, channel) = crate::node::tls_channel::tests::pair(1 << 20);
             let connection = node.connections.remove(id).expect("it lives");
             let stream = connection.stream.secured(Box::new(channel));
             let connection = Connection::new(stream, now());

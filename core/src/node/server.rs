@@ -7,7 +7,6 @@ use super::reserved;
 use super::run::{self, End, Prepared};
 use super::settings::{ClientAuth, Secret, Settings};
 use super::view::{ServerView, Window};
-use crate::background;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -415,7 +414,7 @@ fn spawn(
     let (reload, reloads) = watch::channel(());
     let window = Window::new();
     let own_window = window.clone();
-    let thread = background::spawn("fairlock-node", move || {
+    let thread = crate::sys::thread::spawn("fairlock-node", move || {
         // Dropped last, so that joining after `stopped()` returns does not block.
         let _end = end;
         let prepared = match Prepared::new(settings) {

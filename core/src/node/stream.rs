@@ -2,7 +2,7 @@
 //! connections and those with TLS part ways.
 
 use super::tls;
-use crate::tls::Channel;
+use super::tls_channel::Channel;
 use rustix::net::{RecvFlags, sockopt};
 use std::io;
 use std::net::SocketAddr;

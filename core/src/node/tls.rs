@@ -8,11 +8,9 @@ use super::settings::Settings;
 use super::state::{Node, Shared, now};
 use super::stream::Stream;
 use crate::engine::ConnectionId;
-use crate::protocol::{ErrorCode, Reply};
-use crate::tls::{
-    Acceptor, Channel, ClientFiles, Clients, Connector, ConnectorError, FileError, Progress,
-    ServerFiles, with_room,
-};
+use crate::protocol::{Code, Reply};
+use super::tls_channel::{Channel, Progress, with_room};
+use crate::net::tls::{Acceptor, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector, ServerFiles};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -38,12 +36,12 @@ pub(crate) fn is_client_hello(bytes: &[u8]) -> bool {
 }
 
 /// What connections are accepted with, if the settings ask for TLS.
-pub(crate) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, FileError> {
+pub(crate) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, ConfigError> {
     let (Some(certificate), Some(key)) = (&settings.tls_cert, &settings.tls_key) else {
         return Ok(None);
     };
-    let clients = settings.tls_client_ca.as_ref().map(|path| Clients {
-        authorities: path.clone(),
+    let clients = settings.tls_client_ca.as_ref().map(|path| ClientVerification {
+        root_certs: path.clone(),
         required: settings.wants_client_certificates(),
     });
     let files = ServerFiles {
@@ -55,16 +53,16 @@ pub(crate) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, Fil
 }
 
 /// What other nodes are called with, if the settings ask for TLS: this node shows its own certificate.
-pub(crate) fn connector(settings: &Settings) -> Result<Option<Connector>, ConnectorError> {
+pub(crate) fn connector(settings: &Settings) -> Result<Option<Connector>, ConfigError> {
     let (Some(certificate), Some(key)) = (&settings.tls_cert, &settings.tls_key) else {
         return Ok(None);
     };
     let authorities = settings.tls_ca.as_ref().or(settings.tls_client_ca.as_ref());
     let files = ClientFiles {
-        authorities: authorities.cloned(),
+        root_certs: authorities.cloned(),
         identity: Some((certificate.clone(), key.clone())),
     };
-    Connector::new(files, None).map(Some)
+    ClientTls::load(files, None).map(Connector::new).map(Some)
 }
 
 /// Reads certificates again when their files change, or when told so. Never ends.
@@ -148,7 +146,7 @@ async fn open(
         Ok(_) if first[0] != HANDSHAKE_RECORD[0] => return Err(Unopened::Plain),
         Ok(_) => {}
     }
-    let mut channel = Box::new(acceptor.channel().map_err(Unopened::Failed)?);
+    let mut channel = Box::new(Channel::accept(&acceptor).map_err(Unopened::Failed)?);
     in_turns(node, &mut channel, socket)
         .await
         .map_err(|error| Unopened::Failed(error.to_string()))?;
@@ -301,9 +299,9 @@ mod tests {
 
     /// An acceptor, and how a client begins that trusts it.
     fn world() -> (Acceptor, Vec<u8>) {
-        let (acceptor, connector) = crate::tls::ends("turns");
+        let (acceptor, connector) = crate::node::tls_channel::tests::ends("turns");
         let mut hello = Vec::new();
-        let mut client = connector.channel("localhost:1").expect("a channel");
+        let mut client = Channel::connect(&connector, "localhost:1").expect("a channel");
         let nothing = |_: &mut [u8]| Err(io::ErrorKind::WouldBlock.into());
         let begun = client.handshake(nothing, |records| {
             hello.extend_from_slice(records);

@@ -13,7 +13,7 @@ use super::state::{Node, Shared};
 use crate::cluster::Stage;
 use crate::engine::{Histogram, ListCursor, LockRow, QueuePlace, Stats, Survey};
 use crate::protocol::{Key, Millis, Prefix, Role, Token};
-use crate::tls::Acceptor;
+use crate::net::tls::Acceptor;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
@@ -62,7 +62,7 @@ impl Window {
     fn certificate_ends(&self) -> Option<u64> {
         let seen = lock(&self.node);
         let acceptor = seen.as_ref()?.acceptor.as_ref();
-        acceptor.and_then(|acceptor| acceptor.certificate_ends())
+        acceptor.and_then(|acceptor| acceptor.not_after())
     }
 
     /// One step under the node's lock.
@@ -268,7 +268,7 @@ impl ServerView {
     pub fn snapshot(&self) -> Option<Snapshot> {
         let up = self.window.opened.elapsed();
         let address = self.address;
-        let certificate_ends = self.window.certificate_ends();
+        let certificate_ends = self.window.not_after();
         self.window.look(|node| Snapshot {
             certificate_ends,
             ..snapshot(node, address, up)

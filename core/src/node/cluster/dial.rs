@@ -6,8 +6,9 @@
 use crate::cluster::is_welcome;
 use crate::node::stream::Stream;
 use crate::node::tls::handshake;
-use crate::protocol::{LineTooLong, Reply, split_line};
-use crate::tls::Connector;
+use crate::node::tls_channel::Channel;
+use crate::protocol::{Reply, Split, split};
+use crate::net::tls::Connector;
 use std::future::poll_fn;
 use std::io;
 use std::time::Duration;
@@ -89,7 +90,7 @@ async fn secure(
     connector: &Connector,
     address: &str,
 ) -> Result<Stream, Failure> {
-    let mut channel = Box::new(connector.channel(address).map_err(Failure::Rejected)?);
+    let mut channel = Box::new(Channel::connect(connector, address).map_err(Failure::Rejected)?);
     match handshake(&mut channel, stream.socket_mut()).await {
         Ok(()) => Ok(stream.secured(channel)),
         Err(error) => Err(failure_with_tls(error, connector)),
@@ -101,10 +102,7 @@ fn failure_with_tls(error: io::Error, connector: &Connector) -> Failure {
     if error.kind() != io::ErrorKind::InvalidData {
         return error.into();
     }
-    Failure::Rejected(match connector.complaint() {
-        Some(complaint) => format!("{error} (TLS reload also failed: {complaint})"),
-        None => error.to_string(),
-    })
+    Failure::Rejected(connector.annotate(error.to_string()))
 }
 
 /// The first connection that is made, of several that are tried one after the other.

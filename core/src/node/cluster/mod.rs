@@ -30,7 +30,7 @@ use crate::cluster::{
 };
 use crate::engine::{Engine, Time};
 use crate::protocol::{Millis, Role, SecretRef};
-use crate::tls::Connector;
+use crate::net::tls::Connector;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;

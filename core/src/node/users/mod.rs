@@ -23,7 +23,7 @@ pub(crate) use watch::watch;
 use super::error::ServerError;
 use super::settings::Secret;
 use crate::protocol::{Key, KeyRef};
-use crate::stamps::Stamps;
+use crate::sys::fs::FileFingerprints;
 use admission::Checks;
 use hash::{Digest, Digests, Hash};
 use std::collections::HashMap;
@@ -228,7 +228,7 @@ impl Users {
 #[derive(Debug)]
 pub(crate) struct UsersFile {
     path: PathBuf,
-    stamps: Stamps,
+    stamps: FileFingerprints,
 }
 
 impl UsersFile {
@@ -238,7 +238,7 @@ impl UsersFile {
         server: Option<&Secret>,
     ) -> Result<(UsersFile, Users), ServerError> {
         // Before it is read, so that a change meanwhile is seen the next time.
-        let stamps = Stamps::of([&path]);
+        let stamps = FileFingerprints::of([&path]);
         let users = Users::new(file::read(&path, server)?)?;
         Ok((UsersFile { path, stamps }, users))
     }

@@ -6,8 +6,8 @@ use crate::engine::{ConnectionId, Refusal, Time};
 use crate::node::connection::Connection;
 use crate::node::farewell;
 use crate::node::state::{Node, Shared, now};
-use crate::protocol::{ErrorCode, KeyRef, Reply};
-use crate::stamps::Stamps;
+use crate::protocol::{Code, KeyRef, Reply};
+use crate::sys::fs::FileFingerprints;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -57,10 +57,10 @@ impl UsersFile {
         }
     }
 
-    async fn look(&self) -> Stamps {
+    async fn look(&self) -> FileFingerprints {
         let path = self.path.clone();
         // On another thread, because a disk may hang.
-        let look = tokio::task::spawn_blocking(move || Stamps::of([&path]));
+        let look = tokio::task::spawn_blocking(move || FileFingerprints::of([&path]));
         look.await.unwrap_or_else(|_| self.stamps.clone())
     }
 

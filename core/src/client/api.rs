@@ -1,0 +1,482 @@
+//! [`Client`] and its builder.
+
+use super::acquire::{Acquire, TryAcquire};
+use super::call::Call;
+use super::config::{Config, IntoServers, Options};
+use super::handle::Handle;
+use super::session::{Command, Outcome};
+use super::types::{FollowRedirects, KeyState, LockPage, Status, Waiters};
+use super::validate;
+use crate::error::Error;
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::net::Dialer;
+use crate::protocol::{Token, Wait};
+use crate::sys::fork::PerProcess;
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// An asynchronous client for a fairlock server or cluster.
+///
+/// Clones share one set of connections and can be used from any thread. The client reconnects and
+/// follows failovers in the background. It closes when its last clone, lock and call are dropped.
+/// In a forked child it opens new connections and never releases the parent's locks.
+///
+/// Keys are 1 to 512 arbitrary bytes. See "Clients" in `docs/semantics.md` for the retry rules.
+///
+/// # Errors
+///
+/// Every operation can fail with:
+///
+/// - [`InvalidArgument`](ErrorKind::InvalidArgument) if an argument is out of range,
+/// - [`ConnectionFailed`](ErrorKind::ConnectionFailed) if no active node is reachable,
+/// - [`Refused`](ErrorKind::Refused) if authentication, a permission or a server limit prevents it,
+/// - [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
+#[derive(Clone)]
+pub struct Client(Arc<ClientInner>);
+
+struct ClientInner {
+    config: Config,
+    handle: PerProcess<Arc<Handle>>,
+}
+
+impl Client {
+    /// Returns a builder for configuring a client.
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder::default()
+    }
+
+    /// Creates a client that connects in the background. The first call waits for a connection.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientBuilder::build`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let client = fairlock::Client::new(["10.0.0.1:7420", "10.0.0.2:7420"])?;
+    /// # Ok(()) }
+    /// ```
+    pub fn new(servers: impl IntoServers) -> Result<Self, Error> {
+        Self::builder().servers(servers).build()
+    }
+
+    /// Creates a client and waits until it is connected to a server.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientBuilder::build`] and [`connected`](Self::connected).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let client = fairlock::Client::connect("127.0.0.1:7420").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn connect(servers: impl IntoServers) -> Result<Self, Error> {
+        let client = Self::new(servers)?;
+        client.connected().await?;
+        Ok(client)
+    }
+
+    /// Waits until the client is connected to a server.
+    ///
+    /// # Errors
+    ///
+    /// [`ConnectionFailed`](ErrorKind::ConnectionFailed) after the connect timeout, or
+    /// [`Refused`](ErrorKind::Refused) if authentication fails.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let client = fairlock::Client::builder().name("billing").build()?;
+    /// client.connected().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn connected(&self) -> Call<()> {
+        Call::new(self.handle(), Ok(Command::Connect), |_, _| ())
+    }
+
+    /// Acquires the lock on `key`, waiting in FIFO order if it is held.
+    ///
+    /// By default the lease is 30 s and the wait is unlimited. Dropping the future removes the
+    /// request from the queue, and releases the lock if it has just been granted. See "Locks" in
+    /// `docs/semantics.md`.
+    ///
+    /// # Errors
+    ///
+    /// [`WaitTimeout`](ErrorKind::WaitTimeout) if the wait elapses, or a [common
+    /// error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// use std::time::Duration;
+    ///
+    /// let lock = client.acquire("job").wait(Duration::from_secs(5)).keep_alive().await?;
+    /// println!("fencing token: {}", lock.token());
+    /// lock.release().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn acquire(&self, key: impl AsRef<[u8]>) -> Acquire {
+        Acquire::new(self.handle(), key.as_ref(), Wait::Forever, |lock| {
+            lock.expect("a waiting acquire returns a lock or an error")
+        })
+    }
+
+    /// Acquires the lock on `key` if it is free, and returns `None` otherwise.
+    ///
+    /// Defaults and cancellation are the same as for [`acquire`](Self::acquire).
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// match client.try_acquire("job").await? {
+    ///     Some(lock) => println!("running with token {}", lock.token()),
+    ///     None => println!("already running elsewhere"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn try_acquire(&self, key: impl AsRef<[u8]>) -> TryAcquire {
+        Acquire::new(self.handle(), key.as_ref(), Wait::No, |lock| lock)
+    }
+
+    /// Releases a lock by its token. Returns false if `token` does not hold `key`.
+    ///
+    /// The lock may belong to another client; see "Authorization" in `docs/semantics.md`. The
+    /// request is retried for 5 s, even if the call is cancelled.
+    ///
+    /// # Errors
+    ///
+    /// [`ReleaseUnconfirmed`](ErrorKind::ReleaseUnconfirmed) if the request was sent but no server
+    /// replied, or a [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// if let fairlock::KeyState::Held(held) = client.inspect("job").await? {
+    ///     client.release("job", held.token).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn release(&self, key: impl AsRef<[u8]>, token: Token) -> Call<bool> {
+        let command = validate::key(key.as_ref()).map(|key| Command::Release { key, token });
+        Call::new(self.handle(), command, |outcome, _| matches!(outcome, Outcome::Confirmed))
+    }
+
+    /// Renews a lock by its token. Returns false if `token` does not hold `key`.
+    ///
+    /// The lock then expires no earlier than `lease` from now. See "Leases" in `docs/semantics.md`.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let token = client.acquire("job").await?.detach();
+    /// let held = client.renew("job", token, std::time::Duration::from_secs(60)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn renew(&self, key: impl AsRef<[u8]>, token: Token, lease: Duration) -> Call<bool> {
+        let command = validate::key(key.as_ref()).and_then(|key| {
+            let lease = validate::duration("lease", lease)?;
+            Ok(Command::Renew { key, token, lease })
+        });
+        Call::new(self.handle(), command, |outcome, _| matches!(outcome, Outcome::Confirmed))
+    }
+
+    /// Returns the holder of `key`, if any, and the length of its queue.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// if let fairlock::KeyState::Held(held) = client.inspect("job").await? {
+    ///     println!("held by {} for another {:?}", held.address, held.remaining);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn inspect(&self, key: impl AsRef<[u8]>) -> Call<KeyState> {
+        let command = validate::key(key.as_ref()).map(|key| Command::Inspect { key });
+        Call::new(self.handle(), command, |outcome, _| match outcome {
+            Outcome::Key(state) => state,
+            other => unreachable!("inspect returned {other:?}"),
+        })
+    }
+
+    /// Returns the length of the queue for `key` and its first `limit` waiters (1 to 100,000).
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// for waiter in client.waiters("job", 10).await?.first {
+    ///     println!("{} has waited {:?}", waiter.address, waiter.waited);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn waiters(&self, key: impl AsRef<[u8]>, limit: u32) -> Call<Waiters> {
+        let command = validate::key(key.as_ref()).and_then(|key| {
+            let limit = validate::row_limit(limit)?;
+            Ok(Command::Waiters { key, limit })
+        });
+        Call::new(self.handle(), command, |outcome, _| match outcome {
+            Outcome::Waiters(waiters) => waiters,
+            other => unreachable!("waiters returned {other:?}"),
+        })
+    }
+
+    /// Lists up to `limit` held locks (1 to 100,000) whose keys start with `prefix`.
+    ///
+    /// An empty prefix matches all keys. Pass a page's `next` as `after` to get the next page.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let mut page = client.locks("order:", None, 1000).await?;
+    /// let mut locks = page.locks;
+    /// while let Some(after) = page.next {
+    ///     page = client.locks("order:", Some(&after), 1000).await?;
+    ///     locks.extend(page.locks);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn locks(&self, prefix: impl AsRef<[u8]>, after: Option<&[u8]>, limit: u32) -> Call<LockPage> {
+        let prefix = Some(prefix.as_ref()).filter(|prefix| !prefix.is_empty());
+        let command = validate::row_limit(limit).and_then(|limit| {
+            Ok(Command::Locks {
+                prefix: prefix.map(validate::key).transpose()?,
+                after: after.map(validate::key).transpose()?,
+                limit,
+            })
+        });
+        Call::new(self.handle(), command, |outcome, _| match outcome {
+            Outcome::Locks(page) => page,
+            other => unreachable!("locks returned {other:?}"),
+        })
+    }
+
+    /// Returns the status of the node that serves this client.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let status = client.status().await?;
+    /// println!("{} holds {} locks", status.node, status.held);
+    /// # Ok(()) }
+    /// ```
+    pub fn status(&self) -> Call<Status> {
+        Call::new(self.handle(), Ok(Command::Status), |outcome, _| match outcome {
+            Outcome::Status(status) => status,
+            other => unreachable!("status returned {other:?}"),
+        })
+    }
+
+    /// Closes the client and all its clones. This is idempotent.
+    ///
+    /// Pending calls fail with [`Closed`](ErrorKind::Closed). Held locks are reported as lost and
+    /// released; the call waits at most 1 s for those releases.
+    ///
+    /// # Errors
+    ///
+    /// Closing succeeds even if the servers are unreachable. Unreleased locks then expire.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// client.close().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn close(&self) -> Call<()> {
+        Call::new(self.handle(), Ok(Command::Close), |_, _| ())
+    }
+
+    /// Returns this process's session, starting one if necessary.
+    fn handle(&self) -> Result<Arc<Handle>, Error> {
+        let ClientInner { config, handle } = &*self.0;
+        handle.get_or_try_init(|| Handle::start(config)).cloned()
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client")
+            .field("servers", &self.0.config.servers)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Configures a [`Client`]. Options take precedence over environment variables.
+#[derive(Clone, Default)]
+#[must_use = "a builder does nothing until `build` is called"]
+pub struct ClientBuilder(Options);
+
+impl ClientBuilder {
+    /// Sets the server addresses, as `host` or `host:port`, in any order.
+    ///
+    /// The default is `FAIRLOCK_SERVERS`, or else `127.0.0.1:7420`.
+    pub fn servers(mut self, servers: impl IntoServers) -> Self {
+        self.0.servers = Some(servers.into_servers());
+        self
+    }
+
+    /// Sets the name shown for this client's locks, 1 to 128 bytes. The default is `hostname:pid`.
+    pub fn name(mut self, name: impl AsRef<[u8]>) -> Self {
+        self.0.name = Some(name.as_ref().to_vec());
+        self
+    }
+
+    /// Sets the shared secret, or `user:password`, for authentication.
+    ///
+    /// The default is `FAIRLOCK_SECRET`, or else the contents of `FAIRLOCK_SECRET_FILE`.
+    pub fn secret(mut self, secret: impl AsRef<[u8]>) -> Self {
+        self.0.secret = Some(secret.as_ref().to_vec());
+        self
+    }
+
+    /// Reads the [`secret`](Self::secret) from a file, once. A trailing newline is ignored.
+    pub fn secret_file(mut self, path: impl AsRef<Path>) -> Self {
+        self.0.secret_file = Some(path.as_ref().to_owned());
+        self
+    }
+
+    /// Limits each connection attempt, including TLS and authentication. The default is 3 s.
+    ///
+    /// While the client is disconnected, a call waits this long for a connection, and until every
+    /// server has been tried once more. The client reconnects every 3 s.
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.0.connect_timeout = Some(timeout);
+        self
+    }
+
+    /// Keeps retrying an acquire for this long before it fails with
+    /// [`ConnectionFailed`](ErrorKind::ConnectionFailed). Its wait still applies.
+    ///
+    /// The default is zero, which allows one attempt per connection.
+    pub fn retry_for(mut self, duration: Duration) -> Self {
+        self.0.retry_for = duration;
+        self
+    }
+
+    /// Sets which redirects the client follows. The default is [`FollowRedirects::Any`].
+    pub fn follow_redirects(mut self, policy: FollowRedirects) -> Self {
+        self.0.follow_redirects = policy;
+        self
+    }
+
+    /// Creates the client, which connects in the background.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if an option or environment variable is
+    /// invalid, a file cannot be loaded, or the environment requests TLS and the `tls` feature is
+    /// disabled.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let client = fairlock::Client::builder()
+    ///     .servers("lock-1,lock-2,lock-3")
+    ///     .secret_file("/run/secrets/fairlock")
+    ///     .build()?;
+    /// # Ok(()) }
+    /// ```
+    pub fn build(self) -> Result<Client, Error> {
+        let client = Client(Arc::new(ClientInner {
+            config: self.0.resolve()?,
+            handle: PerProcess::new(),
+        }));
+        client.handle()?;
+        Ok(client)
+    }
+
+    /// Returns a dialer with these options, for `fairlock bench`.
+    #[doc(hidden)]
+    pub fn into_dialer(self) -> Result<Dialer, Error> {
+        Ok(self.0.resolve()?.dialer())
+    }
+}
+
+/// TLS options. Changed files are read again for new connections.
+#[cfg(feature = "tls")]
+impl ClientBuilder {
+    /// Enables or disables TLS.
+    ///
+    /// By default, TLS is enabled if `FAIRLOCK_TLS` is `true` or any other TLS option is set, here
+    /// or in the environment.
+    pub fn tls(mut self, enabled: bool) -> Self {
+        self.0.tls.enabled = Some(enabled);
+        self
+    }
+
+    /// Sets the PEM file with the CAs that sign the servers' certificates.
+    ///
+    /// The default is `FAIRLOCK_CA_FILE`, or else the system's trust store.
+    pub fn ca_file(mut self, path: impl AsRef<Path>) -> Self {
+        self.0.tls.ca_file = Some(path.as_ref().to_owned());
+        self
+    }
+
+    /// Sets the PEM file with the client's certificate chain. The default is `FAIRLOCK_CERT_FILE`.
+    pub fn cert_file(mut self, path: impl AsRef<Path>) -> Self {
+        self.0.tls.cert_file = Some(path.as_ref().to_owned());
+        self
+    }
+
+    /// Sets the PEM file with the client's unencrypted key. The default is `FAIRLOCK_KEY_FILE`.
+    pub fn key_file(mut self, path: impl AsRef<Path>) -> Self {
+        self.0.tls.key_file = Some(path.as_ref().to_owned());
+        self
+    }
+
+    /// Sets the name that server certificates must match.
+    ///
+    /// The default is `FAIRLOCK_SERVER_NAME`, or else the host of each address.
+    pub fn server_name(mut self, name: impl Into<String>) -> Self {
+        self.0.tls.server_name = Some(name.into());
+        self
+    }
+}
+
+impl fmt::Debug for ClientBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The addresses are not validated yet and could contain a password.
+        f.debug_struct("ClientBuilder").finish_non_exhaustive()
+    }
+}

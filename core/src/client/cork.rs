@@ -1,0 +1,48 @@
+//! Write batching for event loops, similar to `TCP_CORK`.
+//!
+//! When a binding resolves a batch of results, each resumed task typically submits another
+//! request. Corking sends those requests with one system call instead of one each.
+
+use super::session::Micros;
+use super::state::{Shared, State};
+use crate::sys::clock;
+use std::cell::{Cell, RefCell};
+use std::sync::{Arc, Weak};
+
+/// How long a cork lasts if the event loop is blocked and does not remove it.
+const MAX_DELAY: Micros = 2_000;
+
+thread_local! {
+    static CORKED_UNTIL: Cell<Micros> = const { Cell::new(0) };
+    /// The clients to flush when this thread is uncorked.
+    static CLIENTS: RefCell<Vec<Weak<Shared>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Buffers the requests that this thread submits, until [`uncork`] or for about 2 ms.
+pub fn cork() {
+    CORKED_UNTIL.set(clock::now() + MAX_DELAY);
+}
+
+/// Writes the requests that were buffered since [`cork`].
+pub fn uncork() {
+    CORKED_UNTIL.set(0);
+    for shared in CLIENTS.take().iter().filter_map(Weak::upgrade) {
+        shared.with(State::flush);
+    }
+}
+
+/// If this thread is corked, registers a client to be flushed and returns when the cork expires.
+pub(super) fn register(shared: &Arc<Shared>, now: Micros) -> Option<Micros> {
+    let deadline = CORKED_UNTIL.get();
+    if now >= deadline {
+        return None;
+    }
+    let shared = Arc::downgrade(shared);
+    let registered = CLIENTS.try_with(|clients| {
+        let mut clients = clients.borrow_mut();
+        if !clients.iter().any(|client| client.ptr_eq(&shared)) {
+            clients.push(shared);
+        }
+    });
+    registered.is_ok().then_some(deadline)
+}

@@ -1,0 +1,63 @@
+//! The background task of a client. It connects, reads replies, fires timeouts and flushes writes.
+
+use super::session::Micros;
+use super::state::Shared;
+use crate::sys::clock;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const READ_BUFFER_BYTES: usize = 16 * 1024;
+const MAX_SLEEP: Micros = 60_000_000;
+const RESTART_DELAY: Duration = Duration::from_millis(10);
+
+/// Drives a client until its session is over.
+pub(super) async fn run(shared: Arc<Shared>) {
+    // Without a driver, calls would hang and lost locks would go unreported.
+    while tokio::spawn(drive(shared.clone())).await.is_err() {
+        tracing::error!("client driver panicked, restarting it");
+        sleep(RESTART_DELAY).await;
+    }
+}
+
+async fn drive(shared: Arc<Shared>) {
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
+    while drive_until_timeout(&shared, &mut buffer).await {
+        // Let the runtime poll the sockets first. After the process was paused, replies that have
+        // arrived in the meantime must take precedence over timeouts.
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Fires due timeouts, then performs I/O until the next one. Returns false if the session is over.
+async fn drive_until_timeout(shared: &Shared, buffer: &mut [u8]) -> bool {
+    let mut timer = pin!(sleep(Duration::from_micros(MAX_SLEEP)));
+    let mut armed = clock::now() + MAX_SLEEP;
+    let mut timeouts_due = true;
+    poll_fn(|cx| {
+        let deadline = shared.with(|state, now| {
+            state.poll_input(cx, buffer, now);
+            if std::mem::take(&mut timeouts_due) {
+                state.session.handle_timeout(now);
+            }
+            state.finish_iteration(armed, now)
+        });
+        let Some(deadline) = deadline.flatten() else {
+            return Poll::Ready(false);
+        };
+        // The lease clock decides, because it is ahead of tokio's after a system suspend.
+        let remaining = Duration::from_micros(deadline.saturating_sub(clock::now()));
+        if !remaining.is_zero() {
+            if deadline < armed {
+                armed = deadline;
+                timer.as_mut().reset(Instant::now() + remaining);
+            }
+            ready!(timer.as_mut().poll(cx));
+        }
+        Poll::Ready(true)
+    })
+    .await
+}

@@ -1,0 +1,136 @@
+//! The callers' side of a running session.
+
+use super::config::Config;
+use super::session::{self, CallId, Command, LockId, LockStatus, Session};
+use super::state::{Completion, OnLost, Shared};
+use super::{cork, driver, runtime};
+use crate::error::{Error, ErrorKind};
+use crate::protocol::ClientId;
+use crate::sys::clock;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// With at most this many operations in flight, a caller writes its own request, which saves a
+/// thread switch. With more, the driver writes, which batches the requests.
+const MAX_IN_FLIGHT_FOR_DIRECT_WRITE: usize = 4;
+
+/// Keeps a session open. A client, its locks and its calls share one handle.
+///
+/// In a forked child, the methods of an inherited handle have no effect.
+pub(super) struct Handle {
+    shared: Arc<Shared>,
+}
+
+impl Handle {
+    /// Starts a session with a new client id.
+    pub(super) fn start(config: &Config) -> Result<Arc<Self>, Error> {
+        let shared = spawn_session(config).map_err(|error| {
+            let message = format!("cannot start the client: {error}");
+            Error::new(ErrorKind::ConnectionFailed, message).with_source(error)
+        })?;
+        Ok(Arc::new(Self { shared }))
+    }
+
+    pub(super) fn is_inherited(&self) -> bool {
+        self.shared.is_inherited()
+    }
+
+    /// Starts a call. `completion` may run before this returns.
+    pub(super) fn submit(&self, command: Command, completion: Completion) -> Option<CallId> {
+        self.shared.with(|state, now| {
+            let call = state.submit(command, completion, now);
+            if let Some(deadline) = cork::register(&self.shared, now) {
+                state.cork(deadline);
+            } else if state.session.in_flight() <= MAX_IN_FLIGHT_FOR_DIRECT_WRITE {
+                state.flush(now);
+            } else {
+                state.wake_driver();
+            }
+            call
+        })
+    }
+
+    pub(super) fn cancel(&self, call: CallId) {
+        self.shared.with(|state, now| {
+            state.session.cancel(call, now);
+            state.flush(now);
+        });
+    }
+
+    /// Never runs callbacks, so the caller may hold a mutex that they need.
+    pub(super) fn lock_status(&self, lock: LockId) -> LockStatus {
+        // If this finds the lease expired, the driver's timer is due and will report the loss.
+        let status = self.shared.with(|state, now| state.session.lock_status(lock, now));
+        status.unwrap_or_default()
+    }
+
+    pub(super) fn on_lost(&self, lock: LockId, on_lost: OnLost) {
+        self.shared.with(|state, now| {
+            if let Some(reason) = state.session.lock_status(lock, now).lost {
+                state.defer(move || on_lost(reason));
+            } else if let Some(watchers) = state.watchers(lock) {
+                watchers.callbacks.push(on_lost);
+            } else {
+                state.defer(move || drop(on_lost));
+            }
+        });
+    }
+
+    /// Returns a channel that closes when the lock is lost or released, unless it already is.
+    pub(super) fn watch_lock(&self, lock: LockId) -> Option<watch::Receiver<()>> {
+        self.shared.with(|state, _| {
+            let ended = state.watchers(lock)?.ended.get_or_insert_default();
+            Some(ended.subscribe())
+        })?
+    }
+
+    pub(super) fn drop_lock(&self, lock: LockId) {
+        self.shared.with(|state, now| {
+            let status = state.session.lock_status(lock, now);
+            let in_flight = state.session.in_flight();
+            state.unwatch(lock);
+            state.session.drop_lock(lock, now);
+            state.drain_events();
+            // Write a release immediately, because the process may be about to exit.
+            if status.held || state.session.in_flight() != in_flight {
+                state.flush(now);
+            }
+        });
+    }
+
+    pub(super) fn detach_lock(&self, lock: LockId) {
+        self.shared.with(|state, now| {
+            state.unwatch(lock);
+            state.session.detach_lock(lock, now);
+            state.drain_events();
+        });
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.shared.with(|state, now| {
+            state.session.drain(now);
+            state.flush(now);
+        });
+    }
+}
+
+fn spawn_session(config: &Config) -> io::Result<Arc<Shared>> {
+    let mut id = [0; 16];
+    getrandom::fill(&mut id)?;
+    let session_config = session::Config {
+        id: ClientId(id),
+        name: config.name(),
+        secret: config.secret.clone(),
+        servers: config.servers.clone(),
+        connect_timeout: config.connect_timeout,
+        retry_for: config.retry_for,
+        follow_redirects: config.follow_redirects,
+        seed: getrandom::u64()?,
+    };
+    let shared = Shared::new(Session::new(session_config, clock::now()), config.dialer());
+    runtime::spawn(driver::run(shared.clone()))?;
+    Ok(shared)
+}

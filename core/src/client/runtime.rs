@@ -1,0 +1,114 @@
+//! The per-process background runtime. A forked child starts its own.
+//!
+//! One thread serves all clients. It starts with the first client and stops after the last one,
+//! and it never delays process exit.
+
+use crate::sys::fork::{self, PerProcess};
+use crate::sys::thread;
+use futures_channel::oneshot;
+use std::cell::Cell;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+/// How long a stopping runtime waits for name lookups and file reads.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
+
+thread_local! {
+    /// On the runtime's thread: the fork generation in which it started.
+    static STARTED_IN: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+/// Keeps the background thread running.
+struct Runtime {
+    handle: tokio::runtime::Handle,
+    _stop_on_drop: oneshot::Sender<()>,
+}
+
+#[derive(Default)]
+struct RuntimeSlot {
+    runtime: Weak<Runtime>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl RuntimeSlot {
+    fn lock() -> MutexGuard<'static, Self> {
+        static SLOT: PerProcess<Mutex<RuntimeSlot>> = PerProcess::new();
+        let slot = SLOT.get_or_init(Mutex::default);
+        slot.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get_or_start(&mut self) -> io::Result<Arc<Runtime>> {
+        if let Some(runtime) = self.runtime.upgrade() {
+            return Ok(runtime);
+        }
+        let (started_tx, started_rx) = mpsc::channel();
+        self.thread = Some(thread::spawn("fairlock", move || {
+            if let Err(error) = run(&started_tx) {
+                let _ = started_tx.send(Err(error));
+            }
+        })?);
+        let runtime = Arc::new(started_rx.recv().map_err(io::Error::other)??);
+        self.runtime = Arc::downgrade(&runtime);
+        Ok(runtime)
+    }
+}
+
+fn run(started: &mpsc::Sender<io::Result<Runtime>>) -> io::Result<()> {
+    STARTED_IN.set(Some(fork::generation()));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .thread_name("fairlock-pool")
+        .enable_all()
+        .build()?;
+    let (stop_tx, stop_rx) = oneshot::channel();
+    let _ = started.send(Ok(Runtime {
+        handle: runtime.handle().clone(),
+        _stop_on_drop: stop_tx,
+    }));
+    let _ = runtime.block_on(stop_rx);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    Ok(())
+}
+
+/// Runs `task` to completion on the background runtime.
+pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+    let runtime = RuntimeSlot::lock().get_or_start()?;
+    runtime.handle.clone().spawn(async move {
+        task.await;
+        drop(runtime);
+    });
+    Ok(())
+}
+
+/// Returns whether this is the runtime's thread, where a blocking call would deadlock.
+pub(super) fn is_current_thread() -> bool {
+    STARTED_IN.get() == Some(fork::generation())
+}
+
+/// Exits if a callback forked on the runtime's thread and returned in the child. The child has no
+/// application thread to return to, and the inherited runtime would consume the parent's events.
+pub(super) fn exit_if_inherited() {
+    if STARTED_IN.get().is_some() && !is_current_thread() {
+        fork::exit_child();
+    }
+}
+
+/// Waits for the background thread to stop, for as long as `keep_waiting` returns true.
+///
+/// This lets a C program that has closed all clients exit cleanly under a leak checker.
+pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {
+    loop {
+        let mut slot = RuntimeSlot::lock();
+        if let Some(thread) = slot.thread.take_if(|thread| thread.is_finished()) {
+            let _ = thread.join();
+            slot.runtime = Weak::new();
+        }
+        let stopped = slot.thread.is_none();
+        drop(slot);
+        if stopped || !keep_waiting() {
+            return;
+        }
+        std::thread::sleep(Duration::from_micros(100));
+    }
+}

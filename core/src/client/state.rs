@@ -1,0 +1,307 @@
+//! The state that callers and the driver share: the session, its sockets and pending completions.
+//!
+//! It is behind a mutex rather than a channel, because `Lock::is_held` and `Drop` need synchronous
+//! access. Only the driver reads from sockets, but callers may write.
+
+use super::callback::{self, Action};
+use super::session::{CallId, Command, ConnectionId, Event, LockId, Micros, Outcome, Session};
+use crate::error::{Error, LostReason};
+use crate::net::{ConnectionError, Dialer, Transport};
+use crate::sys::{clock, fork};
+use bytes::{Buf, BytesMut};
+use std::collections::{BTreeMap, HashMap};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
+use std::{io, mem};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+
+/// The driver's longest sleep while locks are held. Tokio's timers stop during system suspend, so
+/// this bounds how late an expired lease is reported after resuming.
+const MAX_SLEEP_WITH_LOCKS: Micros = 250_000;
+
+/// Receives the result of a call.
+pub(super) type Completion = Box<dyn FnOnce(Result<Outcome, Error>) + Send>;
+pub(super) type OnLost = Box<dyn FnOnce(LostReason) + Send>;
+type Dial = Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, ConnectionError>> + Send>>;
+
+/// [`State`] behind its mutex.
+pub(super) struct Shared {
+    state: Mutex<State>,
+    fork_generation: u32,
+}
+
+impl Shared {
+    pub(super) fn new(session: Session, dialer: Dialer) -> Arc<Self> {
+        Arc::new(Self {
+            state: Mutex::new(State::new(session, dialer)),
+            fork_generation: fork::generation(),
+        })
+    }
+
+    /// Returns whether the state belongs to a parent process.
+    pub(super) fn is_inherited(&self) -> bool {
+        self.fork_generation != fork::generation()
+    }
+
+    /// Calls `f` with the locked state and the current time, then runs deferred actions.
+    ///
+    /// Returns `None` without calling `f` if the state is inherited.
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut State, Micros) -> T) -> Option<T> {
+        if self.is_inherited() {
+            return None;
+        }
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock::now();
+        let result = f(&mut state, now);
+        if state.next_deadline(now) < state.driver_deadline {
+            state.wake_driver();
+        }
+        let actions = mem::take(&mut state.deferred);
+        drop(state);
+        callback::run_all(actions);
+        Some(result)
+    }
+}
+
+/// The listeners for the loss of one lock.
+#[derive(Default)]
+pub(super) struct Watchers {
+    pub(super) callbacks: Vec<OnLost>,
+    /// Never sends. Receivers are woken when it is dropped.
+    pub(super) ended: Option<watch::Sender<()>>,
+}
+
+pub(super) struct State {
+    pub(super) session: Session,
+    dialer: Arc<Dialer>,
+    dials: BTreeMap<ConnectionId, Dial>,
+    transports: BTreeMap<ConnectionId, Box<dyn Transport>>,
+    completions: HashMap<CallId, Completion>,
+    /// One entry per held lock.
+    watchers: HashMap<LockId, Watchers>,
+    /// Application code to run once the mutex is unlocked.
+    deferred: Vec<Action>,
+    driver: Waker,
+    /// The latest time at which the driver will run without being woken.
+    driver_deadline: Micros,
+    /// The driver does not write before this time. See the `cork` module.
+    corked_until: Option<Micros>,
+    finished: bool,
+}
+
+impl State {
+    fn new(session: Session, dialer: Dialer) -> Self {
+        Self {
+            session,
+            dialer: Arc::new(dialer),
+            dials: BTreeMap::new(),
+            transports: BTreeMap::new(),
+            completions: HashMap::new(),
+            watchers: HashMap::new(),
+            deferred: Vec::new(),
+            driver: Waker::noop().clone(),
+            driver_deadline: 0,
+            corked_until: None,
+            finished: false,
+        }
+    }
+
+    /// Starts a call. Its request stays buffered until the next flush.
+    pub(super) fn submit(&mut self, command: Command, completion: Completion, now: Micros) -> CallId {
+        let released = match command {
+            Command::ReleaseLock { lock } => Some(lock),
+            _ => None,
+        };
+        let call = self.session.submit(command, now);
+        self.completions.insert(call, completion);
+        self.drain_events();
+        if let Some(lock) = released {
+            self.unwatch(lock);
+        }
+        call
+    }
+
+    /// Returns a lock's listeners, or `None` if it is no longer held.
+    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Watchers> {
+        self.watchers.get_mut(&lock)
+    }
+
+    /// Removes a lock's listeners without reporting a loss.
+    pub(super) fn unwatch(&mut self, lock: LockId) {
+        if let Some(watchers) = self.watchers.remove(&lock) {
+            self.defer(move || drop(watchers));
+        }
+    }
+
+    /// Runs `action` once the mutex is unlocked.
+    pub(super) fn defer(&mut self, action: impl FnOnce() + Send + 'static) {
+        self.deferred.push(Box::new(action));
+    }
+
+    /// Postpones the driver's writes until `deadline` or the next flush.
+    pub(super) fn cork(&mut self, deadline: Micros) {
+        self.corked_until.get_or_insert(deadline);
+    }
+
+    pub(super) fn wake_driver(&mut self) {
+        self.driver_deadline = 0;
+        self.driver.wake_by_ref();
+    }
+
+    /// Writes buffered requests without blocking. If a socket is full, the driver writes the rest.
+    pub(super) fn flush(&mut self, now: Micros) {
+        self.corked_until = None;
+        self.drain_events();
+        // After a failure, the session resends the requests on other connections.
+        while let Err((connection, error)) = self.write() {
+            self.transports.remove(&connection);
+            self.session.handle_disconnected(connection, error.into(), now);
+            self.drain_events();
+        }
+    }
+
+    fn write(&mut self) -> Result<(), (ConnectionId, io::Error)> {
+        let mut cx = Context::from_waker(&self.driver);
+        for (&connection, transport) in &mut self.transports {
+            if let Some(buffer) = self.session.send_buffer(connection)
+                && let Poll::Ready(Err(error)) = poll_write_all(transport, buffer, &mut cx)
+            {
+                return Err((connection, error));
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes completed dials and received bytes to the session. Called by the driver.
+    pub(super) fn poll_input(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], now: Micros) {
+        self.driver.clone_from(cx.waker());
+        self.drain_events();
+        self.dials.retain(|&connection, dial| {
+            match dial.as_mut().poll(cx) {
+                Poll::Pending => return true,
+                Poll::Ready(Ok(transport)) => {
+                    self.transports.insert(connection, transport);
+                    self.session.handle_connected(connection, now);
+                }
+                Poll::Ready(Err(error)) => self.session.handle_disconnected(connection, error, now),
+            }
+            false
+        });
+        for (&connection, transport) in &mut self.transports {
+            // Tokio's cooperative budget bounds this loop.
+            while let Poll::Ready(result) = poll_read(transport, buffer, cx) {
+                match result {
+                    Ok(len) => self.session.handle_bytes(connection, &buffer[..len], now),
+                    Err(error) => {
+                        self.session.handle_disconnected(connection, error, now);
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Ends a driver iteration. Returns the time of the next one, or `None` if the session is over.
+    ///
+    /// `armed` is the current deadline of the driver's timer. The timer is only ever moved forward
+    /// by firing, so that callers rarely have to wake the driver to shorten it.
+    pub(super) fn finish_iteration(&mut self, armed: Micros, now: Micros) -> Option<Micros> {
+        match self.corked_until {
+            Some(deadline) if now < deadline => self.drain_events(),
+            _ => self.flush(now),
+        }
+        if self.finished {
+            // The waker would keep the runtime's descriptors open.
+            self.driver = Waker::noop().clone();
+            return None;
+        }
+        self.driver_deadline = self.next_deadline(now).min(armed);
+        Some(self.driver_deadline)
+    }
+
+    fn next_deadline(&self, now: Micros) -> Micros {
+        let suspend_check = (!self.watchers.is_empty()).then_some(now + MAX_SLEEP_WITH_LOCKS);
+        let deadlines = [self.session.poll_timeout(), self.corked_until, suspend_check];
+        deadlines.into_iter().flatten().min().unwrap_or(Micros::MAX)
+    }
+
+    pub(super) fn drain_events(&mut self) {
+        while let Some(event) = self.session.poll_event() {
+            self.handle_event(event);
+        }
+    }
+
+    fn handle_event(&mut self, event: Event) {
+        match event {
+            Event::Connect { connection, address, rotation } => {
+                let dialer = self.dialer.clone();
+                let dial = async move { dialer.dial(&address, rotation).await };
+                self.dials.insert(connection, Box::pin(dial));
+                self.wake_driver();
+            }
+            Event::Close { connection, reset } => {
+                self.dials.remove(&connection);
+                if let Some(transport) = self.transports.remove(&connection) {
+                    close(transport, reset);
+                }
+            }
+            Event::Completed { call, result } => {
+                if let Ok(Outcome::Acquired { lock, .. }) = result {
+                    self.watchers.insert(lock, Watchers::default());
+                }
+                if let Some(complete) = self.completions.remove(&call) {
+                    self.defer(move || complete(result));
+                }
+            }
+            Event::Lost { lock, reason } => {
+                let Watchers { callbacks, ended } = self.watchers.remove(&lock).unwrap_or_default();
+                self.defer(move || drop(ended));
+                for on_lost in callbacks {
+                    self.defer(move || callback::dispatch(move || on_lost(reason)));
+                }
+            }
+            Event::Finished => {
+                self.finished = true;
+                self.wake_driver();
+            }
+        }
+    }
+}
+
+fn poll_read(
+    transport: &mut Box<dyn Transport>,
+    buffer: &mut [u8],
+    cx: &mut Context<'_>,
+) -> Poll<Result<usize, ConnectionError>> {
+    let mut buffer = ReadBuf::new(buffer);
+    ready!(Pin::new(transport).poll_read(cx, &mut buffer))?;
+    Poll::Ready(match buffer.filled().len() {
+        0 => Err(ConnectionError::closed()),
+        len => Ok(len),
+    })
+}
+
+fn poll_write_all(
+    transport: &mut Box<dyn Transport>,
+    buffer: &mut BytesMut,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<()>> {
+    while !buffer.is_empty() {
+        match ready!(Pin::new(&mut *transport).poll_write(cx, buffer))? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            written => buffer.advance(written),
+        }
+    }
+    Pin::new(transport).poll_flush(cx)
+}
+
+fn close(mut transport: Box<dyn Transport>, reset: bool) {
+    if reset {
+        transport.socket().reset_on_drop();
+    } else {
+        // Sends TLS `close_notify` if the socket has room for it.
+        let _ = Pin::new(&mut transport).poll_shutdown(&mut Context::from_waker(Waker::noop()));
+    }
+}

@@ -1,0 +1,105 @@
+//! Plain data types of the public API.
+
+use crate::protocol::{Role, Token};
+use std::time::Duration;
+
+/// Which redirects to the active node a client follows.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[non_exhaustive]
+pub enum FollowRedirects {
+    /// Follow redirects to any address.
+    #[default]
+    Any,
+    /// Follow redirects only to the configured servers. Addresses are compared as text.
+    Listed,
+}
+
+/// A held lock, as reported by the server.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct HeldLock {
+    /// The locked key.
+    pub key: Vec<u8>,
+    /// The holder's fencing token.
+    pub token: Token,
+    /// The time until the lease expires.
+    pub remaining: Duration,
+    /// The number of requests queued for the key.
+    pub waiters: u64,
+    /// The holder's client name, if it sent one.
+    pub name: Option<Vec<u8>>,
+    /// The holder's `ip:port`, as seen by the server.
+    pub address: String,
+}
+
+/// The result of [`Client::inspect`](crate::Client::inspect).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum KeyState {
+    /// The key has no holder.
+    Free {
+        /// The number of queued requests. It is nonzero only while the key is reserved for a
+        /// waiter that is reconnecting.
+        waiters: u64,
+    },
+    /// The key is held.
+    Held(HeldLock),
+}
+
+/// A queued acquire request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Waiter {
+    /// The position in the queue, starting at 1.
+    pub position: u64,
+    /// The time spent in the queue so far.
+    pub waited: Duration,
+    /// The waiter's client name, if it sent one.
+    pub name: Option<Vec<u8>>,
+    /// The waiter's `ip:port`, as seen by the server.
+    pub address: String,
+}
+
+/// The result of [`Client::waiters`](crate::Client::waiters).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Waiters {
+    /// The length of the whole queue.
+    pub count: u64,
+    /// The first waiters in queue order, up to the requested limit.
+    pub first: Vec<Waiter>,
+}
+
+/// The result of [`Client::locks`](crate::Client::locks).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct LockPage {
+    /// The locks on this page, in unspecified order.
+    pub locks: Vec<HeldLock>,
+    /// The `after` argument for the next page, or `None` on the last page.
+    pub next: Option<Vec<u8>>,
+}
+
+/// The result of [`Client::status`](crate::Client::status).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Status {
+    /// The node's role in its cluster.
+    pub role: Role,
+    /// The node's address.
+    pub node: String,
+    /// The active node's address, if known.
+    pub active: Option<String>,
+    /// The current term, which forms the upper 32 bits of new fencing tokens.
+    pub term: u32,
+    /// The number of held keys.
+    pub held: u64,
+    /// The number of queued acquire requests.
+    pub waiting: u64,
+    /// The number of client connections.
+    pub connections: u64,
+    /// The addresses of the standbys that replicate this node.
+    pub standbys: Vec<String>,
+    /// The addresses of all nodes in the cluster, highest priority first.
+    pub peers: Vec<String>,
+}

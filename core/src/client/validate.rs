@@ -1,0 +1,45 @@
+//! Validates arguments and converts them to protocol types.
+
+use crate::error::Error;
+use crate::protocol::{Key, Millis, Wait, limits};
+use std::time::Duration;
+
+pub(super) fn key(bytes: &[u8]) -> Result<Key, Error> {
+    Key::encode(bytes).map_err(|_| Error::invalid_key(bytes))
+}
+
+/// Rounds down to whole milliseconds. `option` names the argument in the error.
+pub(super) fn duration(option: &'static str, value: Duration) -> Result<Millis, Error> {
+    match u64::try_from(value.as_millis()) {
+        Ok(millis @ limits::TIME_MIN_MS..=limits::TIME_MAX_MS) => Ok(Millis(millis)),
+        _ => Err(Error::invalid_duration(option, value, "between 1 ms and 1 year")),
+    }
+}
+
+pub(super) fn wait(value: Duration) -> Result<Wait, Error> {
+    if value.is_zero() {
+        return Ok(Wait::Forever);
+    }
+    duration("wait", value).map(Wait::For).map_err(|_| {
+        Error::invalid_duration("wait", value, "0 (no limit) or between 1 ms and 1 year")
+    })
+}
+
+pub(super) fn row_limit(limit: u32) -> Result<u32, Error> {
+    match limit {
+        1..=limits::ROWS_MAX => Ok(limit),
+        _ => Err(Error::invalid_argument(format!(
+            "limit must be between 1 and {}, got {limit}",
+            limits::ROWS_MAX
+        ))),
+    }
+}
+
+pub(super) fn length(option: &str, value: Option<&[u8]>, max: usize) -> Result<(), Error> {
+    match value.map(<[u8]>::len) {
+        Some(len) if len == 0 || len > max => Err(Error::invalid_argument(format!(
+            "{option} must be 1 to {max} bytes long, got {len}"
+        ))),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,82 @@
+//! Connection failures.
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// The reason that a connection could not be established or was lost.
+#[derive(Clone, Debug)]
+pub struct ConnectionError {
+    message: String,
+    is_tls: bool,
+    source: Arc<io::Error>,
+}
+
+impl ConnectionError {
+    pub(super) fn new(message: impl Into<String>, source: io::Error) -> Self {
+        Self {
+            message: message.into(),
+            is_tls: false,
+            source: Arc::new(source),
+        }
+    }
+
+    /// The server is reachable, but TLS failed.
+    pub fn tls(message: impl Into<String>, source: io::Error) -> Self {
+        Self {
+            is_tls: true,
+            ..Self::new(message, source)
+        }
+    }
+
+    /// The server closed the connection.
+    pub fn closed() -> Self {
+        let source = io::ErrorKind::UnexpectedEof.into();
+        Self::new("connection closed by the server", source)
+    }
+
+    /// Returns whether TLS failed, which usually indicates a configuration error.
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+
+    pub(super) fn map_message(mut self, map: impl FnOnce(String) -> String) -> Self {
+        self.message = map(self.message);
+        self
+    }
+
+    /// Combines the failures of two IP addresses of one server.
+    pub(super) fn merge(self, other: Self) -> Self {
+        let message = format!("{self}, {other}");
+        let primary = if self.is_tls { self } else { other };
+        Self { message, ..primary }
+    }
+}
+
+impl From<io::Error> for ConnectionError {
+    fn from(error: io::Error) -> Self {
+        #[cfg(feature = "tls")]
+        if let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            return Self::tls(super::tls::describe_client_error(cause), error);
+        }
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            return Self::closed();
+        }
+        let message = error.to_string();
+        match message.split_once(" (os error") {
+            Some((description, _)) => Self::new(description.to_lowercase(), error),
+            None => Self::new(message, error),
+        }
+    }
+}
+
+impl fmt::Display for ConnectionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for ConnectionError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&*self.source)
+    }
+}

@@ -1,0 +1,120 @@
+//! Translates rustls errors into messages that point to the misconfiguration.
+
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+
+/// Describes an error on the client side of a connection.
+pub(crate) fn describe_client_error(error: &Error) -> String {
+    match error {
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the server does not use TLS on this port".to_owned()
+        }
+        Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "the server requires a client certificate; set cert_file and key_file".to_owned()
+        }
+        _ => describe(error, "client", "server"),
+    }
+}
+
+/// Describes an error on the server side of a connection.
+#[cfg(feature = "server")]
+pub(crate) fn describe_server_error(error: &Error) -> String {
+    describe(error, "server", "client")
+}
+
+fn describe(error: &Error, local: &str, remote: &str) -> String {
+    match error {
+        Error::InvalidCertificate(error) => {
+            let problem = describe_certificate_error(error);
+            format!("invalid {remote} certificate: {problem}")
+        }
+        Error::NoCertificatesPresented => format!("the {remote} presented no certificate"),
+        Error::AlertReceived(
+            alert @ (AlertDescription::UnknownCA
+            | AlertDescription::BadCertificate
+            | AlertDescription::CertificateExpired
+            | AlertDescription::CertificateRevoked
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnsupportedCertificate
+            | AlertDescription::DecryptError),
+        ) => format!("the {remote} rejected the {local} certificate ({alert:?})"),
+        Error::AlertReceived(AlertDescription::ProtocolVersion) | Error::PeerIncompatible(_) => {
+            format!("the {remote} has no compatible TLS 1.3 configuration ({error})")
+        }
+        _ => format!("TLS error: {error}"),
+    }
+}
+
+pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
+    match error {
+        CertificateError::ExpiredContext { time, not_after } => {
+            let age = time.as_secs().saturating_sub(not_after.as_secs());
+            format!("expired {} ago", format_seconds(age))
+        }
+        CertificateError::NotValidYetContext { time, not_before } => {
+            let delay = not_before.as_secs().saturating_sub(time.as_secs());
+            format!("not valid for another {}", format_seconds(delay))
+        }
+        CertificateError::UnknownIssuer => "not signed by a trusted CA; check the CA file".to_owned(),
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            "no subject alternative name".to_owned()
+        }
+        CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        } => {
+            let names: Vec<_> = presented.iter().map(|name| strip_name_type(name)).collect();
+            format!(
+                "valid for {}, not for {}; check the address or set server_name",
+                names.join(", "),
+                expected.to_str()
+            )
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "wrong extended key usage".to_owned()
+        }
+        // rustls does not re-export this webpki error.
+        CertificateError::Other(inner) if format!("{inner:?}").contains("CaUsedAsEndEntity") => {
+            "found a CA certificate, expected one with CA:FALSE".to_owned()
+        }
+        _ => error.to_string(),
+    }
+}
+
+/// Extracts the name from rustls's `DnsName("a")` or `IpAddress(::1)`.
+fn strip_name_type(name: &str) -> &str {
+    let inner = name
+        .split_once('(')
+        .and_then(|(_, rest)| rest.strip_suffix(')'));
+    inner.unwrap_or(name).trim_matches('"')
+}
+
+fn format_seconds(seconds: u64) -> String {
+    match seconds {
+        1 => "1 second".to_owned(),
+        ..120 => format!("{seconds} seconds"),
+        120..7200 => format!("{} minutes", seconds / 60),
+        7200..172_800 => format!("{} hours", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_seconds() {
+        assert_eq!(format_seconds(1), "1 second");
+        assert_eq!(format_seconds(119), "119 seconds");
+        assert_eq!(format_seconds(3600), "60 minutes");
+        assert_eq!(format_seconds(86_400), "24 hours");
+        assert_eq!(format_seconds(400 * 86_400), "400 days");
+    }
+
+    #[test]
+    fn strips_name_types() {
+        assert_eq!(strip_name_type("DnsName(\"db.example\")"), "db.example");
+        assert_eq!(strip_name_type("IpAddress(127.0.0.1)"), "127.0.0.1");
+        assert_eq!(strip_name_type("other"), "other");
+    }
+}

@@ -1,0 +1,19 @@
+//! Builds rustls configurations from PEM files and reloads them when the files change.
+//!
+//! Only TLS 1.3 is enabled. Session resumption is disabled, because a resumed session would remain
+//! valid after its certificate or CA has been replaced.
+
+mod client;
+mod diagnostics;
+mod pem;
+#[cfg(feature = "server")]
+mod server;
+
+pub(crate) use client::{ClientFiles, ClientTls, Connector};
+pub(crate) use diagnostics::describe_client_error;
+#[cfg(feature = "server")]
+pub(crate) use {
+    diagnostics::describe_server_error,
+    pem::ConfigError,
+    server::{Acceptor, ClientVerification, ServerFiles},
+};

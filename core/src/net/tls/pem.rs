@@ -1,0 +1,166 @@
+//! Loads and validates certificates and private keys.
+
+use super::diagnostics::describe_certificate_error;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, Error, RootCertStore};
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const MAX_FILE_BYTES: u64 = 4 << 20;
+
+/// A TLS configuration could not be loaded.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("{}: {problem}", path.display())]
+    File { path: PathBuf, problem: String },
+    #[error("cannot load the system's CA certificates ({0}); specify a CA file")]
+    SystemRoots(String),
+}
+
+impl ConfigError {
+    pub(super) fn file(path: &Path, problem: impl ToString) -> Self {
+        Self::File {
+            path: path.to_owned(),
+            problem: problem.to_string(),
+        }
+    }
+}
+
+/// The side of a connection that presents a certificate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CertUsage {
+    #[cfg(feature = "server")]
+    Server,
+    Client,
+}
+
+/// Returns the crypto provider. The process-wide default is left to the application.
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+pub(super) fn root_certs(path: &Path) -> Result<RootCertStore, ConfigError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(path)? {
+        roots
+            .add(certificate)
+            .map_err(|error| ConfigError::file(path, format!("invalid CA certificate: {error}")))?;
+    }
+    Ok(roots)
+}
+
+pub(super) fn system_root_certs() -> Result<RootCertStore, ConfigError> {
+    let found = rustls_native_certs::load_native_certs();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.certs);
+    if roots.is_empty() {
+        return Err(ConfigError::SystemRoots(match found.errors.first() {
+            Some(error) => error.to_string(),
+            None => "none found".to_owned(),
+        }));
+    }
+    Ok(roots)
+}
+
+/// Loads a certificate chain and its key. Rejects a certificate that no peer would accept.
+pub(super) fn identity(
+    certificate: &Path,
+    key: &Path,
+    usage: CertUsage,
+) -> Result<CertifiedKey, ConfigError> {
+    let chain = certificates(certificate)?;
+    check_leaf(&chain[0], usage).map_err(|problem| {
+        ConfigError::file(certificate, format!("invalid certificate: {problem}"))
+    })?;
+    CertifiedKey::from_der(chain, private_key(key)?, &provider()).map_err(|error| {
+        let problem = match error {
+            Error::InconsistentKeys(_) => format!(
+                "private key does not match the certificate in {}",
+                certificate.display()
+            ),
+            error => format!("invalid private key: {error}"),
+        };
+        ConfigError::file(key, problem)
+    })
+}
+
+/// Returns a certificate's expiry time in seconds since the Unix epoch.
+#[cfg(feature = "server")]
+pub(super) fn not_after(leaf: &CertificateDer<'_>) -> Option<u64> {
+    // rustls exposes this field only in the error for an expired certificate.
+    let far_future = UnixTime::since_unix_epoch(std::time::Duration::MAX);
+    match verify_without_roots(leaf, far_future) {
+        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+            Some(not_after.as_secs())
+        }
+        _ => None,
+    }
+}
+
+/// Checks everything except the issuer, which only the peer can verify.
+fn check_leaf(leaf: &CertificateDer<'_>, usage: CertUsage) -> Result<(), String> {
+    match verify_without_roots(leaf, UnixTime::now()) {
+        Ok(()) | Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Ok(()),
+        // The verifier requires `serverAuth`, which a client certificate does not need.
+        Err(Error::InvalidCertificate(
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
+        )) if usage == CertUsage::Client => Ok(()),
+        Err(Error::InvalidCertificate(error)) => Err(describe_certificate_error(&error)),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn verify_without_roots(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
+    let leaf = ParsedCertificate::try_from(leaf)?;
+    let algorithms = provider().signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&leaf, &RootCertStore::empty(), &[], now, algorithms)
+}
+
+/// Returns the certificates in a file; there is at least one.
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+    let certificates = CertificateDer::pem_slice_iter(&read(path)?)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|_| ConfigError::file(path, "malformed PEM file"))?;
+    if certificates.is_empty() {
+        let problem = "no certificate found (expected -----BEGIN CERTIFICATE-----)";
+        return Err(ConfigError::file(path, problem));
+    }
+    for certificate in &certificates {
+        ParsedCertificate::try_from(certificate)
+            .map_err(|_| ConfigError::file(path, "malformed certificate"))?;
+    }
+    Ok(certificates)
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
+    let bytes = read(path)?;
+    PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
+        let problem = match error {
+            _ if String::from_utf8_lossy(&bytes).contains("ENCRYPTED") => {
+                "private key is encrypted; remove its passphrase"
+            }
+            pem::Error::NoItemsFound => "no private key found (expected -----BEGIN PRIVATE KEY-----)",
+            // The parser's message may quote key material.
+            _ => "malformed PEM file",
+        };
+        ConfigError::file(path, problem)
+    })
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|error| ConfigError::file(path, error))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(ConfigError::file(path, "too large for a PEM file"));
+    }
+    Ok(bytes)
+}

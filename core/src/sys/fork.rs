@@ -1,0 +1,203 @@
+//! Fork safety.
+//!
+//! A forked child inherits the library's memory but not its threads, so an inherited mutex may be
+//! locked forever. The child therefore never locks or drops inherited state: it leaks that state
+//! and creates its own. It also closes the inherited sockets, which would otherwise keep the
+//! parent's connections open after the parent has died.
+
+use std::convert::Infallible;
+use std::marker::PhantomData;
+use std::ptr;
+use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
+
+pub(super) use imp::CloseOnFork;
+
+static GENERATION: AtomicU32 = AtomicU32::new(0);
+
+/// Returns a number that changes in a forked child. Unlike `getpid`, this needs no system call.
+pub fn generation() -> u32 {
+    imp::install_handlers();
+    GENERATION.load(Ordering::Relaxed)
+}
+
+/// Terminates a forked child without running the exit handlers that it inherited.
+pub(crate) fn exit_child() -> ! {
+    #[cfg(unix)]
+    // SAFETY: `_exit` has no preconditions.
+    unsafe {
+        libc::_exit(0)
+    }
+    #[cfg(not(unix))]
+    unreachable!("this platform has no fork")
+}
+
+/// A lazily initialized value that is initialized again in each forked child.
+///
+/// It is lock-free, so a fork during initialization cannot deadlock the child. Several threads may
+/// run their initializers concurrently; one value is kept and the others are dropped.
+#[derive(Debug)]
+pub struct PerProcess<T: Send + Sync> {
+    /// Null, or a pointer from `Box::into_raw` that stays valid until `self` is dropped.
+    slot: AtomicPtr<Slot<T>>,
+    _owns: PhantomData<T>,
+}
+
+struct Slot<T> {
+    generation: u32,
+    value: T,
+    /// Keeps the parent's value reachable, so that leak checkers do not report it.
+    _inherited: *mut Slot<T>,
+}
+
+impl<T: Send + Sync> PerProcess<T> {
+    /// Creates an uninitialized value.
+    pub const fn new() -> Self {
+        Self {
+            slot: AtomicPtr::new(ptr::null_mut()),
+            _owns: PhantomData,
+        }
+    }
+
+    /// Returns this process's value, calling `init` if there is none.
+    pub fn get_or_init(&self, init: impl FnOnce() -> T) -> &T {
+        let Ok(value) = self.get_or_try_init(|| Ok::<T, Infallible>(init()));
+        value
+    }
+
+    pub(crate) fn get_or_try_init<E>(&self, init: impl FnOnce() -> Result<T, E>) -> Result<&T, E> {
+        let generation = generation();
+        let old = self.slot.load(Ordering::Acquire);
+        // SAFETY: see `slot`.
+        if let Some(slot) = unsafe { old.as_ref() }
+            && slot.generation == generation
+        {
+            return Ok(&slot.value);
+        }
+        let new = Box::into_raw(Box::new(Slot {
+            generation,
+            value: init()?,
+            _inherited: old,
+        }));
+        let stored = self
+            .slot
+            .compare_exchange(old, new, Ordering::AcqRel, Ordering::Acquire);
+        let current = match stored {
+            Ok(_) => new,
+            Err(winner) => {
+                // SAFETY: `new` was never shared.
+                drop(unsafe { Box::from_raw(new) });
+                winner
+            }
+        };
+        // SAFETY: see `slot`.
+        Ok(unsafe { &(*current).value })
+    }
+}
+
+impl<T: Send + Sync> Default for PerProcess<T> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<T: Send + Sync> Drop for PerProcess<T> {
+    fn drop(&mut self) {
+        let slot = *self.slot.get_mut();
+        // SAFETY: see `slot`. No reference to the value outlives `self`.
+        unsafe {
+            if !slot.is_null() && (*slot).generation == generation() {
+                drop(Box::from_raw(slot));
+            }
+        }
+    }
+}
+
+#[cfg(unix)]
+mod imp {
+    use super::GENERATION;
+    use std::cell::Cell;
+    use std::io;
+    use std::mem::ManuallyDrop;
+    use std::os::fd::{AsRawFd, RawFd};
+    use std::sync::atomic::Ordering;
+    use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+
+    type SocketsGuard = MutexGuard<'static, Vec<RawFd>>;
+
+    static SOCKETS: Mutex<Vec<RawFd>> = Mutex::new(Vec::new());
+
+    thread_local! {
+        /// Keeps `SOCKETS` locked while this thread forks. Without a destructor, it remains
+        /// accessible in `atexit` handlers.
+        static FORK_GUARD: Cell<Option<ManuallyDrop<SocketsGuard>>> = const { Cell::new(None) };
+    }
+
+    fn sockets() -> SocketsGuard {
+        SOCKETS.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn install_handlers() {
+        static INSTALL: Once = Once::new();
+        // SAFETY: the handlers do not unwind, and the child handler neither allocates nor blocks.
+        INSTALL.call_once(|| unsafe {
+            libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child));
+        });
+    }
+
+    extern "C" fn before_fork() {
+        FORK_GUARD.set(Some(ManuallyDrop::new(sockets())));
+    }
+
+    extern "C" fn in_parent() {
+        drop(FORK_GUARD.take().map(ManuallyDrop::into_inner));
+    }
+
+    extern "C" fn in_child() {
+        GENERATION.fetch_add(1, Ordering::Relaxed);
+        if let Some(mut sockets) = FORK_GUARD.take().map(ManuallyDrop::into_inner) {
+            for fd in sockets.drain(..) {
+                // SAFETY: the socket's owner is inherited state, which the child never uses or drops.
+                unsafe { libc::close(fd) };
+            }
+        }
+    }
+
+    /// Closes a socket in forked children. Must be dropped before the socket is closed.
+    #[derive(Debug)]
+    pub(crate) struct CloseOnFork(RawFd);
+
+    impl CloseOnFork {
+        /// Opens and registers a socket. No fork can happen between the two steps.
+        pub(crate) fn open<S: AsRawFd>(
+            open: impl FnOnce() -> io::Result<S>,
+        ) -> io::Result<(S, Self)> {
+            let mut sockets = sockets();
+            let socket = open()?;
+            let fd = socket.as_raw_fd();
+            sockets.push(fd);
+            Ok((socket, Self(fd)))
+        }
+    }
+
+    impl Drop for CloseOnFork {
+        fn drop(&mut self) {
+            sockets().retain(|&fd| fd != self.0);
+        }
+    }
+}
+
+#[cfg(not(unix))]
+mod imp {
+    use std::io;
+
+    pub(super) fn install_handlers() {}
+
+    #[derive(Debug)]
+    pub(crate) struct CloseOnFork;
+
+    impl CloseOnFork {
+        pub(crate) fn open<S>(open: impl FnOnce() -> io::Result<S>) -> io::Result<(S, Self)> {
+            Ok((open()?, Self))
+        }
+    }
+}

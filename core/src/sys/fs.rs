@@ -1,0 +1,39 @@
+//! Detects changes to files without reading them.
+
+use std::fs::{self, Metadata};
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+/// The metadata of a list of files. Two values differ if a file was modified, replaced or removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FileFingerprints(Vec<Option<Fingerprint>>);
+
+impl FileFingerprints {
+    pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Self {
+        let fingerprint = |path| fs::metadata(path).ok().map(Fingerprint::new);
+        Self(paths.into_iter().map(fingerprint).collect())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Fingerprint {
+    len: u64,
+    modified: Option<SystemTime>,
+    /// Inode number and change time, which reveal a replacement that preserves `modified`.
+    #[cfg(unix)]
+    inode: (u64, i64, i64),
+}
+
+impl Fingerprint {
+    fn new(metadata: Metadata) -> Self {
+        #[cfg(unix)]
+        use std::os::unix::fs::MetadataExt;
+
+        Self {
+            len: metadata.len(),
+            modified: metadata.modified().ok(),
+            #[cfg(unix)]
+            inode: (metadata.ino(), metadata.ctime(), metadata.ctime_nsec()),
+        }
+    }
+}

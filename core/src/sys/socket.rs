@@ -1,0 +1,96 @@
+//! An outgoing TCP connection that is safe to use inside any host process.
+
+use super::fork::CloseOnFork;
+use socket2::{Domain, SockRef, Type};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// A `TcpStream` that forked children do not inherit and that never raises `SIGPIPE`.
+///
+/// Vectored writes are deliberately not implemented: `writev` cannot suppress `SIGPIPE`.
+#[derive(Debug)]
+pub struct Socket {
+    // Declared first, so that it is dropped before the stream.
+    _close_on_fork: CloseOnFork,
+    stream: TcpStream,
+}
+
+impl Socket {
+    pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
+        // `TcpStream::connect` exposes the descriptor only once it is connected, which is too
+        // late to register it.
+        let (stream, _close_on_fork) = CloseOnFork::open(|| start_connect(address))?;
+        let socket = Self {
+            _close_on_fork,
+            stream,
+        };
+        socket.stream.writable().await?;
+        match socket.stream.take_error()? {
+            Some(error) => Err(error),
+            None => Ok(socket),
+        }
+    }
+
+    /// Makes `drop` reset the connection and discard unsent data.
+    pub(crate) fn reset_on_drop(&self) {
+        // This fails only if the connection is already closed.
+        let _ = SockRef::from(&self.stream).set_linger(Some(Duration::ZERO));
+    }
+}
+
+fn start_connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
+    socket.set_tcp_nodelay(true)?;
+    socket.set_keepalive(true)?;
+    match socket.connect(&address.into()) {
+        #[cfg(unix)]
+        Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {}
+        #[cfg(windows)]
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+        result => result?,
+    }
+    TcpStream::from_std(socket.into())
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        // `try_write` ignores tokio's cooperative budget. Application tasks write too, and a
+        // dropped lock's release must be sent even if that task has exhausted its budget.
+        loop {
+            match self.stream.try_write(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    ready!(self.stream.poll_write_ready(cx))?;
+                }
+                result => return Poll::Ready(result),
+            }
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
