@@ -1,0 +1,15 @@
+//! The fairlock server as a state machine, without clocks, sockets, files, threads or randomness.
+//!
+//! ```text
+//! bytes -> session -> engine -> log --+--> journal ---+
+//!                                     +--> standbys --+--> commit gate -> replies
+//! ```
+//!
+//! The `fairlock` crate drives it with tokio, and the simulator drives it in virtual time. Each
+//! group of modules below imports only from the groups above it.
+
+#![forbid(unsafe_code)]
+
+pub mod time;
+
+pub mod log;

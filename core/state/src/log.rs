@@ -1,0 +1,136 @@
+//! The log: the sequence of entries that the journal stores and the standbys replicate.
+
+use crate::time::Time;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+
+/// Identifies an entry and, as in Raft, the whole history that precedes it.
+///
+/// A greater position is a more recent state. The default is the position of an empty log.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
+pub struct Position {
+    /// The term in which the entry was created.
+    pub term: u32,
+    /// The index in `peers` of the node that created it.
+    pub node: u8,
+    /// The entry's sequence number. It starts at 1 and continues across terms.
+    pub index: u64,
+}
+
+/// The records of one step of the active node. They are written and applied atomically.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Entry {
+    /// The position of this entry.
+    pub position: Position,
+    /// The encoded records.
+    pub payload: Bytes,
+}
+
+impl Entry {
+    fn memory_size(&self) -> usize {
+        size_of::<(Time, Entry)>() + self.payload.len()
+    }
+}
+
+/// The end of the log, with a bounded backlog from which standbys catch up.
+#[derive(Debug)]
+pub struct Log {
+    /// The position that precedes the first entry of the backlog.
+    base: Position,
+    backlog: VecDeque<(Time, Entry)>,
+    bytes: usize,
+    max_bytes: usize,
+}
+
+impl Log {
+    /// Creates a log that ends at `last` and retains up to `max_bytes` of later entries.
+    pub fn new(last: Position, max_bytes: usize) -> Self {
+        Self {
+            base: last,
+            backlog: VecDeque::new(),
+            bytes: 0,
+            max_bytes,
+        }
+    }
+
+    /// Returns the oldest position from which a standby can catch up.
+    pub fn base(&self) -> Position {
+        self.base
+    }
+
+    /// Returns the position of the last entry.
+    pub fn last(&self) -> Position {
+        self.backlog
+            .back()
+            .map_or(self.base, |(_, entry)| entry.position)
+    }
+
+    /// Appends the next entry, which the active node created at local time `created`.
+    pub fn append(&mut self, created: Time, entry: Entry) {
+        debug_assert_eq!(entry.position.index, self.last().index + 1);
+        self.bytes += entry.memory_size();
+        self.backlog.push_back((created, entry));
+        while self.bytes > self.max_bytes
+            && let Some((_, evicted)) = self.backlog.pop_front()
+        {
+            self.bytes -= evicted.memory_size();
+            self.base = evicted.position;
+        }
+    }
+
+    /// Discards the backlog after a snapshot that ends at `last` was installed.
+    pub fn reset(&mut self, last: Position) {
+        *self = Self::new(last, self.max_bytes);
+    }
+
+    /// Returns the entries after `position` with their creation times, or `None` if `position` was
+    /// evicted or belongs to a different history.
+    pub fn entries_after(
+        &self,
+        position: Position,
+    ) -> Option<impl Iterator<Item = &(Time, Entry)>> {
+        let skip = usize::try_from(position.index.checked_sub(self.base.index)?).ok()?;
+        let own = match skip.checked_sub(1) {
+            Some(offset) => self.backlog.get(offset)?.1.position,
+            None => self.base,
+        };
+        (own == position).then(|| self.backlog.range(skip..))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn position(term: u32, index: u64) -> Position {
+        Position {
+            term,
+            node: 0,
+            index,
+        }
+    }
+
+    #[test]
+    fn resumes_only_from_retained_history() {
+        let mut log = Log::new(Position::default(), 2500);
+        for index in 1..=4 {
+            let entry = Entry {
+                position: position(1, index),
+                payload: vec![0; 1000].into(),
+            };
+            log.append(Time(0), entry);
+        }
+        let missing = |term, index| {
+            log.entries_after(position(term, index))
+                .map(Iterator::count)
+        };
+        assert_eq!(missing(1, 1), None);
+        assert_eq!(missing(1, 2), Some(2));
+        assert_eq!(missing(2, 3), None);
+        assert_eq!(missing(1, 4), Some(0));
+        assert_eq!(missing(1, 5), None);
+    }
+}
