@@ -1,527 +1,256 @@
-//! One connection: whether it is up, what it has sent and heard, and when it is given up.
+//! One connection of the pool: its state, its buffers and what is known about the server.
 
-use super::super::address::Address;
-use super::operation::Sent;
-use super::slab::OperationId;
-use super::{ConnectionId, Failure, Micros, SECOND, Session};
-use crate::protocol::{Hello, NameRef, Request, Role, SecretRef, Tag};
+use super::liveness::Liveness;
+use super::time::{Micros, SECOND};
+use super::types::{ConnectionId, Slot};
+use crate::net::{Address, ConnectionError};
+use crate::protocol::{HelloReply, Request, Role, Tag};
+use bytes::BytesMut;
 use std::collections::VecDeque;
 
-/// After this time without a byte in one direction a probe is sent, and after as much again without a
-/// byte from the server the connection is given up.
-pub(super) const QUIET: Micros = 5 * SECOND;
-/// The same while something is under way that is answered at once.
-pub(super) const QUIET_URGENT: Micros = SECOND;
-/// A connection that is down is tried again this often, give or take a tenth.
-const TRY_EVERY: Micros = 3 * SECOND;
-/// One that does no work as long as the others do is tried ever more seldom, down to this.
-const TRY_ASIDE_EVERY: Micros = 30 * SECOND;
-/// A connection that breaks is tried again at once, but one that breaks within a second each time only so often in a row.
-const QUICK_LOSSES: u32 = 8;
+/// A connection that breaks sooner than this after its handshake is flapping.
+const STABLE_AFTER: Micros = SECOND;
+/// After this many consecutive flaps, reconnects are no longer immediate.
+const MAX_FLAPS: u32 = 8;
+
+/// Why a connection, or an attempt of a request, failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error(transparent)]
+    Transport(ConnectionError),
+    /// The server does not accept this client, so retrying is unlikely to help.
+    #[error("server rejected the connection: {code}: {text}")]
+    Rejected { code: String, text: String },
+    /// The server replied that no node is active.
+    #[error("unavailable: {0}")]
+    Unavailable(String),
+    #[error("protocol error: {0}")]
+    Protocol(String),
+    #[error("{0}")]
+    Other(String),
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
-    /// Tried again at this moment, if ever.
-    Down {
-        again: Option<Micros>,
+    /// Disconnected, with no reconnect planned.
+    Unused,
+    /// Disconnected until the next attempt.
+    Backoff {
+        until: Micros,
     },
-    /// The network is asked for it.
-    Trying,
-    /// The hello is sent and not answered.
-    Greeting,
-    Up,
+    /// Waiting for the driver to open the socket.
+    Connecting,
+    /// Waiting for the reply to the hello.
+    Handshaking,
+    Established,
 }
 
-/// A probe that is not answered yet.
-#[derive(Clone, Copy)]
-pub(super) struct Probe {
-    pub(super) tag: u64,
+/// A request line that was written to a connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Transmission {
+    pub(super) tag: Tag,
+    pub(super) connection: ConnectionId,
+    /// The position among the requests on that connection, from 1.
     pub(super) sequence: u64,
-    pub(super) at: Micros,
+    pub(super) sent_at: Micros,
+}
+
+/// The state that lasts only as long as one socket.
+#[derive(Default)]
+pub(super) struct Stream {
+    pub(super) send_buffer: BytesMut,
+    pub(super) receive_buffer: BytesMut,
+    pub(super) liveness: Liveness,
+    /// The last ping, until its pong arrives.
+    pub(super) ping: Option<Transmission>,
+    /// The internal tags of pending status requests, which are untagged on the wire.
+    pub(super) status_tags: VecDeque<Tag>,
+    /// The highest sequence number that the active node has served. The server reads in order, so
+    /// it has accepted every earlier request that is still unanswered.
+    pub(super) served_sequence: u64,
+    /// The latest send time of any answered request. Later replies were produced after this time.
+    pub(super) last_answered_sent_at: Micros,
+    last_sequence: u64,
+    established_at: Micros,
 }
 
 pub(super) struct Connection {
+    /// Identifies the current or most recent attempt.
+    pub(super) id: ConnectionId,
     pub(super) address: Address,
-    /// From the client's own list; the others were named by servers.
-    pub(super) own: bool,
-    /// Counts the tries, so that news of an older one are known as such.
-    pub(super) epoch: u32,
+    /// Whether the address was configured, as opposed to discovered from a server.
+    pub(super) is_seed: bool,
     pub(super) state: State,
-    /// When the latest try began.
-    pub(super) try_began: Micros,
-    /// When the latest try that has ended began.
-    pub(super) ended_try_began: Option<Micros>,
-    pub(super) tries_ended: u32,
-    /// Tries in a row that have failed.
-    tries_failed: u32,
-    quick_losses: u32,
-    /// Why it is down.
-    pub(super) failure: Option<Failure>,
-    pub(super) failed_at: Option<Micros>,
-    /// What the node there has last said instead of doing what is repeated until it is done, and when.
-    pub(super) unavailable: Option<(Micros, String)>,
-    /// The address by which the node calls itself.
+    pub(super) stream: Stream,
+
+    /// The address that the server advertised in its last hello.
     pub(super) node: Option<Address>,
-    /// Before its latest hello it had led to another node: its address is a name for several.
-    pub(super) leads_elsewhere: bool,
+    /// Whether the last two hellos came from different nodes, as happens behind a load balancer.
+    pub(super) node_changed: bool,
     pub(super) role: Option<Role>,
-    /// Whether the node there is the active one; see `Rotation`.
-    pub(super) leads_to_active: bool,
-    pub(super) outgoing: Vec<u8>,
-    /// It has been told that there is something to be written, and nobody has come for it yet.
-    pub(super) write_told: bool,
-    pub(super) incoming: Vec<u8>,
-    up_since: Micros,
-    last_sent: Micros,
-    last_heard: Micros,
-    /// The latest probe, until it is answered.
-    pub(super) probe: Option<Probe>,
-    /// No byte has come since the probe was sent.
-    probe_threatens: bool,
-    /// Requests under way, and those of them that are answered at once.
-    pub(super) under_way: u32,
-    urgent: u32,
-    urgent_since: Micros,
-    /// The number of lines sent.
-    sequence: u64,
-    /// The latest line that the active node has answered with something that counts.
-    pub(super) answered: u64,
-    /// When the latest line that was answered at all had been sent.
-    pub(super) answered_sent_at: Micros,
-    /// Questions for the status, each with the tag that its request does not carry.
-    pub(super) statuses: VecDeque<(OperationId, Tag)>,
+
+    /// When and why the connection last failed. Cleared by a successful handshake.
+    failure: Option<(Micros, Failure)>,
+    /// The last `unavailable` reply to a retransmitted request, for error messages.
+    pub(super) unavailable: Option<(Micros, Failure)>,
+    pub(super) attempt_started_at: Micros,
+    /// The start time of the last attempt that succeeded or failed.
+    finished_attempt_started_at: Option<Micros>,
+    pub(super) finished_attempts: usize,
+    pub(super) consecutive_failures: u32,
+    flaps: u32,
 }
 
 impl Connection {
-    pub(super) fn new(address: Address, own: bool) -> Connection {
+    pub(super) fn new(slot: Slot, address: Address, is_seed: bool) -> Connection {
         Connection {
+            id: ConnectionId {
+                slot,
+                generation: 0,
+            },
             address,
-            own,
-            epoch: 0,
-            state: State::Down { again: None },
-            try_began: 0,
-            ended_try_began: None,
-            tries_ended: 0,
-            tries_failed: 0,
-            quick_losses: 0,
-            failure: None,
-            failed_at: None,
-            unavailable: None,
+            is_seed,
+            state: State::Unused,
+            stream: Stream::default(),
             node: None,
-            leads_elsewhere: false,
+            node_changed: false,
             role: None,
-            leads_to_active: false,
-            outgoing: Vec::new(),
-            write_told: false,
-            incoming: Vec::new(),
-            up_since: 0,
-            last_sent: 0,
-            last_heard: 0,
-            probe: None,
-            probe_threatens: false,
-            under_way: 0,
-            urgent: 0,
-            urgent_since: 0,
-            sequence: 0,
-            answered: 0,
-            answered_sent_at: 0,
-            statuses: VecDeque::new(),
+            failure: None,
+            unavailable: None,
+            attempt_started_at: 0,
+            finished_attempt_started_at: None,
+            finished_attempts: 0,
+            consecutive_failures: 0,
+            flaps: 0,
         }
     }
 
     pub(super) fn is_up(&self) -> bool {
-        self.state == State::Up
+        self.state == State::Established
     }
 
-    /// What is wrong with it, or was since that moment.
-    pub(super) fn complaint(&self, since: Micros) -> Option<&str> {
-        let failure = self.failure.as_ref().map(|failure| &failure.text);
-        let unavailable = self.unavailable.as_ref();
-        let unavailable = unavailable.filter(|(at, _)| *at >= since);
-        failure
-            .or(unavailable.map(|(_, text)| text))
-            .map(String::as_str)
+    pub(super) fn is_connecting(&self) -> bool {
+        matches!(self.state, State::Connecting | State::Handshaking)
     }
 
-    pub(super) fn is_coming(&self) -> bool {
-        matches!(self.state, State::Trying | State::Greeting)
+    pub(super) fn is_down(&self) -> bool {
+        matches!(self.state, State::Unused | State::Backoff { .. })
     }
 
-    /// Whether this is a connection to the node with that address.
+    /// Returns whether the server announced that it is shutting down.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.role == Some(Role::Leaving)
+    }
+
+    pub(super) fn is_flapping(&self) -> bool {
+        self.flaps >= MAX_FLAPS
+    }
+
+    /// Returns whether `address` is the dialed or the advertised address of the server.
     pub(super) fn leads_to(&self, address: &Address) -> bool {
         self.address == *address || self.node.as_ref() == Some(address)
     }
 
-    /// Counts a line that is sent now, and says how many it is.
-    pub(super) fn count_sent(&mut self, now: Micros) -> u64 {
-        self.last_sent = now;
-        self.sequence += 1;
-        self.sequence
+    pub(super) fn failure(&self) -> Option<&Failure> {
+        self.failure.as_ref().map(|(_, failure)| failure)
     }
 
-    /// Counts a copy of a request that is sent now.
-    #[inline(always)]
-    pub(super) fn add_copy(&mut self, index: usize, tag: Tag, urgent: bool, now: Micros) -> Sent {
-        self.add_under_way(urgent, now);
-        Sent {
-            tag,
-            connection: Some(index),
-            sequence: self.count_sent(now),
-            at: now,
-        }
+    pub(super) fn failed_at(&self) -> Option<Micros> {
+        self.failure.as_ref().map(|(at, _)| *at)
     }
 
-    fn add_under_way(&mut self, urgent: bool, now: Micros) {
-        self.under_way += 1;
-        if urgent {
-            if self.urgent == 0 {
-                self.urgent_since = now;
-            }
-            self.urgent += 1;
-        }
+    pub(super) fn failed_within(&self, period: Micros, now: Micros) -> bool {
+        self.failed_at().is_some_and(|at| now < at + period)
     }
 
-    pub(super) fn take_under_way(&mut self, urgent: bool) {
-        self.under_way -= 1;
-        if urgent {
-            self.urgent -= 1;
-        }
+    /// Returns why the connection is down, or else an `unavailable` reply received since `since`.
+    pub(super) fn last_error(&self, since: Micros) -> Option<&Failure> {
+        let unavailable = self.unavailable.as_ref().filter(|(at, _)| *at >= since);
+        self.failure().or(unavailable.map(|(_, failure)| failure))
     }
 
-    /// When to look at this connection again.
-    pub(super) fn due(&self, connect_timeout: Micros) -> Option<Micros> {
+    /// Returns whether an attempt that started at or after `since` has finished.
+    pub(super) fn attempted_since(&self, since: Micros, connect_timeout: Micros) -> bool {
+        // The first attempt also counts for calls made just after the client was created.
+        let first_failed = self.finished_attempts == 1 && self.is_down();
+        let slack = if first_failed { connect_timeout } else { 0 };
+        self.finished_attempt_started_at
+            .is_some_and(|started| started + slack >= since)
+    }
+
+    pub(super) fn deadline(&self, connect_timeout: Micros) -> Option<Micros> {
         match self.state {
-            State::Down { again } => again,
-            State::Trying | State::Greeting => Some(self.try_began + connect_timeout),
-            State::Up => Some(match self.threat() {
-                None => self.probe_at(),
-                Some(probe) => self.give_up_at(probe),
-            }),
-        }
-    }
-
-    /// The probe that nothing has come after.
-    fn threat(&self) -> Option<Probe> {
-        self.probe.filter(|_| self.probe_threatens)
-    }
-
-    fn probe_at(&self) -> Micros {
-        let mut at = self.last_sent.min(self.last_heard) + QUIET;
-        if self.urgent > 0 {
-            at = at.min(self.last_heard.max(self.urgent_since) + QUIET_URGENT);
-        }
-        at
-    }
-
-    fn give_up_at(&self, probe: Probe) -> Micros {
-        let mut at = probe.at + QUIET;
-        if self.urgent > 0 {
-            let asked = probe.at.max(self.urgent_since + QUIET_URGENT);
-            at = at.min(asked + QUIET_URGENT);
-        }
-        at
-    }
-}
-
-impl Session {
-    pub(super) fn connection_id(&self, index: usize) -> ConnectionId {
-        ConnectionId {
-            index: index as u32,
-            epoch: self.connections[index].epoch,
-        }
-    }
-
-    /// The try of this connection that the network is asked for now, whichever it was when that was asked; and how many of a name's
-    /// addresses it leaves for the end. A frozen node takes connections too and says nothing, so each connection, and each try of
-    /// one, begins with another address.
-    pub(crate) fn try_under_way(&self, id: ConnectionId) -> Option<(ConnectionId, u32)> {
-        let index = id.index as usize;
-        let connection = self.connections.get(index)?;
-        let turn = id.index.wrapping_add(connection.tries_ended);
-        (connection.state == State::Trying).then(|| (self.connection_id(index), turn))
-    }
-
-    /// Whether this is about the present try of a connection.
-    pub(crate) fn is_current(&self, id: ConnectionId) -> bool {
-        self.current(id).is_some()
-    }
-
-    /// The connection that is meant, unless the news is about an earlier try.
-    pub(super) fn current(&self, id: ConnectionId) -> Option<usize> {
-        let index = id.index as usize;
-        (self.connections.get(index)?.epoch == id.epoch).then_some(index)
-    }
-
-    pub(super) fn schedule_connection(&mut self, index: usize) {
-        let due = self.connections[index].due(self.settings.connect_timeout);
-        self.connection_deadlines.set(index as u32, due);
-    }
-
-    /// Something that is answered at once is under way: the connection may have to be looked at earlier.
-    pub(super) fn hasten_connection(&mut self, index: usize, now: Micros) {
-        let soon = now + QUIET_URGENT;
-        let due = self.connection_deadlines.get(index as u32);
-        if due.is_none_or(|due| due > soon) {
-            self.connection_deadlines.set(index as u32, Some(soon));
-        }
-    }
-
-    pub(super) fn begin_try(&mut self, index: usize, now: Micros) {
-        let connection = &mut self.connections[index];
-        self.rotation.known = false;
-        connection.epoch += 1;
-        connection.state = State::Trying;
-        connection.try_began = now;
-        let address = connection.address.clone();
-        let id = self.connection_id(index);
-        self.effects.push_back(super::Effect::Connect {
-            connection: id,
-            address,
-        });
-        self.schedule_connection(index);
-    }
-
-    /// The network has made the connection: say hello.
-    pub(crate) fn handle_connected(&mut self, id: ConnectionId, now: Micros) {
-        let Some(index) = self.current(id) else {
-            return;
-        };
-        if self.connections[index].state != State::Trying {
-            return;
-        }
-        let hello = Request::Hello(Hello {
-            id: Some(self.settings.id),
-            name: NameRef::parse(&self.settings.name).ok(),
-            seen: self.seen,
-            auth: self
-                .settings
-                .secret
-                .as_deref()
-                .and_then(|secret| SecretRef::parse(secret).ok()),
-        });
-        let connection = &mut self.connections[index];
-        connection.state = State::Greeting;
-        hello.encode(&mut connection.outgoing);
-        connection.count_sent(now);
-        self.schedule_connection(index);
-        self.note_write(index);
-    }
-
-    /// The hello is answered: requests may go.
-    pub(super) fn come_up(&mut self, index: usize, now: Micros) {
-        let connection = &mut self.connections[index];
-        connection.state = State::Up;
-        self.rotation.known = false;
-        connection.up_since = now;
-        connection.last_heard = now;
-        connection.end_try();
-        connection.tries_failed = 0;
-        connection.failure = None;
-        connection.failed_at = None;
-        self.schedule_connection(index);
-        self.handle_up(index, now);
-    }
-
-    pub(super) fn note_heard(&mut self, index: usize, now: Micros) {
-        let connection = &mut self.connections[index];
-        connection.last_heard = now;
-        if std::mem::take(&mut connection.probe_threatens) {
-            self.schedule_connection(index);
-        }
-    }
-
-    /// The network could not make the connection.
-    pub(crate) fn handle_connect_failed(
-        &mut self,
-        id: ConnectionId,
-        failure: impl Into<Failure>,
-        now: Micros,
-    ) {
-        if let Some(index) = self.current(id)
-            && self.connections[index].is_coming()
-        {
-            self.fail_try(index, failure.into(), now);
-        }
-    }
-
-    /// The network has lost the connection, or the server has ended it.
-    pub(crate) fn handle_closed(
-        &mut self,
-        id: ConnectionId,
-        failure: impl Into<Failure>,
-        now: Micros,
-    ) {
-        let Some(index) = self.current(id) else {
-            return;
-        };
-        self.drop_connection(index, failure.into(), now);
-    }
-
-    /// Ends a connection in whatever state it is.
-    pub(super) fn drop_connection(&mut self, index: usize, failure: Failure, now: Micros) {
-        match self.connections[index].state {
-            State::Down { .. } => {}
-            State::Trying | State::Greeting => self.fail_try(index, failure, now),
-            State::Up => self.lose_connection(index, failure, now),
-        }
-    }
-
-    fn fail_try(&mut self, index: usize, failure: Failure, now: Micros) {
-        self.close_socket(index, true);
-        let every = self.pause_between_tries(index);
-        let wanted = self.is_wanted(index);
-        let connection = &mut self.connections[index];
-        connection.end_try();
-        connection.tries_failed = connection.tries_failed.saturating_add(1);
-        connection.failure = Some(failure);
-        connection.failed_at = Some(now);
-        connection.state = State::Down {
-            again: wanted.then(|| now.max(connection.try_began + every)),
-        };
-        self.schedule_connection(index);
-        self.handle_try_failed(index, now);
-    }
-
-    fn pause_between_tries(&mut self, index: usize) -> Micros {
-        let connection = &self.connections[index];
-        let aside = !connection.own && self.own_is_up() && !self.leads_to_active(connection);
-        let longer = TRY_EVERY << connection.tries_failed.min(4);
-        self.roughly(match aside {
-            true => longer.min(TRY_ASIDE_EVERY),
-            false => TRY_EVERY,
-        })
-    }
-
-    fn lose_connection(&mut self, index: usize, failure: Failure, now: Micros) {
-        self.close_socket(index, true);
-        let wanted = self.is_wanted(index);
-        let every = self.roughly(TRY_EVERY);
-        let connection = &mut self.connections[index];
-        let answered = connection.answered;
-        // It would take the connection and end it again.
-        let leaving = connection.role == Some(Role::Leaving);
-        // Each thread brings its own look at the clock, so this one may be older.
-        if now.saturating_sub(connection.up_since) < SECOND {
-            connection.quick_losses += 1;
-        } else {
-            connection.quick_losses = 0;
-        }
-        connection.failure = Some(failure);
-        connection.failed_at = Some(now);
-        connection.under_way = 0;
-        connection.urgent = 0;
-        connection.probe = None;
-        connection.probe_threatens = false;
-        connection.answered = 0;
-        connection.answered_sent_at = 0;
-        connection.sequence = 0;
-        connection.statuses.clear();
-        if wanted && !leaving && connection.quick_losses < QUICK_LOSSES {
-            self.begin_try(index, now);
-        } else {
-            connection.state = State::Down {
-                again: wanted.then_some(now + every),
-            };
-            self.schedule_connection(index);
-        }
-        self.handle_lost(index, answered, now);
-    }
-
-    /// Takes the network's side of a connection away. What was not yet sent is never sent.
-    pub(super) fn close_socket(&mut self, index: usize, reset: bool) {
-        let connection = self.connection_id(index);
-        self.effects
-            .push_back(super::Effect::Close { connection, reset });
-        self.rotation.known = false;
-        let connection = &mut self.connections[index];
-        connection.epoch += 1;
-        connection.outgoing = Vec::new();
-        connection.write_told = false;
-        connection.incoming = Vec::new();
-    }
-
-    pub(super) fn handle_connection_due(&mut self, index: usize, now: Micros) {
-        let connection = &self.connections[index];
-        let seconds = |time: Micros| time as f64 / SECOND as f64;
-        match connection.state {
-            State::Down { again: None } => {}
-            State::Down { again: Some(_) } => {
-                if self.is_wanted(index) {
-                    self.begin_try(index, now);
-                } else {
-                    self.connections[index].state = State::Down { again: None };
-                }
+            State::Unused => None,
+            State::Backoff { until } => Some(until),
+            State::Connecting | State::Handshaking => {
+                Some(self.attempt_started_at + connect_timeout)
             }
-            State::Trying | State::Greeting => {
-                if now < connection.try_began + self.settings.connect_timeout {
-                    return self.schedule_connection(index);
-                }
-                let what = if connection.state == State::Trying {
-                    "no connection"
-                } else {
-                    "connected, but no answer to the hello"
-                };
-                let text = format!("{what} within {} s", seconds(self.settings.connect_timeout));
-                self.fail_try(index, text.into(), now);
-            }
-            State::Up => match connection.threat() {
-                Some(probe) if now >= connection.give_up_at(probe) => {
-                    let silent = seconds(now.saturating_sub(connection.last_heard));
-                    let text = format!("the server was silent for {silent:.1} s");
-                    self.lose_connection(index, text.into(), now);
-                }
-                None if now >= connection.probe_at() => {
-                    if self.is_idle_extra(index) {
-                        self.retire_connection(index, now);
-                    } else {
-                        self.send_probe(index, now);
-                    }
-                }
-                Some(_) | None => self.schedule_connection(index),
-            },
+            State::Established => Some(self.stream.liveness.deadline()),
         }
     }
 
-    fn send_probe(&mut self, index: usize, now: Micros) {
-        let tag = self.new_tag();
-        let connection = &mut self.connections[index];
-        let sequence = connection.count_sent(now);
-        connection.probe = Some(Probe {
+    pub(super) fn start_attempt(&mut self, generation: u64, now: Micros) {
+        self.id.generation = generation;
+        self.state = State::Connecting;
+        self.attempt_started_at = now;
+    }
+
+    pub(super) fn start_handshake(&mut self, hello: &Request<'_>, now: Micros) {
+        self.state = State::Handshaking;
+        self.write(hello, now);
+    }
+
+    pub(super) fn finish_handshake(&mut self, hello: &HelloReply<'_>, now: Micros) {
+        let node = Address::parse(hello.node).ok();
+        self.node_changed = self.node.is_some() && self.node != node;
+        self.node = node;
+        self.role = Some(hello.role);
+        self.state = State::Established;
+        self.stream.established_at = now;
+        self.failure = None;
+        self.consecutive_failures = 0;
+        self.finish_attempt();
+    }
+
+    /// Records that the attempt failed or the established connection broke.
+    pub(super) fn record_failure(&mut self, failure: Failure, now: Micros) {
+        self.failure = Some((now, failure));
+        if self.is_connecting() {
+            self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+            self.finish_attempt();
+        } else if now < self.stream.established_at + STABLE_AFTER {
+            self.flaps = self.flaps.saturating_add(1);
+        } else {
+            self.flaps = 0;
+        }
+    }
+
+    fn finish_attempt(&mut self) {
+        self.finished_attempt_started_at = Some(self.attempt_started_at);
+        self.finished_attempts = self.finished_attempts.saturating_add(1);
+    }
+
+    pub(super) fn send(&mut self, request: &Request<'_>, tag: Tag, now: Micros) -> Transmission {
+        self.write(request, now);
+        if matches!(request, Request::Status) {
+            self.stream.status_tags.push_back(tag);
+        }
+        self.stream.last_sequence += 1;
+        Transmission {
             tag,
-            sequence,
-            at: now,
-        });
-        connection.probe_threatens = true;
-        let ping = Request::Ping {
-            tag: Some(Tag::first(tag)),
-        };
-        ping.encode(&mut connection.outgoing);
-        self.note_write(index);
-        self.schedule_connection(index);
+            connection: self.id,
+            sequence: self.stream.last_sequence,
+            sent_at: now,
+        }
     }
 
-    /// An additional connection that nobody needs any more.
-    fn retire_connection(&mut self, index: usize, now: Micros) {
-        self.close_socket(index, false);
-        let connection = &mut self.connections[index];
-        connection.state = State::Down { again: None };
-        connection.probe = None;
-        connection.probe_threatens = false;
-        self.handle_lost(index, 0, now);
-    }
-}
-
-impl Connection {
-    /// Whether it is down for longer than connections are that the client needs.
-    pub(super) fn rests_long(&self) -> bool {
-        let State::Down { again: Some(again) } = self.state else {
-            return false;
-        };
-        (self.failed_at).is_some_and(|failed| again > failed + TRY_EVERY + TRY_EVERY / 10)
+    pub(super) fn send_ping(&mut self, tag: Tag, now: Micros) {
+        self.stream.ping = Some(self.send(&Request::Ping { tag: Some(tag) }, tag, now));
+        self.stream.liveness.on_ping(now);
     }
 
-    fn end_try(&mut self) {
-        self.ended_try_began = Some(self.try_began);
-        self.tries_ended = self.tries_ended.saturating_add(1);
+    fn write(&mut self, request: &Request<'_>, now: Micros) {
+        request.encode(&mut self.stream.send_buffer);
+        self.stream.liveness.on_send(now);
     }
 }

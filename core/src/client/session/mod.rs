@@ -1,431 +1,378 @@
-//! What a client decides, without a network: which connection a request takes, what a reply means, what is tried
-//! again and when, when a lock has to be renewed and when it is lost.
+//! The client's protocol logic as a sans-I/O state machine.
 //!
-//! ```text
-//!   ask, cancel, drop_lock … ─┐                          ┌─▶ Effect: connect, write, close,
-//!   handle_connected/bytes/… ─┼─▶ Session (now, chance) ─┤           complete, lost, finished
-//!   handle_due ───────────────┘                          └─▶ next_deadline
-//! ```
+//! A [`Session`] routes requests, retries them, follows failovers and tracks leases, as specified
+//! under "Clients" in `docs/semantics.md`. It has no sockets, threads or clock, so the same inputs
+//! always produce the same outputs.
 //!
-//! It knows no clock, no socket, no thread and no chance: the time comes with each call, in microseconds of a clock that
-//! runs while the machine sleeps, and the seed of its dice comes with its settings. So every run can be
-//! repeated, and the tests beside this code live in virtual time. The numbers in the tests' names are
-//! the rules of section 4 of the behaviour.
+//! After any input, the driver drains [`Session::poll_event`], writes each connection's
+//! [`Session::send_buffer`], and sets its timer to [`Session::poll_timeout`].
+//!
+//! Each module imports only from those listed before it:
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `time`, `types`, `identity` | Plain data and timers |
+//! | `liveness`, `connection`, `pool` | Pings, reconnects, discovery of the active node |
+//! | `router`, `errors` | Choice of connection, tag lookup, error messages |
+//! | `exchange` | The transmissions and redirects of one request |
+//! | `retry`, `retransmit` | The two delivery policies |
+//! | `lease`, `locks`, `replay` | Held locks and recently released ones |
+//! | `scheduler`, `operation` | Storing and running operations |
+//! | `ops` | The state machines: cancel, release, renew, acquire, query |
+//! | `recovery`, `inbound` | Delivery of connection changes and replies to operations |
 
-mod acquire;
-mod busy_keys;
-mod choice;
-mod close;
 mod connection;
-mod deadlines;
-mod failure;
-mod hash;
-mod in_hand;
-mod keep;
-mod lock;
-mod moved;
+mod errors;
+mod exchange;
+mod identity;
+mod inbound;
+mod lease;
+mod liveness;
+mod locks;
 mod operation;
-mod query;
-mod recent;
-mod repeat;
-mod reply;
-#[cfg(feature = "simulation")]
-pub(crate) mod simulation;
-mod slab;
-mod tags;
+mod ops;
+mod pool;
+mod recovery;
+mod replay;
+mod retransmit;
+mod retry;
+mod router;
+mod scheduler;
 #[cfg(test)]
 mod tests;
-mod tries;
+mod time;
+mod types;
 
-pub(crate) use close::Life;
-pub(crate) use failure::Failure;
-pub(crate) use lock::LockView as SeenLock;
-pub(crate) use slab::{FaceId, LockId, OperationId, Slab};
+pub use time::Micros;
+pub use types::{
+    AcquireOptions, CallId, Command, Config, ConnectionId, Event, LockId, LockStatus, Outcome,
+};
 
-use super::address::Address;
-use super::view::{KeyState, LockPage, Status, Waiters};
 use crate::error::{Error, LostReason};
-use crate::mutation::Mutation;
-use crate::protocol::{ClientId, Key, Millis, Token, Wait};
-use busy_keys::BusyKeys;
-use choice::Rotation;
-use connection::Connection;
-use deadlines::Deadlines;
-use hash::Seeded;
-use in_hand::InHand;
-use lock::HeldLock;
-use moved::Active;
-use operation::Operation;
-use recent::Recent;
-use std::collections::VecDeque;
-use tags::Tags;
+use crate::net::ConnectionError;
+use crate::protocol::{ErrorCode, Opcode};
+use bytes::BytesMut;
+use connection::{Failure, State};
+use exchange::Trigger;
+use identity::Identity;
+use operation::{Context, Input};
+use ops::acquire::Acquire;
+use ops::query::{Query, QueryKind};
+use ops::release::Release;
+use ops::renew::Renew;
+use pool::Pool;
+use retry::RetryConfig;
+use router::Router;
+use std::fmt;
+use time::{SECOND, earliest, from_duration};
+use tracing::warn;
 
-/// Microseconds of a clock that runs while the machine sleeps.
-pub(crate) type Micros = u64;
+/// With this many operations in flight, only releases and `Close` are accepted.
+const MAX_IN_FLIGHT: usize = if cfg!(test) { 1000 } else { 1_000_000 };
+/// How long closing waits for releases and cancels to be confirmed.
+const CLOSE_TIMEOUT: Micros = SECOND;
 
-pub(super) const MILLISECOND: Micros = 1_000;
-pub(super) const SECOND: Micros = 1_000_000;
-
-/// More calls under way at once than this are refused.
-const OPERATIONS_MAX: usize = if cfg!(test) { 1000 } else { 1_000_000 };
-
-/// Who this client is and how patient it is.
-pub(crate) struct Settings {
-    pub(crate) id: ClientId,
-    /// In wire spelling.
-    pub(crate) name: Vec<u8>,
-    /// In wire spelling.
-    pub(crate) secret: Option<Vec<u8>>,
-    pub(crate) servers: Vec<Address>,
-    pub(crate) connect_timeout: Micros,
-    pub(crate) retry_for: Micros,
-    /// Follow moves only to addresses of the own list.
-    pub(crate) listed_only: bool,
-    /// For the session's dice.
-    pub(crate) seed: u64,
-    /// What is broken on purpose.
-    pub(crate) mutation: Mutation,
+#[derive(Debug)]
+enum Lifecycle {
+    Open,
+    /// The session ends when its operations have finished.
+    Draining,
+    /// Like `Draining`, but with a deadline and `Close` calls to complete.
+    Closing {
+        deadline: Micros,
+        calls: Vec<CallId>,
+    },
+    Closed,
 }
 
-/// One try of one connection; news about another try of the same connection are not about it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) struct ConnectionId {
-    pub(crate) index: u32,
-    pub(crate) epoch: u32,
-}
-
-/// What is to be done outside.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Effect {
-    /// Make a connection, then say `handle_connected` or `handle_connect_failed`.
-    Connect {
-        connection: ConnectionId,
-        address: Address,
-    },
-    /// There are bytes to be written: `take_outgoing`. Not told again before that has been called.
-    Write {
-        connection: ConnectionId,
-    },
-    /// Nobody listens to this connection any more. With `reset`, what it has not sent yet is not to be sent.
-    Close {
-        connection: ConnectionId,
-        reset: bool,
-    },
-    Complete {
-        face: FaceId,
-        result: Result<Outcome, Error>,
-    },
-    Lost {
-        lock: LockId,
-        reason: LostReason,
-    },
-    /// The session is over; nothing more will come.
-    Finished,
-}
-
-/// What a caller wants.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Ask {
-    /// A connection that is up.
-    Connected,
-    Acquire {
-        key: Key,
-        lease: Millis,
-        wait: Wait,
-        keep_alive: bool,
-        max_hold: Option<Millis>,
-    },
-    ReleaseLock {
-        lock: LockId,
-    },
-    KeepLock {
-        lock: LockId,
-        /// The lock's own lease if none is given.
-        lease: Option<Millis>,
-    },
-    Release {
-        key: Key,
-        token: Token,
-    },
-    Keep {
-        key: Key,
-        token: Token,
-        lease: Millis,
-    },
-    Inspect {
-        key: Key,
-    },
-    Waiters {
-        key: Key,
-        limit: u32,
-    },
-    Locks {
-        prefix: Option<Key>,
-        after: Option<Key>,
-        limit: u32,
-    },
-    Status,
-    Close,
-}
-
-/// What came of it, if nothing went wrong.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Outcome {
-    /// Nothing more to say.
-    Done,
-    Locked(Grant),
-    /// A try that did not get the lock.
-    NotHad,
-    /// Released or kept.
-    Confirmed,
-    /// The token did not hold the key. No `bool` of the one above: that would be moved in pieces, and reading all of them at once
-    /// means to wait for each.
-    Stale,
-    Key(Box<KeyState>),
-    Waiters(Box<Waiters>),
-    Locks(Box<LockPage>),
-    Status(Box<Status>),
-}
-
-impl Outcome {
-    /// What came of a release or a renewal; `held` if the token held the key.
-    pub(super) fn of_token(held: bool) -> Outcome {
-        match held {
-            true => Outcome::Confirmed,
-            false => Outcome::Stale,
-        }
-    }
-}
-
-/// A lock that was granted and counted, and has not been given to the caller yet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Grant {
-    pub(crate) lock: LockId,
-    pub(crate) token: Token,
-}
-
-/// A client's decisions.
-pub(crate) struct Session {
-    settings: Settings,
-    /// The registered ones first, then those that servers have named.
-    connections: Vec<Connection>,
-    registered: usize,
-    connection_deadlines: Deadlines,
-    /// Where the round-robin goes on.
-    turn: usize,
-    rotation: Rotation,
-    active: Option<Active>,
-    /// Addresses of nodes that a hello has named.
-    peers: Vec<Address>,
-    operations: Slab<OperationId, Operation>,
-    operation_deadlines: Deadlines,
-    /// Which operation a tag belongs to.
-    tags: Tags,
-    last_tag: u64,
-    /// Operations that wait for a connection, in the order in which they began to.
-    waiting: VecDeque<OperationId>,
-    /// Hashes keys.
-    keys: Seeded,
-    /// Keys with a release or cancel under way.
-    busy_keys: BusyKeys,
-    locks: Slab<LockId, HeldLock>,
-    in_hand: InHand,
-    lock_deadlines: Deadlines,
-    recent: Recent,
-    /// The highest token this client knows.
-    seen: Option<Token>,
-    effects: VecDeque<Effect>,
-    life: Life,
-    /// The end of a client that closes has been set.
-    life_hastened: bool,
-    chance: u64,
+/// The state of one client. Inputs that refer to a closed connection are ignored.
+pub struct Session {
+    identity: Identity,
+    retry: RetryConfig,
+    lifecycle: Lifecycle,
+    cx: Context,
 }
 
 impl Session {
-    pub(crate) fn new(settings: Settings, now: Micros) -> Session {
-        // With a single address two connections lead to the same node.
-        let twice = if settings.servers.len() == 1 { 2 } else { 1 };
-        let connections: Vec<Connection> = (0..twice)
-            .flat_map(|_| &settings.servers)
-            .map(|address| Connection::new(address.clone(), true))
-            .collect();
-        let mut session = Session {
-            registered: connections.len(),
-            chance: settings.seed,
-            keys: Seeded::new(settings.seed),
-            busy_keys: BusyKeys::default(),
-            settings,
-            connections,
-            connection_deadlines: Deadlines::default(),
-            turn: 0,
-            rotation: Rotation::default(),
-            active: None,
-            peers: Vec::new(),
-            operations: Slab::new(),
-            operation_deadlines: Deadlines::default(),
-            tags: Tags::default(),
-            last_tag: 0,
-            waiting: VecDeque::new(),
-            locks: Slab::new(),
-            in_hand: InHand::default(),
-            lock_deadlines: Deadlines::default(),
-            recent: Recent::default(),
-            seen: None,
-            effects: VecDeque::new(),
-            life: Life::Open,
-            life_hastened: false,
-        };
-        for index in 0..session.registered {
-            session.begin_try(index, now);
-        }
-        session
-    }
-
-    /// Begins an operation. Its end is told to `face`, perhaps before this returns.
-    pub(crate) fn ask(&mut self, ask: Ask, face: FaceId, now: Micros) -> Option<OperationId> {
-        let refusal = match &self.life {
-            Life::Open if matches!(ask, Ask::Close | Ask::ReleaseLock { .. } | Ask::Release { .. }) => None,
-            Life::Open => (self.operations.len() >= OPERATIONS_MAX).then(|| {
-                let kind = crate::error::ErrorKind::of_wire_code("busy");
-                let text = format!("more than {OPERATIONS_MAX} calls are under way in this client; wait for some to end");
-                Error::new(kind, text)
-            }),
-            Life::Closing { .. } | Life::Retiring | Life::Over => match &ask {
-                Ask::Close => None,
-                Ask::ReleaseLock { lock } if self.is_lost_or_released(*lock) => None,
-                _ => Some(Error::closed()),
+    /// Creates a session and starts connecting to the configured servers.
+    pub fn new(config: Config, now: Micros) -> Session {
+        Session {
+            identity: Identity::new(&config),
+            retry: RetryConfig {
+                connect_timeout: from_duration(config.connect_timeout),
+                retry_for: from_duration(config.retry_for),
             },
+            lifecycle: Lifecycle::Open,
+            cx: Context::new(Router::new(Pool::new(&config, now)), now),
+        }
+    }
+
+    /// Starts a call. Its [`Event::Completed`] may already be queued when this returns.
+    pub fn submit(&mut self, command: Command, now: Micros) -> CallId {
+        let call = CallId(self.context(now).scheduler.next_id());
+        match self.admit(&command) {
+            Ok(()) => self.execute(command, call),
+            Err(error) => self.cx.complete(call, Err(error)),
+        }
+        call
+    }
+
+    /// Fails a call with `Cancelled`, unless it has completed.
+    ///
+    /// An acquire is withdrawn from the server. A release continues in the background, and `Close`
+    /// cannot be cancelled.
+    pub fn cancel(&mut self, call: CallId, now: Micros) {
+        self.context(now)
+            .dispatch(call.0, Input::Abort(Error::cancelled()));
+        self.finish_if_done();
+    }
+
+    /// Returns the state of a lock. If its lease has run out, this also reports the loss.
+    pub fn lock_status(&mut self, lock: LockId, now: Micros) -> LockStatus {
+        let cx = self.context(now);
+        cx.check_expiry(lock);
+        cx.locks
+            .get(lock)
+            .map(|lock| lock.status(now))
+            .unwrap_or_default()
+    }
+
+    /// Forgets a lock, releasing it in the background if necessary.
+    pub fn drop_lock(&mut self, lock: LockId, now: Micros) {
+        let cx = self.context(now);
+        Release::implicit(lock, cx);
+        cx.locks.update(lock, |lock| lock.has_handle = false);
+    }
+
+    /// Forgets a lock without releasing it. Pending renewals fail with `Cancelled`.
+    pub fn detach_lock(&mut self, lock: LockId, now: Micros) {
+        let cx = self.context(now);
+        cx.stop_renewals(lock, Error::cancelled);
+        cx.locks.remove(lock);
+    }
+
+    /// Rejects new calls and ends the session once its background operations have finished.
+    pub fn drain(&mut self, now: Micros) {
+        self.cx.now = now;
+        if matches!(self.lifecycle, Lifecycle::Open) {
+            self.lifecycle = Lifecycle::Draining;
+        }
+        self.finish_if_done();
+    }
+
+    /// Reports that the socket requested by [`Event::Connect`] is ready.
+    pub fn handle_connected(&mut self, connection: ConnectionId, now: Micros) {
+        if let Some(connection) = self.cx.router.pool.get_mut(connection)
+            && connection.state == State::Connecting
+        {
+            connection.start_handshake(&self.identity.hello(), now);
+        }
+    }
+
+    /// Handles received bytes, which may end in the middle of a line.
+    pub fn handle_bytes(&mut self, connection: ConnectionId, bytes: &[u8], now: Micros) {
+        self.cx.now = now;
+        if let Err(failure) = inbound::receive(connection, bytes, &mut self.identity, &mut self.cx)
+        {
+            self.fail_connection(connection, failure, now);
+        }
+        self.finish_if_done();
+    }
+
+    /// Reports that a connection attempt failed or a connection broke.
+    pub fn handle_disconnected(
+        &mut self,
+        connection: ConnectionId,
+        error: ConnectionError,
+        now: Micros,
+    ) {
+        self.fail_connection(connection, Failure::Transport(error), now);
+        self.finish_if_done();
+    }
+
+    /// Handles all deadlines up to `now`. Calling this early is harmless.
+    pub fn handle_timeout(&mut self, now: Micros) {
+        let cx = self.context(now);
+        while let Some((deadline, slot)) = cx.router.pool.next_deadline()
+            && deadline <= now
+        {
+            if let Some(transition) = cx.router.pool.handle_timeout(slot, now) {
+                recovery::handle_transition(transition, cx);
+            }
+        }
+        while let Some(id) = cx.scheduler.pop_due(now) {
+            cx.dispatch(id, Input::Trigger(Trigger::Timeout));
+        }
+        while let Some(lock) = cx.locks.pop_due(now) {
+            // This reports the loss instead if the lease has run out.
+            Renew::for_lock(lock, None, None, cx);
+        }
+        cx.replay.prune(now);
+        self.finish_if_done();
+    }
+
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout). Any input can change this.
+    pub fn poll_timeout(&self) -> Option<Micros> {
+        let close_deadline = match self.lifecycle {
+            Lifecycle::Closing { deadline, .. } => Some(deadline),
+            _ => None,
         };
-        if let Some(error) = refusal {
-            self.complete(face, Err(error));
-            return None;
-        }
-        match ask {
-            Ask::Acquire {
-                key,
-                lease,
-                wait,
-                keep_alive,
-                max_hold,
-            } => Some(self.acquire(key, lease, wait, keep_alive, max_hold, face, now)),
-            Ask::ReleaseLock { lock } => self.release_lock(lock, face, now),
-            Ask::KeepLock { lock, lease } => self.keep_lock(lock, lease, face, now),
-            Ask::Release { key, token } => Some(self.release_token(key, token, Some(face), now)),
-            Ask::Keep { key, token, lease } => Some(self.keep_token(key, token, lease, face, now)),
-            Ask::Connected => self.await_connection(face, now),
-            Ask::Inspect { .. } | Ask::Waiters { .. } | Ask::Locks { .. } | Ask::Status => {
-                Some(self.query(ask, face, now))
-            }
-            Ask::Close => {
-                self.close(face, now);
-                None
-            }
-        }
+        earliest([
+            self.cx.router.pool.next_deadline().map(|(at, _)| at),
+            self.cx.scheduler.next_deadline(),
+            self.cx.locks.next_deadline(),
+            close_deadline,
+        ])
     }
 
-    /// Whether there is something to be done outside.
-    pub(crate) fn has_effects(&self) -> bool {
-        !self.effects.is_empty()
+    /// Returns the next event. `Connect` and `Close` events come before the others.
+    pub fn poll_event(&mut self) -> Option<Event> {
+        self.cx
+            .router
+            .pool
+            .poll_event()
+            .or_else(|| self.cx.events.pop_front())
     }
 
-    /// The next thing to be done outside.
-    pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+    /// Returns the unsent bytes of an open connection. The driver removes what it has written.
+    pub fn send_buffer(&mut self, connection: ConnectionId) -> Option<&mut BytesMut> {
+        Some(&mut self.cx.router.pool.get_mut(connection)?.stream.send_buffer)
     }
 
-    /// When `handle_due` wants to be called, at the latest. Now and then there is nothing to do yet at that moment.
-    pub(crate) fn next_deadline(&self) -> Option<Micros> {
-        let never = Micros::MAX;
-        let next = (self.operation_deadlines.next().unwrap_or(never))
-            .min(self.lock_deadlines.next().unwrap_or(never))
-            .min(self.connection_deadlines.next().unwrap_or(never))
-            .min(self.life.deadline().unwrap_or(never));
-        (next != never).then_some(next)
+    /// Returns the number of unfinished operations, including those in the background.
+    pub fn in_flight(&self) -> usize {
+        self.cx.scheduler.len()
     }
 
-    /// Whether `next_deadline` may have become earlier since the last time that this was asked.
-    pub(crate) fn take_hastened(&mut self) -> bool {
-        let operations = self.operation_deadlines.take_hastened();
-        let locks = self.lock_deadlines.take_hastened();
-        let connections = self.connection_deadlines.take_hastened();
-        operations | locks | connections | std::mem::take(&mut self.life_hastened)
+    /// Returns the number of locks that have a handle or are being released.
+    pub fn lock_count(&self) -> usize {
+        self.cx.locks.len()
     }
 
-    /// Does what the time demands.
-    pub(crate) fn handle_due(&mut self, now: Micros) {
-        while let Some(index) = self.connection_deadlines.take_due(now) {
-            self.handle_connection_due(index as usize, now);
-        }
-        while let Some(index) = self.operation_deadlines.take_due(now) {
-            if let Some(id) = self.operations.id_at(index) {
-                self.handle_operation_due(id, now);
+    /// Returns [`LockStatus::held`] without side effects, for the simulator's invariant checks.
+    pub fn is_held(&self, lock: LockId, now: Micros) -> bool {
+        self.cx
+            .locks
+            .get(lock)
+            .is_some_and(|lock| lock.is_held(now))
+    }
+
+    fn context(&mut self, now: Micros) -> &mut Context {
+        self.cx.now = now;
+        &mut self.cx
+    }
+
+    fn admit(&self, command: &Command) -> Result<(), Error> {
+        match command {
+            Command::Close => Ok(()),
+            Command::ReleaseLock { lock } if self.cx.locks.is_lost_or_released(*lock) => Ok(()),
+            _ if !matches!(self.lifecycle, Lifecycle::Open) => Err(Error::closed()),
+            Command::ReleaseLock { .. } | Command::Release { .. } => Ok(()),
+            _ if self.in_flight() < MAX_IN_FLIGHT => Ok(()),
+            _ => {
+                let message = format!("too many calls in flight (limit {MAX_IN_FLIGHT})");
+                Err(Error::from_wire(ErrorCode::Busy.as_str(), message))
             }
         }
-        while let Some(index) = self.lock_deadlines.take_due(now) {
-            if let Some(id) = self.locks.id_at(index) {
-                self.handle_lock_due(id, now);
+    }
+
+    fn execute(&mut self, command: Command, call: CallId) {
+        let (cx, retry) = (&mut self.cx, self.retry);
+        let query = |kind, cx| Query::start(kind, retry, call, cx);
+        match command {
+            Command::Connect if cx.router.pool.is_any_up() => cx.complete(call, Ok(Outcome::Done)),
+            Command::Connect => query(QueryKind::Connect, cx),
+            Command::Acquire { key, options } => Acquire::start(key, options, retry, call, cx),
+            Command::ReleaseLock { lock } => Release::explicit(lock, call, cx),
+            Command::RenewLock { lock, lease } => Renew::for_lock(lock, lease, Some(call), cx),
+            Command::Release { key, token } => Release::by_token(key, token, Some(call), cx),
+            Command::Renew { key, token, lease } => Renew::by_token(key, token, lease, call, cx),
+            Command::Inspect { key } => query(QueryKind::Inspect { key }, cx),
+            Command::Waiters { key, limit } => query(QueryKind::Waiters { key, limit }, cx),
+            Command::Locks {
+                prefix,
+                after,
+                limit,
+            } => query(
+                QueryKind::Locks {
+                    prefix,
+                    after,
+                    limit,
+                },
+                cx,
+            ),
+            Command::Status => query(QueryKind::Status, cx),
+            Command::Close => self.close(call),
+        }
+    }
+
+    fn fail_connection(&mut self, connection: ConnectionId, failure: Failure, now: Micros) {
+        let cx = self.context(now);
+        if cx.router.pool.is_open(connection) {
+            let transition = cx.router.pool.fail(connection.slot, failure, now);
+            recovery::handle_transition(transition, cx);
+        }
+    }
+
+    fn close(&mut self, call: CallId) {
+        let cx = &mut self.cx;
+        match &mut self.lifecycle {
+            Lifecycle::Closed => return cx.complete(call, Ok(Outcome::Done)),
+            Lifecycle::Closing { calls, .. } => return calls.push(call),
+            Lifecycle::Open | Lifecycle::Draining => {}
+        }
+        self.lifecycle = Lifecycle::Closing {
+            deadline: cx.now + CLOSE_TIMEOUT,
+            calls: vec![call],
+        };
+        for id in cx.scheduler.ids() {
+            cx.dispatch(id, Input::Abort(Error::closed()));
+        }
+        for lock in cx.locks.ids() {
+            if !cx.locks.is_lost_or_released(lock) {
+                cx.check_expiry(lock);
+                cx.lose_lock(lock, LostReason::Closed);
+                Release::implicit(lock, cx);
             }
         }
-        self.recent.forget_before(now);
-        self.check_end(now);
+        self.finish_if_done();
     }
 
-    /// The bytes to be written to a connection, moved into `buffer`, which has to be empty.
-    pub(crate) fn take_outgoing(&mut self, id: ConnectionId, buffer: &mut Vec<u8>) {
-        debug_assert!(buffer.is_empty(), "bytes must not overtake each other");
-        if let Some(index) = self.current(id) {
-            let connection = &mut self.connections[index];
-            std::mem::swap(buffer, &mut connection.outgoing);
-            connection.write_told = false;
+    /// Ends a draining or closing session once it is idle or its deadline has passed.
+    fn finish_if_done(&mut self) {
+        let idle = self.in_flight() == 0;
+        let cx = &mut self.cx;
+        let calls = match &mut self.lifecycle {
+            Lifecycle::Draining if idle => Vec::new(),
+            Lifecycle::Closing { deadline, calls } if idle || cx.now >= *deadline => {
+                std::mem::take(calls)
+            }
+            _ => return,
+        };
+        self.lifecycle = Lifecycle::Closed;
+        for id in cx.scheduler.ids() {
+            if let Some(exchange) = cx.scheduler.exchange(id)
+                && exchange.opcode() == Opcode::Release
+                && let Some(key) = exchange.key()
+            {
+                warn!(key = %errors::quote_key(key), "release not confirmed before close");
+            }
+            cx.terminate(id, Error::closed());
         }
-    }
-
-    /// How many bytes are to be written to a connection.
-    pub(crate) fn unsent(&self, id: ConnectionId) -> usize {
-        match self.current(id) {
-            Some(index) => self.connections[index].outgoing.len(),
-            None => 0,
+        cx.router.pool.shut_down();
+        for call in calls {
+            cx.complete(call, Ok(Outcome::Done));
         }
+        cx.events.push_back(Event::Finished);
     }
+}
 
-    /// How many requests are under way on a connection.
-    pub(crate) fn under_way(&self, id: ConnectionId) -> u32 {
-        match self.current(id) {
-            Some(index) => self.connections[index].under_way,
-            None => 0,
-        }
-    }
-
-    /// The connection that the latest request of an operation was sent on.
-    pub(crate) fn connection_of(&self, operation: OperationId) -> Option<ConnectionId> {
-        let index = self.operations.get(operation)?.connection()?;
-        Some(self.connection_id(index))
-    }
-
-    fn note_write(&mut self, index: usize) {
-        if !std::mem::replace(&mut self.connections[index].write_told, true) {
-            let connection = self.connection_id(index);
-            self.effects.push_back(Effect::Write { connection });
-        }
-    }
-
-    fn complete(&mut self, face: FaceId, result: Result<Outcome, Error>) {
-        self.effects.push_back(Effect::Complete { face, result });
-    }
-
-    fn new_tag(&mut self) -> u64 {
-        self.last_tag += 1;
-        self.last_tag
-    }
-
-    /// `time`, give or take a tenth.
-    fn roughly(&mut self, time: Micros) -> Micros {
-        self.chance = self.chance.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.chance;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^= mixed >> 31;
-        let tenth = time / 10;
-        time - tenth + mixed % (2 * tenth + 1)
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session")
+            .field("lifecycle", &self.lifecycle)
+            .field("in_flight", &self.in_flight())
+            .field("locks", &self.lock_count())
+            .finish_non_exhaustive()
     }
 }

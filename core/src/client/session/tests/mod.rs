@@ -1,318 +1,346 @@
-//! The session against a scripted server, in memory and in virtual time. The numbers in the names are
-//! the rules of section 4 of the behaviour.
+//! Tests of the session against scripted servers, in virtual time.
 
-mod acquiring;
-mod asking;
-mod closing;
-mod connecting;
-mod holding;
+mod acquire;
+mod close;
+mod connection;
+mod failover;
+mod lease;
 mod model;
-mod moving;
-mod outliving;
+mod outage;
+mod query;
 mod random;
-mod releasing;
-mod restarting;
+mod release;
+mod restart;
 
+use super::time::{MILLISECOND as MS, SECOND as S};
+use super::types::Slot;
 use super::*;
+use crate::client::types::{FollowRedirects, KeyState};
 use crate::error::ErrorKind;
+use crate::net::Address;
+use crate::protocol::{ClientId, Key, Millis, Token, Wait};
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
-/// A client's session and the world around it.
-pub(super) struct World {
-    pub(super) session: Session,
-    pub(super) now: Micros,
-    /// By place in the session's list.
-    pub(super) pipes: BTreeMap<u32, Pipe>,
-    faces: Slab<FaceId, ()>,
-    pub(super) results: Vec<(FaceId, Result<Outcome, Error>)>,
-    pub(super) lost: Vec<(LockId, LostReason)>,
-    /// When a connection was asked for, and which.
-    pub(super) tries: Vec<(Micros, u32)>,
-    pub(super) resets: u32,
-    pub(super) finished: bool,
+/// Drives a session and records its output.
+struct Harness {
+    session: Session,
+    now: Micros,
+    sockets: BTreeMap<Slot, Socket>,
+    results: BTreeMap<CallId, Option<Result<Outcome, Error>>>,
+    lost: Vec<(LockId, LostReason)>,
+    /// The time and slot of each connection attempt.
+    dials: Vec<(Micros, Slot)>,
+    resets: u32,
+    finished: bool,
 }
 
-pub(super) struct Pipe {
-    pub(super) id: ConnectionId,
-    pub(super) address: String,
-    pub(super) connected: bool,
-    /// Whole lines that the client has written and nobody has read.
-    pub(super) lines: Vec<String>,
-    partial: Vec<u8>,
+struct Socket {
+    id: ConnectionId,
+    address: String,
+    connected: bool,
+    /// Requests that the test has not read yet.
+    lines: Vec<String>,
 }
 
-pub(super) const MS: Micros = MILLISECOND;
-pub(super) const S: Micros = SECOND;
+struct Grant {
+    lock: LockId,
+    token: Token,
+}
 
-impl World {
-    pub(super) fn new(servers: &[&str]) -> World {
-        World::with(servers, |_| {})
+/// A [`LockStatus`] in the harness's time unit.
+#[derive(PartialEq, Debug)]
+struct Snapshot {
+    lease: Micros,
+    remaining: Micros,
+    held: bool,
+    lost: Option<LostReason>,
+}
+
+/// An error that compares by kind, so that results work with `assert_eq!`.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct CallError(Error);
+
+impl CallError {
+    fn kind(&self) -> &ErrorKind {
+        self.0.kind()
+    }
+}
+
+impl PartialEq for CallError {
+    fn eq(&self, other: &Self) -> bool {
+        self.kind() == other.kind()
+    }
+}
+
+impl Harness {
+    fn new(servers: &[&str]) -> Harness {
+        Harness::with(servers, |_| {})
     }
 
-    pub(super) fn with(servers: &[&str], change: impl FnOnce(&mut Settings)) -> World {
-        let mut settings = Settings {
-            id: ClientId([7; 16]),
-            name: b"me".to_vec(),
-            secret: None,
-            servers: servers
-                .iter()
-                .map(|text| Address::parse(text).expect("an address"))
-                .collect(),
-            connect_timeout: 3 * S,
-            retry_for: 0,
-            listed_only: false,
-            seed: 1,
-            mutation: crate::mutation::Mutation::None,
-        };
-        change(&mut settings);
+    fn with(servers: &[&str], configure: impl FnOnce(&mut Config)) -> Harness {
+        let mut config = default_config(servers);
+        configure(&mut config);
         let now = 1_000 * S;
-        let mut world = World {
-            session: Session::new(settings, now),
+        let mut h = Harness {
+            session: Session::new(config, now),
             now,
-            pipes: BTreeMap::new(),
-            faces: Slab::new(),
-            results: Vec::new(),
+            sockets: BTreeMap::new(),
+            results: BTreeMap::new(),
             lost: Vec::new(),
-            tries: Vec::new(),
+            dials: Vec::new(),
             resets: 0,
             finished: false,
         };
-        world.settle();
-        world
+        h.pump();
+        h
     }
 
-    /// A client whose connections are all up.
-    pub(super) fn up(servers: &[&str]) -> World {
-        let mut world = World::new(servers);
-        world.accept_all();
-        world
+    /// Creates a session with all connections established.
+    fn up(servers: &[&str]) -> Harness {
+        let mut h = Harness::new(servers);
+        h.accept_all();
+        h
     }
 
-    /// Does what the session wants done.
-    pub(super) fn settle(&mut self) {
-        while let Some(effect) = self.session.poll_effect() {
-            match effect {
-                Effect::Connect {
+    /// Collects the session's events and requests.
+    fn pump(&mut self) {
+        while let Some(event) = self.session.poll_event() {
+            match event {
+                Event::Connect {
                     connection,
                     address,
+                    ..
                 } => {
-                    self.tries.push((self.now, connection.index));
-                    let pipe = Pipe {
+                    self.dials.push((self.now, connection.slot));
+                    let socket = Socket {
                         id: connection,
                         address: address.to_string(),
                         connected: false,
                         lines: Vec::new(),
-                        partial: Vec::new(),
                     };
-                    self.pipes.insert(connection.index, pipe);
+                    let previous = self.sockets.insert(connection.slot, socket);
+                    assert!(previous.is_none(), "previous socket was not closed");
                 }
-                Effect::Write { connection } => {
-                    let mut bytes = Vec::new();
-                    self.session.take_outgoing(connection, &mut bytes);
-                    if let Some(pipe) = self.pipes.get_mut(&connection.index)
-                        && pipe.id == connection
-                    {
-                        pipe.write(&bytes);
-                    }
-                }
-                Effect::Close { connection, reset } => {
+                Event::Close { connection, reset } => {
                     self.resets += u32::from(reset);
-                    if self.pipes.get(&connection.index).map(|pipe| pipe.id) == Some(connection) {
-                        self.pipes.remove(&connection.index);
-                    }
+                    let closed = self.sockets.remove(&connection.slot);
+                    assert_eq!(closed.map(|socket| socket.id), Some(connection));
                 }
-                Effect::Complete { face, result } => self.results.push((face, result)),
-                Effect::Lost { lock, reason } => self.lost.push((lock, reason)),
-                Effect::Finished => self.finished = true,
+                Event::Completed { call, result } => {
+                    let previous = self.results.insert(call, Some(result));
+                    assert!(previous.is_none(), "completed twice");
+                }
+                Event::Lost { lock, reason } => self.lost.push((lock, reason)),
+                Event::Finished => self.finished = true,
             }
+        }
+        for socket in self.sockets.values_mut() {
+            socket
+                .lines
+                .extend(take_lines(&mut self.session, socket.id));
         }
     }
 
-    /// Lets time pass; deadlines come one by one.
-    pub(super) fn pass(&mut self, time: Micros) {
+    /// Advances time, stopping at each deadline.
+    fn advance(&mut self, time: Micros) {
         let until = self.now + time;
-        while let Some(due) = self.session.next_deadline()
-            && due <= until
+        while let Some(deadline) = self.session.poll_timeout()
+            && deadline <= until
         {
-            self.now = self.now.max(due);
-            self.session.handle_due(self.now);
-            self.settle();
+            self.now = self.now.max(deadline);
+            self.session.handle_timeout(self.now);
+            self.pump();
         }
         self.now = until;
     }
 
-    pub(super) fn refuse(&mut self, index: u32) {
-        let id = self.pipes[&index].id;
-        let text = "connection refused".to_owned();
-        self.session.handle_connect_failed(id, text, self.now);
-        self.settle();
+    fn refuse(&mut self, slot: Slot) {
+        let socket = &self.sockets[&slot];
+        if !socket.connected {
+            self.session
+                .handle_disconnected(socket.id, io_error("connection refused"), self.now);
+            self.pump();
+        }
     }
 
-    /// The network makes the connection; the hello is not answered.
-    pub(super) fn connect(&mut self, index: u32) -> String {
-        let pipe = self.pipes.get_mut(&index).expect("a try is under way");
-        pipe.connected = true;
-        let id = pipe.id;
-        self.session.handle_connected(id, self.now);
-        self.settle();
-        self.line(index)
+    fn disconnect(&mut self, slot: Slot) {
+        let id = self.sockets[&slot].id;
+        self.session
+            .handle_disconnected(id, io_error("connection reset"), self.now);
+        self.pump();
     }
 
-    pub(super) fn accept_as(
-        &mut self,
-        index: u32,
-        role: &str,
-        active: &str,
-        peers: &str,
-    ) -> String {
-        let hello = self.connect(index);
-        let node = self.pipes[&index].address.clone();
-        self.say(
-            index,
-            &format!("H 1 role={role} node={node} active={active} peers={peers} server=0"),
-        );
+    /// Opens the socket and returns the client's hello without answering it.
+    fn connect(&mut self, slot: Slot) -> String {
+        let socket = self.sockets.get_mut(&slot).expect("a connection attempt");
+        socket.connected = true;
+        self.session.handle_connected(socket.id, self.now);
+        self.pump();
+        self.line(slot)
+    }
+
+    /// Completes the handshake and returns the client's hello.
+    fn accept_as(&mut self, slot: Slot, role: &str, active: &str, peers: &str) -> String {
+        let hello = self.connect(slot);
+        let node = &self.sockets[&slot].address;
+        let reply = format!("H 1 role={role} node={node} active={active} peers={peers} server=0");
+        self.reply(slot, &reply);
         hello
     }
 
-    pub(super) fn accept(&mut self, index: u32) -> String {
-        let node = self.pipes[&index].address.clone();
-        self.accept_as(index, "active", &node, &node)
+    fn accept(&mut self, slot: Slot) -> String {
+        let node = self.sockets[&slot].address.clone();
+        self.accept_as(slot, "active", &node, &node)
     }
 
-    pub(super) fn accept_all(&mut self) {
-        let indices: Vec<u32> = self.pipes.keys().copied().collect();
-        for index in indices {
-            if !self.pipes[&index].connected {
-                self.accept(index);
+    fn accept_all(&mut self) {
+        for slot in self.sockets.keys().copied().collect::<Vec<_>>() {
+            if !self.sockets[&slot].connected {
+                self.accept(slot);
             }
         }
     }
 
-    /// The server says a line.
-    pub(super) fn say(&mut self, index: u32, line: &str) {
-        let id = self.pipes[&index].id;
+    fn reply(&mut self, slot: Slot, line: &str) {
+        let id = self.sockets[&slot].id;
         let bytes = format!("{line}\n");
         self.session.handle_bytes(id, bytes.as_bytes(), self.now);
-        self.settle();
+        self.pump();
     }
 
-    /// The server, or something between, ends the connection.
-    pub(super) fn cut(&mut self, index: u32) {
-        let pipe = self.pipes.remove(&index).expect("there is a connection");
-        let text = "connection reset".to_owned();
-        self.session.handle_closed(pipe.id, text, self.now);
-        self.settle();
+    /// Takes the only unread request on a connection.
+    #[track_caller]
+    fn line(&mut self, slot: Slot) -> String {
+        let mut lines = self.lines(slot);
+        assert_eq!(lines.len(), 1, "requests on {slot}: {lines:?}");
+        lines.remove(0)
     }
 
-    /// The one line that the client has written there.
-    pub(super) fn line(&mut self, index: u32) -> String {
-        let lines = self.lines(index);
-        assert_eq!(lines.len(), 1, "one line on {index}: {lines:?}");
-        lines.into_iter().next().expect("there is one")
-    }
-
-    pub(super) fn lines(&mut self, index: u32) -> Vec<String> {
-        match self.pipes.get_mut(&index) {
-            Some(pipe) => std::mem::take(&mut pipe.lines),
+    fn lines(&mut self, slot: Slot) -> Vec<String> {
+        match self.sockets.get_mut(&slot) {
+            Some(socket) => std::mem::take(&mut socket.lines),
             None => Vec::new(),
         }
     }
 
-    /// All that was written, with the connection it was written to.
-    pub(super) fn all_lines(&mut self) -> Vec<(u32, String)> {
+    /// Takes the unread requests of all connections.
+    fn all_lines(&mut self) -> Vec<(Slot, String)> {
         let mut all = Vec::new();
-        for (index, pipe) in &mut self.pipes {
-            all.extend(pipe.lines.drain(..).map(|line| (*index, line)));
+        for (slot, socket) in &mut self.sockets {
+            all.extend(socket.lines.drain(..).map(|line| (*slot, line)));
         }
         all
     }
 
-    pub(super) fn ask(&mut self, ask: Ask) -> (FaceId, Option<OperationId>) {
-        let face = self.faces.insert(());
-        let operation = self.session.ask(ask, face, self.now);
-        self.settle();
-        (face, operation)
+    fn submit(&mut self, command: Command) -> CallId {
+        let call = self.session.submit(command, self.now);
+        self.pump();
+        call
     }
 
-    pub(super) fn acquire(&mut self, key: &str, wait: Wait) -> (FaceId, Option<OperationId>) {
-        self.ask(acquire(key, 30_000, wait))
+    fn cancel(&mut self, call: CallId) {
+        self.session.cancel(call, self.now);
+        self.pump();
     }
 
-    /// The result that an operation has had.
-    pub(super) fn result(&mut self, face: FaceId) -> Option<Result<Outcome, Error>> {
-        let place = self.results.iter().position(|(done, _)| *done == face)?;
-        let (_, result) = self.results.remove(place);
-        let again = self.results.iter().any(|(done, _)| *done == face);
-        assert!(!again, "an operation ends once");
-        Some(result)
+    fn acquire(&mut self, key: &str, wait: Wait) -> CallId {
+        self.submit(acquire(key, 30_000, wait))
     }
 
-    pub(super) fn grant(&mut self, face: FaceId) -> Grant {
-        match self.result(face) {
-            Some(Ok(Outcome::Locked(grant))) => grant,
-            other => panic!("no lock but {other:?}"),
+    /// Takes the result of a call if it has completed.
+    fn result(&mut self, call: CallId) -> Option<Result<Outcome, CallError>> {
+        Some(self.results.get_mut(&call)?.take()?.map_err(CallError))
+    }
+
+    #[track_caller]
+    fn grant(&mut self, call: CallId) -> Grant {
+        match self.result(call) {
+            Some(Ok(Outcome::Acquired { lock, token, .. })) => Grant { lock, token },
+            other => panic!("expected a lock, got {other:?}"),
         }
     }
 
-    pub(super) fn error(&mut self, face: FaceId) -> ErrorKind {
-        match self.result(face) {
+    #[track_caller]
+    fn error(&mut self, call: CallId) -> ErrorKind {
+        match self.result(call) {
             Some(Err(error)) => error.kind().clone(),
-            other => panic!("no error but {other:?}"),
+            other => panic!("expected an error, got {other:?}"),
         }
     }
 
-    pub(super) fn view(&mut self, lock: LockId) -> super::lock::LockView {
-        let view = self.session.view_lock(lock, self.now);
-        self.settle();
-        view.expect("a known lock")
-    }
-
-    /// A lock that is held, by the whole way over the wire.
-    pub(super) fn hold(&mut self, key: &str, lease_ms: u64, keep_alive: bool) -> Grant {
-        let (face, _) = self.ask(Ask::Acquire {
-            key: Key::encode(key.as_bytes()).expect("a key"),
-            lease: Millis(lease_ms),
-            wait: Wait::Forever,
-            keep_alive,
-            max_hold: None,
-        });
-        let (index, line) = self.all_lines().pop().expect("an acquire");
-        self.say(index, &format!("A {key} 100 {}", tag(&line)));
-        self.grant(face)
-    }
-}
-
-impl Pipe {
-    fn write(&mut self, bytes: &[u8]) {
-        self.partial.extend_from_slice(bytes);
-        while let Some(end) = self.partial.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = self.partial.drain(..=end).collect();
-            let line = String::from_utf8(line).expect("text");
-            self.lines.push(line.trim_end().to_owned());
+    fn status(&mut self, lock: LockId) -> Snapshot {
+        let status = self.session.lock_status(lock, self.now);
+        self.pump();
+        assert_ne!(status, LockStatus::default(), "unknown lock");
+        Snapshot {
+            lease: from_duration(status.lease),
+            remaining: from_duration(status.remaining),
+            held: status.held,
+            lost: status.lost,
         }
     }
+
+    /// Acquires a lock and grants it with token 100.
+    fn hold(&mut self, key: &str, lease_ms: u64, keep_alive: bool) -> Grant {
+        let mut command = acquire(key, lease_ms, Wait::Forever);
+        if let Command::Acquire { options, .. } = &mut command {
+            options.keep_alive = keep_alive;
+        }
+        let call = self.submit(command);
+        let (slot, line) = self.all_lines().pop().expect("an acquire");
+        self.reply(slot, &format!("A {key} 100 {}", tag(&line)));
+        self.grant(call)
+    }
 }
 
-pub(super) fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Ask {
-    Ask::Acquire {
+fn default_config(servers: &[&str]) -> Config {
+    let parse = |text: &&str| Address::parse(text).expect("an address");
+    Config {
+        id: ClientId([7; 16]),
+        name: b"me".to_vec(),
+        secret: None,
+        servers: servers.iter().map(parse).collect(),
+        connect_timeout: Duration::from_secs(3),
+        retry_for: Duration::ZERO,
+        follow_redirects: FollowRedirects::Any,
+        seed: 1,
+    }
+}
+
+fn take_lines(session: &mut Session, connection: ConnectionId) -> Vec<String> {
+    let bytes = session.send_buffer(connection).expect("open").split();
+    let text = std::str::from_utf8(&bytes).expect("UTF-8");
+    text.lines().map(str::to_owned).collect()
+}
+
+fn io_error(message: &str) -> ConnectionError {
+    io::Error::other(message).into()
+}
+
+fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
+    Command::Acquire {
         key: Key::encode(key.as_bytes()).expect("a key"),
-        lease: Millis(lease_ms),
-        wait,
-        keep_alive: false,
-        max_hold: None,
+        options: AcquireOptions {
+            lease: Millis(lease_ms),
+            wait,
+            keep_alive: false,
+            max_hold: None,
+        },
     }
 }
 
-/// The tag of a line, with its `#`.
-pub(super) fn tag(line: &str) -> &str {
-    line.rsplit(' ').next().expect("there is a last field")
+/// Returns the tag of a request, including the `#`.
+fn tag(line: &str) -> &str {
+    line.rsplit(' ').next().expect("a field")
 }
 
-pub(super) fn token(number: u64) -> Token {
-    Token::new(number).expect("a small number")
+fn token(number: u64) -> Token {
+    Token::new(number).expect("a valid token")
 }
 
-pub(super) fn wait_ms(ms: u64) -> Wait {
+fn wait_ms(ms: u64) -> Wait {
     Wait::For(Millis(ms))
 }

@@ -1,24 +1,23 @@
-//! A tiny server for random tests: the rules of locks, attempts and detached waiters, without a
-//! thought for speed.
+//! A minimal model of the server: locks, attempt numbers and disconnected waiters.
 
 use super::*;
 use crate::protocol::{Reply, Request, Tag};
-use std::collections::HashMap as Map;
+use std::collections::HashMap;
 
-/// A client's connection as the server knows it.
-pub(super) type LineId = u64;
+/// The server's identifier of a connection.
+pub(super) type SocketId = u64;
 
 const RECONNECT_GRACE: Micros = 500 * MS;
 
 #[derive(Default)]
 pub(super) struct Model {
     keys: BTreeMap<Vec<u8>, Lock>,
-    /// The highest attempt seen of each client's tag.
-    attempts: Map<(usize, u64), u32>,
+    /// The highest attempt number for each client and tag.
+    attempts: HashMap<(usize, u64), u32>,
     last_token: u64,
-    /// Which client a line belongs to.
-    pub(super) clients: BTreeMap<LineId, usize>,
-    pub(super) replies: Vec<(LineId, String)>,
+    /// The client of each connection.
+    pub(super) clients: BTreeMap<SocketId, usize>,
+    pub(super) replies: Vec<(SocketId, String)>,
 }
 
 #[derive(Default)]
@@ -32,7 +31,7 @@ struct Holder {
     client: usize,
     tag: u64,
     token: Token,
-    ends: Micros,
+    expires_at: Micros,
 }
 
 struct Waiter {
@@ -40,7 +39,7 @@ struct Waiter {
     tag: Tag,
     lease: Millis,
     until: Option<Micros>,
-    line: Option<LineId>,
+    socket: Option<SocketId>,
     detached_at: Micros,
 }
 
@@ -50,7 +49,7 @@ impl Model {
         Some((holder.client, holder.token))
     }
 
-    /// How often a client stands in the books, as holder or as waiter.
+    /// Returns the key and tag of each of a client's grants and queued requests.
     pub(super) fn entries(&self, client: usize) -> Vec<(Vec<u8>, u64)> {
         let mut entries = Vec::new();
         for (key, lock) in &self.keys {
@@ -65,44 +64,43 @@ impl Model {
         entries
     }
 
-    fn reply(&mut self, line: LineId, reply: &Reply<'_>) {
+    fn reply(&mut self, socket: SocketId, reply: &Reply<'_>) {
         let mut bytes = Vec::new();
         reply.encode(&mut bytes);
         let text = String::from_utf8(bytes).expect("text");
-        self.replies.push((line, text));
+        self.replies.push((socket, text));
     }
 
-    /// A connection is known to be gone.
-    pub(super) fn close(&mut self, line: LineId, now: Micros) {
-        self.clients.remove(&line);
+    pub(super) fn close(&mut self, socket: SocketId, now: Micros) {
+        self.clients.remove(&socket);
         for lock in self.keys.values_mut() {
             for waiter in &mut lock.queue {
-                if waiter.line == Some(line) {
-                    waiter.line = None;
+                if waiter.socket == Some(socket) {
+                    waiter.socket = None;
                     waiter.detached_at = now;
                 }
             }
         }
     }
 
-    /// The server stops in good order: what waits is refused.
+    /// Rejects all waiters, as a graceful shutdown does.
     pub(super) fn refuse_waiters(&mut self) {
         for (key, lock) in &mut self.keys {
             for waiter in lock.queue.drain(..) {
-                if let Some(line) = waiter.line {
-                    let (key, tag) = (String::from_utf8_lossy(key), spell(waiter.tag));
+                if let Some(socket) = waiter.socket {
+                    let (key, tag) = (String::from_utf8_lossy(key), format_tag(waiter.tag));
                     let reply = format!("E A {key} unavailable {tag} stopping\n");
-                    self.replies.push((line, reply));
+                    self.replies.push((socket, reply));
                 }
             }
         }
     }
 
-    pub(super) fn handle(&mut self, line: LineId, text: &str, now: Micros) {
-        let Some(client) = self.clients.get(&line).copied() else {
+    pub(super) fn handle(&mut self, socket: SocketId, text: &str, now: Micros) {
+        let Some(client) = self.clients.get(&socket).copied() else {
             return;
         };
-        match Request::parse(text.as_bytes()).expect("the client says what is allowed") {
+        match Request::parse(text.as_bytes()).expect("a valid request") {
             Request::Acquire {
                 key,
                 lease,
@@ -110,7 +108,7 @@ impl Model {
                 tag,
             } => {
                 let tag = tag.expect("every request has a tag");
-                self.acquire(client, line, key.encoded(), lease, wait, tag, now);
+                self.acquire(client, socket, key.encoded(), lease, wait, tag, now);
             }
             Request::Release { key, token, tag } => {
                 let lock = self.keys.entry(key.encoded().to_vec()).or_default();
@@ -122,7 +120,7 @@ impl Model {
                     lock.holder = None;
                 }
                 self.serve(key.encoded(), now);
-                self.reply(line, &Reply::Released { key, ok, tag });
+                self.reply(socket, &Reply::Released { key, ok, tag });
             }
             Request::Renew {
                 key,
@@ -134,9 +132,9 @@ impl Model {
                 let holder = lock.holder.as_mut().filter(|holder| holder.token == token);
                 let ok = holder.is_some();
                 if let Some(holder) = holder {
-                    holder.ends = holder.ends.max(now + lease.0 * MS);
+                    holder.expires_at = holder.expires_at.max(now + lease.0 * MS);
                 }
-                self.reply(line, &Reply::Renewed { key, ok, tag });
+                self.reply(socket, &Reply::Renewed { key, ok, tag });
             }
             Request::Cancel { key, tag } => {
                 let seen = self.attempts.entry((client, tag.number)).or_default();
@@ -156,10 +154,10 @@ impl Model {
                     found = true;
                 }
                 self.serve(key.encoded(), now);
-                self.reply(line, &Reply::Cancelled { key, found, tag });
+                self.reply(socket, &Reply::Cancelled { key, found, tag });
             }
-            Request::Ping { tag } => self.reply(line, &Reply::Pong { tag }),
-            other => panic!("not asked in this test: {other:?}"),
+            Request::Ping { tag } => self.reply(socket, &Reply::Pong { tag }),
+            other => panic!("unexpected request: {other:?}"),
         }
     }
 
@@ -167,7 +165,7 @@ impl Model {
     fn acquire(
         &mut self,
         client: usize,
-        line: LineId,
+        socket: SocketId,
         key: &[u8],
         lease: Millis,
         wait: Wait,
@@ -184,14 +182,14 @@ impl Model {
             && holder.client == client
             && holder.tag == tag.number
         {
-            holder.ends = holder.ends.max(now + lease.0 * MS);
+            holder.expires_at = holder.expires_at.max(now + lease.0 * MS);
             let text = format!(
                 "A {} {} {}\n",
                 String::from_utf8_lossy(key),
                 holder.token,
-                spell(tag)
+                format_tag(tag)
             );
-            self.replies.push((line, text));
+            self.replies.push((socket, text));
             return;
         }
         let again = lock
@@ -199,7 +197,7 @@ impl Model {
             .iter_mut()
             .find(|waiter| waiter.client == client && waiter.tag.number == tag.number);
         if let Some(waiter) = again {
-            waiter.line = Some(line);
+            waiter.socket = Some(socket);
             waiter.tag = tag;
             return;
         }
@@ -213,14 +211,14 @@ impl Model {
             tag,
             lease,
             until,
-            line: Some(line),
+            socket: Some(socket),
             detached_at: 0,
         });
         self.serve(key, now);
     }
 
-    /// Ends leases and waits, and hands over.
-    pub(super) fn pass(&mut self, now: Micros) {
+    /// Expires leases and waits, and grants free keys.
+    pub(super) fn advance(&mut self, now: Micros) {
         for key in self.keys.keys().cloned().collect::<Vec<_>>() {
             self.serve(&key, now);
         }
@@ -234,15 +232,15 @@ impl Model {
         if lock
             .holder
             .as_ref()
-            .is_some_and(|holder| holder.ends <= now)
+            .is_some_and(|holder| holder.expires_at <= now)
         {
             lock.holder = None;
         }
         while lock.holder.is_none()
             && let Some(head) = lock.queue.first()
         {
-            match head.line {
-                Some(line) => {
+            match head.socket {
+                Some(socket) => {
                     let head = lock.queue.remove(0);
                     self.last_token += 1;
                     let token = Token::new(self.last_token).expect("a small number");
@@ -250,24 +248,24 @@ impl Model {
                         client: head.client,
                         tag: head.tag.number,
                         token,
-                        ends: now + head.lease.0 * MS,
+                        expires_at: now + head.lease.0 * MS,
                     });
-                    let reply = format!("A {text} {token} {}\n", spell(head.tag));
-                    self.replies.push((line, reply));
+                    let reply = format!("A {text} {token} {}\n", format_tag(head.tag));
+                    self.replies.push((socket, reply));
                 }
                 None if now >= head.detached_at + RECONNECT_GRACE => {
                     lock.queue.remove(0);
                 }
-                // The lock waits for it.
+                // The waiter may still reconnect.
                 None => break,
             }
         }
         let mut ended = Vec::new();
         lock.queue.retain(|waiter| {
             let late = waiter.until.is_some_and(|until| until <= now);
-            let gone = waiter.line.is_none() && now >= waiter.detached_at + RECONNECT_GRACE;
-            if late && let Some(line) = waiter.line {
-                ended.push((line, format!("T {text} {}\n", spell(waiter.tag))));
+            let gone = waiter.socket.is_none() && now >= waiter.detached_at + RECONNECT_GRACE;
+            if late && let Some(socket) = waiter.socket {
+                ended.push((socket, format!("T {text} {}\n", format_tag(waiter.tag))));
             }
             !late && !gone
         });
@@ -278,7 +276,7 @@ impl Model {
     }
 }
 
-fn spell(tag: Tag) -> String {
+fn format_tag(tag: Tag) -> String {
     match tag.attempt {
         0 => format!("#{}", tag.number),
         attempt => format!("#{}.{attempt}", tag.number),

@@ -1,0 +1,137 @@
+//! Builds the errors that calls fail with.
+
+use super::connection::{Connection, Failure};
+use super::pool::Pool;
+use super::time::{Micros, seconds};
+use crate::error::{Error, ErrorKind};
+use crate::net::ConnectionError;
+use crate::protocol::Key;
+
+/// Keys and reply lines are truncated to this length in messages.
+const MAX_QUOTED_BYTES: usize = 60;
+
+pub(super) fn quote(bytes: &[u8]) -> String {
+    let mut text = String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_QUOTED_BYTES)]);
+    if bytes.len() > MAX_QUOTED_BYTES {
+        text += "…";
+    }
+    format!("{text:?}")
+}
+
+pub(super) fn quote_key(key: &Key) -> String {
+    quote(&key.decode())
+}
+
+pub(super) fn wait_timeout(key: &Key, waited: Micros, was_sent: bool) -> Error {
+    let (key, waited) = (quote_key(key), seconds(waited));
+    let mut message = format!("timed out after {waited}s waiting for lock {key}");
+    if !was_sent {
+        message += ": not yet connected to the active node";
+    }
+    Error::new(ErrorKind::WaitTimeout, message)
+}
+
+pub(super) fn refused(key: Option<&Key>, code: &str, text: &str) -> Error {
+    let subject = key.map_or_else(String::new, |key| format!(" for {}", quote_key(key)));
+    Error::from_wire(
+        code,
+        format!("server refused the request{subject}: {code}: {text}"),
+    )
+}
+
+/// Returns the first seed's rejection if every seed has rejected the client.
+pub(super) fn rejected_by_all(pool: &Pool) -> Option<Error> {
+    let mut rejections = pool.seeds().iter().map(|seed| match seed.failure()? {
+        failure @ Failure::Rejected { code, .. } => Some((&seed.address, code, failure)),
+        _ => None,
+    });
+    let (address, code, failure) = rejections.next()??;
+    rejections
+        .all(|rejection| rejection.is_some())
+        .then(|| Error::from_wire(code, format!("{address}: {failure}")))
+}
+
+/// Lists each address with its failure according to `failure_of`, or else with its state.
+pub(super) fn connection_failed<'a>(
+    pool: &'a Pool,
+    failure_of: impl Fn(&'a Connection) -> Option<&'a Failure>,
+) -> Error {
+    let details = describe(pool, |connection| match failure_of(connection) {
+        Some(failure) => Some(failure.to_string()),
+        None if connection.is_connecting() => Some("still connecting".to_owned()),
+        None if connection.is_up() => Some("connected, but no reply".to_owned()),
+        None => None,
+    });
+    let mut message = format!("cannot reach an active server: {details}");
+    let cause = |connection| transport_error(failure_of(connection));
+    // A TLS error shows that a server is listening.
+    if !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
+        message += " (check that the server is running and the address is correct)";
+    }
+    with_last_cause(
+        Error::new(ErrorKind::ConnectionFailed, message),
+        pool,
+        cause,
+    )
+}
+
+pub(super) fn release_unconfirmed(key: &Key, pool: &Pool, since: Micros, timeout: Micros) -> Error {
+    let (key, timeout) = (quote_key(key), seconds(timeout));
+    let mut details = describe(pool, |c| c.last_error(since).map(Failure::to_string));
+    if !details.is_empty() {
+        details = format!(" ({details})");
+    }
+    let message = format!(
+        "release of lock {key} was not confirmed within {timeout}s{details}; \
+         it may stay held until its lease expires"
+    );
+    let error = Error::new(ErrorKind::ReleaseUnconfirmed, message);
+    with_last_cause(error, pool, |c| transport_error(c.failure()))
+}
+
+/// Formats `address: detail` once for each address that has a detail.
+fn describe<'a>(pool: &'a Pool, detail: impl Fn(&'a Connection) -> Option<String>) -> String {
+    let mut addresses = Vec::new();
+    let mut parts = Vec::new();
+    for connection in pool.iter() {
+        if !addresses.contains(&&connection.address)
+            && let Some(detail) = detail(connection)
+        {
+            addresses.push(&connection.address);
+            parts.push(format!("{}: {detail}", connection.address));
+        }
+    }
+    parts.join("; ")
+}
+
+fn transport_error(failure: Option<&Failure>) -> Option<&ConnectionError> {
+    match failure? {
+        Failure::Transport(error) => Some(error),
+        _ => None,
+    }
+}
+
+/// Attaches the most recent transport error as the source of `error`.
+fn with_last_cause<'a>(
+    error: Error,
+    pool: &'a Pool,
+    cause: impl Fn(&'a Connection) -> Option<&'a ConnectionError>,
+) -> Error {
+    let causes = pool.iter().filter_map(|c| Some((c.failed_at(), cause(c)?)));
+    match causes.max_by_key(|(at, _)| *at) {
+        Some((_, source)) => error.with_source(source.clone()),
+        None => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::quote;
+
+    #[test]
+    fn long_keys_are_truncated() {
+        assert_eq!(quote(b"order:42"), "\"order:42\"");
+        assert_eq!(quote(&[b'x'; 60]), format!("\"{}\"", "x".repeat(60)));
+        assert_eq!(quote(&[b'x'; 512]), format!("\"{}…\"", "x".repeat(60)));
+    }
+}

@@ -1,0 +1,323 @@
+//! The state that all operations share: where the request is and which replies are outstanding.
+
+use super::connection::{Failure, Transmission};
+use super::pool::{Pool, Reachability, Transition};
+use super::router::Router;
+use super::time::{MILLISECOND, Micros};
+use super::types::{CallId, OperationId, Slot};
+use crate::error::Error;
+use crate::protocol::{Key, Opcode, Request, Tag, Wait};
+
+/// The number of consecutive redirects that a request follows.
+const MAX_REDIRECTS: u32 = 8;
+/// The number of consecutive redirects that are followed without a delay.
+const IMMEDIATE_REDIRECTS: u32 = 2;
+const BACKOFF_STEP: Micros = 20 * MILLISECOND;
+const MAX_BACKOFF: Micros = 200 * MILLISECOND;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RouteState {
+    /// Waiting for any connection.
+    AwaitingAny,
+    /// Waiting for this connection to the active node.
+    AwaitingActive(Slot),
+    /// Waiting for a reply or for the next retransmission.
+    Sent,
+    /// Waiting to be resent.
+    Backoff {
+        until: Micros,
+    },
+    Finished,
+}
+
+/// An event that may cause a request to be sent. Handled by the operation's delivery policy.
+pub(super) enum Trigger {
+    /// The request is new or can follow a redirect.
+    Ready,
+    /// The operation's deadline has passed.
+    Timeout,
+    /// A connection was established in state [`RouteState::AwaitingAny`].
+    Connected(Slot),
+    /// A connection attempt failed in state [`RouteState::AwaitingAny`].
+    ConnectFailed(Slot),
+    /// The connection broke before the reply. `accepted` means that the active node is known to
+    /// have queued the request.
+    Disconnected {
+        slot: Slot,
+        accepted: bool,
+    },
+    /// The server replied that no node is active.
+    Unavailable {
+        slot: Slot,
+        accepted: bool,
+        failure: Failure,
+    },
+    /// Another node became active before the reply.
+    Superseded,
+    /// The target of a redirect cannot be reached.
+    ActiveUnreachable,
+    TooManyRedirects {
+        slot: Slot,
+        failure: Failure,
+    },
+}
+
+/// A delivery policy's response to a [`Trigger`].
+#[must_use]
+pub(super) enum Action {
+    Send(Slot),
+    Wait,
+    Fail(Error),
+}
+
+pub(super) struct Exchange {
+    pub(super) id: OperationId,
+    /// The call to complete. `None` for background operations and after completion.
+    pub(super) call: Option<CallId>,
+    pub(super) state: RouteState,
+    /// The number of consecutive redirects.
+    pub(super) redirects: u32,
+    key: Option<Key>,
+    opcode: Opcode,
+    urgent: bool,
+    /// A tag that stays registered between transmissions.
+    reserved_tag: Option<Tag>,
+    /// The latest transmission, until it is answered or abandoned.
+    current: Option<Transmission>,
+    /// Earlier transmissions that may still be answered, oldest first.
+    superseded: Vec<Transmission>,
+    /// Whether a connection broke with an unanswered transmission.
+    lost_transmission: bool,
+}
+
+impl Exchange {
+    pub(super) fn new(
+        id: OperationId,
+        call: Option<CallId>,
+        opcode: Opcode,
+        key: Option<Key>,
+    ) -> Exchange {
+        Exchange {
+            id,
+            call,
+            state: RouteState::AwaitingAny,
+            redirects: 0,
+            key,
+            opcode,
+            urgent: true,
+            reserved_tag: None,
+            current: None,
+            superseded: Vec::new(),
+            lost_transmission: false,
+        }
+    }
+
+    pub(super) fn key(&self) -> Option<&Key> {
+        self.key.as_ref()
+    }
+
+    pub(super) fn opcode(&self) -> Opcode {
+        self.opcode
+    }
+
+    pub(super) fn current(&self) -> Option<Transmission> {
+        self.current
+    }
+
+    pub(super) fn unanswered(&self) -> impl Iterator<Item = &Transmission> {
+        self.current.iter().chain(&self.superseded)
+    }
+
+    /// Returns whether a server may have received a transmission that has not been answered.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.lost_transmission || self.unanswered().next().is_some()
+    }
+
+    /// Returns the current transmission if no other is in doubt.
+    pub(super) fn sole_transmission(&self) -> Option<Transmission> {
+        self.current
+            .filter(|_| self.superseded.is_empty() && !self.lost_transmission)
+    }
+
+    /// Returns whether later requests for the key must not overtake this one.
+    pub(super) fn pins_key(&self) -> bool {
+        matches!(self.opcode, Opcode::Release | Opcode::Cancel)
+    }
+
+    pub(super) fn backoff_deadline(&self) -> Option<Micros> {
+        match self.state {
+            RouteState::Backoff { until } => Some(until),
+            _ => None,
+        }
+    }
+
+    /// Delays the request by a time that grows linearly with `step`.
+    pub(super) fn back_off(&mut self, step: u32, now: Micros) {
+        let until = now + (BACKOFF_STEP * u64::from(step)).min(MAX_BACKOFF);
+        self.state = RouteState::Backoff { until };
+    }
+
+    /// Keeps the number of `tag` registered, for operations whose transmissions all share it.
+    pub(super) fn reserve_tag(&mut self, tag: Tag, router: &mut Router) {
+        self.reserved_tag = Some(tag);
+        router.register_tag(tag, self.id);
+    }
+
+    /// Writes `request` to a connection and makes it the current transmission.
+    pub(super) fn send(
+        &mut self,
+        request: &Request<'_>,
+        tag: Tag,
+        slot: Slot,
+        router: &mut Router,
+        now: Micros,
+    ) {
+        self.urgent = !matches!(request, Request::Acquire { wait, .. } if *wait != Wait::No);
+        let connection = &mut router.pool[slot];
+        connection.stream.liveness.add_request(self.urgent, now);
+        let transmission = connection.send(request, tag, now);
+        self.superseded.extend(self.current.replace(transmission));
+        self.state = RouteState::Sent;
+        router.register_tag(tag, self.id);
+        if let Some(key) = self.key().filter(|_| self.pins_key()) {
+            router.pin_key(key, self.id, slot);
+        }
+    }
+
+    /// Returns whether `tag` and `slot` match the current transmission.
+    pub(super) fn is_current(&self, tag: Tag, slot: Slot) -> bool {
+        self.current
+            .is_some_and(|sent| sent.tag == tag && sent.connection.slot == slot)
+    }
+
+    /// Removes the transmission that a reply answers. Identical ones are answered oldest first.
+    pub(super) fn take_answered(
+        &mut self,
+        tag: Tag,
+        slot: Slot,
+        router: &mut Router,
+    ) -> Option<Transmission> {
+        let matches = |sent: &Transmission| sent.tag == tag && sent.connection.slot == slot;
+        let sent = match self.superseded.iter().position(matches) {
+            Some(index) => self.superseded.remove(index),
+            None => self.current.take_if(|sent| matches(sent))?,
+        };
+        self.unregister(&sent, router);
+        Some(sent)
+    }
+
+    /// Forgets all transmissions and removes the operation from the router.
+    pub(super) fn reset(&mut self, router: &mut Router) {
+        for sent in self.unanswered() {
+            self.unregister(sent, router);
+        }
+        self.current = None;
+        self.superseded.clear();
+        self.lost_transmission = false;
+        if let Some(tag) = self.reserved_tag.take() {
+            router.unregister_tag(tag);
+        }
+        if let Some(key) = self.key().filter(|_| self.pins_key()) {
+            router.unpin_key(key, self.id);
+        }
+    }
+
+    fn unregister(&self, sent: &Transmission, router: &mut Router) {
+        if let Some(connection) = router.pool.get_mut(sent.connection) {
+            connection.stream.liveness.remove_request(self.urgent);
+        }
+        if self.reserved_tag.is_none() {
+            router.unregister_tag(sent.tag);
+        }
+    }
+
+    /// Applies a connection's change of state.
+    pub(super) fn handle_transition(
+        &mut self,
+        transition: Transition,
+        router: &mut Router,
+    ) -> Option<Trigger> {
+        match transition {
+            Transition::Established(slot) => match self.state {
+                RouteState::AwaitingAny => Some(Trigger::Connected(slot)),
+                RouteState::AwaitingActive(target) if target == slot => Some(Trigger::Ready),
+                _ => None,
+            },
+            Transition::ConnectFailed(slot) => match self.state {
+                RouteState::AwaitingAny => Some(Trigger::ConnectFailed(slot)),
+                RouteState::AwaitingActive(target) if target == slot => {
+                    // Redirects to an unreachable node do not count towards the limit.
+                    self.redirects = self.redirects.saturating_sub(1);
+                    Some(Trigger::ActiveUnreachable)
+                }
+                _ => None,
+            },
+            Transition::Lost {
+                connection,
+                served_sequence,
+            } => {
+                let is_lost = |sent: &mut Transmission| sent.connection == connection;
+                let superseded: Vec<_> = self.superseded.extract_if(.., is_lost).collect();
+                let current = self.current.take_if(is_lost);
+                for sent in superseded.iter().chain(&current) {
+                    self.lost_transmission = true;
+                    self.unregister(sent, router);
+                }
+                current.map(|sent| Trigger::Disconnected {
+                    slot: connection.slot,
+                    accepted: served_sequence > sent.sequence,
+                })
+            }
+        }
+    }
+
+    /// Follows a redirect of the current transmission, received on `slot`.
+    pub(super) fn handle_redirect(
+        &mut self,
+        slot: Slot,
+        address: &str,
+        pool: &mut Pool,
+        now: Micros,
+    ) -> Option<Trigger> {
+        let reachability = pool.handle_redirect(slot, address, now);
+        if reachability != Reachability::Unreachable {
+            self.redirects += 1;
+        }
+        let count = self.redirects;
+        if count > MAX_REDIRECTS {
+            let failure = Failure::Other(format!(
+                "too many redirects ({count}), the last to {address}"
+            ));
+            return Some(Trigger::TooManyRedirects { slot, failure });
+        }
+        match reachability {
+            Reachability::Connected if count <= IMMEDIATE_REDIRECTS => Some(Trigger::Ready),
+            Reachability::Connected | Reachability::Forbidden => {
+                self.back_off(count.saturating_sub(IMMEDIATE_REDIRECTS).max(1), now);
+                None
+            }
+            Reachability::Connecting(target) => {
+                self.state = RouteState::AwaitingActive(target);
+                None
+            }
+            Reachability::Unreachable => Some(Trigger::ActiveUnreachable),
+        }
+    }
+
+    /// Resends the request after a failover, unless it is answered or at the new active node.
+    pub(super) fn handle_failover(&mut self, pool: &Pool) -> Option<Trigger> {
+        if self.state == RouteState::Sent
+            && self
+                .current
+                .is_none_or(|sent| pool.is_active(sent.connection.slot))
+        {
+            return None;
+        }
+        self.redirects = 0;
+        let Some(sent) = self.current.take() else {
+            return Some(Trigger::Ready);
+        };
+        self.superseded.push(sent);
+        Some(Trigger::Superseded)
+    }
+}

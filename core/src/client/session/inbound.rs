@@ -1,0 +1,262 @@
+//! Decodes replies and delivers each to the pool or to the operation that it answers.
+
+use super::connection::{Failure, Transmission};
+use super::errors;
+use super::exchange::{Exchange, Trigger};
+use super::identity::Identity;
+use super::operation::{Context, Input};
+use super::ops::release::Release;
+use super::pool::Pool;
+use super::recovery;
+use super::time::Micros;
+use super::types::{ConnectionId, Slot};
+use crate::protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
+
+/// Handles received bytes. After an error the caller must close the connection.
+pub(super) fn receive(
+    id: ConnectionId,
+    bytes: &[u8],
+    identity: &mut Identity,
+    cx: &mut Context,
+) -> Result<(), Failure> {
+    let Some(connection) = cx.router.pool.get_mut(id) else {
+        return Ok(());
+    };
+    connection.stream.liveness.on_receive(cx.now);
+    connection.stream.receive_buffer.extend_from_slice(bytes);
+
+    let too_long = |_| Failure::Protocol(format!("reply exceeds {} bytes", limits::LINE_BYTES));
+    while let Some(connection) = cx.router.pool.get_mut(id)
+        && let Some(line) = take_line(&mut connection.stream.receive_buffer).map_err(too_long)?
+    {
+        let reply = Reply::parse(&line).ok_or_else(|| unexpected(&line))?;
+        let inbound = Inbound {
+            slot: id.slot,
+            line: &line,
+            reply,
+        };
+        if connection.is_up() {
+            inbound.handle(identity, cx)?;
+        } else {
+            inbound.handle_during_handshake(cx)?;
+        }
+    }
+    Ok(())
+}
+
+/// A reply and the connection that it arrived on.
+struct Inbound<'a> {
+    slot: Slot,
+    line: &'a [u8],
+    reply: Reply<'a>,
+}
+
+impl Inbound<'_> {
+    fn handle_during_handshake(&self, cx: &mut Context) -> Result<(), Failure> {
+        match &self.reply {
+            Reply::Hello(hello) => {
+                let transition = cx.router.pool.handle_hello(self.slot, hello, cx.now);
+                recovery::handle_transition(transition, cx);
+            }
+            Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
+            Reply::Error { code, text, .. } => {
+                return Err(rejected(code, tls_hint(text, cfg!(feature = "tls"))));
+            }
+            _ => return Err(unexpected(self.line)),
+        }
+        Ok(())
+    }
+
+    fn handle(&self, identity: &mut Identity, cx: &mut Context) -> Result<(), Failure> {
+        let (opcode, key, tag) = match self.reply {
+            Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag } => {
+                (Opcode::Acquire, key, tag)
+            }
+            Reply::Released { key, tag, .. } => (Opcode::Release, key, tag),
+            Reply::Renewed { key, tag, .. } => (Opcode::Renew, key, tag),
+            Reply::Cancelled { key, tag, .. } => (Opcode::Cancel, key, Some(tag)),
+            Reply::Free { key, tag, .. } => (Opcode::Inspect, key, tag),
+            Reply::Held { ref holder, tag } => (Opcode::Inspect, holder.key, tag),
+            Reply::Waiters { key, tag, .. } => (Opcode::Waiters, key, tag),
+            _ => return self.handle_other(cx),
+        };
+        self.check_key(key, tag, cx)?;
+        let delivered = self.deliver(opcode, tag, cx);
+        if let Reply::Granted { token, .. } = self.reply {
+            identity.observe_token(token);
+            // Release an orphaned grant, unless it is a duplicate of one that is in use.
+            if !delivered && !cx.locks.contains_token(token) {
+                Release::by_token(key.to_key(), token, None, cx);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles everything except the results of requests for a single key.
+    fn handle_other(&self, cx: &mut Context) -> Result<(), Failure> {
+        match self.reply {
+            Reply::Pong { tag } => cx.router.pool.handle_pong(self.slot, tag),
+            Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
+            Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),
+            Reply::LockRow { tag, .. } => self.deliver_row(Opcode::List, tag, cx),
+            Reply::Listed { tag, .. } => {
+                self.deliver(Opcode::List, tag, cx);
+            }
+            Reply::Status(_)
+            | Reply::Error {
+                opcode: Some(Opcode::Status),
+                ..
+            } => {
+                let tag = cx.router.pool[self.slot].stream.status_tags.pop_front();
+                self.deliver(Opcode::Status, tag, cx);
+            }
+            // All other requests are tagged, so this error concerns the connection. Unless it is an
+            // authentication error, a new connection may succeed.
+            Reply::Error {
+                tag: None,
+                code,
+                text,
+                ..
+            } => {
+                let failure = rejected(code, text);
+                return Err(match ErrorCode::parse(code) {
+                    Some(ErrorCode::Auth) => failure,
+                    _ => Failure::Other(failure.to_string()),
+                });
+            }
+            Reply::Redirect { opcode, tag, .. }
+            | Reply::Error {
+                opcode: Some(opcode),
+                tag,
+                ..
+            } => {
+                self.deliver(opcode, tag, cx);
+            }
+            Reply::Error { opcode: None, .. } => {}
+            _ => return Err(unexpected(self.line)),
+        }
+        Ok(())
+    }
+
+    /// Rejects a reply that has no tag, or the tag of a request for another key.
+    fn check_key(&self, key: KeyRef<'_>, tag: Option<Tag>, cx: &Context) -> Result<(), Failure> {
+        let tag = tag.ok_or_else(|| unexpected(self.line))?;
+        match find_exchange(tag, cx) {
+            Some(exchange) if exchange.key().map(Key::as_ref) != Some(key) => {
+                Err(unexpected(self.line))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn deliver_row(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut Context) {
+        if let Some(tag) = tag
+            && let Some(exchange) = find_exchange(tag, cx)
+            && exchange.opcode() == opcode
+            && exchange.is_current(tag, self.slot)
+        {
+            cx.dispatch(exchange.id, Input::Row(&self.reply));
+        }
+    }
+
+    /// Delivers a final reply. Returns false if no operation was expecting it.
+    fn deliver(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut Context) -> bool {
+        let now = cx.now;
+        let mut delivered = false;
+        if let Some(tag) = tag
+            && let Some(exchange) = find_exchange(tag, cx)
+            && exchange.opcode() == opcode
+        {
+            cx.dispatch_with(exchange.id, |exchange, router| {
+                let current = exchange.is_current(tag, self.slot);
+                let request = exchange.take_answered(tag, self.slot, router)?;
+                delivered = true;
+                self.interpret(request, current, exchange, &mut router.pool, now)
+            });
+        }
+        delivered
+    }
+
+    /// Records the reply to `request` and converts it to an input for the operation.
+    fn interpret(
+        &self,
+        request: Transmission,
+        current: bool,
+        exchange: &mut Exchange,
+        pool: &mut Pool,
+        now: Micros,
+    ) -> Option<Input<'_>> {
+        let (slot, reply) = (self.slot, &self.reply);
+        let accepted = pool[slot].stream.served_sequence > request.sequence;
+        let served = !matches!(reply, Reply::Redirect { .. } | Reply::Error { .. });
+        pool.record_reply(request, served);
+        // A request that was queued in between has not been redirected consecutively.
+        if accepted && matches!(reply, Reply::Redirect { .. }) {
+            exchange.redirects = 0;
+        }
+        match *reply {
+            Reply::Redirect { .. } | Reply::Error { .. } if !current => None,
+            Reply::Redirect { address, .. } => exchange
+                .handle_redirect(slot, address, pool, now)
+                .map(Input::Trigger),
+            // A status request does not need an active node, so its errors are all final.
+            Reply::Error { code, text, .. }
+                if code == ErrorCode::Unavailable.as_str()
+                    && exchange.opcode() != Opcode::Status =>
+            {
+                let failure = Failure::Unavailable(text.to_owned());
+                Some(Input::Trigger(Trigger::Unavailable {
+                    slot,
+                    accepted,
+                    failure,
+                }))
+            }
+            Reply::Error { code, text, .. } => {
+                Some(Input::Refused(errors::refused(exchange.key(), code, text)))
+            }
+            _ => Some(Input::Reply {
+                reply,
+                request,
+                current,
+            }),
+        }
+    }
+}
+
+fn find_exchange(tag: Tag, cx: &Context) -> Option<&Exchange> {
+    cx.scheduler.exchange(cx.router.tag_owner(tag)?)
+}
+
+fn unexpected(line: &[u8]) -> Failure {
+    Failure::Protocol(format!("unexpected reply {}", errors::quote(line)))
+}
+
+fn rejected(code: &str, text: &str) -> Failure {
+    Failure::Rejected {
+        code: code.to_owned(),
+        text: text.to_owned(),
+    }
+}
+
+/// Replaces a server's advice to set TLS options if this build does not have them.
+fn tls_hint(text: &str, has_tls: bool) -> &str {
+    if !has_tls && text.contains("TLS") {
+        "this port requires TLS, but fairlock was built without the `tls` feature"
+    } else {
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::tls_hint;
+
+    #[test]
+    fn tls_hint_names_missing_feature() {
+        let text = "this port requires TLS; set ca_file";
+        assert_eq!(tls_hint(text, true), text);
+        assert!(tls_hint(text, false).contains("the `tls` feature"));
+        assert!(!tls_hint(text, false).contains("ca_file"));
+        assert_eq!(tls_hint("wrong secret", false), "wrong secret");
+    }
+}

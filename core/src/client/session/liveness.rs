@@ -1,0 +1,80 @@
+//! Failure detection for one socket: when to ping and when to give up.
+
+use super::time::{Micros, SECOND};
+
+/// The idle time, in either direction, before a ping. Also the time allowed for a response.
+const PING_INTERVAL: Micros = 5 * SECOND;
+/// Replaces [`PING_INTERVAL`] while an urgent request is in flight.
+const URGENT_PING_INTERVAL: Micros = SECOND;
+
+/// Tracks the traffic on a socket.
+///
+/// A request is *urgent* if a healthy server replies immediately. That is every request except an
+/// acquire that may wait.
+#[derive(Default)]
+pub(super) struct Liveness {
+    last_sent: Micros,
+    last_received: Micros,
+    /// When the last ping was sent, if nothing has been received since.
+    pinged_at: Option<Micros>,
+    in_flight: usize,
+    urgent: usize,
+    urgent_since: Micros,
+}
+
+impl Liveness {
+    pub(super) fn on_send(&mut self, now: Micros) {
+        self.last_sent = now;
+    }
+
+    pub(super) fn on_ping(&mut self, now: Micros) {
+        self.pinged_at = Some(now);
+    }
+
+    /// Any byte counts as a response to a ping, since the pong may be behind a long reply.
+    pub(super) fn on_receive(&mut self, now: Micros) {
+        self.last_received = now;
+        self.pinged_at = None;
+    }
+
+    pub(super) fn add_request(&mut self, urgent: bool, now: Micros) {
+        if urgent && self.urgent == 0 {
+            self.urgent_since = now;
+        }
+        self.in_flight += 1;
+        self.urgent += usize::from(urgent);
+    }
+
+    pub(super) fn remove_request(&mut self, urgent: bool) {
+        self.in_flight -= 1;
+        self.urgent -= usize::from(urgent);
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight == 0
+    }
+
+    pub(super) fn is_ping_pending(&self) -> bool {
+        self.pinged_at.is_some()
+    }
+
+    pub(super) fn silent_for(&self, now: Micros) -> Micros {
+        now.saturating_sub(self.last_received)
+    }
+
+    /// Returns when the pending ping times out or, if there is none, when to send one.
+    pub(super) fn deadline(&self) -> Micros {
+        let (start, urgent_start) = match self.pinged_at {
+            Some(at) => (at, at.max(self.urgent_since + URGENT_PING_INTERVAL)),
+            None => (
+                self.last_sent.min(self.last_received),
+                self.last_received.max(self.urgent_since),
+            ),
+        };
+        if self.urgent == 0 {
+            start + PING_INTERVAL
+        } else {
+            (start + PING_INTERVAL).min(urgent_start + URGENT_PING_INTERVAL)
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The locks that the session has acquired, with their renewal and expiry timers.
+
+use super::lease::Lease;
+use super::time::{Micros, Timers, micros};
+use super::types::{AcquireOptions, LockId, LockStatus, OperationId};
+use crate::error::LostReason;
+use crate::protocol::{Key, Tag, Token};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LockState {
+    Held,
+    Releasing,
+    /// `was_held` is false if the release found that the lock had already been lost.
+    Released {
+        was_held: bool,
+    },
+    /// The release timed out. It is retried when the handle is dropped or the client closes.
+    ReleaseUnconfirmed,
+    /// The server refused the release. Only an explicit call retries it.
+    ReleaseRefused,
+    /// With `needs_release`, the server may still hold the lock for this client.
+    Lost {
+        reason: LostReason,
+        needs_release: bool,
+    },
+}
+
+pub(super) struct Lock {
+    pub(super) key: Key,
+    pub(super) token: Token,
+    pub(super) lease: Lease,
+    pub(super) state: LockState,
+    pub(super) acquired_at: Micros,
+    /// The tag that cancels all attempts of the acquire.
+    pub(super) cancel_tag: Tag,
+    /// Renewals in flight.
+    pub(super) renewals: BTreeSet<OperationId>,
+    /// Whether the application still has a handle to the lock.
+    pub(super) has_handle: bool,
+    /// When automatic renewal stops. `None` if it is disabled.
+    renew_until: Option<Micros>,
+    /// Whether a release that failed may nevertheless have reached a server.
+    maybe_released: bool,
+}
+
+impl Lock {
+    pub(super) fn new(
+        key: Key,
+        token: Token,
+        lease: Lease,
+        cancel_tag: Tag,
+        options: &AcquireOptions,
+        now: Micros,
+    ) -> Lock {
+        let hold_until = options
+            .max_hold
+            .map_or(Micros::MAX, |limit| now + micros(limit));
+        Lock {
+            key,
+            token,
+            lease,
+            state: LockState::Held,
+            acquired_at: now,
+            cancel_tag,
+            renewals: BTreeSet::new(),
+            has_handle: true,
+            renew_until: options.keep_alive.then_some(hold_until),
+            maybe_released: false,
+        }
+    }
+
+    pub(super) fn is_held(&self, now: Micros) -> bool {
+        self.state == LockState::Held && now < self.lease.lost_at()
+    }
+
+    pub(super) fn status(&self, now: Micros) -> LockStatus {
+        let held = self.is_held(now);
+        let remaining = if held {
+            self.lease.expires_at() - now
+        } else {
+            0
+        };
+        LockStatus {
+            lease: self.lease.length.duration(),
+            remaining: Duration::from_micros(remaining),
+            held,
+            lost: match self.state {
+                LockState::Lost { reason, .. } => Some(reason),
+                _ => None,
+            },
+        }
+    }
+
+    /// Records the reply to a release and returns whether the lock was held until its release.
+    pub(super) fn on_released(&mut self, confirmed: bool) -> bool {
+        let was_held = match self.state {
+            LockState::Released { was_held } => was_held,
+            _ => confirmed || self.maybe_released,
+        };
+        self.state = LockState::Released { was_held };
+        was_held
+    }
+
+    pub(super) fn on_release_failed(&mut self, state: LockState, maybe_released: bool) {
+        self.state = state;
+        self.maybe_released |= maybe_released;
+    }
+
+    fn deadline(&self) -> Option<Micros> {
+        if self.state != LockState::Held {
+            return None;
+        }
+        let renew_at = self.lease.renew_at();
+        if self.renewals.is_empty() && self.renew_until.is_some_and(|until| renew_at < until) {
+            Some(renew_at)
+        } else {
+            Some(self.lease.lost_at())
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Locks {
+    locks: BTreeMap<LockId, Lock>,
+    tokens: BTreeSet<(Token, LockId)>,
+    timers: Timers<LockId>,
+    last_id: u64,
+}
+
+impl Locks {
+    pub(super) fn len(&self) -> usize {
+        self.locks.len()
+    }
+
+    pub(super) fn ids(&self) -> Vec<LockId> {
+        self.locks.keys().copied().collect()
+    }
+
+    pub(super) fn get(&self, id: LockId) -> Option<&Lock> {
+        self.locks.get(&id)
+    }
+
+    pub(super) fn state(&self, id: LockId) -> Option<LockState> {
+        self.get(id).map(|lock| lock.state)
+    }
+
+    pub(super) fn is_lost_or_released(&self, id: LockId) -> bool {
+        matches!(
+            self.state(id),
+            None | Some(LockState::Lost { .. } | LockState::Released { .. })
+        )
+    }
+
+    pub(super) fn contains_token(&self, token: Token) -> bool {
+        let range = (token, LockId(0))..=(token, LockId(u64::MAX));
+        self.tokens.range(range).next().is_some()
+    }
+
+    pub(super) fn insert(&mut self, lock: Lock) -> LockId {
+        self.last_id += 1;
+        let id = LockId(self.last_id);
+        self.tokens.insert((lock.token, id));
+        self.timers.set(id, lock.deadline());
+        self.locks.insert(id, lock);
+        id
+    }
+
+    /// Modifies a lock and resets its timer. A lock without a handle is removed unless it is being
+    /// released.
+    pub(super) fn update<T>(
+        &mut self,
+        id: LockId,
+        modify: impl FnOnce(&mut Lock) -> T,
+    ) -> Option<T> {
+        let lock = self.locks.get_mut(&id)?;
+        let result = modify(lock);
+        if lock.has_handle || lock.state == LockState::Releasing {
+            self.timers.set(id, lock.deadline());
+        } else {
+            self.remove(id);
+        }
+        Some(result)
+    }
+
+    pub(super) fn remove(&mut self, id: LockId) {
+        if let Some(lock) = self.locks.remove(&id) {
+            self.tokens.remove(&(lock.token, id));
+            self.timers.set(id, None);
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Micros> {
+        self.timers.next_deadline()
+    }
+
+    /// Returns a lock that must be renewed or reported lost.
+    pub(super) fn pop_due(&mut self, now: Micros) -> Option<LockId> {
+        self.timers.pop_expired(now)
+    }
+}

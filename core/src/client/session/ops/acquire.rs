@@ -1,0 +1,308 @@
+//! Acquires a lock.
+//!
+//! All attempts share one tag number, so the server treats them as one request and keeps its place
+//! in the queue. An acquire that ends without a lock leaves nothing behind: unanswered attempts
+//! are cancelled and unwanted grants are released.
+
+use super::cancel::Cancel;
+use super::release::Release;
+use super::renew::Renew;
+use crate::client::session::connection::Transmission;
+use crate::client::session::errors;
+use crate::client::session::exchange::{Action, Exchange, RouteState, Trigger};
+use crate::client::session::lease::Lease;
+use crate::client::session::locks::Lock;
+use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::retry::{Retry, RetryConfig};
+use crate::client::session::time::{MILLISECOND, Micros, SECOND, earliest, micros};
+use crate::client::session::types::{AcquireOptions, CallId, OperationId, Outcome, Slot};
+use crate::error::Error;
+use crate::protocol::{Key, Millis, Opcode, Reply, Request, Tag, Token, Wait};
+
+/// How long after the end of the wait the client still expects the server's own reply.
+const REPLY_GRACE: Micros = SECOND;
+
+/// A grant whose lease may be partly used up. It is renewed before the caller gets it.
+#[derive(Clone, Copy)]
+struct UnconfirmedGrant {
+    token: Token,
+    renewal: OperationId,
+    deadline: Micros,
+}
+
+pub(in super::super) struct Acquire {
+    key: Key,
+    options: AcquireOptions,
+    started_at: Micros,
+    /// The tag of the current or next transmission.
+    tag: Tag,
+    last_sent_attempt: Option<u32>,
+    unconfirmed: Option<UnconfirmedGrant>,
+    /// Grants that this acquire has released. The server may repeat one to a later attempt.
+    released: Vec<Token>,
+    retry: Retry,
+}
+
+impl Acquire {
+    pub(in super::super) fn start(
+        key: Key,
+        options: AcquireOptions,
+        retry: RetryConfig,
+        call: CallId,
+        cx: &mut Context,
+    ) {
+        let tag = cx.router.pool.next_tag();
+        let mut exchange = cx.new_exchange(Some(call), Opcode::Acquire, Some(&key));
+        exchange.reserve_tag(tag, &mut cx.router);
+        let acquire = Acquire {
+            key,
+            options,
+            started_at: cx.now,
+            tag,
+            last_sent_attempt: None,
+            unconfirmed: None,
+            released: Vec::new(),
+            retry: Retry::new(retry),
+        };
+        cx.start(exchange, acquire);
+    }
+
+    fn wait_deadline(&self) -> Option<Micros> {
+        match self.options.wait {
+            Wait::For(wait) => Some(self.started_at + micros(wait)),
+            Wait::Forever | Wait::No => None,
+        }
+    }
+
+    /// Returns when to stop waiting for the grant or its confirmation.
+    fn expires_at(&self, exchange: &Exchange) -> Option<Micros> {
+        let grace = if exchange.state == RouteState::Sent {
+            REPLY_GRACE
+        } else {
+            0
+        };
+        earliest([
+            self.wait_deadline().map(|deadline| deadline + grace),
+            self.unconfirmed.map(|grant| grant.deadline),
+        ])
+    }
+
+    /// Returns the tag with an attempt number above all that were sent.
+    fn cancel_tag(&self) -> Tag {
+        let unused = self
+            .last_sent_attempt
+            .map_or(0, |attempt| attempt.saturating_add(1));
+        Tag {
+            attempt: self.tag.attempt.max(unused),
+            ..self.tag
+        }
+    }
+
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
+        // The abandoned attempt may still arrive. A higher number lets the server discard it.
+        if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
+            self.tag.attempt = self.tag.attempt.saturating_add(1);
+        }
+        let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
+        self.apply(action, exchange, cx);
+    }
+
+    fn apply(&mut self, action: Action, exchange: &mut Exchange, cx: &mut Context) {
+        match action {
+            Action::Send(slot) => self.send(slot, exchange, cx),
+            Action::Wait => {}
+            Action::Fail(error) => self.give_up(Err(error), exchange, cx),
+        }
+    }
+
+    /// Sends an attempt with the remaining wait.
+    fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
+        let wait = match self.wait_deadline() {
+            None => self.options.wait,
+            Some(deadline) if cx.now >= deadline => return self.time_out(exchange, cx),
+            Some(deadline) if deadline - cx.now < MILLISECOND => {
+                // Too short to encode, but the timeout must not be reported early.
+                exchange.state = RouteState::Backoff { until: deadline };
+                return;
+            }
+            Some(deadline) => Wait::For(Millis((deadline - cx.now).div_ceil(MILLISECOND))),
+        };
+        self.last_sent_attempt = Some(self.tag.attempt);
+        let request = Request::Acquire {
+            key: self.key.as_ref(),
+            lease: self.options.lease,
+            wait,
+            tag: Some(self.tag),
+        };
+        exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
+    }
+
+    fn handle_grant(
+        &mut self,
+        token: Token,
+        slot: Slot,
+        exchange: &mut Exchange,
+        cx: &mut Context,
+    ) {
+        if self.released.contains(&token) {
+            return self.restart(exchange, cx);
+        }
+        // Replies arrive in order, so the lease started after every answered request was sent.
+        // Pings keep this bound tight during a long wait.
+        let start = cx.router.pool[slot].stream.last_answered_sent_at;
+        let length = self.options.lease;
+        let lease = Lease { start, length };
+        if lease.is_fresh(cx.now) {
+            return self.succeed(token, lease, exchange, cx);
+        }
+        self.unconfirmed = Some(UnconfirmedGrant {
+            token,
+            renewal: Renew::confirm(self.key.clone(), token, length, exchange.id, cx),
+            deadline: cx.now + micros(length),
+        });
+    }
+
+    fn handle_timeout(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+        if self.expires_at(exchange).is_none_or(|at| cx.now < at) {
+            return self.deliver(Trigger::Timeout, exchange, cx);
+        }
+        let wait_over = self
+            .wait_deadline()
+            .is_some_and(|deadline| cx.now + MILLISECOND > deadline);
+        if wait_over {
+            return self.time_out(exchange, cx);
+        }
+        // The grant was not confirmed within one lease, which counts as a failed attempt.
+        self.replace_tag(exchange, cx);
+        let action = self.retry.fail_attempt(exchange, &mut cx.router, cx.now);
+        self.apply(action, exchange, cx);
+    }
+
+    /// Continues as a new request, because the grant is no longer valid.
+    fn restart(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+        self.replace_tag(exchange, cx);
+        self.deliver(Trigger::Ready, exchange, cx);
+    }
+
+    fn replace_tag(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+        self.withdraw(None, exchange, cx);
+        self.tag = cx.router.pool.next_tag();
+        exchange.reserve_tag(self.tag, &mut cx.router);
+    }
+
+    fn succeed(&self, token: Token, lease: Lease, exchange: &mut Exchange, cx: &mut Context) {
+        let key = self.key.clone();
+        let lock = Lock::new(
+            key.clone(),
+            token,
+            lease,
+            self.cancel_tag(),
+            &self.options,
+            cx.now,
+        );
+        let lock = cx.locks.insert(lock);
+        cx.finish(exchange, Ok(Outcome::Acquired { lock, key, token }));
+    }
+
+    /// Ends the wait without a reply from a server.
+    fn time_out(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+        let pool = &cx.router.pool;
+        let never_connected = self.last_sent_attempt.is_none() && !pool.is_any_up();
+        let error = if never_connected || self.retry.is_awaiting_server(exchange) {
+            self.retry.connection_failed(pool)
+        } else {
+            self.wait_timeout(cx.now)
+        };
+        self.give_up(Err(error), exchange, cx);
+    }
+
+    fn wait_timeout(&self, now: Micros) -> Error {
+        let waited = self
+            .wait_deadline()
+            .unwrap_or(now)
+            .saturating_sub(self.started_at);
+        errors::wait_timeout(&self.key, waited, self.last_sent_attempt.is_some())
+    }
+
+    fn give_up(
+        &mut self,
+        result: Result<Outcome, Error>,
+        exchange: &mut Exchange,
+        cx: &mut Context,
+    ) {
+        self.withdraw(None, exchange, cx);
+        cx.finish(exchange, result);
+    }
+
+    /// Releases the unconfirmed grant and cancels unanswered attempts. The cancel is sent on the
+    /// connection of `follow`, if given.
+    fn withdraw(
+        &mut self,
+        follow: Option<Transmission>,
+        exchange: &mut Exchange,
+        cx: &mut Context,
+    ) {
+        let in_doubt = exchange.is_in_doubt();
+        exchange.reset(&mut cx.router);
+        if let Some(grant) = self.unconfirmed.take() {
+            cx.terminate(grant.renewal, Error::cancelled());
+            self.release(grant.token, cx);
+        }
+        if in_doubt {
+            Cancel::start(self.key.clone(), self.cancel_tag(), follow, cx);
+        }
+    }
+
+    /// Releases an unwanted grant, unless it is a duplicate of the one being confirmed.
+    fn release(&mut self, token: Token, cx: &mut Context) {
+        if self.unconfirmed.is_none_or(|grant| grant.token != token) {
+            self.released.push(token);
+            Release::by_token(self.key.clone(), token, None, cx);
+        }
+    }
+}
+
+impl Operation for Acquire {
+    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+        match input {
+            Input::Trigger(Trigger::Timeout) => self.handle_timeout(exchange, cx),
+            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            Input::Reply {
+                reply,
+                request,
+                current,
+            } => match *reply {
+                Reply::Granted { token, .. } if current => {
+                    self.handle_grant(token, request.connection.slot, exchange, cx)
+                }
+                // This grant comes from a node that is no longer active.
+                Reply::Granted { token, .. } => self.release(token, cx),
+                Reply::TimedOut { .. } if current => {
+                    let result = match self.options.wait {
+                        Wait::No => Ok(Outcome::NotAcquired),
+                        Wait::For(_) | Wait::Forever => Err(self.wait_timeout(cx.now)),
+                    };
+                    self.give_up(result, exchange, cx);
+                }
+                _ => {}
+            },
+            Input::Confirmation(renewed) => match self.unconfirmed.take().zip(renewed) {
+                Some((grant, lease)) => self.succeed(grant.token, lease, exchange, cx),
+                None => self.restart(exchange, cx),
+            },
+            Input::Refused(error) => self.give_up(Err(error), exchange, cx),
+            Input::Abort(error) => {
+                self.withdraw(exchange.sole_transmission(), exchange, cx);
+                cx.finish(exchange, Err(error));
+            }
+            Input::Row(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+        earliest([
+            self.expires_at(exchange),
+            self.retry.deadline(exchange, now),
+        ])
+    }
+}

@@ -1,0 +1,112 @@
+//! Cancels an abandoned acquire on the server. Always runs in the background.
+
+use crate::client::session::connection::Transmission;
+use crate::client::session::exchange::{Action, Exchange, Trigger};
+use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::replay::Replay;
+use crate::client::session::retransmit::Retransmit;
+use crate::client::session::time::Micros;
+use crate::client::session::types::Outcome;
+use crate::protocol::{Key, Opcode, Request, Tag};
+
+pub(in super::super) struct Cancel {
+    key: Key,
+    /// The acquire's tag, with an attempt number above all that were sent.
+    tag: Tag,
+    /// The acquire's only transmission. The first cancel follows it on the same connection, where
+    /// it cannot overtake it, and reuses its attempt number.
+    follows: Option<Transmission>,
+    is_replay: bool,
+    retransmit: Retransmit,
+}
+
+impl Cancel {
+    pub(super) fn start(key: Key, tag: Tag, follows: Option<Transmission>, cx: &mut Context) {
+        Cancel {
+            follows,
+            ..Cancel::new(key, tag, cx.now)
+        }
+        .spawn(cx);
+    }
+
+    /// Cancels an acquire on a new active node, unless that is already in progress.
+    pub(in super::super) fn replay(key: Key, tag: Tag, cx: &mut Context) {
+        if cx.router.tag_owner(tag).is_none() {
+            Cancel {
+                is_replay: true,
+                ..Cancel::new(key, tag, cx.now)
+            }
+            .spawn(cx);
+        }
+    }
+
+    fn new(key: Key, tag: Tag, now: Micros) -> Cancel {
+        Cancel {
+            key,
+            tag,
+            follows: None,
+            is_replay: false,
+            retransmit: Retransmit::new(now),
+        }
+    }
+
+    fn spawn(self, cx: &mut Context) {
+        let mut exchange = cx.new_exchange(None, Opcode::Cancel, Some(&self.key));
+        exchange.reserve_tag(self.tag, &mut cx.router);
+        cx.start(exchange, self);
+    }
+
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
+        let (tag, action) = match self.follows.take() {
+            Some(acquire) => (
+                acquire.tag,
+                self.retransmit.send_on(acquire.connection.slot),
+            ),
+            None => (
+                self.tag,
+                self.retransmit
+                    .handle(trigger, exchange, &mut cx.router, cx.now),
+            ),
+        };
+        match action {
+            Action::Send(slot) => {
+                let request = Request::Cancel {
+                    key: self.key.as_ref(),
+                    tag,
+                };
+                exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+            }
+            Action::Wait => {}
+            Action::Fail(error) => cx.finish(exchange, Err(error)),
+        }
+    }
+}
+
+impl Operation for Cancel {
+    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+        match input {
+            Input::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                cx.finish(exchange, Ok(Outcome::Done));
+            }
+            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            Input::Reply { request, .. } => {
+                cx.finish(exchange, Ok(Outcome::Done));
+                let pool = &cx.router.pool;
+                if !self.is_replay && pool.can_fail_over() {
+                    let replay = Replay::Cancel {
+                        key: self.key.clone(),
+                        tag: request.tag,
+                    };
+                    cx.replay
+                        .record(replay, &pool[request.connection.slot], cx.now);
+                }
+            }
+            Input::Refused(error) => cx.finish(exchange, Err(error)),
+            Input::Abort(_) | Input::Row(_) | Input::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
+        self.retransmit.deadline(exchange)
+    }
+}

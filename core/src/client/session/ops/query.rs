@@ -1,0 +1,190 @@
+//! Read-only requests. They leave no state on the server, so each attempt is independent.
+
+use crate::client::session::exchange::{Action, Exchange};
+use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::retry::{Retry, RetryConfig};
+use crate::client::session::time::Micros;
+use crate::client::session::types::{CallId, Outcome, Slot};
+use crate::client::types::{HeldLock, KeyState, LockPage, Status, Waiter, Waiters};
+use crate::net::Address;
+use crate::protocol::{Holder, Key, Opcode, Prefix, Reply, Request};
+
+pub(in super::super) enum QueryKind {
+    /// Sends nothing, and completes as soon as a request could be sent.
+    Connect,
+    Inspect {
+        key: Key,
+    },
+    Waiters {
+        key: Key,
+        limit: u32,
+    },
+    Locks {
+        prefix: Option<Key>,
+        after: Option<Key>,
+        limit: u32,
+    },
+    Status,
+}
+
+pub(in super::super) struct Query {
+    kind: QueryKind,
+    retry: Retry,
+    // The rows received for the current attempt.
+    waiters: Vec<Waiter>,
+    locks: Vec<HeldLock>,
+}
+
+impl Query {
+    pub(in super::super) fn start(
+        kind: QueryKind,
+        retry: RetryConfig,
+        call: CallId,
+        cx: &mut Context,
+    ) {
+        let (opcode, key) = match &kind {
+            QueryKind::Connect => (Opcode::Hello, None),
+            QueryKind::Inspect { key } => (Opcode::Inspect, Some(key)),
+            QueryKind::Waiters { key, .. } => (Opcode::Waiters, Some(key)),
+            QueryKind::Locks { .. } => (Opcode::List, None),
+            QueryKind::Status => (Opcode::Status, None),
+        };
+        let exchange = cx.new_exchange(Some(call), opcode, key);
+        let query = Query {
+            kind,
+            retry: Retry::new(retry),
+            waiters: Vec::new(),
+            locks: Vec::new(),
+        };
+        cx.start(exchange, query);
+    }
+
+    fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
+        self.waiters.clear();
+        self.locks.clear();
+        let tag = cx.router.pool.next_tag();
+        let request = match &self.kind {
+            QueryKind::Connect => return cx.finish(exchange, Ok(Outcome::Done)),
+            QueryKind::Inspect { key } => Request::Inspect {
+                key: key.as_ref(),
+                tag: Some(tag),
+            },
+            QueryKind::Waiters { key, limit } => Request::Waiters {
+                key: key.as_ref(),
+                limit: *limit,
+                tag: Some(tag),
+            },
+            QueryKind::Locks {
+                prefix,
+                after,
+                limit,
+            } => Request::List {
+                prefix: prefix
+                    .as_ref()
+                    .map_or(Prefix::ALL, |key| Prefix::from_encoded(key.encoded())),
+                limit: *limit,
+                after: after.as_ref().map(Key::as_ref),
+                tag: Some(tag),
+            },
+            QueryKind::Status => Request::Status,
+        };
+        exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+    }
+
+    fn row_limit(&self) -> usize {
+        match self.kind {
+            QueryKind::Waiters { limit, .. } | QueryKind::Locks { limit, .. } => limit as usize,
+            _ => 0,
+        }
+    }
+
+    fn add_row(&mut self, row: &Reply<'_>) {
+        match row {
+            Reply::WaiterRow {
+                position,
+                waited,
+                name,
+                address,
+                ..
+            } if self.waiters.len() < self.row_limit() => {
+                self.waiters.push(Waiter {
+                    position: *position,
+                    waited: waited.duration(),
+                    name: name.decode(),
+                    address: (*address).to_owned(),
+                });
+            }
+            Reply::LockRow { holder, .. } if self.locks.len() < self.row_limit() => {
+                self.locks.push(held_lock(holder))
+            }
+            _ => {}
+        }
+    }
+
+    fn outcome(&mut self, reply: &Reply<'_>, peers: &[Address]) -> Option<Outcome> {
+        Some(match reply {
+            Reply::Free { waiters, .. } => Outcome::Key(KeyState::Free { waiters: *waiters }),
+            Reply::Held { holder, .. } => Outcome::Key(KeyState::Held(held_lock(holder))),
+            Reply::Waiters { count, .. } => Outcome::Waiters(Waiters {
+                count: *count,
+                first: std::mem::take(&mut self.waiters),
+            }),
+            Reply::Listed { .. } => {
+                let locks = std::mem::take(&mut self.locks);
+                let full = locks.len() == self.row_limit();
+                let next = locks.last().filter(|_| full).map(|last| last.key.clone());
+                Outcome::Locks(LockPage { locks, next })
+            }
+            Reply::Status(status) => Outcome::Status(Status {
+                role: status.role,
+                node: status.node.to_owned(),
+                active: status.active.map(str::to_owned),
+                term: status.term,
+                held: status.held,
+                waiting: status.waiting,
+                connections: status.connections,
+                standbys: status.standbys.iter().map(str::to_owned).collect(),
+                peers: peers.iter().map(Address::to_string).collect(),
+            }),
+            _ => return None,
+        })
+    }
+}
+
+impl Operation for Query {
+    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+        match input {
+            Input::Trigger(trigger) => {
+                match self.retry.handle(trigger, exchange, &mut cx.router, cx.now) {
+                    Action::Send(slot) => self.send(slot, exchange, cx),
+                    Action::Wait => {}
+                    Action::Fail(error) => cx.finish(exchange, Err(error)),
+                }
+            }
+            Input::Row(row) => self.add_row(row),
+            Input::Reply { reply, current, .. } => {
+                // A superseded attempt went to a node that is no longer active.
+                if current && let Some(outcome) = self.outcome(reply, cx.router.pool.peers()) {
+                    cx.finish(exchange, Ok(outcome));
+                }
+            }
+            Input::Refused(error) | Input::Abort(error) => cx.finish(exchange, Err(error)),
+            Input::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+        self.retry.deadline(exchange, now)
+    }
+}
+
+fn held_lock(holder: &Holder<'_>) -> HeldLock {
+    HeldLock {
+        key: holder.key.decode(),
+        token: holder.token,
+        remaining: holder.remaining.duration(),
+        waiters: holder.waiters,
+        name: holder.name.decode(),
+        address: holder.address.to_owned(),
+    }
+}

@@ -1,0 +1,228 @@
+//! Releases a lock. A release continues in the background if its call is cancelled.
+
+use super::cancel::Cancel;
+use crate::client::session::errors::{self, quote_key};
+use crate::client::session::exchange::{Action, Exchange, Trigger};
+use crate::client::session::locks::LockState;
+use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::replay::{REPLAY_WINDOW, Replay};
+use crate::client::session::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
+use crate::client::session::time::Micros;
+use crate::client::session::types::{CallId, LockId, Outcome, Slot};
+use crate::error::Error;
+use crate::protocol::{Key, Opcode, Reply, Request, Tag, Token};
+use tracing::warn;
+
+pub(in super::super) struct Release {
+    key: Key,
+    token: Token,
+    lock: Option<LockId>,
+    /// The tag that cancels the acquire, if the grant is too recent to be surely replicated.
+    cancel_tag: Option<Tag>,
+    is_replay: bool,
+    retransmit: Retransmit,
+}
+
+impl Release {
+    /// Releases a grant that need not belong to a lock of this session.
+    pub(in super::super) fn by_token(
+        key: Key,
+        token: Token,
+        call: Option<CallId>,
+        cx: &mut Context,
+    ) {
+        let retransmit = Retransmit::new(cx.now).fail_if_rejected();
+        Release {
+            retransmit,
+            ..Release::new(key, token, cx.now)
+        }
+        .spawn(call, cx);
+    }
+
+    /// Repeats a confirmed release on a new active node.
+    pub(in super::super) fn replay(
+        key: Key,
+        token: Token,
+        cancel_tag: Option<Tag>,
+        cx: &mut Context,
+    ) {
+        Release {
+            cancel_tag,
+            is_replay: true,
+            ..Release::new(key, token, cx.now)
+        }
+        .spawn(None, cx);
+    }
+
+    /// Releases a lock for a caller. Completes immediately if it is already lost or released.
+    pub(in super::super) fn explicit(id: LockId, call: CallId, cx: &mut Context) {
+        cx.check_expiry(id);
+        match cx.locks.state(id) {
+            Some(LockState::Released { was_held }) => {
+                cx.complete(call, Ok(Outcome::confirmed_if(was_held)))
+            }
+            Some(LockState::Lost { .. }) | None => {
+                Release::implicit(id, cx);
+                cx.complete(call, Ok(Outcome::Stale));
+            }
+            Some(_) => Release::for_lock(id, Some(call), cx),
+        }
+    }
+
+    /// Releases a lock in the background if the server may still hold it.
+    pub(in super::super) fn implicit(id: LockId, cx: &mut Context) {
+        let Some(lock) = cx.locks.get(id).filter(|_| !cx.router.pool.is_closed()) else {
+            return;
+        };
+        match lock.state {
+            LockState::Held | LockState::ReleaseUnconfirmed => Release::for_lock(id, None, cx),
+            LockState::Lost {
+                reason,
+                needs_release: true,
+            } => {
+                Release::by_token(lock.key.clone(), lock.token, None, cx);
+                let state = LockState::Lost {
+                    reason,
+                    needs_release: false,
+                };
+                cx.locks.update(id, |lock| lock.state = state);
+            }
+            _ => {}
+        }
+    }
+
+    fn for_lock(id: LockId, call: Option<CallId>, cx: &mut Context) {
+        let release = cx.locks.update(id, |lock| {
+            lock.state = LockState::Releasing;
+            Release {
+                lock: Some(id),
+                cancel_tag: (cx.now < lock.acquired_at + REPLAY_WINDOW).then_some(lock.cancel_tag),
+                ..Release::new(lock.key.clone(), lock.token, cx.now)
+            }
+        });
+        if let Some(release) = release {
+            cx.stop_renewals(id, || {
+                Error::invalid_argument("lock was released during renewal")
+            });
+            release.spawn(call, cx);
+        }
+    }
+
+    fn new(key: Key, token: Token, now: Micros) -> Release {
+        Release {
+            key,
+            token,
+            lock: None,
+            cancel_tag: None,
+            is_replay: false,
+            retransmit: Retransmit::new(now),
+        }
+    }
+
+    fn spawn(self, call: Option<CallId>, cx: &mut Context) {
+        let exchange = cx.new_exchange(call, Opcode::Release, Some(&self.key));
+        cx.start(exchange, self);
+    }
+
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
+        match self
+            .retransmit
+            .handle(trigger, exchange, &mut cx.router, cx.now)
+        {
+            Action::Send(slot) => {
+                let tag = cx.router.pool.next_tag();
+                let request = Request::Release {
+                    key: self.key.as_ref(),
+                    token: self.token,
+                    tag: Some(tag),
+                };
+                exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+            }
+            Action::Wait => {}
+            Action::Fail(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
+        }
+    }
+
+    fn handle_reply(&self, ok: bool, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
+        // After a retransmission, `stale` may mean that an earlier transmission succeeded.
+        let retransmitted = self.retransmit.send_count() > 1;
+        let confirmed = ok || retransmitted;
+        let was_held = self
+            .lock
+            .and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
+        cx.finish(
+            exchange,
+            Ok(Outcome::confirmed_if(was_held.unwrap_or(confirmed))),
+        );
+
+        if !cx.router.pool.can_fail_over() {
+            return;
+        }
+        if !self.is_replay {
+            let replay = Replay::Release {
+                key: self.key.clone(),
+                token: self.token,
+                cancel_tag: self.cancel_tag,
+            };
+            cx.replay.record(replay, &cx.router.pool[slot], cx.now);
+        }
+        // A new active node that never received the grant may still have the acquire in its queue.
+        if !ok
+            && (self.is_replay || retransmitted)
+            && let Some(tag) = self.cancel_tag
+        {
+            Cancel::replay(self.key.clone(), tag, cx);
+        }
+    }
+
+    fn time_out(&self, exchange: &mut Exchange, cx: &mut Context) {
+        let pool = &cx.router.pool;
+        let error = if self.lock.is_none() && self.retransmit.send_count() == 0 {
+            self.retransmit.connection_failed(pool)
+        } else {
+            let since = self.retransmit.started_at();
+            errors::release_unconfirmed(&self.key, pool, since, RETRANSMIT_TIMEOUT)
+        };
+        self.fail(error, LockState::ReleaseUnconfirmed, exchange, cx);
+    }
+
+    fn fail(&self, error: Error, state: LockState, exchange: &mut Exchange, cx: &mut Context) {
+        if exchange.call.is_none() {
+            let key = quote_key(&self.key);
+            warn!(%key, token = %self.token, %error, "background release failed");
+        }
+        if let Some(id) = self.lock {
+            // Only an unanswered transmission can have released the lock.
+            cx.locks.update(id, |lock| {
+                lock.on_release_failed(state, exchange.is_in_doubt())
+            });
+        }
+        cx.finish(exchange, Err(error));
+    }
+}
+
+impl Operation for Release {
+    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+        match input {
+            Input::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                self.time_out(exchange, cx)
+            }
+            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            Input::Reply { reply, request, .. } => {
+                let ok = matches!(reply, Reply::Released { ok: true, .. });
+                self.handle_reply(ok, request.connection.slot, exchange, cx);
+            }
+            Input::Refused(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
+            Input::Abort(error) => {
+                if let Some(call) = exchange.call.take() {
+                    cx.complete(call, Err(error));
+                }
+            }
+            Input::Row(_) | Input::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
+        self.retransmit.deadline(exchange)
+    }
+}

@@ -1,0 +1,503 @@
+//! The connection pool: which servers to connect to, when to reconnect, and which node is active.
+//!
+//! *Seed* connections go to the configured addresses and are always maintained. *Discovered*
+//! connections go to addresses learned from servers and are closed when no longer needed.
+
+use super::connection::{Connection, Failure, State, Stream, Transmission};
+use super::time::{MILLISECOND, Micros, SECOND, from_duration, seconds};
+use super::types::{Config, ConnectionId, Event, Slot};
+use crate::client::types::FollowRedirects;
+use crate::net::Address;
+use crate::protocol::{HelloReply, Role, Tag};
+use std::collections::VecDeque;
+use std::ops::{Index, IndexMut};
+use tracing::{debug, info, warn};
+
+const RECONNECT_INTERVAL: Micros = 3 * SECOND;
+/// The backoff limit for a discovered connection that no request depends on.
+const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
+/// The minimum time between a failure and a reconnect triggered by a redirect.
+const REDIAL_DELAY: Micros = 100 * MILLISECOND;
+/// The limit on discovered connections, which equals the maximum cluster size.
+const MAX_DISCOVERED: usize = 16;
+
+/// A change of a connection's state that operations must react to.
+#[derive(Clone, Copy)]
+pub(super) enum Transition {
+    Established(Slot),
+    ConnectFailed(Slot),
+    Lost {
+        connection: ConnectionId,
+        served_sequence: u64,
+    },
+}
+
+/// Whether requests can be sent to a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reachability {
+    Connected,
+    Connecting(Slot),
+    Unreachable,
+    /// The address is invalid or excluded by [`FollowRedirects::Listed`].
+    Forbidden,
+}
+
+struct ActiveNode {
+    address: Address,
+    /// Whether it was announced by a failover notification (`N`) and not only by a redirect.
+    announced: bool,
+}
+
+pub(super) struct Pool {
+    /// Seed connections first.
+    connections: Vec<Connection>,
+    seed_count: usize,
+    multiple_seeds: bool,
+    discovery: bool,
+    connect_timeout: Micros,
+    active: Option<ActiveNode>,
+    /// The cluster members according to the last hello.
+    peers: Vec<Address>,
+    last_generation: u64,
+    last_tag: u64,
+    rng: fastrand::Rng,
+    events: VecDeque<Event>,
+    closed: bool,
+}
+
+impl Pool {
+    /// Creates the pool and starts connecting. A single address gets two connections.
+    pub(super) fn new(config: &Config, now: Micros) -> Pool {
+        let addresses = config
+            .servers
+            .iter()
+            .cycle()
+            .take(config.servers.len().max(2));
+        let connections: Vec<_> = addresses
+            .enumerate()
+            .map(|(slot, address)| Connection::new(slot, address.clone(), true))
+            .collect();
+        let mut pool = Pool {
+            seed_count: connections.len(),
+            connections,
+            multiple_seeds: config.servers.len() > 1,
+            discovery: config.follow_redirects != FollowRedirects::Listed,
+            connect_timeout: from_duration(config.connect_timeout),
+            active: None,
+            peers: Vec::new(),
+            last_generation: 0,
+            last_tag: 0,
+            rng: fastrand::Rng::with_seed(config.seed),
+            events: VecDeque::new(),
+            closed: false,
+        };
+        for slot in 0..pool.seed_count {
+            pool.connect(slot, now);
+        }
+        pool
+    }
+
+    pub(super) fn iter(&self) -> std::slice::Iter<'_, Connection> {
+        self.connections.iter()
+    }
+
+    pub(super) fn seeds(&self) -> &[Connection] {
+        &self.connections[..self.seed_count]
+    }
+
+    pub(super) fn peers(&self) -> &[Address] {
+        &self.peers
+    }
+
+    pub(super) fn is_open(&self, id: ConnectionId) -> bool {
+        self.connections
+            .get(id.slot)
+            .is_some_and(|c| c.id == id && !c.is_down())
+    }
+
+    /// Returns the connection unless the socket `id` has been closed.
+    pub(super) fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+        self.is_open(id).then(|| &mut self[id.slot])
+    }
+
+    pub(super) fn is_any_up(&self) -> bool {
+        self.iter().any(Connection::is_up)
+    }
+
+    pub(super) fn is_seed_up(&self) -> bool {
+        self.seeds().iter().any(Connection::is_up)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed
+    }
+
+    /// Returns whether the client knows of more than one node.
+    pub(super) fn can_fail_over(&self) -> bool {
+        self.multiple_seeds || self.peers.len() > 1
+    }
+
+    /// Returns whether every seed connection has finished an attempt started since `since`.
+    pub(super) fn all_attempted_since(&self, since: Micros) -> bool {
+        self.seeds()
+            .iter()
+            .all(|c| c.attempted_since(since, self.connect_timeout))
+    }
+
+    /// Returns the active node, if a redirect or a notification has named one.
+    pub(super) fn active(&self) -> Option<&Address> {
+        self.active.as_ref().map(|active| &active.address)
+    }
+
+    /// Returns whether `slot` leads to the active node, falling back on the role in its hello.
+    pub(super) fn is_active(&self, slot: Slot) -> bool {
+        match self.active() {
+            Some(address) => self[slot].leads_to(address),
+            None => self[slot].role == Some(Role::Active),
+        }
+    }
+
+    /// Returns whether `slot` leads to the node announced by the last failover notification.
+    pub(super) fn is_failover_target(&self, slot: Slot) -> bool {
+        self.active.as_ref().is_some_and(|active| active.announced) && self.is_active(slot)
+    }
+
+    /// Allocates a tag that is unique across all connections.
+    pub(super) fn next_tag(&mut self) -> Tag {
+        self.last_tag += 1;
+        Tag::first(self.last_tag)
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    /// Returns the earliest connection deadline and its slot.
+    pub(super) fn next_deadline(&self) -> Option<(Micros, Slot)> {
+        self.iter()
+            .filter_map(|c| Some((c.deadline(self.connect_timeout)?, c.id.slot)))
+            .min()
+    }
+
+    /// Handles the expired deadline of `slot`.
+    pub(super) fn handle_timeout(&mut self, slot: Slot, now: Micros) -> Option<Transition> {
+        let liveness = &self[slot].stream.liveness;
+        let timeout = seconds(self.connect_timeout);
+        let message = match self[slot].state {
+            State::Connecting => format!("connect timed out after {timeout}s"),
+            State::Handshaking => format!("handshake timed out after {timeout}s"),
+            State::Established if liveness.is_ping_pending() => {
+                format!("no response for {:.1}s", seconds(liveness.silent_for(now)))
+            }
+            State::Established => return self.ping_or_close(slot, now),
+            State::Backoff { .. } if self.is_needed(slot) => {
+                self.connect(slot, now);
+                return None;
+            }
+            State::Backoff { .. } | State::Unused => {
+                self[slot].state = State::Unused;
+                return None;
+            }
+        };
+        Some(self.fail(slot, Failure::Other(message), now))
+    }
+
+    fn ping_or_close(&mut self, slot: Slot, now: Micros) -> Option<Transition> {
+        if self[slot].stream.liveness.is_idle() && self.is_seed_up() && !self.is_needed(slot) {
+            debug!(address = %self[slot].address, "closing unused connection");
+            return Some(self.close(slot, false));
+        }
+        let tag = self.next_tag();
+        self[slot].send_ping(tag, now);
+        None
+    }
+
+    pub(super) fn handle_hello(
+        &mut self,
+        slot: Slot,
+        hello: &HelloReply<'_>,
+        now: Micros,
+    ) -> Transition {
+        let address = &self[slot].address;
+        if self[slot].failure().is_some() {
+            info!(%address, node = hello.node, role = ?hello.role, "connection restored");
+        } else {
+            debug!(%address, node = hello.node, role = ?hello.role, "connection established");
+        }
+        self[slot].finish_handshake(hello, now);
+        let peers = hello.peers.iter().take(MAX_DISCOVERED);
+        let peers: Vec<_> = peers.filter_map(|peer| Address::parse(peer).ok()).collect();
+        if !peers.is_empty() {
+            self.peers = peers;
+        }
+        Transition::Established(slot)
+    }
+
+    pub(super) fn handle_pong(&mut self, slot: Slot, tag: Option<Tag>) {
+        if let Some(ping) = self[slot].stream.ping.take_if(|ping| Some(ping.tag) == tag) {
+            self.record_reply(ping, true);
+        }
+    }
+
+    /// Records that `request` was answered. `served` is false for redirects and errors.
+    pub(super) fn record_reply(&mut self, request: Transmission, served: bool) {
+        let slot = request.connection.slot;
+        let served = served && self.is_active(slot);
+        let stream = &mut self[slot].stream;
+        stream.last_answered_sent_at = stream.last_answered_sent_at.max(request.sent_at);
+        if served {
+            stream.served_sequence = stream.served_sequence.max(request.sequence);
+        }
+    }
+
+    /// Handles a redirect (`M`) received on `from`.
+    pub(super) fn handle_redirect(
+        &mut self,
+        from: Slot,
+        address: &str,
+        now: Micros,
+    ) -> Reachability {
+        // The sender is not active, even if the redirect cannot be followed.
+        self[from].role.take_if(|role| *role == Role::Active);
+        self.set_active(address, false, now)
+    }
+
+    /// Handles a failover notification (`N`).
+    pub(super) fn handle_failover(&mut self, address: &str, now: Micros) -> Reachability {
+        let reachability = self.set_active(address, true, now);
+        // The node may have come up just after the last attempt, so shorten the backoff.
+        if reachability == Reachability::Unreachable
+            && let Some(slot) = (0..self.connections.len()).find(|slot| self.is_active(*slot))
+            && let Some(failed_at) = self[slot].failed_at()
+        {
+            self[slot].state = State::Backoff {
+                until: failed_at + REDIAL_DELAY,
+            };
+        }
+        reachability
+    }
+
+    fn set_active(&mut self, address: &str, announced: bool, now: Micros) -> Reachability {
+        let Ok(address) = Address::parse(address) else {
+            return Reachability::Forbidden;
+        };
+        if !self.discovery && !self.seeds().iter().any(|c| c.leads_to(&address)) {
+            return Reachability::Forbidden;
+        }
+        let reachability = self.ensure_connection(&address, now);
+        for connection in &mut self.connections {
+            if !connection.leads_to(&address) {
+                connection.role.take_if(|role| *role == Role::Active);
+            }
+        }
+        match &mut self.active {
+            Some(active) if active.address == address => active.announced |= announced,
+            _ => {
+                info!(%address, failover = announced, "active node changed");
+                self.active = Some(ActiveNode { address, announced });
+            }
+        }
+        reachability
+    }
+
+    /// Connects to `address` unless a connection exists or has just failed.
+    fn ensure_connection(&mut self, address: &Address, now: Micros) -> Reachability {
+        if let Some(open) = self.iter().find(|c| c.leads_to(address) && !c.is_down()) {
+            return match open.state {
+                State::Established => Reachability::Connected,
+                _ => Reachability::Connecting(open.id.slot),
+            };
+        }
+        let known = self.iter().position(|c| c.leads_to(address));
+        match known.or_else(|| self.add_discovered(address)) {
+            Some(slot) if !self[slot].failed_within(REDIAL_DELAY, now) => {
+                self.connect(slot, now);
+                Reachability::Connecting(slot)
+            }
+            _ => Reachability::Unreachable,
+        }
+    }
+
+    fn add_discovered(&mut self, address: &Address) -> Option<Slot> {
+        let slot = (self.seed_count..self.seed_count + MAX_DISCOVERED).find(|slot| {
+            self.connections
+                .get(*slot)
+                .is_none_or(|c| c.state == State::Unused)
+        })?;
+        let connection = Connection::new(slot, address.clone(), false);
+        match self.connections.get_mut(slot) {
+            Some(unused) => *unused = connection,
+            None => self.connections.push(connection),
+        }
+        Some(slot)
+    }
+
+    /// Connects to all peers while no seed is up, or to one if there is no standby connection.
+    pub(super) fn connect_to_peers(&mut self, now: Micros) {
+        let seed_up = self.is_seed_up();
+        if !self.discovery || (seed_up && self.has_standby_connection(None)) {
+            return;
+        }
+        // An extended backoff is only acceptable while a seed is up.
+        let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
+        let is_maintained = |c: &Connection| match c.state {
+            State::Unused => false,
+            State::Backoff { until } => {
+                seed_up || c.failed_at().is_none_or(|at| until <= at + normal_backoff)
+            }
+            _ => true,
+        };
+        for peer in self.peers.clone() {
+            if self.iter().any(|c| c.leads_to(&peer) && is_maintained(c)) {
+                continue;
+            }
+            if self.ensure_connection(&peer, now) != Reachability::Unreachable && seed_up {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether a connection other than `except` leads, or may soon lead, to a standby.
+    ///
+    /// A standby announces a failover immediately. Without one, the client would only notice a
+    /// paused active node through a ping timeout.
+    fn has_standby_connection(&self, except: Option<Slot>) -> bool {
+        self.iter()
+            .filter(|c| Some(c.id.slot) != except)
+            .any(|c| match c.state {
+                State::Unused | State::Backoff { .. } => false,
+                State::Connecting | State::Handshaking => !c.is_seed || c.finished_attempts == 0,
+                State::Established => !self.is_active(c.id.slot),
+            })
+    }
+
+    /// Returns whether `slot` should be kept open, or reconnected if it is down.
+    fn is_needed(&self, slot: Slot) -> bool {
+        let connection = &self[slot];
+        if connection.is_seed
+            || self
+                .active()
+                .is_some_and(|active| connection.leads_to(active))
+        {
+            return true;
+        }
+        let redundant = self.is_seed_up() && self.has_standby_connection(Some(slot));
+        self.discovery && !redundant && self.peers.iter().any(|peer| connection.leads_to(peer))
+    }
+
+    /// Ends the backoff of seeds that failed at least `delay` ago, unless they rejected the client.
+    pub(super) fn reconnect_seeds(&mut self, delay: Micros, now: Micros) {
+        for slot in 0..self.seed_count {
+            let seed = &self[slot];
+            if matches!(seed.state, State::Backoff { .. })
+                && !seed.failed_within(delay, now)
+                && !matches!(seed.failure(), Some(Failure::Rejected { .. }))
+            {
+                self.connect(slot, now);
+            }
+        }
+    }
+
+    fn connect(&mut self, slot: Slot, now: Micros) {
+        self.last_generation += 1;
+        let connection = &mut self.connections[slot];
+        connection.start_attempt(self.last_generation, now);
+        self.events.push_back(Event::Connect {
+            connection: connection.id,
+            address: connection.address.clone(),
+            rotation: slot.wrapping_add(connection.finished_attempts),
+        });
+    }
+
+    /// Resets the open connection in `slot` and schedules its reconnect.
+    pub(super) fn fail(&mut self, slot: Slot, error: Failure, now: Micros) -> Transition {
+        let was_up = self[slot].is_up();
+        let reconnect_at = if was_up {
+            warn!(address = %self[slot].address, %error, "connection lost");
+            now + self.with_jitter(RECONNECT_INTERVAL)
+        } else {
+            debug!(address = %self[slot].address, %error, "connection attempt failed");
+            let backoff = self.with_jitter(self.backoff(slot));
+            now.max(self[slot].attempt_started_at + backoff)
+        };
+        self[slot].record_failure(error, now);
+        let transition = self.close(slot, true);
+        let needed = self.is_needed(slot);
+
+        // Forget the active node if this was the only connection to it.
+        if let Some(active) = self.active()
+            && self[slot].leads_to(active)
+            && !self.iter().any(|c| c.leads_to(active) && !c.is_down())
+        {
+            self.active = None;
+        }
+
+        // A server that is shutting down would accept the connection only to close it again.
+        if needed && was_up && !self[slot].is_leaving() && !self[slot].is_flapping() {
+            self.connect(slot, now);
+        } else if needed {
+            self[slot].state = State::Backoff {
+                until: reconnect_at,
+            };
+        }
+        transition
+    }
+
+    fn backoff(&self, slot: Slot) -> Micros {
+        if self[slot].is_seed || !self.is_seed_up() || self.is_active(slot) {
+            return RECONNECT_INTERVAL;
+        }
+        (RECONNECT_INTERVAL << self[slot].consecutive_failures.min(4)).min(MAX_RECONNECT_INTERVAL)
+    }
+
+    /// Randomizes an interval so that clients do not all reconnect at once.
+    fn with_jitter(&mut self, interval: Micros) -> Micros {
+        let jitter = max_jitter(interval);
+        self.rng.u64(interval - jitter..=interval + jitter)
+    }
+
+    /// Closes the socket in `slot` and discards its buffers.
+    fn close(&mut self, slot: Slot, reset: bool) -> Transition {
+        let connection = self[slot].id;
+        self.events.push_back(Event::Close { connection, reset });
+        let Stream {
+            served_sequence, ..
+        } = std::mem::take(&mut self[slot].stream);
+        match std::mem::replace(&mut self[slot].state, State::Unused) {
+            State::Established => Transition::Lost {
+                connection,
+                served_sequence,
+            },
+            _ => Transition::ConnectFailed(slot),
+        }
+    }
+
+    /// Closes all connections permanently.
+    pub(super) fn shut_down(&mut self) {
+        self.closed = true;
+        for slot in 0..self.connections.len() {
+            if !self[slot].is_down() {
+                self.close(slot, false);
+            }
+            self[slot].state = State::Unused;
+        }
+    }
+}
+
+fn max_jitter(interval: Micros) -> Micros {
+    interval / 10
+}
+
+impl Index<Slot> for Pool {
+    type Output = Connection;
+
+    fn index(&self, slot: Slot) -> &Connection {
+        &self.connections[slot]
+    }
+}
+
+impl IndexMut<Slot> for Pool {
+    fn index_mut(&mut self, slot: Slot) -> &mut Connection {
+        &mut self.connections[slot]
+    }
+}

@@ -1,0 +1,76 @@
+//! Resumes, resends and replays requests when a connection or the active node changes.
+
+use super::operation::{Context, Input};
+use super::ops::cancel::Cancel;
+use super::ops::release::Release;
+use super::pool::{Reachability, Transition};
+use super::replay::Replay;
+
+/// Notifies the operations that a connection's change of state affects.
+pub(super) fn handle_transition(transition: Transition, cx: &mut Context) {
+    let affected = match transition {
+        Transition::Established(_) | Transition::ConnectFailed(_) => {
+            cx.scheduler.awaiting_connection()
+        }
+        Transition::Lost { connection, .. } => cx.scheduler.in_flight_on(connection),
+    };
+    for id in affected {
+        cx.dispatch_with(id, |exchange, router| {
+            exchange
+                .handle_transition(transition, router)
+                .map(Input::Trigger)
+        });
+    }
+    match transition {
+        Transition::Established(slot) => {
+            if cx.router.pool.is_failover_target(slot) {
+                resend_to_active(cx);
+            }
+            replay(cx);
+        }
+        Transition::Lost { connection, .. } => {
+            cx.replay.on_connection_lost(connection.slot, cx.now);
+            replay(cx);
+        }
+        Transition::ConnectFailed(_) => {}
+    }
+    cx.router.pool.connect_to_peers(cx.now);
+}
+
+/// Handles the notification that the node at `address` has become active.
+///
+/// The previous active node may be paused with its connections still open, so requests move to the
+/// new one as soon as it is connected.
+pub(super) fn handle_failover(address: &str, cx: &mut Context) {
+    let reachability = cx.router.pool.handle_failover(address, cx.now);
+    if reachability != Reachability::Forbidden
+        && let Some(active) = cx.router.pool.active()
+    {
+        cx.replay.on_failover(active, cx.now);
+    }
+    if reachability == Reachability::Connected {
+        resend_to_active(cx);
+        replay(cx);
+    }
+}
+
+fn resend_to_active(cx: &mut Context) {
+    for id in cx.scheduler.in_failover_order() {
+        cx.dispatch_with(id, |exchange, router| {
+            exchange.handle_failover(&router.pool).map(Input::Trigger)
+        });
+    }
+}
+
+fn replay(cx: &mut Context) {
+    while let Some(request) = cx.replay.pop_pending(&mut cx.router) {
+        match request {
+            Replay::Release {
+                key,
+                token,
+                cancel_tag,
+            } => Release::replay(key, token, cancel_tag, cx),
+            Replay::Cancel { key, tag } => Cancel::replay(key, tag, cx),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The delivery policy for releases, cancels and renewals: resend periodically until any
+//! transmission is answered. These requests are idempotent.
+
+use super::errors;
+use super::exchange::{Action, Exchange, RouteState, Trigger};
+use super::pool::Pool;
+use super::router::{Route, Router};
+use super::time::{MILLISECOND, Micros, SECOND, earliest};
+use super::types::Slot;
+use crate::error::Error;
+
+const RETRANSMIT_INTERVAL: Micros = 200 * MILLISECOND;
+pub(super) const RETRANSMIT_TIMEOUT: Micros = 5 * SECOND;
+
+pub(super) struct Retransmit {
+    started_at: Micros,
+    interval: Micros,
+    next_at: Micros,
+    expires_at: Option<Micros>,
+    fail_if_rejected: bool,
+    send_count: u32,
+    last_slot: Option<Slot>,
+    /// The number of redirects to an unreachable node in the current interval.
+    unreachable_count: u32,
+}
+
+impl Retransmit {
+    /// Retransmits at the default interval for [`RETRANSMIT_TIMEOUT`].
+    pub(super) fn new(now: Micros) -> Retransmit {
+        Retransmit {
+            expires_at: Some(now + RETRANSMIT_TIMEOUT),
+            ..Retransmit::every(RETRANSMIT_INTERVAL, now)
+        }
+    }
+
+    /// Retransmits without a time limit.
+    pub(super) fn every(interval: Micros, now: Micros) -> Retransmit {
+        Retransmit {
+            started_at: now,
+            interval,
+            next_at: now + interval,
+            expires_at: None,
+            fail_if_rejected: false,
+            send_count: 0,
+            last_slot: None,
+            unreachable_count: 0,
+        }
+    }
+
+    /// Fails a call early if nothing has been sent and every server rejects the client.
+    pub(super) fn fail_if_rejected(mut self) -> Retransmit {
+        self.fail_if_rejected = true;
+        self
+    }
+
+    pub(super) fn started_at(&self) -> Micros {
+        self.started_at
+    }
+
+    pub(super) fn send_count(&self) -> u32 {
+        self.send_count
+    }
+
+    pub(super) fn is_expired(&self, now: Micros) -> bool {
+        self.expires_at.is_some_and(|at| now >= at)
+    }
+
+    pub(super) fn deadline(&self, exchange: &Exchange) -> Option<Micros> {
+        earliest([
+            Some(self.next_at),
+            self.expires_at,
+            exchange.backoff_deadline(),
+        ])
+    }
+
+    pub(super) fn connection_failed(&self, pool: &Pool) -> Error {
+        errors::connection_failed(pool, |c| c.last_error(self.started_at))
+    }
+
+    /// The operation must check [`is_expired`](Self::is_expired) before passing on a timeout.
+    pub(super) fn handle(
+        &mut self,
+        trigger: Trigger,
+        exchange: &mut Exchange,
+        router: &mut Router,
+        now: Micros,
+    ) -> Action {
+        match trigger {
+            Trigger::Ready
+            | Trigger::Superseded
+            | Trigger::Connected(_)
+            | Trigger::Disconnected { .. } => self.route(exchange, router, now),
+            Trigger::Timeout if now >= self.next_at => self.next_interval(exchange, router, now),
+            Trigger::Timeout => match exchange.state {
+                RouteState::Backoff { until } if now >= until => self.route(exchange, router, now),
+                _ => Action::Wait,
+            },
+            Trigger::ConnectFailed(_) => self.keep_waiting(exchange, &router.pool),
+            Trigger::ActiveUnreachable => {
+                self.unreachable_count += 1;
+                exchange.back_off(self.unreachable_count, now);
+                Action::Wait
+            }
+            Trigger::Unavailable { slot, failure, .. } => {
+                router.pool[slot].unavailable = Some((now, failure));
+                Action::Wait
+            }
+            Trigger::TooManyRedirects { .. } => Action::Wait,
+        }
+    }
+
+    /// Counts a transmission on `slot`.
+    pub(super) fn send_on(&mut self, slot: Slot) -> Action {
+        self.send_count = self.send_count.saturating_add(1);
+        self.last_slot = Some(slot);
+        Action::Send(slot)
+    }
+
+    fn next_interval(
+        &mut self,
+        exchange: &mut Exchange,
+        router: &mut Router,
+        now: Micros,
+    ) -> Action {
+        self.next_at += self.interval;
+        if self.next_at <= now {
+            // Skip the intervals missed during a pause.
+            self.next_at = now + self.interval;
+        }
+        self.unreachable_count = 0;
+        exchange.redirects = 0;
+        if exchange.state == RouteState::AwaitingAny {
+            router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);
+            return Action::Wait;
+        }
+        self.route(exchange, router, now)
+    }
+
+    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Action {
+        let route = match self.last_slot {
+            None => router.route(exchange.key()),
+            // The previous connection may be dead, so prefer another.
+            previous => router.round_robin(previous),
+        };
+        match route {
+            Route::Ready(slot) => self.send_on(slot),
+            Route::Connecting(slot) => {
+                exchange.state = RouteState::AwaitingActive(slot);
+                Action::Wait
+            }
+            Route::Unavailable => {
+                exchange.state = RouteState::AwaitingAny;
+                // The regular reconnect interval could outlast this request.
+                router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);
+                self.keep_waiting(exchange, &router.pool)
+            }
+        }
+    }
+
+    fn keep_waiting(&self, exchange: &Exchange, pool: &Pool) -> Action {
+        if self.fail_if_rejected
+            && exchange.call.is_some()
+            && self.send_count == 0
+            && pool.all_attempted_since(self.started_at)
+            && let Some(error) = errors::rejected_by_all(pool)
+        {
+            return Action::Fail(error);
+        }
+        Action::Wait
+    }
+}

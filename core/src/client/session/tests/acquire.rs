@@ -1,0 +1,485 @@
+//! Acquiring: retries, timeouts and cancellation.
+
+use super::*;
+
+#[test]
+fn replies_are_matched_by_tag() {
+    let mut h = Harness::up(&["a:1", "b:1"]);
+    let first = h.acquire("k", wait_ms(5000));
+    h.acquire("other", wait_ms(5000));
+    let second = h.acquire("k", wait_ms(1000));
+    let lines = h.all_lines();
+    assert_eq!(
+        lines,
+        [
+            (0, "A other 30 5 #2".to_owned()),
+            (1, "A k 30 5 #1".to_owned()),
+            (1, "A k 30 1 #3".to_owned()),
+        ]
+    );
+    h.reply(1, "T k #3");
+    assert_eq!(h.error(second), ErrorKind::WaitTimeout);
+    h.reply(1, "A k 9 #1");
+    assert_eq!(h.grant(first).token, token(9));
+}
+
+#[test]
+fn try_acquire_reports_not_acquired() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", Wait::No);
+    let (index, line) = h.all_lines().pop().expect("sent");
+    assert_eq!(line, "A k 30 - #1");
+    h.reply(index, "T k #1");
+    assert_eq!(h.result(call), Some(Ok(Outcome::NotAcquired)));
+    h.advance(20 * S);
+    let all = h.all_lines();
+    assert!(all.iter().all(|(_, line)| line.starts_with('P')), "{all:?}");
+}
+
+#[test]
+fn disconnect_retries_on_next_connection() {
+    let mut h = Harness::up(&["a:1", "b:1", "c:1"]);
+    let call = h.acquire("k", wait_ms(5000));
+    assert_eq!(h.line(1), "A k 30 5 #1");
+    h.advance(1500 * MS);
+    h.disconnect(1);
+    assert_eq!(h.line(2), "A k 30 3.5 #1.1", "remaining wait");
+    h.disconnect(2);
+    assert_eq!(h.line(0), "A k 30 3.5 #1.2");
+    h.disconnect(0);
+    assert_eq!(h.result(call), None, "awaits the reconnect");
+    h.accept(1);
+    assert_eq!(
+        h.error(call),
+        ErrorKind::ConnectionFailed,
+        "attempts exhausted"
+    );
+}
+
+#[test]
+fn error_lists_each_address() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept(0);
+    h.refuse(1);
+    let call = h.acquire("k", wait_ms(20_000));
+    h.disconnect(0);
+    let broken = h.now;
+    let error = loop {
+        for index in [0, 1] {
+            if h.sockets.contains_key(&index) {
+                h.refuse(index);
+            }
+        }
+        if let Some(result) = h.result(call) {
+            break result.expect_err("never granted");
+        }
+        assert!(h.now < broken + 7 * S, "call did not complete");
+        h.advance(10 * MS);
+    };
+    let text = error.to_string();
+    assert!(text.contains("a:1: connection re"), "{text}");
+    assert!(text.contains("b:1: connection refused"), "{text}");
+}
+
+#[test]
+fn only_unavailable_is_retried() {
+    let mut h = Harness::up(&["a:1", "b:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let line = h.line(1);
+    h.reply(
+        1,
+        &format!("E A k unavailable {} no node is active", tag(&line)),
+    );
+    assert_eq!(h.line(0), "A k 30 0 #1", "same attempt number");
+    h.reply(0, "E A k unavailable #1 no node is active");
+    assert_eq!(h.result(call), None, "awaits a possible shutdown");
+    h.advance(200 * MS);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    for code in ["denied", "busy", "internal", "quota"] {
+        let call = h.acquire("k", Wait::Forever);
+        let (index, line) = h.all_lines().pop().expect("sent");
+        h.reply(index, &format!("E A k {code} {} because", tag(&line)));
+        let kind = ErrorKind::Refused {
+            code: ErrorCode::parse(code).unwrap_or(ErrorCode::Unknown),
+        };
+        assert_eq!(h.error(call), kind);
+    }
+    for code in ["lease", "wait", "key"] {
+        let call = h.acquire("k", Wait::Forever);
+        let (index, line) = h.all_lines().pop().expect("sent");
+        h.reply(index, &format!("E A k {code} {} because", tag(&line)));
+        assert_eq!(h.error(call), ErrorKind::InvalidArgument);
+    }
+}
+
+#[test]
+fn accepted_request_resets_attempts() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    for round in 0..5_u32 {
+        let (index, _) = h.all_lines().pop().expect("sent again");
+        assert_eq!(h.result(call), None, "round {round}");
+        if round < 4 {
+            h.advance(5 * S);
+            for (other, ping) in h.all_lines() {
+                h.reply(other, &ping);
+            }
+        }
+        h.disconnect(index);
+        h.accept_all();
+    }
+    assert_eq!(
+        h.error(call),
+        ErrorKind::ConnectionFailed,
+        "two consecutive failures"
+    );
+}
+
+#[test]
+fn standby_pong_does_not_reset_attempts() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "standby", "x:1", "-");
+    h.accept_as(1, "standby", "x:1", "-");
+    let call = h.acquire("k", Wait::Forever);
+    for _ in 0..2 {
+        let (index, _) = h.all_lines().pop().expect("sent");
+        h.advance(5 * S);
+        for (other, line) in h.all_lines() {
+            h.reply(other, &line);
+        }
+        h.disconnect(index);
+    }
+    h.accept_as(0, "standby", "x:1", "-");
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+}
+
+#[test]
+fn waits_for_connection() {
+    let mut h = Harness::with(&["a:1"], |config| {
+        config.connect_timeout = Duration::from_secs(5)
+    });
+    let call = h.acquire("k", wait_ms(10_000));
+    h.refuse(0);
+    h.refuse(1);
+    h.advance(3_300 * MS);
+    assert_eq!(h.result(call), None);
+    h.accept(0);
+    let line = h.line(0);
+    assert_eq!(
+        line, "A k 30 6.7 #1",
+        "first attempt with the remaining wait"
+    );
+}
+
+#[test]
+fn fails_after_attempting_every_connection() {
+    let mut h = Harness::new(&["a:1"]);
+    h.refuse(0);
+    h.refuse(1);
+    // A new client's initial connection attempts count for its first call.
+    let call = h.acquire("k", Wait::Forever);
+    h.advance(3 * S);
+    for index in [0, 1] {
+        if h.sockets.contains_key(&index) {
+            h.refuse(index);
+        }
+    }
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    // A later call needs a new attempt on both connections.
+    let call = h.acquire("k", Wait::Forever);
+    let began = h.now;
+    while h.result(call).is_none() {
+        h.advance(MS);
+        for index in [0, 1] {
+            if h.sockets.contains_key(&index) {
+                h.refuse(index);
+            }
+        }
+        assert!(h.now < began + 7 * S, "call did not complete");
+    }
+    assert!(h.now >= began + 3 * S);
+}
+
+#[test]
+fn wait_expires_without_connection() {
+    let mut h = Harness::new(&["a:1"]);
+    let call = h.acquire("k", wait_ms(500));
+    h.advance(500 * MS - 1);
+    assert_eq!(h.result(call), None);
+    h.advance(1);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    assert!(h.session.cx.router.is_empty());
+}
+
+#[test]
+fn remaining_wait_is_rounded_up() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    let call = h.acquire("k", wait_ms(10));
+    assert_eq!(h.line(0), "A k 30 0.01 #1");
+    h.advance(8 * MS + 300);
+    h.disconnect(0);
+    assert_eq!(h.line(1), "A k 30 0.002 #1.1");
+    // The remaining wait is too short to encode.
+    h.advance(MS);
+    h.reply(1, "M A k b:1 #1.1");
+    assert_eq!(h.lines(1), [""; 0]);
+    assert_eq!(h.result(call), None);
+    h.advance(699);
+    assert_eq!(h.result(call), None);
+    h.advance(1);
+    assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+}
+
+#[test]
+fn rejection_by_all_fails_immediately() {
+    let mut h = Harness::new(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    for index in [0, 1] {
+        h.connect(index);
+        h.reply(index, "E H - auth wrong secret");
+    }
+    assert_eq!(
+        h.error(call),
+        ErrorKind::Refused {
+            code: ErrorCode::Auth
+        }
+    );
+}
+
+#[test]
+fn local_timeout_cancels_request() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", wait_ms(500));
+    let (index, line) = h.all_lines().pop().expect("sent");
+    assert_eq!(line, "A k 30 0.5 #1");
+    h.advance(1500 * MS - 1);
+    assert_eq!(h.result(call), None);
+    h.advance(1);
+    assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+    let cancels = h.all_lines();
+    assert_eq!(cancels.len(), 1);
+    assert_eq!(cancels[0].1, "C k #1.1");
+    // The cancel is retransmitted until it is answered.
+    h.advance(200 * MS);
+    let (other, line) = h.all_lines().pop().expect("a retransmission");
+    assert_eq!(line, "C k #1.1");
+    assert_ne!(other, cancels[0].0, "over another connection");
+    h.reply(other, "C k none #1.1");
+    h.advance(4 * S);
+    let all = h.all_lines();
+    assert!(
+        !all.iter().any(|(_, line)| line.starts_with('C')),
+        "{all:?}"
+    );
+    // A late grant is released.
+    h.reply(index, "A k 9 #1");
+    let (_, line) = h.all_lines().pop().expect("a release");
+    assert!(line.starts_with("R k 9 #"), "{line}");
+}
+
+#[test]
+fn remaining_wait_is_never_zero() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", wait_ms(1000));
+    let (index, _) = h.all_lines().pop().expect("sent");
+    h.advance(S - 999);
+    h.disconnect(index);
+    assert_eq!(h.all_lines(), []);
+    h.advance(999);
+    assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+    let (_, line) = h.all_lines().pop().expect("a cancel");
+    assert_eq!(line, "C k #1.1");
+}
+
+#[test]
+fn timeout_cancels_lost_attempt() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", wait_ms(1000));
+    let (index, _) = h.all_lines().pop().expect("sent");
+    h.disconnect(index);
+    let (index, line) = h.all_lines().pop().expect("sent again");
+    assert_eq!(line, "A k 30 1 #1.1");
+    h.reply(index, "T k #1.1");
+    assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+    let (_, line) = h.all_lines().pop().expect("a cancel");
+    assert_eq!(line, "C k #1.2");
+}
+
+#[test]
+fn retry_for_extends_attempts() {
+    let mut h = Harness::with(&["a:1"], |config| {
+        config.retry_for = Duration::from_secs(10)
+    });
+    h.accept_all();
+    let call = h.acquire("k", Wait::Forever);
+    let begin = h.now;
+    let mut attempts = 0;
+    while h.now < begin + 10 * S - MS {
+        for (index, line) in h.all_lines() {
+            if line.starts_with('A') {
+                attempts += 1;
+                h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+            }
+        }
+        assert_eq!(h.result(call), None);
+        h.advance(MS);
+    }
+    assert!((50..200).contains(&attempts), "{attempts} attempts");
+    h.advance(100 * MS);
+    for (index, line) in h.all_lines() {
+        h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+    }
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+}
+
+#[test]
+fn cancel_releases_racing_grant() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (index, _) = h.all_lines().pop().expect("sent");
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+    assert_eq!(h.line(index), "C k #1", "same connection and attempt");
+    // The grant was already in flight.
+    h.reply(index, "A k 9 #1");
+    assert!(h.line(index).starts_with("R k 9 #"));
+    h.reply(index, "C k ok #1");
+    h.reply(index, "R k stale #2");
+    h.advance(4 * S);
+    assert!(h.all_lines().is_empty());
+    assert!(h.session.cx.router.is_empty());
+}
+
+#[test]
+fn resent_cancel_uses_next_attempt() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (index, _) = h.all_lines().pop().expect("sent");
+    h.cancel(call);
+    h.disconnect(index);
+    h.advance(200 * MS);
+    let (other, line) = h.all_lines().pop().expect("a retransmission");
+    assert_eq!(line, "C k #1.1");
+    h.reply(other, "C k ok #1.1");
+    assert!(h.session.cx.router.is_empty());
+}
+
+#[test]
+fn unsent_call_needs_no_cancel() {
+    let mut h = Harness::new(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+    h.accept_all();
+    assert!(h.all_lines().is_empty());
+    assert_eq!(h.session.in_flight(), 0);
+}
+
+#[test]
+fn failed_calls_leak_nothing() {
+    let mut h = Harness::up(&["a:1"]);
+    for round in 0..10_000 {
+        let wait = if round % 2 == 0 {
+            Wait::No
+        } else {
+            wait_ms(50)
+        };
+        let call = h.acquire("k", wait);
+        let (index, line) = h.all_lines().pop().expect("sent");
+        match round % 3 {
+            0 => h.reply(index, &format!("T k {}", tag(&line))),
+            1 => {
+                h.cancel(call);
+                let cancel = h.line(index);
+                h.reply(index, &format!("C k ok {}", tag(&cancel)));
+            }
+            _ => h.reply(index, &format!("E A k busy {} full", tag(&line))),
+        }
+        assert!(h.result(call).is_some());
+    }
+    let session = &h.session;
+    assert_eq!(session.in_flight() + session.lock_count(), 0);
+    assert!(session.cx.router.is_empty() && session.cx.scheduler.awaiting_connection().is_empty());
+    assert!(session.cx.scheduler.next_deadline().is_none());
+}
+
+#[test]
+fn cancelled_calls_leave_connection_queue() {
+    let mut h = Harness::new(&["a:1"]);
+    for _ in 0..1000 {
+        let call = h.acquire("k", Wait::Forever);
+        h.cancel(call);
+        assert!(h.result(call).is_some());
+    }
+    assert!(h.session.cx.scheduler.awaiting_connection().is_empty());
+}
+
+#[test]
+fn queries_decode_replies() {
+    let mut h = Harness::up(&["a:1"]);
+    let key = Key::encode(b"k").expect("a key");
+    let call = h.submit(Command::Inspect { key: key.clone() });
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.reply(
+        index,
+        &format!("I k held 5 1.5 2 me%20too 10.0.0.1:5 {}", tag(&line)),
+    );
+    let Some(Ok(Outcome::Key(state))) = h.result(call) else {
+        panic!("no state");
+    };
+    let KeyState::Held(held) = state else {
+        panic!("free");
+    };
+    assert_eq!((held.waiters, held.name), (2, Some(b"me too".to_vec())));
+    assert_eq!(held.remaining, Duration::from_millis(1500));
+
+    let call = h.submit(Command::Waiters { key, limit: 2 });
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.reply(index, &format!("w k 1 3.25 - 10.0.0.2:7 {}", tag(&line)));
+    h.reply(index, &format!("W k 9 {}", tag(&line)));
+    let Some(Ok(Outcome::Waiters(waiters))) = h.result(call) else {
+        panic!("no waiters");
+    };
+    assert_eq!((waiters.count, waiters.first.len()), (9, 1));
+
+    let call = h.submit(Command::Locks {
+        prefix: None,
+        after: None,
+        limit: 1,
+    });
+    let (index, line) = h.all_lines().pop().expect("sent");
+    assert!(line.starts_with("L - 1 #"), "{line}");
+    h.reply(index, &format!("l k 5 1 0 - 10.0.0.1:5 {}", tag(&line)));
+    h.reply(index, &format!("L - 1 {}", tag(&line)));
+    let Some(Ok(Outcome::Locks(page))) = h.result(call) else {
+        panic!("no page");
+    };
+    assert_eq!(page.next.as_deref(), Some(&b"k"[..]));
+
+    let call = h.submit(Command::Status);
+    let (index, line) = h.all_lines().pop().expect("sent");
+    assert_eq!(line, "S");
+    h.reply(
+        index,
+        "S role=active node=a:1 active=a:1 term=3 held=1 waiting=2 connections=3 standbys=-",
+    );
+    let Some(Ok(Outcome::Status(status))) = h.result(call) else {
+        panic!("no status");
+    };
+    assert_eq!((status.term, status.held), (3, 1));
+    assert_eq!(status.peers, ["a:1"]);
+}
+
+#[test]
+fn timeout_message_names_key_and_wait() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("my job", wait_ms(300));
+    h.reply(1, "T my%20job #1");
+    let error = h.result(call).expect("completed").expect_err("timed out");
+    assert_eq!(
+        error.to_string(),
+        r#"timed out after 0.3s waiting for lock "my job""#
+    );
+}

@@ -1,0 +1,244 @@
+//! Connecting, pings, reconnects and reply framing.
+
+use super::*;
+
+#[test]
+fn tolerates_out_of_order_timestamps() {
+    let mut h = Harness::up(&["a:1", "b:1"]);
+    h.now -= MS;
+    h.disconnect(0);
+    assert!(h.sockets.contains_key(&0), "reconnects immediately");
+}
+
+#[test]
+fn leaving_node_is_not_redialed_immediately() {
+    let mut h = Harness::up(&["a:1", "b:1"]);
+    h.disconnect(0);
+    h.accept_as(0, "leaving", "b:1", "a:1,b:1");
+    h.disconnect(0);
+    assert!(!h.sockets.contains_key(&0), "no immediate reconnect");
+    h.advance(2_700 * MS - 1);
+    assert!(!h.sockets.contains_key(&0));
+    h.advance(600 * MS + 1);
+    assert!(h.sockets.contains_key(&0), "reconnects after backoff");
+}
+
+#[test]
+fn single_address_gets_two_connections() {
+    assert_eq!(Harness::new(&["a:1"]).sockets.len(), 2);
+    let h = Harness::new(&["a:1", "b:1", "c:1"]);
+    let addresses: Vec<&str> = h
+        .sockets
+        .values()
+        .map(|socket| socket.address.as_str())
+        .collect();
+    assert_eq!(addresses, ["a:1", "b:1", "c:1"]);
+}
+
+#[test]
+fn hello_carries_identity_and_highest_token() {
+    let mut h = Harness::with(&["a:1"], |config| config.secret = Some(b"x y".to_vec()));
+    let id = "07".repeat(16);
+    assert_eq!(h.accept(0), format!("H 1 id={id} name=me auth=x%20y"));
+    let call = h.acquire("k", Wait::Forever);
+    let line = h.line(0);
+    h.reply(0, &format!("A k 77 {}", tag(&line)));
+    h.grant(call);
+    assert_eq!(
+        h.accept(1),
+        format!("H 1 id={id} name=me seen=77 auth=x%20y")
+    );
+}
+
+#[test]
+fn idle_connection_is_pinged_then_dropped() {
+    let mut h = Harness::up(&["a:1"]);
+    h.advance(5 * S - 1);
+    assert!(h.all_lines().is_empty());
+    h.advance(1);
+    let ping = h.line(0);
+    assert!(ping.starts_with("P #"), "{ping}");
+    // Any byte counts as a response, even a partial line.
+    let id = h.sockets[&0].id;
+    h.advance(2 * S);
+    h.session.handle_bytes(id, b"P", h.now);
+    h.advance(3 * S);
+    let again = h.line(0);
+    assert_eq!(h.sockets[&0].id, id, "still the same connection");
+    assert!(again.starts_with("P #") && again != ping, "{again}");
+    h.advance(5 * S);
+    assert_ne!(h.sockets[&0].id, id, "dropped and reconnected");
+    assert!(h.resets >= 1);
+}
+
+#[test]
+fn urgent_request_shortens_ping_timeout() {
+    for urgent in [true, false] {
+        let mut h = Harness::up(&["a:1"]);
+        h.advance(S / 2);
+        let wait = if urgent { Wait::No } else { Wait::Forever };
+        h.acquire("k", wait);
+        let (index, _) = h.all_lines().pop().expect("sent");
+        let id = h.sockets[&index].id;
+        h.advance(S);
+        let pinged = h.lines(index).iter().any(|line| line.starts_with('P'));
+        assert_eq!(pinged, urgent);
+        h.advance(S);
+        assert_eq!(h.sockets[&index].id != id, urgent);
+    }
+}
+
+#[test]
+fn pings_when_only_sending() {
+    let mut h = Harness::up(&["a:1"]);
+    // The client keeps sending non-urgent requests and receives nothing.
+    for _ in 0..9 {
+        h.acquire("k", Wait::Forever);
+        h.advance(S);
+    }
+    let all = h.all_lines();
+    assert!(
+        all.iter().any(|(_, line)| line.starts_with("P #")),
+        "{all:?}"
+    );
+}
+
+#[test]
+fn round_robin_skips_down_connections() {
+    let mut h = Harness::new(&["a:1", "b:1", "c:1"]);
+    h.accept(0);
+    h.accept(2);
+    h.refuse(1);
+    let mut sent = Vec::new();
+    for _ in 0..4 {
+        h.acquire("k", Wait::Forever);
+        sent.extend(h.all_lines().into_iter().map(|(index, _)| index));
+    }
+    assert_eq!(sent, [2, 0, 2, 0]);
+}
+
+#[test]
+fn reconnects_immediately_then_with_jitter() {
+    let mut h = Harness::up(&["a:1"]);
+    h.advance(2 * S);
+    h.dials.clear();
+    let start = h.now;
+    h.disconnect(0);
+    for _ in 0..4 {
+        h.refuse(0);
+        while !h.sockets.contains_key(&0) {
+            h.advance(MS);
+        }
+    }
+    let dials = h.dials.iter().filter(|(_, index)| *index == 0);
+    let times: Vec<Micros> = dials.map(|(at, _)| at - start).collect();
+    assert_eq!(times[0], 0);
+    for pair in times.windows(2) {
+        let gap = pair[1] - pair[0];
+        assert!((2_700 * MS..=3_300 * MS).contains(&gap), "{gap}");
+    }
+}
+
+#[test]
+fn flapping_connection_backs_off() {
+    let mut h = Harness::up(&["a:1"]);
+    h.dials.clear();
+    let start = h.now;
+    while h.now < start + 10 * S {
+        if h.sockets.get(&0).is_some_and(|socket| !socket.connected) {
+            h.accept(0);
+            h.disconnect(0);
+        }
+        h.advance(MS);
+    }
+    assert!(h.dials.len() < 20, "{}", h.dials.len());
+}
+
+#[test]
+fn handshake_times_out() {
+    let mut h = Harness::new(&["a:1"]);
+    let id = h.sockets[&0].id;
+    h.connect(0);
+    h.advance(3 * S - 1);
+    assert_eq!(h.sockets[&0].id, id);
+    h.advance(1);
+    assert_ne!(h.sockets.get(&0).map(|socket| socket.id), Some(id));
+}
+
+#[test]
+fn protocol_error_drops_connection() {
+    for garbage in ["hello", "A k", "K k ok", "A k x #1", "A other 5 #1"] {
+        let mut h = Harness::up(&["a:1"]);
+        let call = h.acquire("k", Wait::Forever);
+        let (index, line) = h.all_lines().pop().expect("sent");
+        assert_eq!(line, "A k 30 0 #1");
+        let id = h.sockets[&index].id;
+        h.reply(index, garbage);
+        assert_ne!(h.sockets[&index].id, id, "{garbage}");
+        assert_eq!(h.result(call), None, "retried after {garbage}");
+        let (_, line) = h.all_lines().pop().expect("sent again");
+        assert_eq!(line, "A k 30 0 #1.1");
+    }
+    // An overlong line.
+    let mut h = Harness::up(&["a:1"]);
+    let id = h.sockets[&0].id;
+    h.session.handle_bytes(id, &[b'x'; 5000], h.now);
+    h.pump();
+    assert_ne!(h.sockets[&0].id, id);
+    // An invalid reply to the hello.
+    let mut h = Harness::new(&["a:1"]);
+    h.connect(0);
+    h.reply(0, "HTTP/1.1 400 Bad Request");
+    assert!(!h.sockets.contains_key(&0));
+}
+
+#[test]
+fn reassembles_fragmented_replies() {
+    let mut h = Harness::up(&["a:1", "b:1"]);
+    let calls: Vec<CallId> = (0..4).map(|_| h.acquire("k", Wait::Forever)).collect();
+    let mut replies = BTreeMap::<Slot, String>::new();
+    for (index, line) in h.all_lines() {
+        let reply = format!("A k 5{} {}\r\n", tag(&line).len(), tag(&line));
+        replies.entry(index).or_default().push_str(&reply);
+    }
+    for (index, bytes) in replies {
+        let id = h.sockets[&index].id;
+        for byte in bytes.as_bytes() {
+            h.session.handle_bytes(id, &[*byte], h.now);
+        }
+    }
+    h.pump();
+    for call in calls {
+        h.grant(call);
+    }
+}
+
+#[test]
+fn tls_failure_omits_server_hint() {
+    let message = "no TLS certificate";
+    for (failure, has_hint) in [
+        (io_error(message), true),
+        (
+            ConnectionError::tls(message, io::Error::other(message)),
+            false,
+        ),
+    ] {
+        let mut h = Harness::new(&["a:1", "b:1"]);
+        let call = h.acquire("k", Wait::Forever);
+        h.refuse(0);
+        let id = h.sockets[&1].id;
+        h.session.handle_disconnected(id, failure, h.now);
+        h.pump();
+        h.advance(3 * S);
+        let Some(Err(error)) = h.result(call) else {
+            panic!("there is no server");
+        };
+        let text = error.to_string();
+        assert!(text.contains(message), "{text}");
+        assert_eq!(
+            text.contains("check that the server is running"),
+            has_hint,
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,122 @@
+//! Queries during a failover.
+
+use super::*;
+
+/// Two nodes, of which the first is active.
+fn pair() -> Harness {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    h
+}
+
+fn key() -> Key {
+    Key::encode(b"k").expect("a key")
+}
+
+/// Each query with a row and two different final replies, all untagged.
+fn queries() -> [(Command, &'static str, &'static str, &'static str); 4] {
+    let locks = Command::Locks {
+        prefix: None,
+        after: None,
+        limit: 10,
+    };
+    let waiters = Command::Waiters {
+        key: key(),
+        limit: 10,
+    };
+    [
+        (
+            Command::Inspect { key: key() },
+            "",
+            "I k free 1",
+            "I k free 2",
+        ),
+        (waiters, "w k 1 0.5 me c:9", "W k 1", "W k 2"),
+        (locks, "l k 100 20 0 me c:9", "L - 1", "L - 2"),
+        (Command::Status, "", STATUS_OF_A, STATUS_OF_B),
+    ]
+}
+
+const STATUS_OF_A: &str =
+    "S role=active node=a:1 active=a:1 term=1 held=0 waiting=0 connections=1 standbys=b:1";
+const STATUS_OF_B: &str =
+    "S role=active node=b:1 active=b:1 term=2 held=0 waiting=0 connections=1 standbys=-";
+
+/// Appends the request's tag, except to a status reply.
+fn tagged(line: &str, request: &str) -> String {
+    match line.starts_with('S') {
+        true => line.to_owned(),
+        false => format!("{line} {}", tag(request)),
+    }
+}
+
+fn answer(h: &mut Harness, index: Slot, request: &str, row: &str, end: &str) {
+    if !row.is_empty() {
+        h.reply(index, &tagged(row, request));
+    }
+    h.reply(index, &tagged(end, request));
+}
+
+#[test]
+fn superseded_reply_is_ignored() {
+    for whole in [false, true] {
+        for (command, row, first_end, end) in queries() {
+            let mut baseline = pair();
+            let call = baseline.submit(command.clone());
+            let request = baseline.line(0);
+            answer(&mut baseline, 0, &request, row, end);
+            let expected = baseline.result(call).expect("an answer");
+
+            let mut h = pair();
+            let call = h.submit(command);
+            let first = h.line(0);
+            if !row.is_empty() {
+                h.reply(0, &tagged(row, &first));
+            }
+            h.reply(1, "N b:1");
+            let second = h.line(1);
+            let row_of_first = if whole { row } else { "" };
+            answer(&mut h, 0, &first, row_of_first, first_end);
+            assert_eq!(h.result(call), None, "{first}");
+            answer(&mut h, 1, &second, row, end);
+            assert_eq!(h.result(call), Some(expected), "{second}");
+            assert!(h.session.cx.router.is_empty() && h.session.in_flight() == 0);
+        }
+    }
+}
+
+#[test]
+fn superseded_error_is_ignored() {
+    for (command, row, _, end) in queries() {
+        let mut h = pair();
+        let call = h.submit(command);
+        let first = h.line(0);
+        h.reply(1, "N b:1");
+        let second = h.line(1);
+        let opcode = &first[..1];
+        let refusal = match opcode {
+            "S" => "E S - denied no".to_owned(),
+            _ => format!("E {opcode} - denied {} no", tag(&first)),
+        };
+        h.reply(0, &refusal);
+        assert_eq!(h.result(call), None, "{first}");
+        answer(&mut h, 1, &second, row, end);
+        assert!(h.result(call).expect("an answer").is_ok());
+    }
+}
+
+#[test]
+fn lost_attempt_leaks_no_tag() {
+    for (command, row, _, end) in queries() {
+        let mut h = pair();
+        let call = h.submit(command);
+        h.line(0);
+        h.reply(1, "N b:1");
+        let second = h.line(1);
+        h.disconnect(0);
+        answer(&mut h, 1, &second, row, end);
+        assert!(h.result(call).expect("an answer").is_ok());
+        assert!(h.session.cx.router.is_empty());
+    }
+}

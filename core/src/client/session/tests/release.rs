@@ -1,0 +1,385 @@
+//! Releasing: retransmission, key affinity and replay.
+
+use super::*;
+
+fn release(h: &mut Harness, lock: LockId) -> CallId {
+    h.submit(Command::ReleaseLock { lock })
+}
+
+#[test]
+fn retransmits_until_timeout() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    let begin = h.now;
+    let call = release(&mut h, grant.lock);
+    let mut sent = Vec::new();
+    let mut slots = Vec::new();
+    while h.result(call).is_none() {
+        for (index, line) in h.all_lines() {
+            match line.starts_with('R') {
+                true => {
+                    sent.push((h.now - begin) / MS);
+                    slots.push(index);
+                }
+                // Answer pings, but not the release.
+                false => h.reply(index, &line),
+            }
+        }
+        h.advance(MS);
+        assert!(h.now <= begin + 5 * S + MS);
+    }
+    let expected: Vec<u64> = (0..25).map(|nth| nth * 200).collect();
+    assert_eq!(sent, expected);
+    assert!(slots.contains(&0) && slots.contains(&1));
+    // The release can be retried, and an earlier transmission may have succeeded.
+    let call = release(&mut h, grant.lock);
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.reply(index, &format!("R k stale {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+}
+
+#[test]
+fn follows_failover() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    assert!(h.line(0).starts_with("R k 100 #"));
+    h.disconnect(0);
+    h.refuse(0);
+    let again = h.line(1);
+    assert!(again.starts_with("R k 100 #"), "{again}");
+    // The standby has not detected the failure yet.
+    h.reply(1, &format!("M R k a:1 {}", tag(&again)));
+    h.advance(20 * MS);
+    let again = h.line(1);
+    h.reply(1, &format!("M R k a:1 {}", tag(&again)));
+    h.advance(39 * MS);
+    assert_eq!(h.lines(1), [""; 0]);
+    h.reply(1, "N b:1");
+    let again = h.line(1);
+    h.reply(1, &format!("R k ok {}", tag(&again)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+}
+
+#[test]
+fn unanswered_release_is_unconfirmed() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    h.advance(5 * S);
+    assert_eq!(h.error(call), ErrorKind::ReleaseUnconfirmed);
+}
+
+#[test]
+fn unconfirmed_error_includes_cause() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    h.disconnect(0);
+    h.disconnect(1);
+    for _ in 0..4_999 {
+        for index in [0, 1] {
+            if h.sockets.contains_key(&index) {
+                h.refuse(index);
+            }
+        }
+        h.advance(MS);
+    }
+    let text = unconfirmed(&mut h, call);
+    assert!(text.contains("(a:1: connection refused)"), "{text}");
+
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    for _ in 0..49 {
+        for (index, line) in h.all_lines() {
+            match line.starts_with('R') {
+                true => h.reply(index, &format!("E R k unavailable {} none", tag(&line))),
+                false => h.reply(index, &line),
+            }
+        }
+        h.advance(100 * MS);
+    }
+    let text = unconfirmed(&mut h, call);
+    assert!(text.contains("unavailable: none"), "{text}");
+}
+
+fn unconfirmed(h: &mut Harness, call: CallId) -> String {
+    h.advance(5 * S);
+    let error = h.result(call).expect("completed").expect_err("unconfirmed");
+    assert_eq!(error.kind(), &ErrorKind::ReleaseUnconfirmed);
+    error.to_string()
+}
+
+#[test]
+fn stale_after_retransmission_is_success() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.reply(index, &format!("R k stale {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+    assert_eq!(h.lost, [], "no separate loss event");
+
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    let (index, _) = h.all_lines().pop().expect("a release");
+    h.disconnect(index);
+    h.advance(200 * MS);
+    let (index, line) = h.all_lines().pop().expect("a retransmission");
+    h.reply(index, &format!("R k stale {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+    assert!(h.session.cx.router.is_empty());
+}
+
+#[test]
+fn only_unavailable_is_retried() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.reply(index, &format!("E R k unavailable {} none", tag(&line)));
+    assert_eq!(h.result(call), None);
+    h.advance(200 * MS);
+    let (index, line) = h.all_lines().pop().expect("a retransmission");
+    h.reply(index, &format!("E R k denied {} no", tag(&line)));
+    let kind = ErrorKind::Refused {
+        code: ErrorCode::Denied,
+    };
+    assert_eq!(h.error(call), kind);
+}
+
+#[test]
+fn cancel_does_not_stop_release() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    let call = h.submit(Command::ReleaseLock { lock: grant.lock });
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+    h.session.drop_lock(grant.lock, h.now);
+    h.pump();
+    let first = h.all_lines();
+    assert_eq!(first.len(), 1);
+    h.advance(200 * MS);
+    assert!(h.all_lines()[0].1.starts_with("R k 100 #"));
+}
+
+#[test]
+fn release_pins_key_to_connection() {
+    let mut h = Harness::up(&["a:1", "b:1", "c:1"]);
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    let (position, line) = h.all_lines().pop().expect("a release");
+    let release_tag = tag(&line).to_owned();
+    for _ in 0..5 {
+        h.acquire("k", Wait::Forever);
+        assert_eq!(h.all_lines().pop().map(|(index, _)| index), Some(position));
+        h.acquire("other", Wait::Forever);
+        h.all_lines();
+    }
+    h.reply(position, &format!("R k ok {release_tag}"));
+    let mut slots = Vec::new();
+    for _ in 0..3 {
+        h.acquire("k", Wait::Forever);
+        slots.extend(h.all_lines().pop().map(|(index, _)| index));
+    }
+    slots.sort_unstable();
+    assert_eq!(slots, [0, 1, 2]);
+}
+
+#[test]
+fn replays_after_disconnect() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "starting", "-", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    // The first request discovers the active node.
+    let call = h.acquire("k", Wait::Forever);
+    let line = h.line(1);
+    h.reply(1, &format!("M A k a:1 {}", tag(&line)));
+    let line = h.line(0);
+    h.reply(0, &format!("A k 100 {}", tag(&line)));
+    let grant = h.grant(call);
+    let call = release(&mut h, grant.lock);
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+    h.advance(S);
+    h.all_lines();
+    h.disconnect(0);
+    let line = h.line(1);
+    assert!(line.starts_with("R k 100 #"), "{line}");
+    h.reply(1, &format!("R k stale {}", tag(&line)));
+    // The queued request may have been replicated without its grant.
+    let cancel = h.line(1);
+    assert_eq!(cancel, "C k #1.1");
+    h.reply(1, "C k ok #1.1");
+    h.advance(4 * S);
+    let all = h.all_lines();
+    assert!(
+        !all.iter().any(|(_, line)| line.starts_with(['R', 'C'])),
+        "once: {all:?}"
+    );
+}
+
+#[test]
+fn failover_replays_only_recent_releases() {
+    for (passed, expected) in [(S, 1), (4 * S, 0)] {
+        let mut h = Harness::new(&["a:1", "b:1"]);
+        h.accept_as(0, "active", "a:1", "a:1,b:1");
+        h.accept_as(1, "standby", "a:1", "a:1,b:1");
+        h.reply(1, "N a:1");
+        let grant = h.hold("k", 60_000, false);
+        release(&mut h, grant.lock);
+        let line = h.line(0);
+        h.reply(0, &format!("R k ok {}", tag(&line)));
+        h.advance(passed);
+        h.all_lines();
+        h.reply(1, "N b:1");
+        let again = h
+            .lines(1)
+            .iter()
+            .filter(|line| line.starts_with("R k 100"))
+            .count();
+        assert_eq!(again, expected);
+    }
+}
+
+#[test]
+fn releases_by_token() {
+    let mut h = Harness::up(&["a:1"]);
+    let key = Key::encode(b"k").expect("a key");
+    let call = h.submit(Command::Release {
+        key,
+        token: token(5),
+    });
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.reply(index, &format!("R k stale {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+}
+
+fn submit_by_token(h: &mut Harness, renew: bool) -> CallId {
+    let key = Key::encode(b"k").expect("a key");
+    let token = token(5);
+    let command = match renew {
+        false => Command::Release { key, token },
+        true => Command::Renew {
+            key,
+            token,
+            lease: Millis(30_000),
+        },
+    };
+    h.submit(command)
+}
+
+#[test]
+fn token_call_fails_fast_when_rejected() {
+    for renew in [false, true] {
+        for submit_first in [true, false] {
+            let mut h = Harness::new(&["a:1", "b:1"]);
+            let before = submit_first.then(|| submit_by_token(&mut h, renew));
+            h.connect(0);
+            h.reply(0, "E ? - auth wrong secret");
+            if let Some(call) = before {
+                assert_eq!(h.result(call), None, "one server is left");
+            }
+            h.connect(1);
+            h.reply(1, "E ? - auth wrong secret");
+            let call = before.unwrap_or_else(|| submit_by_token(&mut h, renew));
+            let error = h.result(call).expect("no delay").expect_err("refused");
+            let code = ErrorCode::Auth;
+            assert_eq!(error.kind(), &ErrorKind::Refused { code });
+            assert!(error.to_string().contains("a:1"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn token_call_lists_unreachable_servers() {
+    for renew in [false, true] {
+        let mut h = Harness::new(&["a:1", "b:1"]);
+        let call = submit_by_token(&mut h, renew);
+        h.refuse(0);
+        h.refuse(1);
+        h.advance(5 * S);
+        let error = h.result(call).expect("completed").expect_err("failed");
+        assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+        let text = error.to_string();
+        assert!(text.contains("a:1: ") && text.contains("b:1: "), "{text}");
+    }
+}
+
+#[test]
+fn sent_release_is_unconfirmed_despite_rejection() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = submit_by_token(&mut h, false);
+    assert_eq!(h.all_lines().len(), 1);
+    for index in [0, 1] {
+        h.disconnect(index);
+        h.connect(index);
+        h.reply(index, "E ? - auth wrong secret");
+    }
+    assert_eq!(h.result(call), None);
+    let text = unconfirmed(&mut h, call);
+    assert!(text.contains("wrong secret"), "{text}");
+}
+
+#[test]
+fn drop_releases_lock() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, true);
+    h.session.drop_lock(grant.lock, h.now);
+    h.pump();
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.reply(index, &format!("R k ok {}", tag(&line)));
+    assert_eq!(h.session.lock_count() + h.session.in_flight(), 0);
+    assert!(h.session.cx.locks.next_deadline().is_none());
+}
+
+#[test]
+fn stale_after_unsent_release_is_stale() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    h.disconnect(0);
+    h.disconnect(1);
+    let call = release(&mut h, grant.lock);
+    unconfirmed(&mut h, call);
+
+    h.accept_all();
+    let call = release(&mut h, grant.lock);
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.reply(index, &format!("R k stale {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+}
+
+#[test]
+fn stale_after_refused_release_is_stale() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.reply(index, &format!("E R k busy {} full", tag(&line)));
+
+    let call = release(&mut h, grant.lock);
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.reply(index, &format!("R k stale {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+}
+
+#[test]
+fn errors_have_transport_source() {
+    let mut h = Harness::up(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    h.disconnect(0);
+    h.disconnect(1);
+    let calls = [release(&mut h, grant.lock), submit_by_token(&mut h, true)];
+    h.advance(5 * S - MS);
+    h.refuse(0);
+    h.advance(MS);
+    for call in calls {
+        let error = h.result(call).expect("completed").expect_err("no server");
+        let source = std::error::Error::source(&error).expect("a source");
+        assert_eq!(source.to_string(), "connection refused");
+    }
+}

@@ -1,0 +1,281 @@
+//! Calls whose server restarts, pauses or crashes.
+
+use super::*;
+
+impl Harness {
+    /// Refuses all pending connection attempts.
+    fn refuse_all(&mut self) {
+        for index in self.sockets.keys().copied().collect::<Vec<_>>() {
+            if !self.sockets[&index].connected {
+                self.refuse(index);
+            }
+        }
+    }
+
+    fn disconnect_all(&mut self) {
+        // The request is on connection 1 and is retried on 0 before that breaks too.
+        for index in [1, 0] {
+            self.disconnect(index);
+        }
+    }
+
+    /// Accepts the next connection attempt and returns the request sent on it.
+    fn line_after_reconnect(&mut self) -> (Slot, String) {
+        let from = self.now;
+        while self.sockets.is_empty() {
+            assert!(self.now < from + 4 * S, "no reconnect");
+            self.advance(10 * MS);
+        }
+        let index = *self.sockets.keys().next().expect("a connection");
+        self.accept(index);
+        (index, self.line(index))
+    }
+}
+
+#[test]
+fn call_survives_restart() {
+    for (leaves, refuses) in [(false, false), (true, false), (false, true)] {
+        let mut h = Harness::up(&["a:1"]);
+        let call = h.acquire("k", wait_ms(20_000));
+        h.advance(S);
+        if refuses {
+            // A graceful shutdown rejects waiters before it closes the connections.
+            while let Some((index, line)) = h.all_lines().pop() {
+                let refusal = format!("E A k unavailable {} this node is stopping", tag(&line));
+                h.reply(index, &refusal);
+            }
+        }
+        // The request is retried on the second connection before that breaks too.
+        h.disconnect(1);
+        h.disconnect(0);
+        if leaves {
+            h.accept_as(0, "leaving", "-", "a:1");
+            h.advance(MS);
+            h.disconnect(0);
+        }
+        let broken = h.now;
+        for index in [0, 1] {
+            if h.sockets.contains_key(&index) {
+                h.refuse(index);
+            }
+        }
+        while h.sockets.is_empty() {
+            assert!(h.now < broken + 4 * S, "no reconnect");
+            assert_eq!(h.result(call), None, "{leaves} {refuses}");
+            h.advance(10 * MS);
+        }
+        let index = *h.sockets.keys().next().expect("a connection");
+        h.accept(index);
+        let line = h.line(index);
+        assert!(
+            line.starts_with("A k 30 ") && line.contains(" #1"),
+            "same tag: {line}"
+        );
+        h.reply(index, &format!("A k 7 {}", tag(&line)));
+        assert_eq!(h.grant(call).token, token(7));
+    }
+}
+
+#[test]
+fn call_fails_if_server_stays_down() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    h.disconnect(1);
+    h.disconnect(0);
+    let broken = h.now;
+    let error = loop {
+        for index in [0, 1] {
+            if h.sockets.contains_key(&index) {
+                h.refuse(index);
+            }
+        }
+        if let Some(result) = h.result(call) {
+            break result.expect_err("never granted");
+        }
+        assert!(h.now < broken + 7 * S, "call did not complete");
+        h.advance(10 * MS);
+    };
+    assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
+    assert!(h.now >= broken + 3 * S, "the connect timeout");
+}
+
+#[test]
+fn call_fails_during_crash_loop() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let began = h.now;
+    let error = loop {
+        if let Some(result) = h.result(call) {
+            break result.expect_err("never granted");
+        }
+        assert!(h.now < began + 20 * S, "call did not complete");
+        for index in [0, 1] {
+            match h.sockets.get(&index) {
+                Some(socket) if socket.connected => h.disconnect(index),
+                Some(_) if h.now % (2 * S) < S => h.refuse(index),
+                Some(_) => {
+                    h.accept(index);
+                }
+                None => {}
+            }
+        }
+        h.advance(100 * MS);
+    };
+    assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
+    assert!(h.now >= began + 3 * S, "the connect timeout");
+}
+
+#[test]
+fn slow_reconnect_counts_as_restart() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    h.disconnect_all();
+    // The SYN was dropped, and TCP retransmits it after a second.
+    h.advance(S);
+    assert_eq!(h.result(call), None);
+    h.accept(0);
+    assert_eq!(h.line(0), "A k 30 0 #1.2");
+    h.accept(1);
+    h.disconnect(0);
+    assert_eq!(h.line(1), "A k 30 0 #1.3", "attempt count was reset");
+}
+
+#[test]
+fn wait_expiring_in_outage_is_connection_error() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", wait_ms(2000));
+    h.advance(S);
+    h.disconnect_all();
+    h.refuse_all();
+    h.advance(S - 1);
+    assert_eq!(h.result(call), None);
+    h.advance(1);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", wait_ms(100));
+    while let Some((index, line)) = h.all_lines().pop() {
+        h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+    }
+    h.advance(100 * MS);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    assert!(h.session.cx.router.is_empty());
+}
+
+#[test]
+fn falls_back_to_discovered_node() {
+    let mut h = Harness::up(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.reply(index, &format!("M A k b:1 {}", tag(&line)));
+    h.accept(2);
+    assert_eq!(h.line(2), "A k 30 0 #1");
+    // The request moves back to the first node, which then crashes.
+    h.reply(0, "N a:1");
+    assert!(h.lines(2).is_empty());
+    let (index, _) = h.all_lines().pop().expect("a retry");
+    h.disconnect(index);
+    h.disconnect(1 - index);
+    h.refuse_all();
+    h.advance(20 * MS);
+    let line = h.line(2);
+    assert!(line.starts_with("A k 30 0 #1."), "{line}");
+    h.reply(2, &format!("A k 7 {}", tag(&line)));
+    assert_eq!(h.grant(call).token, token(7));
+}
+
+#[test]
+fn retry_for_expires_on_time() {
+    let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::from_secs(1));
+    h.accept_all();
+    let call = h.acquire("k", Wait::Forever);
+    h.disconnect_all();
+    // Two rounds of connection attempts time out after 3 s each.
+    h.advance(7 * S);
+    assert_eq!(h.result(call), None);
+    h.advance(400 * MS);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+}
+
+#[test]
+fn try_acquire_and_query_survive_restart() {
+    let key = || Key::encode(b"k").expect("a key");
+    for command in [
+        acquire("k", 30_000, Wait::No),
+        Command::Inspect { key: key() },
+    ] {
+        let mut h = Harness::up(&["a:1"]);
+        let call = h.submit(command);
+        h.disconnect_all();
+        h.refuse_all();
+        let (index, line) = h.line_after_reconnect();
+        if line.starts_with('A') {
+            assert!(line.starts_with("A k 30 - #1."), "{line}");
+            h.reply(index, &format!("T k {}", tag(&line)));
+        } else {
+            h.reply(index, &format!("I k free 0 {}", tag(&line)));
+        }
+        assert!(h.result(call).is_some_and(|result| result.is_ok()));
+    }
+}
+
+#[test]
+fn waits_for_leaving_node() {
+    let mut h = Harness::up(&["a:1"]);
+    h.acquire("k", Wait::Forever);
+    h.disconnect_all();
+    h.accept_as(0, "leaving", "-", "a:1");
+    assert_eq!(h.line(0), "A k 30 0 #1.2");
+    h.disconnect(0);
+    h.refuse(1);
+    let (_, line) = h.line_after_reconnect();
+    assert!(line.starts_with("A k 30 0 #1."), "{line}");
+}
+
+#[test]
+fn cancel_during_outage_is_sent_later() {
+    for close in [false, true] {
+        let mut h = Harness::up(&["a:1"]);
+        let call = h.acquire("k", Wait::Forever);
+        h.disconnect_all();
+        h.refuse(0);
+        if close {
+            h.submit(Command::Close);
+            assert_eq!(h.error(call), ErrorKind::Closed);
+        } else {
+            h.cancel(call);
+            assert_eq!(h.error(call), ErrorKind::Cancelled);
+        }
+        h.accept(1);
+        assert_eq!(h.line(1), "C k #1.2");
+        h.reply(1, "C k ok #1.2");
+        h.advance(4 * S);
+        assert!(h.session.cx.router.is_empty() && h.session.in_flight() == 0);
+    }
+}
+
+#[test]
+fn call_survives_restart_of_last_node() {
+    for seed in 0..10 {
+        let mut h = Harness::with(&["a:1", "b:1", "c:1"], |config| config.seed = seed);
+        h.accept(0);
+        h.refuse_all();
+        let call = h.acquire("k", Wait::Forever);
+        assert_eq!(h.line(0), "A k 30 0 #1");
+        h.advance(S);
+        h.disconnect(0);
+        // The immediate reconnect fails.
+        h.refuse(0);
+        while !h.sockets.contains_key(&0) {
+            h.advance(10 * MS);
+            for index in [1, 2] {
+                if h.sockets.contains_key(&index) {
+                    h.refuse(index);
+                }
+            }
+            assert_eq!(h.result(call), None, "seed {seed}");
+        }
+        h.accept(0);
+        assert_eq!(h.line(0), "A k 30 0 #1.1");
+    }
+}

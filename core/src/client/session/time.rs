@@ -1,0 +1,71 @@
+//! Time units and a queue of deadlines.
+
+use crate::protocol::Millis;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// An instant or a duration in microseconds, on a monotonic clock that counts system suspend.
+///
+/// Threads read the clock independently, so successive instants may be slightly out of order.
+pub type Micros = u64;
+
+pub(super) const MILLISECOND: Micros = 1_000;
+pub(super) const SECOND: Micros = 1_000_000;
+
+pub(super) fn micros(time: Millis) -> Micros {
+    time.0 * MILLISECOND
+}
+
+/// Converts a duration, capped so that adding it to an instant cannot overflow.
+pub(super) fn from_duration(duration: Duration) -> Micros {
+    duration.as_micros().min(u128::from(Micros::MAX / 4)) as Micros
+}
+
+pub(super) fn seconds(time: Micros) -> f64 {
+    time as f64 / SECOND as f64
+}
+
+pub(super) fn earliest<const N: usize>(deadlines: [Option<Micros>; N]) -> Option<Micros> {
+    deadlines.into_iter().flatten().min()
+}
+
+/// At most one deadline per key. Equal deadlines expire in key order.
+pub(super) struct Timers<K> {
+    queue: BTreeSet<(Micros, K)>,
+    deadlines: BTreeMap<K, Micros>,
+}
+
+impl<K> Default for Timers<K> {
+    fn default() -> Self {
+        Timers {
+            queue: BTreeSet::new(),
+            deadlines: BTreeMap::new(),
+        }
+    }
+}
+
+impl<K: Copy + Ord> Timers<K> {
+    /// Replaces or clears the deadline of `key`.
+    pub(super) fn set(&mut self, key: K, deadline: Option<Micros>) {
+        if let Some(previous) = self.deadlines.remove(&key) {
+            self.queue.remove(&(previous, key));
+        }
+        if let Some(deadline) = deadline {
+            self.deadlines.insert(key, deadline);
+            self.queue.insert((deadline, key));
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Micros> {
+        self.queue.first().map(|(deadline, _)| *deadline)
+    }
+
+    pub(super) fn pop_expired(&mut self, now: Micros) -> Option<K> {
+        let &(_, key) = self
+            .queue
+            .first()
+            .filter(|(deadline, _)| *deadline <= now)?;
+        self.set(key, None);
+        Some(key)
+    }
+}

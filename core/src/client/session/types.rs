@@ -1,0 +1,180 @@
+//! The inputs and outputs of a session.
+
+use crate::client::types::{FollowRedirects, KeyState, LockPage, Status, Waiters};
+use crate::error::{Error, LostReason};
+use crate::net::Address;
+use crate::protocol::{ClientId, Key, Millis, Token, Wait};
+use std::time::Duration;
+
+/// Session settings, already validated. Not `Debug`, because they contain the secret.
+#[derive(Clone)]
+pub struct Config {
+    /// Identifies this client across connections, so that servers can deduplicate retries.
+    pub id: ClientId,
+    /// The name shown to operators, unescaped.
+    pub name: Vec<u8>,
+    /// The shared secret or `user:password`, unescaped.
+    pub secret: Option<Vec<u8>>,
+    /// The seed addresses. Must not be empty.
+    pub servers: Vec<Address>,
+    /// The time limit for one connection attempt, including the handshake.
+    pub connect_timeout: Duration,
+    /// How long a call keeps retrying after one failed attempt per seed connection.
+    pub retry_for: Duration,
+    /// Whether the client may connect to addresses other than `servers`.
+    pub follow_redirects: FollowRedirects,
+    /// Seeds the reconnect jitter.
+    pub seed: u64,
+}
+
+/// The index of a connection in the pool. It stays the same across reconnects.
+pub(super) type Slot = usize;
+
+/// Identifies one connection attempt and the resulting socket. Never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ConnectionId {
+    pub(super) slot: Slot,
+    pub(super) generation: u64,
+}
+
+/// Identifies a submitted command. Never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct CallId(pub(super) OperationId);
+
+/// Identifies an operation, with or without a caller. Ordered by creation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(super) struct OperationId(pub(super) u64);
+
+/// Identifies an acquired lock. Never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct LockId(pub(super) u64);
+
+/// The options of [`Command::Acquire`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AcquireOptions {
+    /// The lease to request.
+    pub lease: Millis,
+    /// How long to wait for the lock, over all attempts.
+    pub wait: Wait,
+    /// Whether to renew the lease automatically.
+    pub keep_alive: bool,
+    /// Stops automatic renewal this long after the grant.
+    pub max_hold: Option<Millis>,
+}
+
+/// A call to the session. Each variant names its [`Outcome`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Command {
+    /// Waits until a connection is established: `Done`.
+    Connect,
+    /// Acquires a lock: `Acquired`, or `NotAcquired` with [`Wait::No`].
+    Acquire { key: Key, options: AcquireOptions },
+    /// Releases a lock of this session: `Confirmed` or `Stale`.
+    ReleaseLock { lock: LockId },
+    /// Renews a lock of this session, by default for its current lease: `Done`.
+    RenewLock { lock: LockId, lease: Option<Millis> },
+    /// Releases any lock by token: `Confirmed` or `Stale`.
+    Release { key: Key, token: Token },
+    /// Renews any lock by token: `Confirmed` or `Stale`.
+    Renew {
+        key: Key,
+        token: Token,
+        lease: Millis,
+    },
+    /// Looks up the holder of a key: `Key`.
+    Inspect { key: Key },
+    /// Lists the first `limit` waiters for a key: `Waiters`.
+    Waiters { key: Key, limit: u32 },
+    /// Lists one page of held locks: `Locks`.
+    Locks {
+        prefix: Option<Key>,
+        after: Option<Key>,
+        limit: u32,
+    },
+    /// Fetches a server's status: `Status`.
+    Status,
+    /// Fails pending calls, releases held locks and ends the session: `Done`.
+    Close,
+}
+
+/// The result of a successful [`Command`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Outcome {
+    /// The command returns no value.
+    Done,
+    /// The lock is held. The receiver must eventually drop or detach `lock`.
+    Acquired {
+        lock: LockId,
+        key: Key,
+        token: Token,
+    },
+    /// The lock was not available without waiting.
+    NotAcquired,
+    /// The lock was released or renewed.
+    Confirmed,
+    /// The token did not hold the key.
+    Stale,
+    /// The state of a key.
+    Key(KeyState),
+    /// The head of a key's queue.
+    Waiters(Waiters),
+    /// A page of held locks.
+    Locks(LockPage),
+    /// A server's status.
+    Status(Status),
+}
+
+impl Outcome {
+    pub(super) fn confirmed_if(held: bool) -> Outcome {
+        if held {
+            Outcome::Confirmed
+        } else {
+            Outcome::Stale
+        }
+    }
+}
+
+/// An instruction or notification for the driver.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Event {
+    /// Connect to `address`, then call `handle_connected` or `handle_disconnected`.
+    ///
+    /// If the name resolves to several IP addresses, start at index `rotation` modulo their number.
+    /// A paused server still accepts connections, so attempts must not all start at the same one.
+    Connect {
+        connection: ConnectionId,
+        address: Address,
+        rotation: usize,
+    },
+    /// Close the socket or abort the attempt. With `reset`, discard unsent data (TCP RST).
+    /// Emitted once for every `Connect`, even after `handle_disconnected`.
+    Close {
+        connection: ConnectionId,
+        reset: bool,
+    },
+    /// A call has finished. Emitted exactly once per call, even if it was cancelled.
+    Completed {
+        call: CallId,
+        result: Result<Outcome, Error>,
+    },
+    /// A lock was lost. Emitted at most once per lock.
+    Lost { lock: LockId, reason: LostReason },
+    /// The session has ended and needs no more I/O or timers.
+    Finished,
+}
+
+/// A snapshot of a lock's state. The default describes an unknown lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LockStatus {
+    /// The length of the current lease.
+    pub lease: Duration,
+    /// A lower bound on the time until the lease expires; zero unless the lock is held.
+    pub remaining: Duration,
+    /// Whether the lock is neither lost nor released.
+    pub held: bool,
+    /// Why the lock was lost, if it was.
+    pub lost: Option<LostReason>,
+}
