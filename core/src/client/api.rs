@@ -42,6 +42,9 @@ struct ClientInner {
     handle: PerProcess<Arc<Handle>>,
 }
 
+// rustls hides trait objects in the configuration, but it is immutable.
+impl std::panic::RefUnwindSafe for ClientInner {}
+
 impl Client {
     /// Returns a builder for configuring a client.
     pub fn builder() -> ClientBuilder {
