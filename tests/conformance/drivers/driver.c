@@ -1,9 +1,8 @@
 /*
- * The driver in C: does what each line of its standard input says and prints what the caller got. It
- * decides nothing about locks; the drivers in the other languages read the same lines and print the same.
+ * The C conformance driver. See ../README.md for the commands.
  *
- * Calls block a thread each; those that the play ends from outside are started with a callback, because only they
- * can be cancelled, and only they may be under way when their client is closed.
+ * Each call blocks its own thread. Calls marked `cancellable` use the callback API instead, because
+ * only those can be cancelled or be in flight when the client is closed.
  */
 #define _POSIX_C_SOURCE 200809L
 
@@ -14,68 +13,68 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { OPERATIONS = 32, WORDS = 24 };
+enum { MAX_OPERATIONS = 32, MAX_WORDS = 24 };
 
-struct play;
+struct context;
 
-/* One operation of a play: the lock it ended with, and how to cancel it. */
+/* An operation, with its acquired lock and its cancellation handle. */
 struct operation {
-    struct play *play;
+    struct context *context;
     char name[8];
     fairlock_lock *lock;
     fairlock_pending *pending;
-    int given_up;
+    int cancelled;
 };
 
-struct play {
-    char number[24];
+struct context {
+    char run_id[24];
     fairlock_client *client;
     fairlock_fence *fence;
-    /* Commands under way on threads that use the client. */
+    /* The number of threads that are using the client. */
     int blocking;
-    struct operation operations[OPERATIONS];
+    struct operation operations[MAX_OPERATIONS];
     int count;
-    struct play *next;
+    struct context *next;
 };
 
-/* A command: `play verb op argument…`. The words point into the line. */
+/* A parsed `run_id verb op argument...` line. `words` point into `line`. */
 struct command {
-    struct play *play;
+    struct context *context;
     struct operation *operation;
     char *line;
-    char *words[WORDS];
+    char *words[MAX_WORDS];
     int count;
 };
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 
-static void say(const struct operation *operation, const char *text) {
-    /* One call of stdio is one line, whatever thread it comes from. */
-    printf("%s %s %s\n", operation->play->number, operation->name, text);
+static void report(const struct operation *operation, const char *text) {
+    /* stdio locks the stream per call, so lines from different threads do not interleave. */
+    printf("%s %s %s\n", operation->context->run_id, operation->name, text);
 }
 
-static void say_status(const struct operation *operation, fairlock_status status, const char *reason) {
+static void report_status(const struct operation *operation, fairlock_status status, const char *reason) {
     char text[128];
     switch (status) {
-    case FAIRLOCK_WAIT_TIMEOUT: say(operation, "error wait_timeout"); return;
-    case FAIRLOCK_CONNECTION_FAILED: say(operation, "error connection_failed"); return;
-    case FAIRLOCK_INVALID_ARGUMENT: say(operation, "error invalid_argument"); return;
+    case FAIRLOCK_WAIT_TIMEOUT: report(operation, "error wait_timeout"); return;
+    case FAIRLOCK_CONNECTION_FAILED: report(operation, "error connection_failed"); return;
+    case FAIRLOCK_INVALID_ARGUMENT: report(operation, "error invalid_argument"); return;
     case FAIRLOCK_REFUSED:
         snprintf(text, sizeof text, "error refused %s", reason);
-        say(operation, text);
+        report(operation, text);
         return;
     case FAIRLOCK_LOCK_LOST:
         snprintf(text, sizeof text, "error lock_lost %s", reason);
-        say(operation, text);
+        report(operation, text);
         return;
-    case FAIRLOCK_RELEASE_UNCONFIRMED: say(operation, "error release_unconfirmed"); return;
-    case FAIRLOCK_STALE_TOKEN: say(operation, "error stale_token"); return;
-    case FAIRLOCK_CLOSED: say(operation, "error closed"); return;
-    case FAIRLOCK_FORKED: say(operation, "error forked"); return;
-    case FAIRLOCK_CANCELLED: say(operation, "error cancelled"); return;
+    case FAIRLOCK_RELEASE_UNCONFIRMED: report(operation, "error release_unconfirmed"); return;
+    case FAIRLOCK_STALE_TOKEN: report(operation, "error stale_token"); return;
+    case FAIRLOCK_CLOSED: report(operation, "error closed"); return;
+    case FAIRLOCK_FORKED: report(operation, "error forked"); return;
+    case FAIRLOCK_CANCELLED: report(operation, "error cancelled"); return;
     default:
         snprintf(text, sizeof text, "error %s", fairlock_status_string(status));
-        say(operation, text);
+        report(operation, text);
     }
 }
 
@@ -83,7 +82,7 @@ static int digit(char c) {
     return c <= '9' ? c - '0' : c - 'A' + 10;
 }
 
-/* Turns %XX back, in place; returns the length. */
+/* Percent-decodes in place and returns the length. */
 static size_t decode(char *text) {
     char *to = text;
     for (const char *from = text; *from != 0; from++) {
@@ -119,28 +118,28 @@ static const char *option(const struct command *command, const char *name) {
     return NULL;
 }
 
-static uint64_t milliseconds(const struct command *command, const char *name, uint64_t otherwise) {
+static uint64_t milliseconds(const struct command *command, const char *name, uint64_t fallback) {
     const char *text = option(command, name);
-    return text == NULL ? otherwise : strtoull(text, NULL, 10);
+    return text == NULL ? fallback : strtoull(text, NULL, 10);
 }
 
-static int says(const struct command *command, const char *flag) {
+static int has_flag(const struct command *command, const char *flag) {
     for (int at = 2; at < command->count; at++) {
         if (strcmp(command->words[at], flag) == 0) return 1;
     }
     return 0;
 }
 
-/* The operation of this name; a new one if there is none yet. */
-static struct operation *operation_of(struct play *play, const char *name) {
+/* Finds or creates the named operation. */
+static struct operation *get_operation(struct context *context, const char *name) {
     pthread_mutex_lock(&mutex);
     struct operation *found = NULL;
-    for (int at = 0; at < play->count; at++) {
-        if (strcmp(play->operations[at].name, name) == 0) found = &play->operations[at];
+    for (int at = 0; at < context->count; at++) {
+        if (strcmp(context->operations[at].name, name) == 0) found = &context->operations[at];
     }
-    if (found == NULL && play->count < OPERATIONS) {
-        found = &play->operations[play->count++];
-        found->play = play;
+    if (found == NULL && context->count < MAX_OPERATIONS) {
+        found = &context->operations[context->count++];
+        found->context = context;
         snprintf(found->name, sizeof found->name, "%s", name);
     }
     pthread_mutex_unlock(&mutex);
@@ -149,42 +148,42 @@ static struct operation *operation_of(struct play *play, const char *name) {
 
 static void on_lost(void *data, fairlock_lost_reason reason) {
     static const char *const words[] = {"", "lost expired", "lost taken", "lost unconfirmed", "lost closed"};
-    say(data, words[reason]);
+    report(data, words[reason]);
 }
 
 static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
     struct operation *operation = data;
     if (status != FAIRLOCK_OK) {
-        say_status(operation, status, fairlock_last_reason());
+        report_status(operation, status, fairlock_last_reason());
     } else if (lock == NULL) {
-        say(operation, "none");
+        report(operation, "none");
     } else {
         size_t length;
         const char *key = fairlock_lock_key(lock, &length);
-        char spelling[3 * 512 + 1], text[sizeof spelling + 40];
-        encode(key, length, spelling);
-        snprintf(text, sizeof text, "granted %s %llu", spelling, (unsigned long long)fairlock_lock_token(lock));
+        char encoded[3 * 512 + 1], text[sizeof encoded + 40];
+        encode(key, length, encoded);
+        snprintf(text, sizeof text, "granted %s %llu", encoded, (unsigned long long)fairlock_lock_token(lock));
         pthread_mutex_lock(&mutex);
         operation->lock = lock;
         pthread_mutex_unlock(&mutex);
-        say(operation, text);
+        report(operation, text);
     }
 }
 
 static void released(struct operation *operation, fairlock_status status, const char *reason) {
-    if (operation->given_up) return;
-    if (status == FAIRLOCK_OK) say(operation, "released true");
-    else if (status == FAIRLOCK_LOCK_LOST) say(operation, "released false");
-    else say_status(operation, status, reason);
+    if (operation->cancelled) return;
+    if (status == FAIRLOCK_OK) report(operation, "released true");
+    else if (status == FAIRLOCK_LOCK_LOST) report(operation, "released false");
+    else report_status(operation, status, reason);
 }
 
-static void released_later(void *data, fairlock_status status) {
+static void on_released(void *data, fairlock_status status) {
     released(data, status, fairlock_last_reason());
 }
 
-/* The lock of the operation that the command names. Who frees it takes it. */
-static fairlock_lock *lock_of(const struct command *command, int take) {
-    struct operation *owner = operation_of(command->play, command->words[2]);
+/* Returns the lock that the command refers to. `take` transfers ownership to the caller. */
+static fairlock_lock *get_lock(const struct command *command, int take) {
+    struct operation *owner = get_operation(command->context, command->words[2]);
     pthread_mutex_lock(&mutex);
     fairlock_lock *lock = owner->lock;
     if (take) owner->lock = NULL;
@@ -198,19 +197,19 @@ static void acquire(struct command *command, int is_try) {
     options.lease_ms = milliseconds(command, "lease", options.lease_ms);
     options.wait_ms = milliseconds(command, "wait", 0);
     options.max_hold_ms = milliseconds(command, "max_hold", 0);
-    options.keep_alive = says(command, "keep_alive");
+    options.keep_alive = has_flag(command, "keep_alive");
     options.on_lost = on_lost;
     options.on_lost_data = operation;
-    int cancellable = says(command, "cancellable");
+    int cancellable = has_flag(command, "cancellable");
     char *key = command->words[2];
     size_t length = decode(key);
-    fairlock_client *client = command->play->client;
+    fairlock_client *client = command->context->client;
     fairlock_lock *lock = NULL;
     fairlock_status status;
     if (cancellable) {
         status = is_try ? fairlock_try_acquire_async(client, key, length, &options, acquired, operation, &operation->pending)
                         : fairlock_acquire_async(client, key, length, &options, acquired, operation, &operation->pending);
-        if (status != FAIRLOCK_OK) say_status(operation, status, fairlock_last_reason());
+        if (status != FAIRLOCK_OK) report_status(operation, status, fairlock_last_reason());
         return;
     }
     status = is_try ? fairlock_try_acquire(client, key, length, &options, &lock)
@@ -230,13 +229,13 @@ static void open_client(struct command *command) {
     options.connect_timeout_ms = milliseconds(command, "connect_timeout", options.connect_timeout_ms);
     options.retry_for_ms = milliseconds(command, "retry_for", 0);
     if (listed != NULL && strcmp(listed, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
-    fairlock_status status = fairlock_client_open(option(command, "servers"), &options, &command->play->client);
-    if (status == FAIRLOCK_OK) say(command->operation, "open");
-    else say_status(command->operation, status, fairlock_last_reason());
+    fairlock_status status = fairlock_client_open(option(command, "servers"), &options, &command->context->client);
+    if (status == FAIRLOCK_OK) report(command->operation, "open");
+    else report_status(command->operation, status, fairlock_last_reason());
 }
 
-/* One command, on a thread where it may block. */
-static void obey(struct command *command) {
+/* Executes one command. May block. */
+static void execute(struct command *command) {
     struct operation *operation = command->operation;
     const char *verb = command->words[0];
     char text[64];
@@ -247,66 +246,66 @@ static void obey(struct command *command) {
     } else if (strcmp(verb, "try") == 0) {
         acquire(command, 1);
     } else if (strcmp(verb, "release") == 0) {
-        if (says(command, "cancellable")) {
-            fairlock_release_async(lock_of(command, 1), released_later, operation);
+        if (has_flag(command, "cancellable")) {
+            fairlock_release_async(get_lock(command, 1), on_released, operation);
         } else {
-            fairlock_status status = fairlock_release(lock_of(command, 1));
+            fairlock_status status = fairlock_release(get_lock(command, 1));
             released(operation, status, fairlock_last_reason());
         }
-    } else if (strcmp(verb, "keep") == 0) {
-        fairlock_status status = fairlock_lock_keep(lock_of(command, 0), milliseconds(command, "lease", 0));
-        if (status == FAIRLOCK_OK) say(operation, "kept");
-        else say_status(operation, status, fairlock_last_reason());
+    } else if (strcmp(verb, "renew") == 0) {
+        fairlock_status status = fairlock_lock_keep(get_lock(command, 0), milliseconds(command, "lease", 0));
+        if (status == FAIRLOCK_OK) report(operation, "renewed");
+        else report_status(operation, status, fairlock_last_reason());
     } else if (strcmp(verb, "remaining") == 0) {
-        uint64_t remaining = fairlock_lock_remaining_ms(lock_of(command, 0));
+        uint64_t remaining = fairlock_lock_remaining_ms(get_lock(command, 0));
         snprintf(text, sizeof text, "remaining %llu", (unsigned long long)remaining);
-        say(operation, text);
+        report(operation, text);
     } else if (strcmp(verb, "held") == 0) {
-        say(operation, fairlock_lock_held(lock_of(command, 0)) ? "held true" : "held false");
-    } else if (strcmp(verb, "leave") == 0) {
-        fairlock_release(lock_of(command, 1));
-        say(operation, "left");
-    } else if (strcmp(verb, "fail") == 0) {
-        /* No scopes here: whoever cleans up ignores what the release says and goes on with the first error. */
-        fairlock_release(lock_of(command, 1));
-        say(operation, "failed body");
+        report(operation, fairlock_lock_held(get_lock(command, 0)) ? "held true" : "held false");
+    } else if (strcmp(verb, "exit_scope") == 0) {
+        fairlock_release(get_lock(command, 1));
+        report(operation, "exited");
+    } else if (strcmp(verb, "fail_scope") == 0) {
+        /* C has no scopes. Cleanup code ignores the release status and keeps the first error. */
+        fairlock_release(get_lock(command, 1));
+        report(operation, "error scope");
     } else if (strcmp(verb, "fence") == 0) {
         char *key = command->words[2];
         size_t length = decode(key);
         uint64_t token = strtoull(command->words[3], NULL, 10);
-        fairlock_status status = fairlock_fence_check(command->play->fence, key, length, token);
-        if (status == FAIRLOCK_OK) say(operation, "passed");
-        else say_status(operation, status, fairlock_last_reason());
+        fairlock_status status = fairlock_fence_check(command->context->fence, key, length, token);
+        if (status == FAIRLOCK_OK) report(operation, "passed");
+        else report_status(operation, status, fairlock_last_reason());
     } else if (strcmp(verb, "close") == 0) {
-        fairlock_client *client = command->play->client;
-        command->play->client = NULL;
+        fairlock_client *client = command->context->client;
+        command->context->client = NULL;
         fairlock_client_close(client);
-        say(operation, "closed");
+        report(operation, "closed");
     } else {
-        say(operation, "unknown verb");
+        report(operation, "unknown verb");
     }
 }
 
-static void *obey_on_thread(void *data) {
+static void *execute_on_thread(void *data) {
     struct command *command = data;
-    struct play *play = command->play;
-    obey(command);
+    struct context *context = command->context;
+    execute(command);
     free(command->line);
     free(command);
     pthread_mutex_lock(&mutex);
-    play->blocking--;
+    context->blocking--;
     pthread_mutex_unlock(&mutex);
     return NULL;
 }
 
-/* What the caller may do while other operations of the play are under way. */
+/* Cancels an operation without blocking. */
 static void cancel(struct operation *operation) {
     if (operation->pending != NULL) {
         fairlock_cancel(operation->pending);
     } else {
-        /* A release cannot be given up here; a caller can only stop to wait for it. */
-        operation->given_up = 1;
-        say(operation, "error cancelled");
+        /* A release cannot be cancelled, so just stop waiting for it. */
+        operation->cancelled = 1;
+        report(operation, "error cancelled");
     }
 }
 
@@ -315,23 +314,23 @@ static void *close_on_thread(void *client) {
     return NULL;
 }
 
-static void end(struct play *play) {
-    /* Operations may still be under way and tell the play what became of them, so it stays in memory. */
-    for (int at = 0; at < play->count; at++) {
-        fairlock_pending_free(play->operations[at].pending);
-        play->operations[at].pending = NULL;
+static void end(struct context *context) {
+    /* The context is leaked on purpose: in-flight operations still refer to it. */
+    for (int at = 0; at < context->count; at++) {
+        fairlock_pending_free(context->operations[at].pending);
+        context->operations[at].pending = NULL;
     }
     pthread_mutex_lock(&mutex);
-    fairlock_client *client = play->blocking == 0 ? play->client : NULL;
-    play->client = NULL;
+    fairlock_client *client = context->blocking == 0 ? context->client : NULL;
+    context->client = NULL;
     pthread_mutex_unlock(&mutex);
-    /* Closed, so that it does not go on connecting to a server that is gone; that takes up to a second. */
+    /* Stop the client from reconnecting. Closing can block for a second, so use a thread. */
     pthread_t thread;
     if (client != NULL && pthread_create(&thread, NULL, close_on_thread, client) == 0) pthread_detach(thread);
 }
 
 int main(void) {
-    struct play *plays = NULL;
+    struct context *contexts = NULL;
     char *line = NULL;
     size_t size = 0;
     setvbuf(stdout, NULL, _IOLBF, 1 << 16);
@@ -340,39 +339,39 @@ int main(void) {
         struct command *command = calloc(1, sizeof *command);
         command->line = strdup(line);
         char *rest = NULL;
-        char *number = strtok_r(command->line, " \n", &rest);
-        for (char *word = strtok_r(NULL, " \n", &rest); word != NULL && command->count < WORDS;
+        char *run_id = strtok_r(command->line, " \n", &rest);
+        for (char *word = strtok_r(NULL, " \n", &rest); word != NULL && command->count < MAX_WORDS;
              word = strtok_r(NULL, " \n", &rest)) {
             command->words[command->count++] = word;
         }
-        struct play *play = plays;
-        while (play != NULL && strcmp(play->number, number) != 0) play = play->next;
-        if (play == NULL) {
-            play = calloc(1, sizeof *play);
-            snprintf(play->number, sizeof play->number, "%s", number);
-            play->fence = fairlock_fence_new();
-            play->next = plays;
-            plays = play;
+        struct context *context = contexts;
+        while (context != NULL && strcmp(context->run_id, run_id) != 0) context = context->next;
+        if (context == NULL) {
+            context = calloc(1, sizeof *context);
+            snprintf(context->run_id, sizeof context->run_id, "%s", run_id);
+            context->fence = fairlock_fence_new();
+            context->next = contexts;
+            contexts = context;
         }
-        command->play = play;
+        command->context = context;
         const char *verb = command->words[0];
         if (strcmp(verb, "end") == 0) {
-            end(play);
+            end(context);
         } else {
-            command->operation = operation_of(play, command->words[1]);
+            command->operation = get_operation(context, command->words[1]);
         }
         int blocks = strcmp(verb, "end") != 0 && strcmp(verb, "cancel") != 0 && strcmp(verb, "open") != 0 &&
-                     !says(command, "cancellable");
+                     !has_flag(command, "cancellable");
         pthread_t thread;
         pthread_mutex_lock(&mutex);
-        play->blocking += blocks;
+        context->blocking += blocks;
         pthread_mutex_unlock(&mutex);
-        if (blocks && pthread_create(&thread, NULL, obey_on_thread, command) == 0) {
+        if (blocks && pthread_create(&thread, NULL, execute_on_thread, command) == 0) {
             pthread_detach(thread);
             continue;
         }
         if (strcmp(verb, "cancel") == 0) cancel(command->operation);
-        else if (strcmp(verb, "end") != 0) obey(command);
+        else if (strcmp(verb, "end") != 0) execute(command);
         free(command->line);
         free(command);
     }

@@ -1,18 +1,17 @@
-// The driver in JavaScript: does what each line of its standard input says and prints what the caller got. It
-// decides nothing about locks; the drivers in the other languages read the same lines and print the same.
+// The Node conformance driver. See ../README.md for the commands.
 
 import { createInterface } from 'node:readline'
 import {
   Client, ClientClosed, ConnectionFailed, Fence, LockLost, Refused, ReleaseUnconfirmed, StaleToken, WaitTimeout,
 } from '../../../bindings/node/index.mjs'
 
-class Body extends Error {}
+class ScopeError extends Error {}
 
-const say = (line) => process.stdout.write(`${line}\n`)
+const report = (line) => process.stdout.write(`${line}\n`)
 
-function decode (spelling) {
+function decode (encoded) {
   const bytes = []
-  const raw = Buffer.from(spelling)
+  const raw = Buffer.from(encoded)
   for (let at = 0; at < raw.length; at++) {
     if (raw[at] === 0x25) {
       bytes.push(parseInt(raw.toString('latin1', at + 1, at + 3), 16))
@@ -24,9 +23,9 @@ function decode (spelling) {
   return Buffer.from(bytes)
 }
 
-/** Text where the bytes are text, as most callers give a key. */
-function key (spelling) {
-  const bytes = decode(spelling)
+/** Decodes a key to a string if it is valid UTF-8, otherwise to a Buffer. */
+function key (encoded) {
+  const bytes = decode(encoded)
   const text = bytes.toString()
   return Buffer.from(text).equals(bytes) ? text : bytes
 }
@@ -43,8 +42,8 @@ function encode (key) {
   return Buffer.from(escaped).toString()
 }
 
-function spell (error) {
-  if (error instanceof Body) return 'failed body'
+function formatError (error) {
+  if (error instanceof ScopeError) return 'error scope'
   if (error instanceof Refused) return `error refused ${error.reason}`
   if (error instanceof LockLost) return `error lock_lost ${error.reason}`
   if (error instanceof WaitTimeout) return 'error wait_timeout'
@@ -57,15 +56,15 @@ function spell (error) {
   return `error ${error?.name} ${error?.message}`
 }
 
-class Play {
+class Context {
   client = null
   locks = new Map()
   aborts = new Map()
   fence = new Fence()
 
-  constructor (number) { this.number = number }
+  constructor (runId) { this.runId = runId }
 
-  say (op, text) { say(`${this.number} ${op} ${text}`) }
+  report (op, text) { report(`${this.runId} ${op} ${text}`) }
 
   open (options) {
     this.client = new Client({
@@ -91,7 +90,7 @@ class Play {
     return lock
   }
 
-  /** Leaves the lock's scope as `await using` does, which this version of Node cannot parse yet. */
+  /** Emulates `await using`, which older Node versions cannot parse. */
   async scope (lock, body) {
     try {
       body()
@@ -108,7 +107,7 @@ class Play {
       ...(options.wait && { waitMs: Number(options.wait) }),
       keepAlive: flags.includes('keep_alive'),
       maxHoldMs: options.max_hold && Number(options.max_hold),
-      onLost: (lost) => this.say(op, `lost ${lost.reason}`),
+      onLost: (lost) => this.report(op, `lost ${lost.reason}`),
       signal,
     }
   }
@@ -123,25 +122,25 @@ class Play {
       case 'try':
         return this.granted(op, await this.client.tryAcquire(key(first), this.lockOptions(op, flags, options, signal)))
       case 'release': {
-        // A release cannot be given up in this language; a caller can only stop to wait for it.
-        const gaveUp = new Promise((resolve, reject) => {
+        // A release cannot be cancelled, so just stop waiting for it.
+        const aborted = new Promise((resolve, reject) => {
           signal.addEventListener('abort', () => reject(signal.reason), { once: true })
         })
-        return `released ${await Promise.race([this.locks.get(first).release(), gaveUp])}`
+        return `released ${await Promise.race([this.locks.get(first).release(), aborted])}`
       }
-      case 'keep':
+      case 'renew':
         await this.locks.get(first).keep({ leaseMs: options.lease && Number(options.lease), signal })
-        return 'kept'
+        return 'renewed'
       case 'remaining':
         return `remaining ${Math.floor(this.locks.get(first).remainingMs)}`
       case 'held':
         return `held ${this.locks.get(first).held}`
-      case 'leave':
+      case 'exit_scope':
         await this.scope(this.take(first), () => {})
-        return 'left'
-      case 'fail':
-        await this.scope(this.take(first), () => { throw new Body('body') })
-        return 'never'
+        return 'exited'
+      case 'fail_scope':
+        await this.scope(this.take(first), () => { throw new ScopeError('scope') })
+        return 'unreachable'
       case 'fence':
         this.fence.check(key(first), BigInt(second))
         return 'passed'
@@ -153,7 +152,7 @@ class Play {
     }
   }
 
-  async obey (verb, op, words) {
+  async execute (verb, op, words) {
     if (verb === 'cancel') return this.aborts.get(op)?.abort()
     const flags = words.filter((word) => !word.includes('='))
     const options = Object.fromEntries(words.filter((word) => word.includes('=')).map((word) => {
@@ -163,24 +162,24 @@ class Play {
     const abort = new AbortController()
     this.aborts.set(op, abort)
     try {
-      this.say(op, await this.call(verb, op, flags, options, abort.signal))
+      this.report(op, await this.call(verb, op, flags, options, abort.signal))
     } catch (error) {
-      this.say(op, spell(error))
+      this.report(op, formatError(error))
     }
   }
 }
 
-const plays = new Map()
-say('ready')
+const contexts = new Map()
+report('ready')
 for await (const line of createInterface({ input: process.stdin })) {
-  const [number, verb, op, ...words] = line.split(' ')
+  const [runId, verb, op, ...words] = line.split(' ')
   if (verb === 'end') {
-    // Closed, so that it does not go on connecting to a server that is gone.
-    plays.get(number)?.client?.close()
-    plays.delete(number)
+    // Close the client so that it stops reconnecting.
+    contexts.get(runId)?.client?.close()
+    contexts.delete(runId)
     continue
   }
-  if (!plays.has(number)) plays.set(number, new Play(number))
-  plays.get(number).obey(verb, op, words)
+  if (!contexts.has(runId)) contexts.set(runId, new Context(runId))
+  contexts.get(runId).execute(verb, op, words)
 }
 process.exit(0)

@@ -1,7 +1,6 @@
-"""The driver in Python: `driver.py sync` with blocking calls, `driver.py asyncio` with tasks.
+"""The Python conformance driver. See ../README.md for the commands.
 
-It does what each line of its standard input says and prints what the caller got, and decides nothing about
-locks; the drivers in the other languages read the same lines and print the same.
+`driver.py sync` uses blocking calls, and `driver.py asyncio` uses tasks.
 """
 
 import asyncio
@@ -16,19 +15,19 @@ from urllib.parse import unquote_to_bytes
 
 import fairlock
 
-# Who runs this in the background may have it ignore Ctrl+C.
+# A background process may inherit SIG_IGN for SIGINT.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-class Body(Exception):
-    """What goes wrong inside a scope."""
+class ScopeError(Exception):
+    """Raised from the body of a `with` block."""
 
 
 class Command:
-    """A line of the runner: `play verb op argument…`."""
+    """A parsed `run_id verb op argument...` line."""
 
     def __init__(self, line: str) -> None:
-        self.play, self.verb, *rest = line.split(" ")
+        self.run_id, self.verb, *rest = line.split(" ")
         self.op = rest[0] if rest else ""
         self.arguments = rest[1:]
 
@@ -64,62 +63,62 @@ class Command:
         return given
 
 
-class Play:
-    """A client and what it holds."""
+class Context:
+    """The state of one scenario run."""
 
-    def __init__(self, number: str) -> None:
-        self.number = number
+    def __init__(self, run_id: str) -> None:
+        self.run_id = run_id
         self.client: Any = None
         self.locks: dict[str, Any] = {}
         self.tasks: dict[str, asyncio.Task[None]] = {}
         self.fence = fairlock.Fence()
-        self.ended: set[str] = set()
+        self.completed: set[str] = set()
 
-    def say(self, op: str, text: str) -> None:
+    def report(self, op: str, text: str) -> None:
         if not text.startswith("lost "):
-            self.ended.add(op)
-        say(f"{self.number} {op} {text}")
+            self.completed.add(op)
+        report(f"{self.run_id} {op} {text}")
 
     def granted(self, op: str, lock: Any) -> None:
         self.locks[op] = lock
-        self.say(op, "none" if lock is None else f"granted {encode(lock.key)} {lock.token}")
+        self.report(op, "none" if lock is None else f"granted {encode(lock.key)} {lock.token}")
 
     def on_lost(self, op: str) -> Callable[[str], None]:
-        return lambda reason: self.say(op, f"lost {reason}")
+        return lambda reason: self.report(op, f"lost {reason}")
 
-    def obey_at_once(self, command: Command) -> bool:
-        """What needs no waiting is the same in both modes."""
+    def execute_immediate(self, command: Command) -> bool:
+        """Executes a non-blocking command. Returns False for any other command."""
         if command.verb == "remaining":
             remaining = self.locks[command.arguments[0]].remaining
-            self.say(command.op, f"remaining {int(remaining * 1000)}")
+            self.report(command.op, f"remaining {int(remaining * 1000)}")
         elif command.verb == "held":
-            self.say(command.op, f"held {word(self.locks[command.arguments[0]].held)}")
+            self.report(command.op, f"held {format_bool(self.locks[command.arguments[0]].held)}")
         elif command.verb == "fence":
             try:
                 self.fence.check(command.key, int(command.arguments[1]))
-                self.say(command.op, "passed")
+                self.report(command.op, "passed")
             except Exception as error:
-                self.say(command.op, spell(error))
+                self.report(command.op, format_error(error))
         else:
             return False
         return True
 
 
-def say(line: str) -> None:
+def report(line: str) -> None:
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 
 
-def word(value: bool) -> str:
+def format_bool(value: bool) -> str:
     return "true" if value else "false"
 
 
-def text(spelling: str | None) -> str | None:
-    return None if spelling is None else unquote_to_bytes(spelling).decode()
+def text(encoded: str | None) -> str | None:
+    return None if encoded is None else unquote_to_bytes(encoded).decode()
 
 
-def decode(spelling: str) -> str | bytes:
-    key = unquote_to_bytes(spelling)
+def decode(encoded: str) -> str | bytes:
+    key = unquote_to_bytes(encoded)
     try:
         return key.decode()
     except UnicodeDecodeError:
@@ -132,10 +131,10 @@ def encode(key: str | bytes) -> str:
     return b"".join(escaped).decode(errors="replace")
 
 
-def spell(error: BaseException) -> str:
+def format_error(error: BaseException) -> str:
     match error:
-        case Body():
-            return "failed body"
+        case ScopeError():
+            return "error scope"
         case fairlock.Refused():
             return f"error refused {error.code}"
         case fairlock.LockLost():
@@ -158,122 +157,126 @@ def spell(error: BaseException) -> str:
     return f"error {type(error).__name__} {error}"
 
 
-def sync_call(play: Play, command: Command) -> None:
-    """One operation, on whatever thread it is called."""
+def sync_call(context: Context, command: Command) -> None:
+    """Executes one operation on the calling thread."""
     op = command.op
     try:
         match command.verb:
             case "open":
                 servers = (command.option("servers") or "").split(",")
-                play.client = fairlock.Client(servers, **command.client_options())
-                play.say(op, "open")
+                context.client = fairlock.Client(servers, **command.client_options())
+                context.report(op, "open")
             case "acquire":
                 options = command.lock_options()
-                play.granted(op, play.client.acquire(command.key, on_lost=play.on_lost(op), **options))
+                lock = context.client.acquire(command.key, on_lost=context.on_lost(op), **options)
+                context.granted(op, lock)
             case "try":
                 options = command.lock_options()
-                play.granted(op, play.client.try_acquire(command.key, on_lost=play.on_lost(op), **options))
+                lock = context.client.try_acquire(command.key, on_lost=context.on_lost(op), **options)
+                context.granted(op, lock)
             case "release":
-                released = play.locks[command.arguments[0]].release()
-                play.say(op, f"released {word(released)}")
-            case "keep":
-                play.locks[command.arguments[0]].keep(command.seconds("lease"))
-                play.say(op, "kept")
-            case "leave":
-                with play.locks.pop(command.arguments[0]):
+                released = context.locks[command.arguments[0]].release()
+                context.report(op, f"released {format_bool(released)}")
+            case "renew":
+                context.locks[command.arguments[0]].keep(command.seconds("lease"))
+                context.report(op, "renewed")
+            case "exit_scope":
+                with context.locks.pop(command.arguments[0]):
                     pass
-                play.say(op, "left")
-            case "fail":
-                with play.locks.pop(command.arguments[0]):
-                    raise Body
+                context.report(op, "exited")
+            case "fail_scope":
+                with context.locks.pop(command.arguments[0]):
+                    raise ScopeError
             case "close":
-                play.client.close()
-                play.say(op, "closed")
+                context.client.close()
+                context.report(op, "closed")
             case verb:
-                play.say(op, f"unknown verb {verb}")
+                context.report(op, f"unknown verb {verb}")
     except (Exception, KeyboardInterrupt) as error:
-        play.say(op, spell(error))
+        context.report(op, format_error(error))
 
 
 def run_sync() -> None:
-    """Every call blocks a thread. What is to be cancelled blocks the main thread, which alone hears Ctrl+C."""
-    for_main: queue.SimpleQueue[tuple[Play, Command] | None] = queue.SimpleQueue()
+    """Runs each call on a thread. Cancellable calls use the main thread, which handles SIGINT."""
+    main_queue: queue.SimpleQueue[tuple[Context, Command] | None] = queue.SimpleQueue()
 
     def read() -> None:
-        plays: dict[str, Play] = {}
+        contexts: dict[str, Context] = {}
         for line in sys.stdin:
             command = Command(line.rstrip("\n"))
-            play = plays.setdefault(command.play, Play(command.play))
+            context = contexts.setdefault(command.run_id, Context(command.run_id))
             if command.verb == "end":
-                # Closed, so that it does not go on connecting to a server that is gone.
-                over = plays.pop(command.play)
-                if over.client is not None:
-                    threading.Thread(target=over.client.close, daemon=True).start()
+                # Close the client so that it stops reconnecting.
+                finished = contexts.pop(command.run_id)
+                if finished.client is not None:
+                    threading.Thread(target=finished.client.close, daemon=True).start()
             elif command.verb == "cancel":
-                # Nobody presses Ctrl+C to stop what has ended, and it would stop this program's next line.
-                if command.op not in play.ended:
+                # If the call has finished, the signal could interrupt the next one.
+                if command.op not in context.completed:
                     os.kill(os.getpid(), signal.SIGINT)
             elif command.verb == "open":
-                sync_call(play, command)
+                sync_call(context, command)
             elif "cancellable" in command.arguments:
-                for_main.put((play, command))
-            elif not play.obey_at_once(command):
-                threading.Thread(target=sync_call, args=(play, command), daemon=True).start()
-        for_main.put(None)
+                main_queue.put((context, command))
+            elif not context.execute_immediate(command):
+                threading.Thread(target=sync_call, args=(context, command), daemon=True).start()
+        main_queue.put(None)
 
     threading.Thread(target=read, daemon=True).start()
     while True:
         try:
-            order = for_main.get()
-            if order is None:
+            job = main_queue.get()
+            if job is None:
                 break
-            sync_call(*order)
+            sync_call(*job)
         except KeyboardInterrupt:
-            # The call had ended before it could be cancelled.
+            # The call finished before the signal arrived.
             continue
-    # Calls that still block must not keep the process.
+    # Exit without waiting for blocked calls.
     os._exit(0)
 
 
-async def async_call(play: Play, command: Command) -> None:
-    """One operation, as a task."""
+async def async_call(context: Context, command: Command) -> None:
+    """Executes one operation in the current task."""
     op = command.op
     try:
         match command.verb:
             case "open":
                 servers = (command.option("servers") or "").split(",")
-                play.client = fairlock.AsyncClient(servers, **command.client_options())
-                play.say(op, "open")
+                context.client = fairlock.AsyncClient(servers, **command.client_options())
+                context.report(op, "open")
             case "acquire":
                 options = command.lock_options()
-                play.granted(op, await play.client.acquire(command.key, on_lost=play.on_lost(op), **options))
+                lock = await context.client.acquire(command.key, on_lost=context.on_lost(op), **options)
+                context.granted(op, lock)
             case "try":
                 options = command.lock_options()
-                play.granted(op, await play.client.try_acquire(command.key, on_lost=play.on_lost(op), **options))
+                lock = await context.client.try_acquire(command.key, on_lost=context.on_lost(op), **options)
+                context.granted(op, lock)
             case "release":
-                released = await play.locks[command.arguments[0]].release()
-                play.say(op, f"released {word(released)}")
-            case "keep":
-                await play.locks[command.arguments[0]].keep(command.seconds("lease"))
-                play.say(op, "kept")
-            case "leave":
-                async with play.locks.pop(command.arguments[0]):
+                released = await context.locks[command.arguments[0]].release()
+                context.report(op, f"released {format_bool(released)}")
+            case "renew":
+                await context.locks[command.arguments[0]].keep(command.seconds("lease"))
+                context.report(op, "renewed")
+            case "exit_scope":
+                async with context.locks.pop(command.arguments[0]):
                     pass
-                play.say(op, "left")
-            case "fail":
-                async with play.locks.pop(command.arguments[0]):
-                    raise Body
+                context.report(op, "exited")
+            case "fail_scope":
+                async with context.locks.pop(command.arguments[0]):
+                    raise ScopeError
             case "close":
-                await play.client.close()
-                play.say(op, "closed")
+                await context.client.close()
+                context.report(op, "closed")
             case verb:
-                play.say(op, f"unknown verb {verb}")
+                context.report(op, f"unknown verb {verb}")
     except (Exception, asyncio.CancelledError) as error:
-        play.say(op, spell(error))
+        context.report(op, format_error(error))
 
 
 async def run_asyncio() -> None:
-    """Every call is a task of one loop."""
+    """Runs each call as a task on one event loop."""
     loop = asyncio.get_running_loop()
     lines: asyncio.Queue[str | None] = asyncio.Queue()
 
@@ -283,27 +286,27 @@ async def run_asyncio() -> None:
         loop.call_soon_threadsafe(lines.put_nowait, None)
 
     threading.Thread(target=read, daemon=True).start()
-    plays: dict[str, Play] = {}
+    contexts: dict[str, Context] = {}
     while (line := await lines.get()) is not None:
         command = Command(line)
-        play = plays.setdefault(command.play, Play(command.play))
+        context = contexts.setdefault(command.run_id, Context(command.run_id))
         if command.verb == "end":
-            over = plays.pop(command.play)
-            # The runner listens no more; what is left is given up like any forgotten task.
-            over.say = lambda op, text: None  # type: ignore[method-assign]
-            for task in over.tasks.values():
+            finished = contexts.pop(command.run_id)
+            # The run is over: discard further results and cancel the remaining tasks.
+            finished.report = lambda op, text: None  # type: ignore[method-assign]
+            for task in finished.tasks.values():
                 task.cancel()
-            if over.client is not None:
-                # Closed, so that it does not go on connecting to a server that is gone.
-                over.tasks["end"] = loop.create_task(over.client.close())
+            if finished.client is not None:
+                # Close the client so that it stops reconnecting.
+                finished.tasks["end"] = loop.create_task(finished.client.close())
         elif command.verb == "cancel":
-            play.tasks[command.op].cancel()
-        elif not play.obey_at_once(command):
-            call: Coroutine[Any, Any, None] = async_call(play, command)
-            play.tasks[command.op] = loop.create_task(call)
+            context.tasks[command.op].cancel()
+        elif not context.execute_immediate(command):
+            call: Coroutine[Any, Any, None] = async_call(context, command)
+            context.tasks[command.op] = loop.create_task(call)
 
 
-say("ready")
+report("ready")
 if sys.argv[1:] == ["sync"]:
     run_sync()
 elif sys.argv[1:] == ["asyncio"]:

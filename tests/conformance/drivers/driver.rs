@@ -1,8 +1,6 @@
-//! The driver in Rust: does what each line of its standard input says and prints what the caller got.
-//! It decides nothing about locks; the drivers in the other languages read the same lines and print the same.
+//! The Rust conformance driver. See `../README.md` for the commands.
 //!
-//! Every call is a future on a thread of its own, and cancelling drops the future: callbacks and blocking
-//! calls are what the other languages use.
+//! Each call is a future polled on its own thread. Cancelling a call drops the future.
 
 use fairlock::{Client, Error, ErrorKind, Fence, FollowRedirects, Lock, LostReason, Token};
 use std::collections::HashMap;
@@ -10,21 +8,21 @@ use std::io::{BufRead, Write};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{self, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-/// One play: its client and what the client holds.
+/// The state of one scenario run.
 #[derive(Default)]
-struct Play {
-    number: String,
+struct Context {
+    run_id: String,
     client: Option<Client>,
     locks: Arc<Mutex<HashMap<String, Arc<Lock>>>>,
     calls: HashMap<String, Arc<Call>>,
     fence: Fence,
 }
 
-/// A command: its words without the play's number.
+/// A command line without its run ID.
 struct Command<'a> {
     verb: &'a str,
     op: &'a str,
@@ -32,34 +30,34 @@ struct Command<'a> {
 }
 
 fn main() {
-    let mut plays: HashMap<String, Play> = HashMap::new();
-    say("ready");
+    let mut contexts: HashMap<String, Context> = HashMap::new();
+    report("ready");
     for line in std::io::stdin().lock().lines().map_while(Result::ok) {
         let mut words = line.split(' ');
-        let number = words.next().unwrap_or_default().to_owned();
+        let run_id = words.next().unwrap_or_default().to_owned();
         let command = Command {
             verb: words.next().unwrap_or_default(),
             op: words.next().unwrap_or_default(),
             arguments: words.collect(),
         };
         if command.verb == "end" {
-            // Closed, so that it does not go on connecting to a server that is gone.
-            if let Some(client) = plays.remove(&number).and_then(|play| play.client) {
+            // Close the client so that it stops reconnecting.
+            if let Some(client) = contexts.remove(&run_id).and_then(|context| context.client) {
                 client.close().submit(|_| ());
             }
             continue;
         }
-        let play = plays.entry(number.clone()).or_insert_with(|| Play {
-            number,
-            ..Play::default()
+        let context = contexts.entry(run_id.clone()).or_insert_with(|| Context {
+            run_id,
+            ..Context::default()
         });
-        play.obey(&command);
+        context.execute(&command);
     }
 }
 
-impl Play {
-    fn obey(&mut self, command: &Command<'_>) {
-        let say = self.voice(command.op);
+impl Context {
+    fn execute(&mut self, command: &Command<'_>) {
+        let report = self.reporter(command.op);
         match command.verb {
             "open" => self.open(command),
             "acquire" => self.acquire(command),
@@ -73,42 +71,42 @@ impl Play {
                 let release = self.lock(command).release();
                 self.run(command.op, release, |held| format!("released {held}"));
             }
-            "keep" => {
+            "renew" => {
                 let lock = self.lock(command);
                 let call = match command.time("lease") {
                     Some(lease) => lock.renew_for(lease),
                     None => lock.keep(),
                 };
-                self.run(command.op, call, |()| "kept".to_owned());
+                self.run(command.op, call, |()| "renewed".to_owned());
             }
-            "remaining" => say(&format!(
+            "remaining" => report(&format!(
                 "remaining {}",
                 self.lock(command).remaining().as_millis()
             )),
-            "held" => say(&format!("held {}", self.lock(command).is_held())),
-            "leave" => {
+            "held" => report(&format!("held {}", self.lock(command).is_held())),
+            "exit_scope" => {
                 self.take(command);
-                say("left");
+                report("exited");
             }
-            "fail" => {
-                let scope = |_lock: Arc<Lock>| -> Result<(), &'static str> { Err("body") };
+            "fail_scope" => {
+                let scope = |_lock: Arc<Lock>| -> Result<(), &'static str> { Err("scope") };
                 if let Err(error) = scope(self.take(command)) {
-                    say(&format!("failed {error}"));
+                    report(&format!("error {error}"));
                 }
             }
             "fence" => {
                 let token = command.arguments[1].parse().ok().and_then(Token::new);
-                let token = token.expect("the play names a token");
+                let token = token.expect("valid token");
                 match self.fence.check(command.key(), token) {
-                    Ok(()) => say("passed"),
-                    Err(error) => say(&spell(&error)),
+                    Ok(()) => report("passed"),
+                    Err(error) => report(&format_error(&error)),
                 }
             }
             "close" => {
                 let close = self.client().close();
                 self.run(command.op, close, |()| "closed".to_owned());
             }
-            other => say(&format!("unknown verb {other}")),
+            other => report(&format!("unknown verb {other}")),
         }
     }
 
@@ -129,18 +127,18 @@ impl Play {
         if command.option("follow_redirects") == Some("listed") {
             builder = builder.follow_redirects(FollowRedirects::Listed);
         }
-        let say = self.voice(command.op);
+        let report = self.reporter(command.op);
         match builder.build() {
             Ok(client) => {
                 self.client = Some(client);
-                say("open");
+                report("open");
             }
-            Err(error) => say(&spell(&error)),
+            Err(error) => report(&format_error(&error)),
         }
     }
 
     fn acquire(&mut self, command: &Command<'_>) {
-        let lost = self.lost_voice(command.op);
+        let lost = self.loss_reporter(command.op);
         let mut acquire = self.client().acquire(command.key()).on_lost(lost);
         if let Some(lease) = command.time("lease") {
             acquire = acquire.lease(lease);
@@ -148,7 +146,7 @@ impl Play {
         if let Some(wait) = command.time("wait") {
             acquire = acquire.wait(wait);
         }
-        if command.says("keep_alive") {
+        if command.has_flag("keep_alive") {
             acquire = acquire.keep_alive();
         }
         if let Some(time) = command.time("max_hold") {
@@ -159,69 +157,69 @@ impl Play {
     }
 
     fn try_acquire(&mut self, command: &Command<'_>) {
-        let lost = self.lost_voice(command.op);
+        let lost = self.loss_reporter(command.op);
         let mut acquire = self.client().try_acquire(command.key()).on_lost(lost);
         if let Some(lease) = command.time("lease") {
             acquire = acquire.lease(lease);
         }
-        if command.says("keep_alive") {
+        if command.has_flag("keep_alive") {
             acquire = acquire.keep_alive();
         }
         let granted = self.granted(command.op);
         self.run(command.op, acquire, granted);
     }
 
-    /// Awaits a call on a thread of its own and says how it ended.
+    /// Awaits a call on a new thread and reports its result.
     fn run<T>(
         &mut self,
         op: &str,
         call: impl IntoFuture<Output = Result<T, Error>> + Send + 'static,
-        spell_out: impl FnOnce(T) -> String + Send + 'static,
+        format_value: impl FnOnce(T) -> String + Send + 'static,
     ) {
-        let say = self.voice(op);
-        let (told, tell) = std::sync::mpsc::channel();
+        let report = self.reporter(op);
+        let (sender, receiver) = std::sync::mpsc::channel();
         thread::spawn(move || {
-            let own = Arc::new(Call {
+            let handle = Arc::new(Call {
                 thread: thread::current(),
                 cancelled: AtomicBool::new(false),
             });
-            let _ = told.send(own.clone());
-            match own.wait_for(call.into_future()) {
-                Some(Ok(value)) => say(&spell_out(value)),
-                Some(Err(error)) => say(&spell(&error)),
-                None => say("error cancelled"),
+            let _ = sender.send(handle.clone());
+            match handle.block_on(call.into_future()) {
+                Some(Ok(value)) => report(&format_value(value)),
+                Some(Err(error)) => report(&format_error(&error)),
+                None => report("error cancelled"),
             }
         });
-        if let Ok(call) = tell.recv() {
+        if let Ok(call) = receiver.recv() {
             self.calls.insert(op.to_owned(), call);
         }
     }
 
     fn client(&self) -> &Client {
-        self.client.as_ref().expect("a play opens its client first")
+        self.client.as_ref().expect("client is open")
     }
 
     fn lock(&self, command: &Command<'_>) -> Arc<Lock> {
-        let locks = self.locks.lock().expect("no holder panics");
+        let locks = self.locks.lock().expect("mutex poisoned");
         locks[command.arguments[0]].clone()
     }
 
     fn take(&self, command: &Command<'_>) -> Arc<Lock> {
-        let mut locks = self.locks.lock().expect("no holder panics");
+        let mut locks = self.locks.lock().expect("mutex poisoned");
         locks
             .remove(command.arguments[0])
-            .expect("a play takes what was granted")
+            .expect("lock was granted")
     }
 
-    /// Says something about an operation.
-    fn voice(&self, op: &str) -> impl Fn(&str) + Send + use<> {
-        let begin = format!("{} {op}", self.number);
-        move |text| say(&format!("{begin} {text}"))
+    /// Returns a function that reports a result of `op`.
+    fn reporter(&self, op: &str) -> impl Fn(&str) + Send + use<> {
+        let prefix = format!("{} {op}", self.run_id);
+        move |text| report(&format!("{prefix} {text}"))
     }
 
-    fn lost_voice(&self, op: &str) -> impl FnOnce(LostReason) + Send + use<> {
-        let say = self.voice(op);
-        move |reason| say(&format!("lost {reason}"))
+    fn loss_reporter(&self, op: &str) -> impl FnOnce(LostReason) + Send + use<> {
+        let report = self.reporter(op);
+        move |reason| report(&format!("lost {reason}"))
     }
 
     fn granted(&self, op: &str) -> impl FnOnce(Option<Lock>) -> String + Send + use<> {
@@ -229,7 +227,7 @@ impl Play {
         move |lock| match lock {
             Some(lock) => {
                 let text = format!("granted {} {}", encode(lock.key()), lock.token());
-                let mut locks = locks.lock().expect("no holder panics");
+                let mut locks = locks.lock().expect("mutex poisoned");
                 locks.insert(op, Arc::new(lock));
                 text
             }
@@ -238,7 +236,7 @@ impl Play {
     }
 }
 
-/// A call under way on a thread of its own.
+/// A handle to an in-flight call.
 struct Call {
     thread: Thread,
     cancelled: AtomicBool,
@@ -250,10 +248,10 @@ impl Call {
         self.thread.unpark();
     }
 
-    /// The future's value; none if it was cancelled, which drops the future.
-    fn wait_for<F: Future>(self: &Arc<Self>, future: F) -> Option<F::Output> {
+    /// Polls the future to completion. If the call is cancelled, drops it and returns `None`.
+    fn block_on<F: Future>(self: &Arc<Self>, future: F) -> Option<F::Output> {
         let waker = Waker::from(self.clone());
-        let mut context = Context::from_waker(&waker);
+        let mut context = task::Context::from_waker(&waker);
         let mut future = pin!(future);
         while !self.cancelled.load(Ordering::Acquire) {
             if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
@@ -276,7 +274,7 @@ impl Command<'_> {
         decode(self.arguments[0])
     }
 
-    fn says(&self, word: &str) -> bool {
+    fn has_flag(&self, word: &str) -> bool {
         self.arguments.contains(&word)
     }
 
@@ -285,19 +283,19 @@ impl Command<'_> {
         all.find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// A time in milliseconds.
+    /// Parses an option given in milliseconds.
     fn time(&self, name: &str) -> Option<Duration> {
-        let ms = self.option(name)?.parse().expect("the play names a number");
+        let ms = self.option(name)?.parse().expect("valid duration");
         Some(Duration::from_millis(ms))
     }
 }
 
-fn say(line: &str) {
-    // Without anybody who listens the runner has ended, and so does this program.
+fn report(line: &str) {
+    // A write fails only if the runner has exited, which also closes stdin.
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }
 
-fn spell(error: &Error) -> String {
+fn format_error(error: &Error) -> String {
     let kind = match error.kind() {
         ErrorKind::WaitTimeout => "wait_timeout",
         ErrorKind::ConnectionFailed => "connection_failed",
@@ -323,7 +321,7 @@ fn decode(text: &str) -> Vec<u8> {
                 .next()
                 .map(char::from)
                 .and_then(|digit| digit.to_digit(16));
-            digit.expect("the play escapes with two hex digits")
+            digit.expect("valid escape")
         };
         out.push(match byte {
             b'%' => (digit() << 4 | digit()) as u8,

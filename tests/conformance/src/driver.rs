@@ -1,7 +1,7 @@
-//! A driver: a small program in one of the languages that makes clients, does what its standard input
-//! says and prints what the caller got. One driver serves many plays; each line begins with the play's number.
+//! Driver processes. A driver reads commands from stdin, calls one language's client API and prints
+//! the results. It serves many runs at once, so each line starts with a run ID.
 
-use crate::stage::{Event, What};
+use crate::server::{Event, EventKind};
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -10,22 +10,22 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long a driver may take to load its language.
-const START: Duration = Duration::from_secs(60);
+/// Maximum time to wait for a driver to print `ready`.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Who makes the client of a play and does what the play says: a driver, or a puppet in tests.
-pub(crate) trait Actor {
-    /// From now on `events` hears what is said of this play. False if the actor has ended.
-    fn attach(&self, play: u64, events: Sender<Event>) -> bool;
-    /// Gives a command.
-    fn tell(&self, play: u64, command: &str);
-    /// The play is over: its client is forgotten.
-    fn detach(&self, play: u64);
+/// Controls the client under test. The runner's own tests use a fake implementation.
+pub(crate) trait Driver {
+    /// Routes the results of a run to `events`. Returns false if the driver has exited.
+    fn attach(&self, run_id: u64, events: Sender<Event>) -> bool;
+    /// Sends one command line.
+    fn send(&self, run_id: u64, command: &str);
+    /// Finishes a run and closes its client.
+    fn detach(&self, run_id: u64);
 }
 
-/// A running driver.
+/// A driver child process, killed on drop.
 #[derive(Debug)]
-pub(crate) struct Driver {
+pub(crate) struct DriverProcess {
     child: Mutex<Child>,
     input: Mutex<ChildStdin>,
     shared: Arc<Shared>,
@@ -33,19 +33,19 @@ pub(crate) struct Driver {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Where the answers of each play go; none once the driver has ended.
-    plays: Mutex<Option<HashMap<u64, Sender<Event>>>>,
+    /// The event channel of each run. `None` after the process has exited.
+    runs: Mutex<Option<HashMap<u64, Sender<Event>>>>,
     ready: (Mutex<bool>, Condvar),
-    complaints: Mutex<String>,
+    stderr: Mutex<String>,
 }
 
-impl Driver {
-    /// Starts a driver.
-    pub(crate) fn start(command: &[String]) -> Result<Driver, String> {
-        let (program, arguments) = command.split_first().ok_or("an empty command")?;
+impl DriverProcess {
+    /// Spawns the process and waits until it is ready.
+    pub(crate) fn start(command: &[String]) -> Result<DriverProcess, String> {
+        let (program, arguments) = command.split_first().ok_or("driver command is empty")?;
         let mut child = Command::new(program)
             .args(arguments)
-            // What a user may have set must not reach the client under test.
+            // Isolate the client from the developer's environment.
             .env_remove("FAIRLOCK_SERVERS")
             .env_remove("FAIRLOCK_SECRET")
             .env_remove("FAIRLOCK_SECRET_FILE")
@@ -54,124 +54,119 @@ impl Driver {
             .stderr(Stdio::piped())
             .spawn()
             .map_err(|error| format!("{program}: {error}"))?;
-        let input = child.stdin.take().expect("it was asked for");
-        let output = child.stdout.take().expect("it was asked for");
-        let complaints = child.stderr.take().expect("it was asked for");
+        let input = child.stdin.take().expect("stdio is piped");
+        let output = child.stdout.take().expect("stdio is piped");
+        let stderr = child.stderr.take().expect("stdio is piped");
         let shared = Arc::new(Shared::default());
-        *shared.plays.lock().expect("no holder panics") = Some(HashMap::new());
-        let listener = shared.clone();
-        let collector = thread::spawn(move || listener.collect(complaints));
-        let listener = shared.clone();
+        *shared.runs.lock().expect("mutex poisoned") = Some(HashMap::new());
+        let reader = shared.clone();
+        let collector = thread::spawn(move || reader.collect_stderr(stderr));
+        let reader = shared.clone();
         thread::spawn(move || {
-            listener.route(BufReader::new(output));
+            reader.route_results(BufReader::new(output));
             let _ = collector.join();
-            listener.end();
+            reader.notify_exit();
         });
         shared.wait_until_ready();
-        Ok(Driver {
+        Ok(DriverProcess {
             child: Mutex::new(child),
             input: Mutex::new(input),
             shared,
         })
     }
 
-    /// Whether the driver has not ended.
-    pub(crate) fn lives(&self) -> bool {
-        self.shared
-            .plays
-            .lock()
-            .expect("no holder panics")
-            .is_some()
+    pub(crate) fn is_alive(&self) -> bool {
+        self.shared.runs.lock().expect("mutex poisoned").is_some()
     }
 }
 
-impl Actor for Driver {
-    fn attach(&self, play: u64, events: Sender<Event>) -> bool {
-        let mut plays = self.shared.plays.lock().expect("no holder panics");
-        plays
-            .as_mut()
-            .is_some_and(|plays| plays.insert(play, events).is_none())
+impl Driver for DriverProcess {
+    fn attach(&self, run_id: u64, events: Sender<Event>) -> bool {
+        let mut runs = self.shared.runs.lock().expect("mutex poisoned");
+        runs.as_mut()
+            .is_some_and(|runs| runs.insert(run_id, events).is_none())
     }
 
-    fn tell(&self, play: u64, command: &str) {
-        let mut input = self.input.lock().expect("no holder panics");
-        // If the driver has ended, each of its plays hears that on its own.
-        let _ = writeln!(input, "{play} {command}");
+    fn send(&self, run_id: u64, command: &str) {
+        let mut input = self.input.lock().expect("mutex poisoned");
+        // A dead driver is reported to each run as `DriverExited`.
+        let _ = writeln!(input, "{run_id} {command}");
     }
 
-    fn detach(&self, play: u64) {
-        self.tell(play, "end");
-        if let Some(plays) = &mut *self.shared.plays.lock().expect("no holder panics") {
-            plays.remove(&play);
+    fn detach(&self, run_id: u64) {
+        self.send(run_id, "end");
+        if let Some(runs) = &mut *self.shared.runs.lock().expect("mutex poisoned") {
+            runs.remove(&run_id);
         }
     }
 }
 
-impl Drop for Driver {
+impl Drop for DriverProcess {
     fn drop(&mut self) {
-        let mut child = self.child.lock().expect("no holder panics");
+        let mut child = self.child.lock().expect("mutex poisoned");
         let _ = child.kill();
         let _ = child.wait();
     }
 }
 
 impl Shared {
-    /// A driver says so when it has loaded all it needs, so that its start costs no play its time. One that has
-    /// ended before is found out by its first play.
+    /// Waits for `ready` or process exit, so that startup time does not count against a scenario.
     fn wait_until_ready(&self) {
         let (ready, changed) = &self.ready;
-        let guard = ready.lock().expect("no holder panics");
-        let waited = changed.wait_timeout_while(guard, START, |ready| !*ready);
-        drop(waited.expect("no holder panics"));
+        let guard = ready.lock().expect("mutex poisoned");
+        let waited = changed.wait_timeout_while(guard, STARTUP_TIMEOUT, |ready| !*ready);
+        drop(waited.expect("mutex poisoned"));
     }
 
-    fn note_ready(&self) {
+    fn set_ready(&self) {
         let (ready, changed) = &self.ready;
-        *ready.lock().expect("no holder panics") = true;
+        *ready.lock().expect("mutex poisoned") = true;
         changed.notify_all();
     }
 
-    fn route(&self, output: impl BufRead) {
+    fn route_results(&self, output: impl BufRead) {
         for line in output.lines().map_while(Result::ok) {
             let at = Instant::now();
             if line == "ready" {
-                self.note_ready();
+                self.set_ready();
                 continue;
             }
-            let plays = self.plays.lock().expect("no holder panics");
+            let runs = self.runs.lock().expect("mutex poisoned");
             let mut words = line.splitn(3, ' ');
-            let (play, op, text) = (words.next(), words.next(), words.next());
-            let events = play
-                .and_then(|play| play.parse().ok())
-                .and_then(|play: u64| plays.as_ref()?.get(&play));
+            let (run_id, op, text) = (words.next(), words.next(), words.next());
+            let events = run_id
+                .and_then(|run_id| run_id.parse().ok())
+                .and_then(|run_id: u64| runs.as_ref()?.get(&run_id));
             if let (Some(events), Some(op), Some(text)) = (events, op, text) {
-                let what = What::Answer {
+                let kind = EventKind::Result {
                     op: op.to_owned(),
                     text: text.to_owned(),
                 };
-                let _ = events.send(Event { at, what });
+                let _ = events.send(Event { at, kind });
             }
         }
     }
 
-    fn collect(&self, complaints: impl Read) {
-        for line in BufReader::new(complaints).lines().map_while(Result::ok) {
-            let mut text = self.complaints.lock().expect("no holder panics");
+    fn collect_stderr(&self, stderr: impl Read) {
+        for line in BufReader::new(stderr).lines().map_while(Result::ok) {
+            let mut text = self.stderr.lock().expect("mutex poisoned");
             text.push_str(&line);
             text.push('\n');
         }
     }
 
-    /// The driver has ended: every play hears why.
-    fn end(&self) {
-        self.note_ready();
-        let plays = self.plays.lock().expect("no holder panics").take();
-        let why = self.complaints.lock().expect("no holder panics").clone();
-        for events in plays.into_iter().flat_map(HashMap::into_values) {
-            let what = What::DriverGone { why: why.clone() };
+    /// Sends the exited driver's stderr to every attached run.
+    fn notify_exit(&self) {
+        self.set_ready();
+        let runs = self.runs.lock().expect("mutex poisoned").take();
+        let reason = self.stderr.lock().expect("mutex poisoned").clone();
+        for events in runs.into_iter().flat_map(HashMap::into_values) {
+            let kind = EventKind::DriverExited {
+                reason: reason.clone(),
+            };
             let _ = events.send(Event {
                 at: Instant::now(),
-                what,
+                kind,
             });
         }
     }

@@ -1,23 +1,17 @@
-//! One list of scenarios against a scripted server, run through every language: what the server sees
-//! and what the caller gets must be what the play says, line by line, and so the same in all.
-//!
-//! ```text
-//! scenarios/*.play ──▶ perform ──▶ stage (the server) ⇄ client under test
-//!                         └──────▶ driver (a program in one language) ──┘
-//! ```
+//! Runs the same scenarios against the client of every language. See `README.md`.
 
 mod driver;
-mod machine;
+mod executor;
+mod load;
 mod pattern;
-mod perform;
 mod report;
 mod scenario;
-mod stage;
+mod server;
 
 use clap::Parser;
-use driver::Driver;
-use machine::Machine;
-use perform::{Outcome, perform};
+use driver::DriverProcess;
+use executor::{Outcome, execute};
+use load::LoadMonitor;
 use scenario::Scenario;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -30,62 +24,62 @@ use std::time::{Duration, Instant};
 /// Every language that has a driver.
 const LANGUAGES: [&str; 5] = ["rust", "python", "python-asyncio", "node", "c"];
 
-/// How often a play that proves nothing is played again.
-const TRIES_ALONE: usize = 2;
+/// Maximum number of serial reruns after an inconclusive failure.
+const MAX_RERUNS: usize = 2;
 
 /// Runs the conformance scenarios.
 #[derive(Parser)]
 struct Arguments {
-    /// How a language's driver is started: `rust=PROGRAM ARGUMENT…`. Languages without one are a failure.
+    /// Command that starts a language's driver. Required for every selected language.
     #[arg(long = "driver", value_name = "LANGUAGE=COMMAND")]
     drivers: Vec<String>,
-    /// Leave this language out.
+    /// Skip this language.
     #[arg(long, value_name = "LANGUAGE", value_parser = LANGUAGES)]
     without: Vec<String>,
-    /// Run this language only.
+    /// Run only this language.
     #[arg(long, value_name = "LANGUAGE", value_parser = LANGUAGES)]
     only: Vec<String>,
-    /// Run the scenarios with this in their name or rule.
+    /// Run only scenarios whose name or `covers` line contains this text.
     #[arg(long, default_value = "")]
     scenario: String,
-    /// Where the scenarios are.
+    /// Directory of scenario files.
     #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios"))]
-    folder: PathBuf,
-    /// How many scenarios run at a time.
+    directory: PathBuf,
+    /// Number of scenarios to run concurrently.
     #[arg(long, default_value_t = 24)]
     jobs: usize,
-    /// A driver of its own for each scenario.
+    /// Start a separate driver process for each scenario.
     #[arg(long)]
     isolated: bool,
-    /// How much later than told something may come, in milliseconds.
+    /// Tolerance for late events, in milliseconds.
     #[arg(long, default_value_t = 200)]
     slack_ms: u64,
-    /// Show what was seen in every scenario.
+    /// Also print the logs of passing scenarios.
     #[arg(long, short)]
     verbose: bool,
-    /// Only name the scenarios and the rules they prove.
+    /// List the scenarios without running them.
     #[arg(long)]
     list: bool,
 }
 
-/// One scenario in one language, and what became of it.
+/// One scenario in one language.
 struct Run<'a> {
     scenario: &'a Scenario,
     language: &'a str,
     outcome: Option<Outcome>,
-    /// It went wrong while the machine was busy elsewhere.
+    /// Whether the run failed in a way that CPU load could explain.
     inconclusive: bool,
 }
 
 impl Run<'_> {
-    fn play(&mut self, troupe: &Troupe) {
-        let begin = Instant::now();
-        let outcome = troupe.play(self.scenario, self.language);
-        // What came late may have waited for the machine even if this process has not.
+    fn execute(&mut self, pool: &DriverPool) {
+        let start = Instant::now();
+        let outcome = pool.execute(self.scenario, self.language);
+        // The driver may have been starved even if this process was not.
         self.inconclusive = outcome
             .failure
             .as_ref()
-            .is_some_and(|failure| failure.late || troupe.machine.was_busy_since(begin));
+            .is_some_and(|failure| failure.late || pool.load.was_busy_since(start));
         self.outcome = Some(outcome);
     }
 }
@@ -103,9 +97,9 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> Result<bool, String> {
-    let mut scenarios = read_scenarios(&arguments.folder)?;
+    let mut scenarios = read_scenarios(&arguments.directory)?;
     scenarios.retain(|scenario| {
-        scenario.name.contains(&arguments.scenario) || scenario.rule.contains(&arguments.scenario)
+        scenario.name.contains(&arguments.scenario) || scenario.covers.contains(&arguments.scenario)
     });
     if arguments.list {
         report::list(&scenarios);
@@ -116,46 +110,49 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         .filter(|name| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name))
         .filter(|name| !arguments.without.iter().any(|without| without == name))
         .collect();
-    let troupe = Troupe::new(arguments, &languages)?;
-    let begin = Instant::now();
+    let pool = DriverPool::new(arguments, &languages)?;
+    let start = Instant::now();
     let mut runs: Vec<Run<'_>> = scenarios
         .iter()
         .flat_map(|scenario| {
-            let plays_in =
-                |language: &&&str| !scenario.except.iter().any(|name| name == **language);
-            languages.iter().filter(plays_in).map(move |language| Run {
-                scenario,
-                language,
-                outcome: None,
-                inconclusive: false,
-            })
+            let applies_to =
+                |language: &&&str| !scenario.skip.iter().any(|name| name == **language);
+            languages
+                .iter()
+                .filter(applies_to)
+                .map(move |language| Run {
+                    scenario,
+                    language,
+                    outcome: None,
+                    inconclusive: false,
+                })
         })
         .collect();
-    runs.sort_by_key(|run| std::cmp::Reverse(run.scenario.length));
-    play_all(&mut runs, &troupe, arguments.jobs);
-    play_again(&mut runs, &troupe);
+    runs.sort_by_key(|run| std::cmp::Reverse(run.scenario.estimated_duration));
+    run_all(&mut runs, &pool, arguments.jobs);
+    rerun_inconclusive(&mut runs, &pool);
     Ok(report::all(
         &scenarios,
         &languages,
         &runs,
         arguments.verbose,
-        begin.elapsed(),
+        start.elapsed(),
     ))
 }
 
-/// Plays alone what went wrong while the machine was busy elsewhere. What goes wrong alone too is not the machine's
-/// fault in the other languages either.
-fn play_again(runs: &mut [Run<'_>], troupe: &Troupe) {
-    let mut certain: Vec<&str> = Vec::new();
+/// Reruns inconclusive failures one at a time. Once a scenario has failed for good, it is not rerun
+/// in the remaining languages.
+fn rerun_inconclusive(runs: &mut [Run<'_>], pool: &DriverPool) {
+    let mut confirmed_failures: Vec<&str> = Vec::new();
     for run in runs {
         let name = run.scenario.name.as_str();
-        for _ in 0..TRIES_ALONE {
-            if run.inconclusive && !certain.contains(&name) {
+        for _ in 0..MAX_RERUNS {
+            if run.inconclusive && !confirmed_failures.contains(&name) {
                 println!(
-                    "{name} in {}: the machine was busy; once more, alone",
+                    "{name} in {}: inconclusive under load, rerunning serially",
                     run.language
                 );
-                run.play(troupe);
+                run.execute(pool);
             }
         }
         if run
@@ -163,26 +160,26 @@ fn play_again(runs: &mut [Run<'_>], troupe: &Troupe) {
             .as_ref()
             .is_some_and(|outcome| outcome.failure.is_some())
         {
-            certain.push(name);
+            confirmed_failures.push(name);
         }
     }
 }
 
-fn read_scenarios(folder: &Path) -> Result<Vec<Scenario>, String> {
-    let fault = |error: std::io::Error| format!("{}: {error}", folder.display());
-    let mut files: Vec<PathBuf> = std::fs::read_dir(folder)
-        .map_err(fault)?
+fn read_scenarios(directory: &Path) -> Result<Vec<Scenario>, String> {
+    let with_context = |error: std::io::Error| format!("{}: {error}", directory.display());
+    let mut files: Vec<PathBuf> = std::fs::read_dir(directory)
+        .map_err(with_context)?
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<_, _>>()
-        .map_err(fault)?;
+        .map_err(with_context)?;
     files.retain(|file| {
         file.extension()
-            .is_some_and(|extension| extension == "play")
+            .is_some_and(|extension| extension == "scenario")
     });
     files.sort();
     let mut scenarios = Vec::new();
     for file in files {
-        let text = std::fs::read_to_string(&file).map_err(fault)?;
+        let text = std::fs::read_to_string(&file).map_err(with_context)?;
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         scenarios.extend(scenario::parse(&name, &text)?);
     }
@@ -192,55 +189,55 @@ fn read_scenarios(folder: &Path) -> Result<Vec<Scenario>, String> {
         .collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(format!("two scenarios are called {}", pair[0])),
+        Some(pair) => Err(format!("duplicate scenario name: {}", pair[0])),
         None => Ok(scenarios),
     }
 }
 
-/// The drivers, one a language, started when they are first needed and again if one has ended.
-struct Troupe {
+/// One driver per language, started on demand and restarted if it exits.
+struct DriverPool {
     commands: HashMap<String, Vec<String>>,
-    running: Mutex<HashMap<String, Arc<Driver>>>,
-    next_play: AtomicU64,
+    running: Mutex<HashMap<String, Arc<DriverProcess>>>,
+    next_run_id: AtomicU64,
     isolated: bool,
     slack: Duration,
-    machine: &'static Machine,
+    load: &'static LoadMonitor,
 }
 
-impl Troupe {
-    fn new(arguments: &Arguments, languages: &[&str]) -> Result<Troupe, String> {
+impl DriverPool {
+    fn new(arguments: &Arguments, languages: &[&str]) -> Result<DriverPool, String> {
         let mut commands = HashMap::new();
         for driver in &arguments.drivers {
             let (language, command) = driver
                 .split_once('=')
-                .ok_or_else(|| format!("--driver {driver} has no ="))?;
+                .ok_or_else(|| format!("invalid --driver {driver}: expected LANGUAGE=COMMAND"))?;
             let words = command.split_whitespace().map(str::to_owned).collect();
             commands.insert(language.to_owned(), words);
         }
         if let Some(missing) = languages.iter().find(|name| !commands.contains_key(**name)) {
             return Err(format!(
-                "no driver for {missing}: build its binding, or leave it out with --without {missing}"
+                "no driver for {missing}: build its binding, or skip it with --without {missing}"
             ));
         }
-        Ok(Troupe {
+        Ok(DriverPool {
             commands,
             running: Mutex::default(),
-            next_play: AtomicU64::new(1),
+            next_run_id: AtomicU64::new(1),
             isolated: arguments.isolated,
             slack: Duration::from_millis(arguments.slack_ms),
-            machine: Machine::watch(),
+            load: LoadMonitor::watch(),
         })
     }
 
-    fn play(&self, scenario: &Scenario, language: &str) -> Outcome {
-        let play = self.next_play.fetch_add(1, Ordering::Relaxed);
+    fn execute(&self, scenario: &Scenario, language: &str) -> Outcome {
+        let run_id = self.next_run_id.fetch_add(1, Ordering::Relaxed);
         match self.driver(scenario, language) {
-            Ok(driver) => perform(scenario, &*driver, play, self.slack),
-            Err(why) => Outcome {
+            Ok(driver) => execute(scenario, &*driver, run_id, self.slack),
+            Err(reason) => Outcome {
                 trace: Vec::new(),
-                failure: Some(perform::Failure {
+                failure: Some(executor::Failure {
                     step: 0,
-                    why,
+                    reason,
                     late: false,
                 }),
                 log: Vec::new(),
@@ -248,32 +245,32 @@ impl Troupe {
         }
     }
 
-    fn driver(&self, scenario: &Scenario, language: &str) -> Result<Arc<Driver>, String> {
+    fn driver(&self, scenario: &Scenario, language: &str) -> Result<Arc<DriverProcess>, String> {
         let command = &self.commands[language];
-        // A blocking call of Python is given up by Ctrl+C, which only a main thread hears.
+        // Blocking Python calls are cancelled by SIGINT, which interrupts only the main thread.
         if self.isolated || (language == "python" && scenario.interrupts()) {
-            return Driver::start(command).map(Arc::new);
+            return DriverProcess::start(command).map(Arc::new);
         }
-        let mut running = self.running.lock().expect("no holder panics");
+        let mut running = self.running.lock().expect("mutex poisoned");
         if let Some(driver) = running.get(language)
-            && driver.lives()
+            && driver.is_alive()
         {
             return Ok(driver.clone());
         }
-        let driver = Arc::new(Driver::start(command)?);
+        let driver = Arc::new(DriverProcess::start(command)?);
         running.insert(language.to_owned(), driver.clone());
         Ok(driver)
     }
 }
 
-fn play_all(runs: &mut [Run<'_>], troupe: &Troupe, jobs: usize) {
+fn run_all(runs: &mut [Run<'_>], pool: &DriverPool, jobs: usize) {
     let next = AtomicUsize::new(0);
     let slots: Vec<Mutex<&mut Run<'_>>> = runs.iter_mut().map(Mutex::new).collect();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
                 while let Some(slot) = slots.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    slot.lock().expect("each slot has one worker").play(troupe);
+                    slot.lock().expect("each slot has one worker").execute(pool);
                 }
             });
         }

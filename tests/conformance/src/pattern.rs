@@ -1,12 +1,11 @@
-//! What a line is compared with: literal fields, `*` for any one field, `...` for the rest,
-//! `1.5..2` for a number in that range, `<id>` for the client's id, `#1` for a tag.
+//! Line patterns. `README.md` describes the syntax.
 //!
-//! Tags are names here: the number that a name stands for is learned where it is first met, is the same
-//! from then on, and no other name's. So a scenario does not depend on how a client counts.
+//! Tags are variables, bound on first match, so scenarios do not depend on how a client numbers its
+//! requests.
 
 use std::collections::HashMap;
 
-/// A line of a play that something seen must match.
+/// A pattern for a request line or driver result.
 #[derive(Debug)]
 pub(crate) struct Pattern {
     text: String,
@@ -24,7 +23,7 @@ enum Field {
         attempt: Attempt,
     },
     AnyTag,
-    /// A prefix such as `id=` and then the client's id.
+    /// A prefix such as `id=`, followed by the client ID.
     Id(String),
 }
 
@@ -34,9 +33,9 @@ enum Attempt {
     Any,
 }
 
-/// What the names in a play stand for.
+/// The tags and client ID captured so far.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct Bindings {
     tags: HashMap<String, u64>,
     last_attempt: HashMap<String, u32>,
     last_tag: Option<String>,
@@ -44,7 +43,6 @@ pub(crate) struct Names {
 }
 
 impl Pattern {
-    /// Reads a pattern.
     pub(crate) fn parse(text: &str) -> Result<Pattern, String> {
         Ok(Pattern {
             text: text.to_owned(),
@@ -52,14 +50,14 @@ impl Pattern {
         })
     }
 
-    /// As it stands in the play.
+    /// Returns the source text.
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
-    /// Whether the line is of this form; if so, the names in it are learned.
-    pub(crate) fn matches(&self, line: &str, names: &mut Names) -> bool {
-        let mut learned = Vec::new();
+    /// Returns whether `line` matches. Updates `bindings` only if it does.
+    pub(crate) fn matches(&self, line: &str, bindings: &mut Bindings) -> bool {
+        let mut captures = Vec::new();
         let mut words = line.split(' ');
         for field in &self.fields {
             if matches!(field, Field::Rest) {
@@ -69,19 +67,21 @@ impl Pattern {
             let Some(word) = words.next() else {
                 return false;
             };
-            if !field.matches(word, names, &mut learned) {
+            if !field.matches(word, bindings, &mut captures) {
                 return false;
             }
         }
         if words.next().is_some() {
             return false;
         }
-        learned.into_iter().for_each(|fact| names.learn(fact));
+        captures
+            .into_iter()
+            .for_each(|capture| bindings.bind(capture));
         true
     }
 }
 
-enum Fact {
+enum Capture {
     Tag {
         name: Option<String>,
         number: u64,
@@ -91,7 +91,7 @@ enum Fact {
 }
 
 impl Field {
-    fn matches(&self, word: &str, names: &Names, learned: &mut Vec<Fact>) -> bool {
+    fn matches(&self, word: &str, bindings: &Bindings, captures: &mut Vec<Capture>) -> bool {
         match self {
             Field::Literal(text) => text == word,
             Field::Any => !word.is_empty(),
@@ -100,7 +100,7 @@ impl Field {
                 .parse::<f64>()
                 .is_ok_and(|number| (*from..=*to).contains(&number)),
             Field::AnyTag => tag(word).is_some_and(|(number, attempt)| {
-                learned.push(Fact::Tag {
+                captures.push(Capture::Tag {
                     name: None,
                     number,
                     attempt,
@@ -108,50 +108,50 @@ impl Field {
                 true
             }),
             Field::Tag { name, attempt } => {
-                let Some((number, have)) = tag(word) else {
+                let Some((number, actual)) = tag(word) else {
                     return false;
                 };
-                let fits = match names.tags.get(name) {
+                let consistent = match bindings.tags.get(name) {
                     Some(known) => *known == number,
-                    None => !names.tags.values().any(|other| *other == number),
+                    None => !bindings.tags.values().any(|other| *other == number),
                 };
-                learned.push(Fact::Tag {
+                captures.push(Capture::Tag {
                     name: Some(name.clone()),
                     number,
-                    attempt: have,
+                    attempt: actual,
                 });
-                fits && (*attempt == Attempt::Any || *attempt == Attempt::Number(have))
+                consistent && (*attempt == Attempt::Any || *attempt == Attempt::Number(actual))
             }
             Field::Id(prefix) => word.strip_prefix(prefix.as_str()).is_some_and(|id| {
-                learned.push(Fact::Id(id.to_owned()));
-                let form = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-                form && names.id.as_ref().is_none_or(|known| known == id)
+                captures.push(Capture::Id(id.to_owned()));
+                let well_formed = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+                well_formed && bindings.id.as_ref().is_none_or(|known| known == id)
             }),
         }
     }
 }
 
-impl Names {
-    fn learn(&mut self, fact: Fact) {
-        match fact {
-            Fact::Tag {
+impl Bindings {
+    fn bind(&mut self, capture: Capture) {
+        match capture {
+            Capture::Tag {
                 name,
                 number,
                 attempt,
             } => {
-                self.last_tag = Some(spell(number, attempt));
+                self.last_tag = Some(format_tag(number, attempt));
                 if let Some(name) = name {
                     self.last_attempt.insert(name.clone(), attempt);
                     self.tags.insert(name, number);
                 }
             }
-            Fact::Id(id) => self.id = Some(id),
+            Capture::Id(id) => self.id = Some(id),
         }
     }
 
-    /// A line for the client, with the numbers that its tags stand for: `#1`, `#1.2`, `#1.?` (the
-    /// attempt last seen), `#?` (the tag last seen).
-    pub(crate) fn fill(&self, line: &str) -> Result<String, String> {
+    /// Replaces tag variables with their values. `#1.?` uses the last matched attempt, and `#?` the
+    /// last matched tag.
+    pub(crate) fn substitute(&self, line: &str) -> Result<String, String> {
         let mut out = String::new();
         let mut rest = line;
         while let Some(at) = rest.find('#') {
@@ -177,24 +177,24 @@ impl Names {
             return self
                 .last_tag
                 .clone()
-                .ok_or_else(|| "no tag was seen yet".to_owned());
+                .ok_or_else(|| "no tag has been matched yet".to_owned());
         }
         let (name, attempt) = name.split_once('.').unwrap_or((name, "0"));
         let number = self
             .tags
             .get(name)
-            .ok_or_else(|| format!("the tag #{name} was not seen yet"))?;
+            .ok_or_else(|| format!("tag #{name} is unbound"))?;
         let attempt = match attempt {
             "?" => self.last_attempt.get(name).copied().unwrap_or(0),
             attempt => attempt
                 .parse()
-                .map_err(|_| format!("not an attempt: {attempt}"))?,
+                .map_err(|_| format!("invalid attempt number: {attempt}"))?,
         };
-        Ok(spell(*number, attempt))
+        Ok(format_tag(*number, attempt))
     }
 
-    /// A line that came, with the names that are known in the place of ids and tags.
-    pub(crate) fn normal(&self, line: &str) -> String {
+    /// Replaces bound tags and the client ID with their variable names, for failure messages.
+    pub(crate) fn normalize(&self, line: &str) -> String {
         let words: Vec<String> = line
             .split(' ')
             .map(|word| {
@@ -216,7 +216,7 @@ impl Names {
     }
 }
 
-fn spell(number: u64, attempt: u32) -> String {
+fn format_tag(number: u64, attempt: u32) -> String {
     match attempt {
         0 => format!("#{number}"),
         attempt => format!("#{number}.{attempt}"),
@@ -231,10 +231,10 @@ fn tag(word: &str) -> Option<(u64, u32)> {
     }
 }
 
-/// What stands behind `#` in a tag. A key may begin with `#` too, and then has other characters in it.
+/// Distinguishes a tag variable from a key such as `#-`.
 fn is_tag_name(name: &str) -> bool {
-    let sign = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.' || byte == b'?';
-    !name.is_empty() && name.bytes().all(sign)
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.' || byte == b'?';
+    !name.is_empty() && name.bytes().all(allowed)
 }
 
 fn field(text: &str) -> Result<Field, String> {
@@ -251,7 +251,7 @@ fn field(text: &str) -> Result<Field, String> {
         let (name, attempt) = tag.split_once('.').unwrap_or((tag, "0"));
         let attempt = match attempt {
             "?" => Attempt::Any,
-            number => Attempt::Number(number.parse().map_err(|_| format!("not a tag: {text}"))?),
+            number => Attempt::Number(number.parse().map_err(|_| format!("invalid tag: {text}"))?),
         };
         return Ok(Field::Tag {
             name: name.to_owned(),
@@ -273,59 +273,62 @@ fn field(text: &str) -> Result<Field, String> {
 mod tests {
     use super::*;
 
-    fn matches(pattern: &str, line: &str, names: &mut Names) -> bool {
+    fn matches(pattern: &str, line: &str, bindings: &mut Bindings) -> bool {
         Pattern::parse(pattern)
-            .expect("the pattern is right")
-            .matches(line, names)
+            .expect("valid pattern")
+            .matches(line, bindings)
     }
 
     #[test]
-    fn fields_are_compared_one_by_one() {
-        let names = &mut Names::default();
-        assert!(matches("A k 30 0", "A k 30 0", names));
-        assert!(!matches("A k 30 0", "A k 30", names));
-        assert!(!matches("A k 30", "A k 30 0", names));
-        assert!(matches("A k 30 4.5..5", "A k 30 4.831", names));
-        assert!(!matches("A k 30 4.5..5", "A k 30 5.1", names));
-        assert!(!matches("A k 30 4.5..5", "A k 30 -", names));
-        assert!(matches("H 1 ...", "H 1 id=x name=y", names));
-        assert!(matches("K k 1 *", "K k 1 30", names));
+    fn matches_fields() {
+        let bindings = &mut Bindings::default();
+        assert!(matches("A k 30 0", "A k 30 0", bindings));
+        assert!(!matches("A k 30 0", "A k 30", bindings));
+        assert!(!matches("A k 30", "A k 30 0", bindings));
+        assert!(matches("A k 30 4.5..5", "A k 30 4.831", bindings));
+        assert!(!matches("A k 30 4.5..5", "A k 30 5.1", bindings));
+        assert!(!matches("A k 30 4.5..5", "A k 30 -", bindings));
+        assert!(matches("H 1 ...", "H 1 id=x name=y", bindings));
+        assert!(matches("K k 1 *", "K k 1 30", bindings));
     }
 
     #[test]
-    fn a_tag_keeps_its_number_and_shares_it_with_no_other() {
-        let names = &mut Names::default();
-        assert!(matches("A k #1", "A k #7", names));
-        assert!(matches("A k #1.1", "A k #7.1", names));
-        assert!(!matches("A k #1.1", "A k #7.2", names));
-        assert!(!matches("A k #1", "A k #8", names));
-        assert!(!matches("A k #2", "A k #7", names));
-        assert!(matches("A k #2.?", "A k #8.3", names));
-        assert!(matches("R k #?", "R k #9", names));
-        assert_eq!(names.fill("A k 1 #1").as_deref(), Ok("A k 1 #7"));
+    fn tags_bind_uniquely() {
+        let bindings = &mut Bindings::default();
+        assert!(matches("A k #1", "A k #7", bindings));
+        assert!(matches("A k #1.1", "A k #7.1", bindings));
+        assert!(!matches("A k #1.1", "A k #7.2", bindings));
+        assert!(!matches("A k #1", "A k #8", bindings));
+        assert!(!matches("A k #2", "A k #7", bindings));
+        assert!(matches("A k #2.?", "A k #8.3", bindings));
+        assert!(matches("R k #?", "R k #9", bindings));
+        assert_eq!(bindings.substitute("A k 1 #1").as_deref(), Ok("A k 1 #7"));
         assert_eq!(
-            names.fill("A k 1 #1.4\nT k #2.?\n").as_deref(),
+            bindings.substitute("A k 1 #1.4\nT k #2.?\n").as_deref(),
             Ok("A k 1 #7.4\nT k #8.3\n")
         );
-        assert_eq!(names.fill("R k ok #?").as_deref(), Ok("R k ok #9"));
-        assert_eq!(names.fill("R k ok #raw77").as_deref(), Ok("R k ok #77"));
-        assert_eq!(names.fill("A #- 1 #1").as_deref(), Ok("A #- 1 #7"));
-        assert!(matches("A #- #1", "A #- #7", names));
-        assert!(names.fill("R k ok #5").is_err());
-        assert_eq!(names.normal("A k #8.3"), "A k #2.3");
+        assert_eq!(bindings.substitute("R k ok #?").as_deref(), Ok("R k ok #9"));
+        assert_eq!(
+            bindings.substitute("R k ok #raw77").as_deref(),
+            Ok("R k ok #77")
+        );
+        assert_eq!(bindings.substitute("A #- 1 #1").as_deref(), Ok("A #- 1 #7"));
+        assert!(matches("A #- #1", "A #- #7", bindings));
+        assert!(bindings.substitute("R k ok #5").is_err());
+        assert_eq!(bindings.normalize("A k #8.3"), "A k #2.3");
     }
 
     #[test]
-    fn an_id_is_the_same_everywhere() {
-        let names = &mut Names::default();
+    fn client_id_binds_once() {
+        let bindings = &mut Bindings::default();
         let (one, two) = (
             "0123456789abcdef0123456789abcdef",
             "f123456789abcdef0123456789abcdef",
         );
-        assert!(!matches("H 1 id=<id>", "H 1 id=12", names));
-        assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), names));
-        assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), names));
-        assert!(!matches("H 1 id=<id>", &format!("H 1 id={two}"), names));
-        assert_eq!(names.normal(&format!("H 1 id={one}")), "H 1 id=<id>");
+        assert!(!matches("H 1 id=<id>", "H 1 id=12", bindings));
+        assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), bindings));
+        assert!(matches("H 1 id=<id>", &format!("H 1 id={one}"), bindings));
+        assert!(!matches("H 1 id=<id>", &format!("H 1 id={two}"), bindings));
+        assert_eq!(bindings.normalize(&format!("H 1 id={one}")), "H 1 id=<id>");
     }
 }

@@ -1,30 +1,29 @@
-//! Tells people how it went: each failure with the play up to the line that did not come true, what
-//! came instead, and everything that was seen; then one line a language and one for all.
+//! Prints failures and the summary.
 
 use crate::Run;
-use crate::perform::{Failure, Outcome};
+use crate::executor::{Failure, Outcome};
 use crate::scenario::Scenario;
 use std::time::Duration;
 
-/// The scenarios and the rules that they prove.
+/// Prints each scenario and the sections it covers.
 pub(crate) fn list(scenarios: &[Scenario]) {
     for scenario in scenarios {
-        println!("{:<40} {}", scenario.name, scenario.rule);
+        println!("{:<40} {}", scenario.name, scenario.covers);
     }
     println!("{} scenarios", scenarios.len());
 }
 
-/// The whole report. True if everything came true everywhere.
+/// Prints the results. Returns true if at least one run passed and none failed.
 pub(crate) fn all(
     scenarios: &[Scenario],
     languages: &[&str],
     runs: &[Run<'_>],
     verbose: bool,
-    took: Duration,
+    elapsed: Duration,
 ) -> bool {
     let (mut passed, mut failed) = (0, 0);
     for scenario in scenarios {
-        let mut agreed: Option<(&str, &[String])> = None;
+        let mut reference: Option<(&str, &[String])> = None;
         for run in runs
             .iter()
             .filter(|run| std::ptr::eq(run.scenario, scenario))
@@ -35,21 +34,21 @@ pub(crate) fn all(
             match &outcome.failure {
                 Some(failure) => {
                     failed += 1;
-                    show(scenario, run.language, outcome, failure);
+                    print_failure(scenario, run.language, outcome, failure);
                 }
-                None if agreed.is_some_and(|(_, trace)| trace != outcome.trace) => {
+                None if reference.is_some_and(|(_, trace)| trace != outcome.trace) => {
                     failed += 1;
-                    let (other, trace) = agreed.unwrap_or_default();
+                    let (other, trace) = reference.unwrap_or_default();
                     println!("\n✗ {}: {other} and {} differ", scenario.name, run.language);
-                    differences(trace, &outcome.trace);
+                    print_diff(trace, &outcome.trace);
                 }
                 None => {
                     passed += 1;
-                    agreed = agreed.or(Some((run.language, &outcome.trace)));
+                    reference = reference.or(Some((run.language, &outcome.trace)));
                     if verbose {
                         println!(
                             "\n✓ {} ({}) in {}",
-                            scenario.name, scenario.rule, run.language
+                            scenario.name, scenario.covers, run.language
                         );
                         outcome.log.iter().for_each(|line| println!("    {line}"));
                     }
@@ -59,47 +58,47 @@ pub(crate) fn all(
     }
     println!();
     for language in languages {
-        let of_language = runs.iter().filter(|run| run.language == *language);
-        let good = of_language.clone().filter(|run| is_good(run)).count();
-        println!("{language:<16} {good} of {}", of_language.count());
+        let language_runs = runs.iter().filter(|run| run.language == *language);
+        let passing = language_runs.clone().filter(|run| has_passed(run)).count();
+        println!("{language:<16} {passing} of {}", language_runs.count());
     }
     println!(
         "{} scenarios, {} languages, {:.1} s",
         scenarios.len(),
         languages.len(),
-        took.as_secs_f64()
+        elapsed.as_secs_f64()
     );
     println!("conformance: {passed} passed, {failed} failed");
     failed == 0 && passed > 0
 }
 
-fn is_good(run: &Run<'_>) -> bool {
+fn has_passed(run: &Run<'_>) -> bool {
     run.outcome
         .as_ref()
         .is_some_and(|outcome| outcome.failure.is_none())
 }
 
-fn show(scenario: &Scenario, language: &str, outcome: &Outcome, failure: &Failure) {
-    println!("\n✗ {} ({}) in {language}", scenario.name, scenario.rule);
+fn print_failure(scenario: &Scenario, language: &str, outcome: &Outcome, failure: &Failure) {
+    println!("\n✗ {} ({}) in {language}", scenario.name, scenario.covers);
     for (index, step) in scenario.steps.iter().enumerate() {
-        let sign = match index.cmp(&failure.step) {
+        let marker = match index.cmp(&failure.step) {
             std::cmp::Ordering::Less => "  ",
             std::cmp::Ordering::Equal => "✗ ",
             std::cmp::Ordering::Greater => "· ",
         };
-        println!("  {sign}{:>4}  {}", step.line, step.text);
+        println!("  {marker}{:>4}  {}", step.line, step.text);
         if index == failure.step {
-            println!("          └─ {}", failure.why);
+            println!("          └─ {}", failure.reason);
         }
     }
     if failure.step >= scenario.steps.len() {
-        println!("  ✗       (behind the last line) {}", failure.why);
+        println!("  ✗       (after the last step) {}", failure.reason);
     }
-    println!("  everything, with seconds:");
+    println!("  log (times in seconds):");
     outcome.log.iter().for_each(|line| println!("    {line}"));
 }
 
-fn differences(one: &[String], other: &[String]) {
+fn print_diff(one: &[String], other: &[String]) {
     for index in 0..one.len().max(other.len()) {
         let (left, right) = (one.get(index), other.get(index));
         if left != right {

@@ -1,31 +1,30 @@
-//! A scenario as steps. The README beside the scenarios explains what they say. Knows nothing of sockets and drivers.
+//! The syntax tree of the scenario language, which `README.md` describes.
 
-mod read;
+mod parser;
 
-pub(crate) use read::{bytes, parse};
+pub(crate) use parser::{bytes, parse};
 
 use crate::pattern::Pattern;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// One play: what the client is told, what the server sees and answers, what the caller gets, in order.
+/// A named sequence of actions and expectations.
 #[derive(Debug)]
 pub(crate) struct Scenario {
     /// Unique, in kebab case.
     pub(crate) name: String,
-    /// The rules it proves, such as `4.6`.
-    pub(crate) rule: String,
-    /// The languages in which it cannot be played.
-    pub(crate) except: Vec<String>,
-    /// What happens, from top to bottom.
+    /// The sections of `docs/semantics.md` that the scenario tests.
+    pub(crate) covers: String,
+    /// Languages to skip.
+    pub(crate) skip: Vec<String>,
     pub(crate) steps: Vec<Step>,
-    /// How long the play takes at least; the longest are begun first.
-    pub(crate) length: Duration,
+    /// Used to start the slowest scenarios first.
+    pub(crate) estimated_duration: Duration,
 }
 
 impl Scenario {
-    /// Whether an operation of the caller is ended in it from outside: cancelled, or by closing the client.
+    /// Returns whether the scenario cancels an operation or closes the client.
     pub(crate) fn interrupts(&self) -> bool {
         self.steps.iter().any(|step| {
             matches!(&step.action, Action::Do { verb, .. } if verb == "cancel" || verb == "close")
@@ -33,103 +32,101 @@ impl Scenario {
     }
 }
 
-/// One line of a play.
+/// One line of a scenario.
 #[derive(Debug)]
 pub(crate) struct Step {
-    /// Where it stands, for messages.
+    /// The line number in the source file.
     pub(crate) line: usize,
-    /// As it stands there.
+    /// The source text.
     pub(crate) text: String,
-    /// When it is to happen, counted from the step before or from a mark.
+    /// When the event must occur, relative to the previous step or to `since`.
     pub(crate) when: Option<Window>,
-    /// The mark that `when` counts from.
+    /// The mark that `when` is relative to.
     pub(crate) since: Option<String>,
-    /// What happens.
     pub(crate) action: Action,
 }
 
-/// The time between two steps: never earlier than the one, not much later than the other.
+/// The allowed delay before an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Window {
-    /// Earliest.
     pub(crate) from: Duration,
-    /// Latest; the runner adds what a busy machine needs.
+    /// The executor adds its slack to this bound.
     pub(crate) to: Duration,
 }
 
-/// What a line of a play says.
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// `node a …`: from here on the node at this address behaves so.
+    /// `node a ...`: create or reconfigure a node.
     Node {
         name: String,
         settings: BTreeMap<String, String>,
     },
-    /// `client a,b …`: the driver makes a client with these servers.
+    /// `client a,b ...`: create the client.
     Open {
         nodes: Vec<String>,
         options: Vec<String>,
         wait: bool,
     },
-    /// `do 2 release 1`: the driver begins an operation.
+    /// `do 2 release 1`: start an operation.
     Do {
         op: String,
         verb: String,
         arguments: Vec<String>,
-        interrupted_later: bool,
+        cancellable: bool,
     },
-    /// `got 2 released true`: the caller's answer.
-    Got { op: String, pattern: Pattern },
-    /// `a.x < A k 30 0 #1`: a line that the server sees.
-    Sees {
-        connection: Connection,
-        anywhere: bool,
+    /// `expect 2 released true`: expect a result.
+    Expect { op: String, pattern: Pattern },
+    /// `a.x < A k 30 0 #1`: expect a request.
+    Receive {
+        connection: Selector,
+        unordered: bool,
         pattern: Pattern,
     },
-    /// `a.x ended`, `a.x reset by client`: the client gives the connection up.
-    Ended { connection: Connection, reset: bool },
-    /// `a connects`: a new connection arrives.
+    /// `a.x closed by client` or `a.x reset by client`: expect a disconnect.
+    Disconnected { connection: Selector, reset: bool },
+    /// `a connects`: expect a new connection.
     Connects { node: String },
-    /// `a no connect for 2s`.
+    /// `a no connect for 2s`: expect no new connection.
     NoConnect { node: String, time: Duration },
-    /// `a accepted 2`: as many connections have come so far.
+    /// `a accepted 2`: check the total number of accepted connections.
     Accepted { node: String, count: usize },
-    /// `a.x > A k 100 #1`: the server says this.
-    Says {
-        connection: Connection,
+    /// `a.x > A k 100 #1`: send a reply.
+    Send {
+        connection: Selector,
         bytes: String,
-        pace: Option<Duration>,
+        interval: Option<Duration>,
     },
-    /// `a.x close`, `a.x reset`, `a.x half-close`; `a.* close` closes all of them.
-    Cut { connection: Connection, how: Cut },
-    /// `mark t`: the moment of the step before gets a name.
+    /// `a.x close`, `a.x reset` or `a.x half-close`: disconnect the client.
+    Disconnect {
+        connection: Selector,
+        mode: CloseMode,
+    },
+    /// `mark t`: name the time of the previous step.
     Mark { name: String },
-    /// `quiet 300ms`: nothing happens for so long, and nothing is left to be looked at.
+    /// `quiet 300ms`: expect no new or unconsumed events.
     Quiet { time: Duration },
-    /// `pause 300ms`: time passes; what happens is looked at afterwards.
-    Pause { time: Duration },
+    /// `sleep 300ms`: wait, leaving events queued.
+    Sleep { time: Duration },
 }
 
-/// How the server ends a connection.
+/// How the server closes a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Cut {
+pub(crate) enum CloseMode {
     Close,
     Reset,
     HalfClose,
 }
 
-/// Names a connection of a node: `a.x` is always the same one, bound where the name is first met. `last`
-/// is the one on which the line before came. A node in upper case stands for any of those that the play
-/// has and no other such name stands for.
+/// Selects connections: `a.x`, `a.*`, `*` or `last`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Connection {
-    /// None in `*` and `last`: any node.
+pub(crate) struct Selector {
+    /// `None` for `*` and `last`.
     pub(crate) node: Option<String>,
-    /// None in `a.*`: any connection, and no name for it.
+    /// `None` for `a.*` and `*`.
     pub(crate) label: Option<String>,
 }
 
-impl fmt::Display for Connection {
+impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.node, &self.label) {
             (Some(node), Some(label)) => write!(f, "{node}.{label}"),

@@ -1,12 +1,7 @@
-//! The scripted server: sockets that say what they see and do what they are told. Each address listens
-//! on a port of its own, which stays its own while it refuses connections.
+//! A mock server with one port per node and one reader thread per connection.
 //!
-//! ```text
-//! socket ──▶ a thread for each connection ──▶ Event ──▶ the play
-//! ```
-//!
-//! It answers by itself only the hello and `P`, and only where the node was not told otherwise. What a
-//! line means, and whether it was expected, is none of its business.
+//! It replies to handshakes, pings and other requests as configured by [`Behaviour`], and forwards
+//! everything else to the executor as an [`Event`].
 
 use socket2::{Domain, Socket, Type};
 use std::io::{self, Read, Write};
@@ -16,80 +11,75 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Something that happened, with the moment when it was seen.
+/// A timestamped observation from the mock server or the driver.
 #[derive(Debug)]
 pub(crate) struct Event {
-    /// When.
     pub(crate) at: Instant,
-    /// What.
-    pub(crate) what: What,
+    pub(crate) kind: EventKind,
 }
 
-/// What happened.
 #[derive(Debug)]
-pub(crate) enum What {
-    /// A connection was accepted; without a number it was reset at once.
+pub(crate) enum EventKind {
+    /// A connection was accepted. `connection` is `None` if it was reset immediately.
     Connected {
         node: usize,
         connection: Option<usize>,
     },
-    /// The first line of a connection, answered by the stage itself.
+    /// A handshake that was answered automatically.
     Hello { connection: usize, line: String },
-    /// A line of the client.
+    /// A request for the scenario to handle.
     Line { connection: usize, line: String },
-    /// The client ended its side.
-    Ended { connection: usize, reset: bool },
-    /// The driver says what the caller got.
-    Answer { op: String, text: String },
-    /// The driver has ended.
-    DriverGone { why: String },
+    /// The client closed or reset the connection.
+    Disconnected { connection: usize, reset: bool },
+    /// The driver reported a result or a lost lock.
+    Result { op: String, text: String },
+    /// The driver process exited.
+    DriverExited { reason: String },
 }
 
-/// Sockets that are bound and never listen. They keep the ports of all plays until the run is over, so that no client
-/// of a play that has ended, and still tries to connect, meets the node of another.
+/// Bound sockets that reserve every port until the process exits. Otherwise a reconnecting client
+/// from a finished run could reach another run's node.
 static PORTS: Mutex<Vec<Socket>> = Mutex::new(Vec::new());
 
-/// How a node treats whoever connects.
+/// How a node handles incoming connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Door {
-    /// Accepts.
+pub(crate) enum ListenerMode {
+    /// Accept them.
     Open,
-    /// Accepts and resets at once.
-    Drop,
-    /// Refuses.
+    /// Accept and immediately reset them.
+    Reset,
+    /// Refuse them.
     Closed,
 }
 
-/// What the stage answers by itself to one kind of request.
+/// An automatic reply to one type of request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Automatic {
-    /// `R key ok #7`: the words behind the key.
-    Words(String),
+pub(crate) enum AutoReply {
+    /// `R key status #7`.
+    Status(String),
     /// `M R key address #7`.
-    Moved(String),
+    Redirect(String),
     /// `E R key code #7 text`.
-    Refused(String),
-    /// Nothing.
-    Silence,
+    Error(String),
+    /// No reply.
+    Ignore,
 }
 
-/// How a node behaves from now on.
+/// A mock node's configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Behaviour {
-    /// What becomes of new connections.
-    pub(crate) door: Door,
-    /// The answer to a hello, if the stage is to give it.
+    pub(crate) listener: ListenerMode,
+    /// The handshake reply, or `None` if the scenario handles the handshake.
     pub(crate) hello: Option<String>,
-    /// Whether the stage answers `P`.
+    /// Whether pings are answered automatically.
     pub(crate) pings: bool,
-    /// What the stage answers to each request with this letter: the fields behind letter and key, an `M`
-    /// with this address, or nothing at all. The play does not see those requests.
-    pub(crate) automatic: Vec<(char, Automatic)>,
+    /// Automatic replies by opcode. Matching requests are hidden from the scenario.
+    pub(crate) auto_replies: Vec<(char, AutoReply)>,
 }
 
-/// All nodes and connections of one play.
+/// The nodes and connections of one run.
 #[derive(Debug)]
-pub(crate) struct Stage {
+pub(crate) struct MockServer {
     nodes: Vec<Node>,
     shared: Arc<Shared>,
 }
@@ -106,54 +96,54 @@ struct Shared {
     connections: Mutex<Vec<Option<Arc<TcpStream>>>>,
     events: Sender<Event>,
     log: Mutex<Vec<String>>,
-    begin: Instant,
+    start: Instant,
 }
 
-impl Stage {
-    /// An empty stage that tells `events` what happens.
-    pub(crate) fn new(events: Sender<Event>) -> Stage {
-        Stage {
+impl MockServer {
+    /// Creates a server with no nodes.
+    pub(crate) fn new(events: Sender<Event>) -> MockServer {
+        MockServer {
             nodes: Vec::new(),
             shared: Arc::new(Shared {
                 connections: Mutex::default(),
                 events,
                 log: Mutex::default(),
-                begin: Instant::now(),
+                start: Instant::now(),
             }),
         }
     }
 
-    /// Gets a port for one more node. It refuses connections until it is told to behave otherwise.
+    /// Reserves a port for a new node, which refuses connections until it is configured.
     pub(crate) fn add_node(&mut self) -> io::Result<SocketAddr> {
         let guard = reusable_socket()?;
         guard.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
         let address = guard
             .local_addr()?
             .as_socket()
-            .expect("it was bound to an IP address");
-        PORTS.lock().expect("no holder panics").push(guard);
+            .expect("bound to an IP address");
+        PORTS.lock().expect("mutex poisoned").push(guard);
         self.nodes.push(Node {
             address,
             listener: None,
             behaviour: Arc::new(Mutex::new(Behaviour {
-                door: Door::Closed,
+                listener: ListenerMode::Closed,
                 hello: None,
                 pings: true,
-                automatic: Vec::new(),
+                auto_replies: Vec::new(),
             })),
         });
         Ok(address)
     }
 
-    /// Changes how a node behaves: at once for new connections, hellos and `P`.
-    pub(crate) fn behave(&mut self, node: usize, behaviour: Behaviour) -> io::Result<()> {
-        let open = behaviour.door != Door::Closed;
+    /// Reconfigures a node, including its existing connections.
+    pub(crate) fn configure(&mut self, node: usize, behaviour: Behaviour) -> io::Result<()> {
+        let open = behaviour.listener != ListenerMode::Closed;
         let shared = self.shared.clone();
         let node_number = node;
         let node = &mut self.nodes[node];
-        *node.behaviour.lock().expect("no holder panics") = behaviour;
+        *node.behaviour.lock().expect("mutex poisoned") = behaviour;
         if !open && let Some(listener) = node.listener.take() {
-            // Wakes the thread that accepts; the port itself is kept by the guard.
+            // Wake the accept thread. The port stays reserved in `PORTS`.
             let _ = listener.shutdown(Shutdown::Both);
         }
         if open && node.listener.is_none() {
@@ -167,62 +157,59 @@ impl Stage {
         Ok(())
     }
 
-    /// Sends bytes to the client.
-    pub(crate) fn say(&self, connection: usize, bytes: &[u8]) {
+    pub(crate) fn send(&self, connection: usize, bytes: &[u8]) {
         self.shared
-            .note(connection, ">", &String::from_utf8_lossy(bytes));
+            .log_traffic(connection, ">", &String::from_utf8_lossy(bytes));
         if let Some(stream) = self.stream(connection) {
-            // If the client is gone the play will see that by itself.
+            // The reader thread reports disconnections.
             let _ = (&*stream).write_all(bytes);
         }
     }
 
-    /// Ends the server's side only; what the client says is still seen.
+    /// Shuts down the write side and continues reading.
     pub(crate) fn half_close(&self, connection: usize) {
-        self.shared.note(connection, "half-close", "");
+        self.shared.log_traffic(connection, "half-close", "");
         if let Some(stream) = self.stream(connection) {
             let _ = stream.shutdown(Shutdown::Write);
         }
     }
 
-    /// Ends both sides, with everything sent before delivered.
+    /// Closes the connection gracefully.
     pub(crate) fn close(&self, connection: usize) {
-        self.shared.note(connection, "close", "");
-        if let Some(stream) = self.last_of(connection) {
+        self.shared.log_traffic(connection, "close", "");
+        if let Some(stream) = self.take_stream(connection) {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
-    /// Breaks the connection.
+    /// Aborts the connection with a TCP reset.
     pub(crate) fn reset(&self, connection: usize) {
-        self.shared.note(connection, "reset", "");
-        if let Some(stream) = self.last_of(connection) {
+        self.shared.log_traffic(connection, "reset", "");
+        if let Some(stream) = self.take_stream(connection) {
             reset(&stream);
         }
     }
 
-    /// All that was seen and said, in order, with times.
+    /// Returns the timestamped log.
     pub(crate) fn log(&self) -> Vec<String> {
-        self.shared.log.lock().expect("no holder panics").clone()
+        self.shared.log.lock().expect("mutex poisoned").clone()
     }
 
-    /// Adds a line to the log.
-    pub(crate) fn remark(&self, text: &str) {
-        self.shared.remark(text);
+    pub(crate) fn log_line(&self, text: &str) {
+        self.shared.log_line(text);
     }
 
-    /// The connection's socket, unless the server has ended it.
+    /// Returns the socket unless the server has closed it.
     fn stream(&self, connection: usize) -> Option<Arc<TcpStream>> {
         self.shared.streams()[connection].clone()
     }
 
-    /// The same, and from here on the server has ended it.
-    fn last_of(&self, connection: usize) -> Option<Arc<TcpStream>> {
+    fn take_stream(&self, connection: usize) -> Option<Arc<TcpStream>> {
         self.shared.streams()[connection].take()
     }
 }
 
-impl Drop for Stage {
+impl Drop for MockServer {
     fn drop(&mut self) {
         for node in &mut self.nodes {
             if let Some(listener) = node.listener.take() {
@@ -237,27 +224,27 @@ impl Drop for Stage {
 
 impl Shared {
     fn streams(&self) -> MutexGuard<'_, Vec<Option<Arc<TcpStream>>>> {
-        self.connections.lock().expect("no holder panics")
+        self.connections.lock().expect("mutex poisoned")
     }
 
-    fn remark(&self, text: &str) {
-        let at = self.begin.elapsed().as_secs_f64();
+    fn log_line(&self, text: &str) {
+        let at = self.start.elapsed().as_secs_f64();
         let line = format!("{at:8.3} {}", text.escape_debug());
-        self.log.lock().expect("no holder panics").push(line);
+        self.log.lock().expect("mutex poisoned").push(line);
     }
 
-    fn note(&self, connection: usize, sign: &str, text: &str) {
-        self.remark(&format!(
-            "({connection}) {sign} {}",
+    fn log_traffic(&self, connection: usize, event: &str, text: &str) {
+        self.log_line(&format!(
+            "({connection}) {event} {}",
             text.trim_end_matches('\n')
         ));
     }
 
-    fn tell(&self, what: What) {
-        // Without a receiver the play is over.
+    fn emit(&self, kind: EventKind) {
+        // The receiver is dropped when the run finishes.
         let _ = self.events.send(Event {
             at: Instant::now(),
-            what,
+            kind,
         });
     }
 }
@@ -265,11 +252,11 @@ impl Shared {
 fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shared: &Arc<Shared>) {
     while let Ok((socket, _)) = listener.accept() {
         let stream = TcpStream::from(socket);
-        if behaviour.lock().expect("no holder panics").door == Door::Drop {
+        if behaviour.lock().expect("mutex poisoned").listener == ListenerMode::Reset {
             reset(&stream);
             drop(stream);
-            shared.remark(&format!("node {node}: a connection, dropped"));
-            shared.tell(What::Connected {
+            shared.log_line(&format!("node {node}: connection accepted and reset"));
+            shared.emit(EventKind::Connected {
                 node,
                 connection: None,
             });
@@ -282,8 +269,8 @@ fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shar
             connections.push(Some(stream.clone()));
             connections.len() - 1
         };
-        shared.note(connection, "accepted by node", &node.to_string());
-        shared.tell(What::Connected {
+        shared.log_traffic(connection, "accepted by node", &node.to_string());
+        shared.emit(EventKind::Connected {
             node,
             connection: Some(connection),
         });
@@ -299,8 +286,8 @@ fn read(connection: usize, mut stream: &TcpStream, behaviour: &Mutex<Behaviour>,
     loop {
         let length = match stream.read(&mut chunk) {
             Ok(0) => {
-                shared.note(connection, "ended by client", "");
-                return shared.tell(What::Ended {
+                shared.log_traffic(connection, "closed by client", "");
+                return shared.emit(EventKind::Disconnected {
                     connection,
                     reset: false,
                 });
@@ -308,8 +295,8 @@ fn read(connection: usize, mut stream: &TcpStream, behaviour: &Mutex<Behaviour>,
             Ok(length) => length,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(_) => {
-                shared.note(connection, "reset by client", "");
-                return shared.tell(What::Ended {
+                shared.log_traffic(connection, "reset by client", "");
+                return shared.emit(EventKind::Disconnected {
                     connection,
                     reset: true,
                 });
@@ -319,20 +306,18 @@ fn read(connection: usize, mut stream: &TcpStream, behaviour: &Mutex<Behaviour>,
         while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
             let line = String::from_utf8_lossy(&pending[..end]).into_owned();
             pending.drain(..=end);
-            shared.note(connection, "<", &line);
-            let own = own_answer(&behaviour.lock().expect("no holder panics"), &line, first);
-            match own {
-                None => shared.tell(What::Line { connection, line }),
-                Some(answer) => {
-                    let refused = answer
-                        .as_ref()
-                        .is_some_and(|answer| answer.starts_with("E "));
-                    if let Some(answer) = answer {
-                        shared.note(connection, "> (by itself)", &answer);
-                        let _ = stream.write_all(format!("{answer}\n").as_bytes());
+            shared.log_traffic(connection, "<", &line);
+            let automatic = auto_reply(&behaviour.lock().expect("mutex poisoned"), &line, first);
+            match automatic {
+                None => shared.emit(EventKind::Line { connection, line }),
+                Some(reply) => {
+                    let refused = reply.as_ref().is_some_and(|reply| reply.starts_with("E "));
+                    if let Some(reply) = reply {
+                        shared.log_traffic(connection, "> (auto)", &reply);
+                        let _ = stream.write_all(format!("{reply}\n").as_bytes());
                     }
                     if first {
-                        shared.tell(What::Hello { connection, line });
+                        shared.emit(EventKind::Hello { connection, line });
                         if refused {
                             let _ = stream.shutdown(Shutdown::Both);
                             return;
@@ -345,31 +330,34 @@ fn read(connection: usize, mut stream: &TcpStream, behaviour: &Mutex<Behaviour>,
     }
 }
 
-/// What the stage does about a line by itself, if it does: perhaps nothing, perhaps an answer.
-fn own_answer(behaviour: &Behaviour, line: &str, first: bool) -> Option<Option<String>> {
+/// Returns the automatic reply, `Some(None)` to ignore the request, or `None` to forward it to the
+/// scenario.
+fn auto_reply(behaviour: &Behaviour, line: &str, first: bool) -> Option<Option<String>> {
     if first && line.starts_with("H ") {
         return behaviour.hello.clone().map(Some);
     }
     if line == "P" || line.starts_with("P ") {
         return behaviour.pings.then(|| Some(line.to_owned()));
     }
-    let (_, automatic) = behaviour
-        .automatic
+    let (_, rule) = behaviour
+        .auto_replies
         .iter()
-        .find(|(letter, _)| line.starts_with(*letter))?;
+        .find(|(opcode, _)| line.starts_with(*opcode))?;
     let fields: Vec<&str> = line.split(' ').collect();
-    let (letter, key) = (fields[0], fields.get(1).unwrap_or(&"-"));
+    let (opcode, key) = (fields[0], fields.get(1).unwrap_or(&"-"));
     let tag = fields
         .last()
         .filter(|field| field.starts_with('#'))
         .unwrap_or(&"");
-    let answer = match automatic {
-        Automatic::Words(words) => format!("{letter} {key} {words} {tag}"),
-        Automatic::Moved(address) => format!("M {letter} {key} {address} {tag}"),
-        Automatic::Refused(code) => format!("E {letter} {key} {code} {tag} refused by the play"),
-        Automatic::Silence => return Some(None),
+    let reply = match rule {
+        AutoReply::Status(status) => format!("{opcode} {key} {status} {tag}"),
+        AutoReply::Redirect(address) => format!("M {opcode} {key} {address} {tag}"),
+        AutoReply::Error(code) => {
+            format!("E {opcode} {key} {code} {tag} rejected by the mock server")
+        }
+        AutoReply::Ignore => return Some(None),
     };
-    Some(Some(answer.trim_end().to_owned()))
+    Some(Some(reply.trim_end().to_owned()))
 }
 
 fn reusable_socket() -> io::Result<Socket> {
@@ -378,7 +366,8 @@ fn reusable_socket() -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Closing with no time to linger sends RST. The last handle is the reader's, which this wakes.
+/// With a zero linger time, closing sends RST. The shutdown wakes the reader thread, which then
+/// drops the last handle.
 fn reset(stream: &TcpStream) {
     let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
     let _ = stream.shutdown(Shutdown::Read);

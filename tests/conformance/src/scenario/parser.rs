@@ -1,17 +1,17 @@
-//! Reads `scenarios/*.play`: text → steps. A line that it does not know is an error that names its place.
+//! The parser for `scenarios/*.scenario`.
 
-use super::{Action, Connection, Cut, Scenario, Step, Window};
+use super::{Action, CloseMode, Scenario, Selector, Step, Window};
 use crate::pattern::Pattern;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Reads a file of scenarios.
+/// Parses the contents of a scenario file. `file` is used in error messages.
 pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
     let mut scenarios: Vec<Scenario> = Vec::new();
     for (index, raw) in text.lines().enumerate() {
         let line = raw.trim_end();
         let number = index + 1;
-        let fault = |text: String| format!("{file}:{number}: {text}");
+        let with_context = |text: String| format!("{file}:{number}: {text}");
         let content = line.trim_start();
         if content.is_empty() || content.starts_with('#') {
             continue;
@@ -19,52 +19,54 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
         if let Some(name) = content.strip_prefix("== ") {
             scenarios.push(Scenario {
                 name: name.trim().to_owned(),
-                rule: String::new(),
-                except: Vec::new(),
+                covers: String::new(),
+                skip: Vec::new(),
                 steps: Vec::new(),
-                length: Duration::ZERO,
+                estimated_duration: Duration::ZERO,
             });
             continue;
         }
         let scenario = scenarios
             .last_mut()
-            .ok_or_else(|| fault("a step before the first `== name`".to_owned()))?;
-        if let Some(rule) = content.strip_prefix("rule ") {
-            rule.trim().clone_into(&mut scenario.rule);
+            .ok_or_else(|| with_context("step before the first `== name`".to_owned()))?;
+        if let Some(covers) = content.strip_prefix("covers ") {
+            covers.trim().clone_into(&mut scenario.covers);
             continue;
         }
-        if let Some(except) = content.strip_prefix("except ") {
-            // Behind a colon stands the reason, for people.
-            let (languages, _) = except
+        if let Some(skip) = content.strip_prefix("skip ") {
+            // The reason after the colon is required, but only as documentation.
+            let (languages, _) = skip
                 .split_once(':')
-                .ok_or_else(|| fault("except needs a reason".to_owned()))?;
+                .ok_or_else(|| with_context("skip needs a reason".to_owned()))?;
             scenario
-                .except
+                .skip
                 .extend(languages.split_whitespace().map(str::to_owned));
             continue;
         }
-        scenario.steps.push(step(number, content).map_err(fault)?);
+        scenario
+            .steps
+            .push(step(number, content).map_err(with_context)?);
     }
     for scenario in &mut scenarios {
-        if scenario.rule.is_empty() {
-            return Err(format!("{file}: {} names no rule", scenario.name));
+        if scenario.covers.is_empty() {
+            return Err(format!("{file}: {} has no `covers` line", scenario.name));
         }
-        scenario.length = scenario.steps.iter().map(shortest).sum();
-        mark_interrupted(&mut scenario.steps);
+        scenario.estimated_duration = scenario.steps.iter().map(estimated_duration).sum();
+        mark_cancellable(&mut scenario.steps);
     }
     Ok(scenarios)
 }
 
-fn shortest(step: &Step) -> Duration {
-    let own = match step.action {
-        Action::Quiet { time } | Action::Pause { time } | Action::NoConnect { time, .. } => time,
+fn estimated_duration(step: &Step) -> Duration {
+    let delay = match step.action {
+        Action::Quiet { time } | Action::Sleep { time } | Action::NoConnect { time, .. } => time,
         _ => Duration::ZERO,
     };
-    own.max(step.when.map_or(Duration::ZERO, |window| window.from))
+    delay.max(step.when.map_or(Duration::ZERO, |window| window.from))
 }
 
-/// A driver may have to begin an operation differently if it is to be ended from outside.
-fn mark_interrupted(steps: &mut [Step]) {
+/// Flags operations that a later step interrupts, because some drivers start them differently.
+fn mark_cancellable(steps: &mut [Step]) {
     let mut cancelled = BTreeSet::new();
     let mut closes = false;
     for step in &*steps {
@@ -80,11 +82,11 @@ fn mark_interrupted(steps: &mut [Step]) {
         if let Action::Do {
             op,
             verb,
-            interrupted_later,
+            cancellable,
             ..
         } = &mut step.action
         {
-            *interrupted_later = cancelled.contains(op) || (closes && verb == "acquire");
+            *cancellable = cancelled.contains(op) || (closes && verb == "acquire");
         }
     }
 }
@@ -94,7 +96,7 @@ fn step(line: usize, content: &str) -> Result<Step, String> {
         Some(timed) => {
             let (time, rest) = timed
                 .split_once(' ')
-                .ok_or("a time and nothing behind it")?;
+                .ok_or("expected a step after the time window")?;
             let (time, mark) = match time.split_once('@') {
                 Some((time, mark)) => (time, Some(mark.to_owned())),
                 None => (time, None),
@@ -128,7 +130,7 @@ fn action(text: &str) -> Result<Action, String> {
             })
         }
         "client" => {
-            let (nodes, options) = words.split_first().ok_or("client needs its servers")?;
+            let (nodes, options) = words.split_first().ok_or("client needs a list of nodes")?;
             Ok(Action::Open {
                 nodes: nodes.split(',').map(str::to_owned).collect(),
                 options: options
@@ -144,15 +146,15 @@ fn action(text: &str) -> Result<Action, String> {
                 op: op.clone(),
                 verb: verb.clone(),
                 arguments: arguments.to_vec(),
-                interrupted_later: false,
+                cancellable: false,
             }),
             _ => Err("do needs a number and a verb".to_owned()),
         },
-        "got" => {
-            let (op, answer) = rest.trim().split_once(' ').ok_or("got needs an answer")?;
-            Ok(Action::Got {
+        "expect" => {
+            let (op, result) = rest.trim().split_once(' ').ok_or("expect needs a result")?;
+            Ok(Action::Expect {
                 op: op.to_owned(),
-                pattern: Pattern::parse(answer.trim())?,
+                pattern: Pattern::parse(result.trim())?,
             })
         }
         "mark" => Ok(Action::Mark {
@@ -161,24 +163,24 @@ fn action(text: &str) -> Result<Action, String> {
         "quiet" => Ok(Action::Quiet {
             time: time(rest.trim())?,
         }),
-        "pause" => Ok(Action::Pause {
+        "sleep" => Ok(Action::Sleep {
             time: time(rest.trim())?,
         }),
         subject if subject.contains('.') || ["*", "last"].contains(&subject) => {
-            of_connection(connection(subject)?, rest)
+            connection_action(connection(subject)?, rest)
         }
-        node => of_node(node, &words),
+        node => node_action(node, &words),
     }
 }
 
-fn of_node(node: &str, words: &[String]) -> Result<Action, String> {
+fn node_action(node: &str, words: &[String]) -> Result<Action, String> {
     let node = node.to_owned();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
         ["connects"] => Ok(Action::Connects { node }),
-        ["no", "connect", "for", limit] => Ok(Action::NoConnect {
+        ["no", "connect", "for", duration] => Ok(Action::NoConnect {
             node,
-            time: time(limit)?,
+            time: time(duration)?,
         }),
         ["accepted", count] => Ok(Action::Accepted {
             node,
@@ -188,79 +190,81 @@ fn of_node(node: &str, words: &[String]) -> Result<Action, String> {
     }
 }
 
-fn of_connection(connection: Connection, rest: &str) -> Result<Action, String> {
+fn connection_action(connection: Selector, rest: &str) -> Result<Action, String> {
     let (verb, argument) = rest.split_once(' ').unwrap_or((rest, ""));
     match (verb, argument) {
-        ("<" | "<~", line) => Ok(Action::Sees {
+        ("<" | "<~", line) => Ok(Action::Receive {
             connection,
-            anywhere: verb == "<~",
+            unordered: verb == "<~",
             pattern: Pattern::parse(line.trim())?,
         }),
-        (">", line) => Ok(Action::Says {
+        (">", line) => Ok(Action::Send {
             connection,
             bytes: format!("{line}\n"),
-            pace: None,
+            interval: None,
         }),
-        (">>", line) => Ok(Action::Says {
+        (">>", line) => Ok(Action::Send {
             connection,
             bytes: unescape(line)?,
-            pace: None,
+            interval: None,
         }),
-        ("drip", argument) => {
-            let (pace, line) = argument
+        ("trickle", argument) => {
+            let (interval, line) = argument
                 .split_once(' ')
-                .ok_or("drip needs a pace and a line")?;
-            Ok(Action::Says {
+                .ok_or("trickle needs an interval and a line")?;
+            Ok(Action::Send {
                 connection,
                 bytes: format!("{line}\n"),
-                pace: Some(time(pace)?),
+                interval: Some(time(interval)?),
             })
         }
-        ("ended", "") => Ok(Action::Ended {
+        ("closed", "by client") => Ok(Action::Disconnected {
             connection,
             reset: false,
         }),
-        ("reset", "by client") => Ok(Action::Ended {
+        ("reset", "by client") => Ok(Action::Disconnected {
             connection,
             reset: true,
         }),
-        ("close", "") => Ok(Action::Cut {
+        ("close", "") => Ok(Action::Disconnect {
             connection,
-            how: Cut::Close,
+            mode: CloseMode::Close,
         }),
-        ("reset", "") => Ok(Action::Cut {
+        ("reset", "") => Ok(Action::Disconnect {
             connection,
-            how: Cut::Reset,
+            mode: CloseMode::Reset,
         }),
-        ("half-close", "") => Ok(Action::Cut {
+        ("half-close", "") => Ok(Action::Disconnect {
             connection,
-            how: Cut::HalfClose,
+            mode: CloseMode::HalfClose,
         }),
-        _ => Err(format!("unknown step of a connection: {rest}")),
+        _ => Err(format!("unknown connection step: {rest}")),
     }
 }
 
-fn connection(text: &str) -> Result<Connection, String> {
+fn connection(text: &str) -> Result<Selector, String> {
     if text == "*" {
-        return Ok(Connection {
+        return Ok(Selector {
             node: None,
             label: None,
         });
     }
     if text == "last" {
-        return Ok(Connection {
+        return Ok(Selector {
             node: None,
             label: Some("last".to_owned()),
         });
     }
-    let (node, label) = text.split_once('.').ok_or("a connection is node.name")?;
-    Ok(Connection {
+    let (node, label) = text
+        .split_once('.')
+        .ok_or("expected a connection such as a.x")?;
+    Ok(Selector {
         node: Some(node.to_owned()),
         label: (label != "*").then(|| label.to_owned()),
     })
 }
 
-/// `200ms`, `3s`, or a window: `2.7s..3.3s`.
+/// Parses `200ms`, `3s` or a range such as `2.7s..3.3s`.
 fn window(text: &str) -> Result<Window, String> {
     let (from, to) = text.split_once("..").unwrap_or((text, text));
     Ok(Window {
@@ -274,15 +278,18 @@ fn time(text: &str) -> Result<Duration, String> {
         Some(number) => (number, 0.001),
         None => (
             text.strip_suffix('s')
-                .ok_or_else(|| format!("not a time: {text}"))?,
+                .ok_or_else(|| format!("invalid duration: {text}"))?,
             1.0,
         ),
     };
-    let number: f64 = number.parse().map_err(|_| format!("not a time: {text}"))?;
+    let number: f64 = number
+        .parse()
+        .map_err(|_| format!("invalid duration: {text}"))?;
     Ok(Duration::from_secs_f64(number * unit))
 }
 
-/// `\r`, `\n`, `\\`, `\*9;` (the character before, nine times) and `\xHH`; a byte above 0x7F becomes a private character that [`bytes`] turns back.
+/// Expands `\r`, `\n`, `\\`, `\xHH` and `\*N;` (N copies of the previous character). Bytes above
+/// 0x7F become private-use characters, which [`bytes`] converts back.
 fn unescape(text: &str) -> Result<String, String> {
     let mut out = String::new();
     let mut rest = text.chars();
@@ -319,7 +326,7 @@ fn unescape(text: &str) -> Result<String, String> {
 
 const RAW_BYTE: u32 = 0xF700;
 
-/// The bytes that a text with escapes stands for.
+/// Converts the output of [`unescape`] to raw bytes.
 pub(crate) fn bytes(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     for character in text.chars() {
@@ -336,27 +343,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_are_no_text_can_be_said() {
-        let text = unescape("é\\xff\\n").expect("the escapes are right");
+    fn unescapes_raw_bytes() {
+        let text = unescape("é\\xff\\n").expect("valid escapes");
         assert_eq!(bytes(&text), [0xC3, 0xA9, 0xFF, b'\n']);
         assert_eq!(unescape("ax\\*3;b").as_deref(), Ok("axxxb"));
     }
 
     #[test]
-    fn a_scenario_reads_as_it_is_written() {
-        let text = "== release-repeats\nrule 4.6\n# why\nnode a pings=hand\nclient a nowait lease=2\n\
+    fn parses_scenario() {
+        let text = "== release-repeats\ncovers Clients\n# comment\nnode a pings=manual\nclient a nowait lease=2\n\
                     do 1 acquire k wait=5\na.x < A k 30 4.5..5 #1\n  a.x > A k 100 #1\n\
-                    +200ms got 1 granted k 100\n+2.7s..3.3s a connects\nquiet 1.5s\ndo 1 cancel\n";
-        let scenarios = parse("f", text).expect("the text is right");
+                    +200ms expect 1 granted k 100\n+2.7s..3.3s a connects\nquiet 1.5s\ndo 1 cancel\n";
+        let scenarios = parse("f", text).expect("valid scenario");
         assert_eq!(scenarios.len(), 1);
         let scenario = &scenarios[0];
         assert_eq!(
-            (scenario.name.as_str(), scenario.rule.as_str()),
-            ("release-repeats", "4.6")
+            (scenario.name.as_str(), scenario.covers.as_str()),
+            ("release-repeats", "Clients")
         );
         assert_eq!(scenario.steps.len(), 9);
         assert!(scenario.interrupts());
-        assert_eq!(scenario.length, Duration::from_millis(200 + 2700 + 1500));
+        assert_eq!(
+            scenario.estimated_duration,
+            Duration::from_millis(200 + 2700 + 1500)
+        );
         assert_eq!(
             scenario.steps[6].when,
             Some(Window {
@@ -367,28 +377,28 @@ mod tests {
         assert!(matches!(
             &scenario.steps[2].action,
             Action::Do {
-                interrupted_later: true,
+                cancellable: true,
                 ..
             }
         ));
         assert!(matches!(
             &scenario.steps[4].action,
-            Action::Says { bytes, .. } if bytes == "A k 100 #1\n"
+            Action::Send { bytes, .. } if bytes == "A k 100 #1\n"
         ));
     }
 
     #[test]
-    fn what_it_does_not_know_is_an_error_with_its_place() {
-        for (text, place) in [
+    fn errors_include_location() {
+        for (text, location) in [
             ("do 1 acquire k", "f:1: "),
-            ("== a\nrule 1\nb jumps", "f:3: "),
-            ("== a\nrule 1\na.x ! z", "f:3: "),
-            ("== a\nnode a", "f: a names no rule"),
-            ("== a\nrule 1\n+soon quiet 1s", "f:3: "),
-            ("== a\nrule 1\na.x >> \\q", "f:3: "),
+            ("== a\ncovers Clients\nb jumps", "f:3: "),
+            ("== a\ncovers Clients\na.x ! z", "f:3: "),
+            ("== a\nnode a", "f: a has no `covers` line"),
+            ("== a\ncovers Clients\n+soon quiet 1s", "f:3: "),
+            ("== a\ncovers Clients\na.x >> \\q", "f:3: "),
         ] {
             let error = parse("f", text).expect_err(text);
-            assert!(error.starts_with(place), "{error}");
+            assert!(error.starts_with(location), "{error}");
         }
     }
 }
