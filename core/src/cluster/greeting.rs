@@ -1,8 +1,8 @@
 //! The one line with which a node opens a link to another, and the answer. After them frames follow.
 //!
 //! ```text
-//! → J 1 node=a:7420 list=a:7420,b:7420 public=lock.example:7420 secret=…
-//! ← J 1 ok
+//! → J 2 node=a:7420 list=a:7420,b:7420 public=lock.example:7420 secret=…
+//! ← J 2 ok
 //! → frames
 //! ```
 //!
@@ -106,8 +106,9 @@ impl<'a> Greeting<'a> {
         }
         let version = fields.next().unwrap_or_default();
         if version != VERSION.to_string().as_bytes() {
-            let version = version.iter().take(20).copied().collect::<Vec<u8>>();
-            let version = String::from_utf8_lossy(&version).into_owned();
+            // The sender is not authenticated yet, so only a number may reach the log.
+            let version = String::from_utf8_lossy(version).parse::<u32>();
+            let version = version.map_or_else(|_| "unknown".to_owned(), |n| n.to_string());
             return Err(GreetingError::Version(version));
         }
         let mut text = |name: &str| {
@@ -212,41 +213,41 @@ mod tests {
     fn what_cannot_be_taken_says_why() {
         let same = Members::new(["a:1", "b:2"], "a:1").expect("a list");
         for (line, code, text) in [
-            ("J 2 whatever=x", ErrorCode::Version, "version 2"),
+            ("J 9 whatever=x", ErrorCode::Version, "version 9"),
             ("J", ErrorCode::Version, "unsupported peer protocol"),
-            ("J 1 node=b:2", ErrorCode::Syntax, "list= is missing"),
+            ("J 2 node=b:2", ErrorCode::Syntax, "list= is missing"),
             (
-                "J 1 node=b:2 list=a:1,b:2",
+                "J 2 node=b:2 list=a:1,b:2",
                 ErrorCode::Syntax,
                 "public= is missing",
             ),
             (
-                "J 1 node=b:2 list=a:1,b:2 public=",
+                "J 2 node=b:2 list=a:1,b:2 public=",
                 ErrorCode::Syntax,
                 "public= is not an address",
             ),
             (
-                "J 1 node=b:2 list=a:1,b:2 public=b:2 secret=",
+                "J 2 node=b:2 list=a:1,b:2 public=b:2 secret=",
                 ErrorCode::Syntax,
                 "invalid secret=",
             ),
             (
-                "J 1 node=b:2 list=a:1,b:2 public=b:2 secret=s more",
+                "J 2 node=b:2 list=a:1,b:2 public=b:2 secret=s more",
                 ErrorCode::Syntax,
                 "unexpected field",
             ),
             (
-                "J 1 node=b:2 list=b:2,a:1 public=b:2",
+                "J 2 node=b:2 list=b:2,a:1 public=b:2",
                 ErrorCode::Syntax,
                 "a:1,b:2 here, b:2,a:1 on b:2",
             ),
             (
-                "J 1 node=a:1 list=a:1,b:2 public=b:2",
+                "J 2 node=a:1 list=a:1,b:2 public=b:2",
                 ErrorCode::Syntax,
                 "incompatible peer lists",
             ),
             (
-                "J 1 node=x:9 list=a:1,b:2 public=b:2",
+                "J 2 node=x:9 list=a:1,b:2 public=b:2",
                 ErrorCode::Syntax,
                 "node x:9 is not in the peer list",
             ),

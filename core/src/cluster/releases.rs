@@ -79,6 +79,7 @@ impl Releases {
         all.extend(known_here.map(|token| GivenBack {
             token: *token,
             key: None,
+            only_user: None,
         }));
         all
     }
@@ -154,6 +155,7 @@ mod tests {
         let token = |number| GivenBack {
             token: Token::new(number).expect("a token"),
             key: None,
+            only_user: None,
         };
         let mut releases = Releases::default();
         releases.remember(Time(0), token(1));

@@ -6,6 +6,7 @@ use super::slab::NIL;
 use super::time::Time;
 use super::{Engine, SharedOwner};
 use crate::protocol::{ClientId, NameRef};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// Names a connection. Indices are dense and used again, so they can index the caller's own table;
@@ -18,11 +19,17 @@ pub struct ConnectionId {
     pub generation: u32,
 }
 
+/// Identifies an authenticated user on every node and across restarts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct UserId(pub NonZeroU64);
+
 /// Who made a request: shared by all requests of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Owner {
     /// The client instance, if its hello named it.
     pub client: Option<ClientId>,
+    /// The authenticated user. `None` with the shared secret or without authentication.
+    pub user: Option<UserId>,
     name: Box<[u8]>,
     address: Box<str>,
 }
@@ -33,6 +40,7 @@ impl Owner {
     pub fn new(client: Option<ClientId>, name: NameRef<'_>, address: &str) -> Owner {
         Owner {
             client,
+            user: None,
             name: name.encoded().into(),
             address: address.into(),
         }
@@ -113,6 +121,13 @@ impl Engine {
         let shared = &mut self.owners[shared].owner;
         *shared = Arc::new(Owner::new(client, name, shared.address()));
         true
+    }
+
+    /// Makes `user` the owner of the connection's requests. Call it directly after [`Self::hello`].
+    pub fn set_user(&mut self, connection: ConnectionId, user: UserId) {
+        if let Some(owner) = self.speaker(connection).map(|connection| connection.owner) {
+            Arc::make_mut(&mut self.owners[owner].owner).user = Some(user);
+        }
     }
 
     /// A connection is gone. Its waiting requests leave, or if they can be recognised keep their
@@ -199,11 +214,6 @@ impl Engine {
         self.connections.get_mut(id.index).filter(|connection| {
             connection.generation == id.generation && connection.gone.is_none()
         })
-    }
-
-    pub(super) fn speaker_ref(&self, id: ConnectionId) -> Option<&Connection> {
-        let connection = self.connections.get(id.index);
-        connection.filter(|connection| connection.generation == id.generation)
     }
 
     /// Who made a claim.

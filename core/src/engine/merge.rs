@@ -3,7 +3,7 @@
 use super::lock::{Claim, GrantClock, Stage};
 use super::output::{Change, ClaimId, Effect, Grant};
 use super::time::Time;
-use super::{Engine, Owner, SharedOwner};
+use super::{Engine, Owner, SharedOwner, UserId};
 use crate::protocol::{Key, Millis, Tag, Token};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,18 +33,28 @@ pub struct GivenBack {
     /// The key it was given back for, unless the other node knew that the token held it. Whoever gives back may name any token, but
     /// only keys that it may touch, so nothing but a grant of this key is ended.
     pub key: Option<Key>,
+    /// Restricts the release to a grant of this user. Tokens are predictable, so this is set
+    /// whenever the sender was not permitted to release other users' grants.
+    pub only_user: Option<UserId>,
 }
 
 impl GivenBack {
     /// Whether one of these ends the grant of a key.
     #[must_use]
-    pub fn ends(all: &BTreeSet<GivenBack>, token: Token, key: &Key) -> bool {
-        of_token(all, token).any(|one| one.key.as_ref().is_none_or(|named| named == key))
+    pub fn ends(all: &BTreeSet<GivenBack>, token: Token, key: &Key, owner: &Owner) -> bool {
+        of_token(all, token).any(|one| {
+            one.key.as_ref().is_none_or(|named| named == key)
+                && one.only_user.is_none_or(|user| owner.user == Some(user))
+        })
     }
 }
 
 fn of_token(all: &BTreeSet<GivenBack>, token: Token) -> impl Iterator<Item = &GivenBack> {
-    let first = GivenBack { token, key: None };
+    let first = GivenBack {
+        token,
+        key: None,
+        only_user: None,
+    };
     all.range(first..).take_while(move |one| one.token == token)
 }
 
@@ -104,7 +114,7 @@ impl Engine {
             let named = |token: &Token| of_token(all, *token).next().is_some();
             if let Some(token) = held.token().filter(named) {
                 known.insert(token);
-                if GivenBack::ends(all, token, &self.locks[held.lock].key) {
+                if GivenBack::ends(all, token, &self.locks[held.lock].key, self.owner_of(held)) {
                     ended.push(claim);
                 }
             }

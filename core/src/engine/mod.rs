@@ -43,7 +43,7 @@ mod view;
 mod wheel;
 
 pub use changes::Recording;
-pub use connections::{ConnectionId, Owner};
+pub use connections::{ConnectionId, Owner, UserId};
 pub use copy::Diverged;
 pub use dump::{DumpCursor, DumpReader};
 pub use histogram::Histogram;
@@ -52,7 +52,7 @@ pub use output::{Answer, Change, ClaimId, Effect, Grant, Holding, News, Refusal}
 pub use settings::EngineSettings;
 pub use survey::Survey;
 pub use time::Time;
-pub use view::{Inspection, ListCursor, LockRow, QueuePlace, Stats, WaiterRow, Whose};
+pub use view::{Inspection, ListCursor, LockRow, QueuePlace, Stats, WaiterRow};
 
 use crate::mutation::Mutation;
 use crate::protocol::{Key, Token};

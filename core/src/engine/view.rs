@@ -1,7 +1,7 @@
 //! Looking without touching: one key, its queue, all keys.
 
 use super::Engine;
-use super::connections::{ConnectionId, Owner};
+use super::connections::Owner;
 use super::histogram::Histogram;
 use super::lock::Stage;
 use super::slab::NIL;
@@ -18,17 +18,6 @@ pub enum Inspection<'a> {
     },
     /// Somebody holds the key.
     Held(LockRow<'a>),
-}
-
-/// Whose grant a token names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Whose {
-    /// Of the client that asks, whichever connection it came over; without an id, of this very connection.
-    Own,
-    /// Of somebody else.
-    Others,
-    /// It holds the key no longer, or never did.
-    Nobodys,
 }
 
 /// A held key.
@@ -126,22 +115,11 @@ impl Engine {
         }
     }
 
-    /// Whose grant this is, as seen from a connection.
+    /// Returns the owner of a grant, or `None` if `token` does not hold `key`.
     #[must_use]
-    pub fn whose(&self, connection: ConnectionId, key: KeyRef<'_>, token: Token) -> Whose {
-        let Some(claim) = self.find_grant(self.hashes.key(key.encoded()), key, token) else {
-            return Whose::Nobodys;
-        };
-        let Some(speaker) = self.speaker_ref(connection) else {
-            return Whose::Others;
-        };
-        let owner = self.owner_number(self.claims[claim].stage);
-        let same_client =
-            speaker.client.is_some() && self.owners[owner].owner.client == speaker.client;
-        match owner == speaker.owner || same_client {
-            true => Whose::Own,
-            false => Whose::Others,
-        }
+    pub fn grant_owner(&self, key: KeyRef<'_>, token: Token) -> Option<&Owner> {
+        let claim = self.find_grant(self.hashes.key(key.encoded()), key, token)?;
+        Some(self.owner_of(&self.claims[claim]))
     }
 
     /// The rows of `W`, in the order of the queue: all, or those behind a place.

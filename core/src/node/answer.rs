@@ -5,7 +5,7 @@ use super::connection::Greeting;
 use super::counters::Limit;
 use super::listing::{self, Listing};
 use super::state::{Node, millis};
-use super::users::Admission;
+use super::users::{Admission, scoped_client_id};
 use crate::cluster::Event;
 use crate::engine::{Answer, ConnectionId, Grant, Inspection, Refusal, Time};
 use crate::protocol::{
@@ -58,7 +58,13 @@ impl Node {
                 let text = "authentication required: send a hello with auth= first";
                 self.refuse_admission(operation, key, tag, ErrorCode::Auth, text)
             }
-            _ => self.handle_line(now, id, line),
+            // The sender may be using another protocol, such as HTTP from a browser, with a
+            // payload that an attacker chose to look like requests.
+            Err(error) => {
+                self.answer(&Reply::from(error));
+                Flow::Close
+            }
+            Ok(_) => self.handle_line(now, id, line),
         };
         if let Some(connection) = self.connections.get_mut(id) {
             connection.greeting = greeting;
@@ -88,7 +94,7 @@ impl Node {
             Ok(request) => request,
             Err(refusal) => {
                 self.answer(&Reply::from(refusal));
-                return if refusal.code.is_fatal() {
+                return if refusal.code.is_fatal() || is_http(line) {
                     Flow::Close
                 } else {
                     Flow::On
@@ -123,8 +129,8 @@ impl Node {
                 let ok = self.engine.release(now, key, token);
                 if ok {
                     self.deliver();
-                } else if let Some(cluster) = &mut self.cluster {
-                    cluster.member.stale_release(now, key, token);
+                } else {
+                    self.remember_release(now, id, key, token);
                 }
                 self.answer(&Reply::Released { key, ok, tag });
             }
@@ -311,9 +317,19 @@ impl Node {
 
     fn hello(&mut self, now: Time, id: ConnectionId, hello: &Hello<'_>) -> Flow {
         let name = hello.name.unwrap_or(crate::protocol::NameRef::NONE);
-        let fresh = self.engine.hello(id, hello.id, name);
+        let user = self.user_id(id);
+        let client = hello
+            .id
+            .map(|client| user.map_or(client, |user| scoped_client_id(user, client)));
+        let fresh = self.engine.hello(id, client, name);
         debug_assert!(fresh, "the first line is the first that the engine hears");
-        if let Some(seen) = hello.seen {
+        if let Some(user) = user {
+            self.engine.set_user(id, user);
+        }
+        // `seen` cannot be verified and advances the tokens of every key.
+        if let Some(seen) = hello.seen
+            && self.limited_user(id).is_none()
+        {
             self.terms.hear(seen);
             self.raise_term(now);
             self.timer.wake_before(self.terms.raise_at());
@@ -417,4 +433,13 @@ pub(crate) fn subject<'a>(request: &Request<'a>) -> (Option<Opcode>, &'a [u8], O
         Request::Status => (Opcode::Status, &b"-"[..], None),
     };
     (Some(operation), key, tag)
+}
+
+/// Returns whether a malformed line is an HTTP request line or `Host` header.
+fn is_http(line: &[u8]) -> bool {
+    let last_field = line.rsplit(|byte| *byte == b' ').next();
+    last_field.is_some_and(|field| field.starts_with(b"HTTP/"))
+        || line
+            .get(..5)
+            .is_some_and(|start| start.eq_ignore_ascii_case(b"host:"))
 }

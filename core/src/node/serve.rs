@@ -559,7 +559,7 @@ pub(super) mod tests {
             let connection = Connection::new(stream, now());
             node.connections.insert(id, connection);
             let line = [&[b'x'; 1000][..], b"\n"].concat();
-            let lines = line.repeat(200);
+            let lines = [b"P\n".to_vec(), line.repeat(199)].concat();
             let client = std::thread::spawn(move || {
                 let mut left = &lines[..];
                 while !left.is_empty() {

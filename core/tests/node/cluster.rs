@@ -10,8 +10,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// A cluster of nodes that can be ended and started again, each at its own address.
-struct Cluster {
-    addresses: Vec<SocketAddr>,
+pub(crate) struct Cluster {
+    pub(crate) addresses: Vec<SocketAddr>,
     nodes: Vec<Option<Server>>,
 }
 
@@ -24,7 +24,7 @@ impl Cluster {
         cluster
     }
 
-    fn planned(size: usize) -> Cluster {
+    pub(crate) fn planned(size: usize) -> Cluster {
         let address = |_| Server::free_address().expect("a free address");
         Cluster {
             addresses: (0..size).map(address).collect(),
@@ -32,7 +32,7 @@ impl Cluster {
         }
     }
 
-    fn bring_up(&mut self, index: usize, change: impl FnOnce(&mut Settings)) {
+    pub(crate) fn bring_up(&mut self, index: usize, change: impl FnOnce(&mut Settings)) {
         let mut settings = Settings::default();
         settings.peers = Some(self.list());
         settings.node = Some(self.addresses[index].to_string());
@@ -48,7 +48,7 @@ impl Cluster {
         names.join(",")
     }
 
-    fn stop(&mut self, index: usize) {
+    pub(crate) fn stop(&mut self, index: usize) {
         let node = self.nodes[index].take().expect("it runs");
         node.stop_blocking().expect("stopped in order");
     }
@@ -346,33 +346,33 @@ fn peers_that_do_not_belong_together_are_refused_with_a_reason() {
     for (line, reply) in [
         ("J 9 node=x", "E ? - version"),
         (
-            &*format!("J 1 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1"),
+            &*format!("J 2 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1"),
             "E ? - syntax",
         ),
         (
-            &*format!("J 1 node={second} list={second},{first} public=a:1"),
+            &*format!("J 2 node={second} list={second},{first} public=a:1"),
             "E ? - syntax",
         ),
         (
-            &*format!("J 1 node={first} list={list} public=a:1"),
+            &*format!("J 2 node={first} list={list} public=a:1"),
             "E ? - syntax",
         ),
         ("J", "E ? - syntax"),
-        ("J 1", "E ? - syntax"),
+        ("J 2", "E ? - syntax"),
     ] {
         let mut peer = Peer::connect(first);
         let heard = peer.ask(line);
         assert!(heard.starts_with(reply), "{line}: {heard}");
     }
     let mut liar = Peer::connect(first);
-    let answer = liar.ask(&format!("J 1 node={second} list={list} public={second}"));
-    assert_eq!(answer, "J 1 ok");
+    let answer = liar.ask(&format!("J 2 node={second} list={list} public={second}"));
+    assert_eq!(answer, "J 2 ok");
     liar.send(&u32::MAX.to_le_bytes());
     liar.hear_end();
     let lone = Server::builder().listen("127.0.0.1:0").start_blocking();
     let lone = lone.expect("it can start");
     let heard =
-        Peer::connect(lone.address()).ask(&format!("J 1 node={second} list={list} public=a:1"));
+        Peer::connect(lone.address()).ask(&format!("J 2 node={second} list={list} public=a:1"));
     assert_eq!(heard, "E ? - syntax this node has no peers");
     cluster.settle(0);
     token(&Peer::connect(first).ask("A k 30 5"));
@@ -392,12 +392,12 @@ fn a_peer_is_let_in_however_many_silent_clients_there_are_beyond_the_limit() {
         let begin = Instant::now();
         let mut peer = Peer::connect(address);
         let greeting = format!(
-            "J 1 node={} list={} public={}",
+            "J 2 node={} list={} public={}",
             cluster.addresses[1],
             cluster.list(),
             cluster.addresses[1]
         );
-        assert_eq!(peer.ask(&greeting), "J 1 ok");
+        assert_eq!(peer.ask(&greeting), "J 2 ok");
         println!("let in after {:?}", begin.elapsed());
         drop(silent);
     }
@@ -433,7 +433,7 @@ fn beyond_the_limit_nobody_is_let_in_who_only_begins_like_a_peer() {
     }
     assert!(inside[0].ask("S").contains(" connections=2 "));
     let greeting = format!(
-        "J 1 node={} list={} public=a:1 secret=",
+        "J 2 node={} list={} public=a:1 secret=",
         cluster.addresses[1],
         cluster.list()
     );
@@ -448,7 +448,7 @@ fn beyond_the_limit_nobody_is_let_in_who_only_begins_like_a_peer() {
         "wrong",
         "E ? - auth wrong or missing cluster secret"
     ));
-    assert!(eventually("open%20sesame", "J 1 ok"));
+    assert!(eventually("open%20sesame", "J 2 ok"));
     inside.iter_mut().for_each(Peer::hear_nothing);
 }
 
@@ -466,7 +466,7 @@ fn peers_without_the_secret_stay_outside() {
         settings.discovery_timeout = Duration::from_millis(300);
     });
     let heard = Peer::connect(cluster.addresses[0]).ask(&format!(
-        "J 1 node={} list={} public=a:1",
+        "J 2 node={} list={} public=a:1",
         cluster.addresses[1],
         cluster.list()
     ));

@@ -11,6 +11,7 @@ mod connections;
 mod ends;
 mod lists;
 mod restart;
+mod security;
 mod storm;
 mod table;
 mod users;

@@ -8,10 +8,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
 
-struct Folder(PathBuf);
+pub(crate) struct Folder(pub(crate) PathBuf);
 
 impl Folder {
-    fn new(name: &str) -> Folder {
+    pub(crate) fn new(name: &str) -> Folder {
         let path =
             std::env::temp_dir().join(format!("fairlock-node-{}-{name}", std::process::id()));
         let _ = fs::remove_dir_all(&path);

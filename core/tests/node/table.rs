@@ -211,6 +211,7 @@ fn status_counts() {
 fn refusals_have_their_code_and_leave_the_connection_open() {
     let server = server();
     let mut peer = Peer::connect(server.address());
+    peer.hear_nothing();
     let long = "x".repeat(513);
     for (line, start) in [
         ("", "E ? - syntax "),
@@ -278,6 +279,7 @@ fn an_unknown_version_is_refused_and_the_connection_closed() {
 fn a_line_of_4096_bytes_is_read_and_a_longer_one_closes_the_connection() {
     let server = server();
     let mut peer = Peer::connect(server.address());
+    peer.hear_nothing();
     let longest = format!("P{}\n", " ".repeat(4094));
     assert_eq!(longest.len(), 4096);
     peer.send(longest.as_bytes());

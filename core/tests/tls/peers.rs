@@ -1,7 +1,7 @@
 //! Nodes that speak TLS with each other, by the certificates that they show to clients.
 
 use crate::support::{LIMIT, World, eventually};
-use fairlock::node::Settings;
+use fairlock::node::{Secret, Settings};
 use fairlock::{Client, Role, Server};
 use std::net::TcpListener;
 use std::time::Duration;
@@ -20,6 +20,7 @@ fn node(world: &World, addresses: &[String; 2], own: usize, identity: &str) -> S
     settings.peers = Some(addresses.join(","));
     settings.node = Some(addresses[own].clone());
     settings.ephemeral = true;
+    settings.cluster_secret = Some(Secret::new("cluster"));
     settings.discovery_timeout = DISCOVERY;
     settings.preempt_delay = Duration::from_millis(200);
     let [certificate, key] = world.identity(identity);

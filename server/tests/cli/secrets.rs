@@ -131,10 +131,13 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
         "H 1 auth=%6Eneedle",
         "H 1 auth=needle auth=needle",
         "H 2 auth=needle",
-        "J 1 node=a:1 list=a:1 public=a:1 secret=needle",
-        "J 1 secret=needle",
-        &format!("J 1 node={two} list={list} public={two} secret=plain:needle-plain"),
-        &format!("J 1 node={two} list={list} public={two} secret=needle-server"),
+        "J 2 node=a:1 list=a:1 public=a:1 secret=needle",
+        "J 2 secret=needle",
+        "J secret=needle",
+        "H auth=needle",
+        "AUTH needle",
+        &format!("J 2 node={two} list={list} public={two} secret=plain:needle-plain"),
+        &format!("J 2 node={two} list={list} public={two} secret=needle-server"),
     ] {
         let reply = answer(&one, line);
         assert!(reply.starts_with('E'), "{line}: {reply}");

@@ -34,7 +34,7 @@ fn read(file: &[u8]) -> Option<(Recovered, Vec<Change>)> {
 
 /// A journal with these frames: each is a length in two bytes, and so many bytes.
 fn journal_of(mut data: &[u8]) -> Vec<u8> {
-    let mut header = format!("fairlock journal, version 1\nnode {OWNER}\n");
+    let mut header = format!("fairlock journal, version 2\nnode {OWNER}\n");
     header += &format!("check {:08x}\n", crc32fast::hash(header.as_bytes()));
     let mut journal = header.into_bytes();
     while let Some((length, rest)) = data.split_first_chunk() {

@@ -138,7 +138,7 @@ impl Process {
                     work.coverage.count("release");
                 } else {
                     work.coverage.count("stale release");
-                    self.member.stale_release(time, key, token);
+                    self.member.stale_release(time, key, token, None);
                 }
                 if work.harm != Harm::AnswerNever {
                     self.say(connection, &Reply::Released { key, ok, tag }, None);

@@ -91,9 +91,7 @@ impl BriefReader<'_> {
             0 => {
                 self.from.text()?;
                 let token = self.from.u64()?;
-                if self.from.flag("client")? {
-                    self.from.array::<16>()?;
-                }
+                self.from.owner_ids()?;
                 // Its name and its address.
                 self.from.text()?;
                 self.from.text()?;

@@ -21,7 +21,7 @@ use reader::Reader;
 use writer::Writer;
 
 /// The version of the frames; nodes of different versions do not talk.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 /// The longest frame, its length not included.
 pub const FRAME_BYTES: usize = 1 << 20;
@@ -179,8 +179,14 @@ impl Frame {
             Frame::Ended { tokens } => {
                 to.u8(17);
                 to.u32(tokens.len() as u32);
-                for GivenBack { token, key } in tokens {
+                for GivenBack {
+                    token,
+                    key,
+                    only_user,
+                } in tokens
+                {
                     to.u64(token.get());
+                    to.user(*only_user);
                     to.text(key.as_ref().map_or(b"", Key::encoded));
                 }
             }
@@ -217,7 +223,7 @@ impl Frame {
                 grants: from.changes()?,
             },
             17 => Frame::Ended {
-                tokens: from.list(10, Reader::given_back)?,
+                tokens: from.list(18, Reader::given_back)?,
             },
             kind => return Err(FrameError::Kind(kind)),
         };
@@ -291,7 +297,7 @@ pub(super) fn change_bytes(change: &Change) -> usize {
 #[must_use]
 pub(super) fn given_back_bytes(given_back: &GivenBack) -> usize {
     let key = given_back.key.as_ref();
-    10 + key.map_or(0, |key| key.encoded().len())
+    18 + key.map_or(0, |key| key.encoded().len())
 }
 
 /// The stages by their numbers.

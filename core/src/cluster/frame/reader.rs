@@ -4,8 +4,9 @@ use super::news::Before;
 use super::{FrameError, STAGES};
 use crate::cluster::members::{MAX_NODES, Slot};
 use crate::cluster::message::{Beat, Copy, Handoff, Message, Stream};
-use crate::engine::{Change, ClaimId, GivenBack, Owner, Time};
+use crate::engine::{Change, ClaimId, GivenBack, Owner, Time, UserId};
 use crate::protocol::{ClientId, Key, KeyRef, Millis, NameRef, Tag, Token, limits};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// For so many there is room at once, whatever is announced.
@@ -174,13 +175,22 @@ impl<'a> Reader<'a> {
         Token::new(self.u64()?).ok_or(FrameError::Field("token"))
     }
 
+    fn user(&mut self) -> Result<Option<UserId>, FrameError> {
+        Ok(NonZeroU64::new(self.u64()?).map(UserId))
+    }
+
     pub(super) fn given_back(&mut self) -> Result<GivenBack, FrameError> {
         let token = self.token()?;
+        let only_user = self.user()?;
         let key = match self.u16()? {
             0 => None,
             length => Some(self.key_of(usize::from(length))?),
         };
-        Ok(GivenBack { token, key })
+        Ok(GivenBack {
+            token,
+            key,
+            only_user,
+        })
     }
 
     pub(super) fn lease(&mut self) -> Result<Millis, FrameError> {
@@ -195,12 +205,22 @@ impl<'a> Reader<'a> {
         ClaimId::from_number(self.u32()?).ok_or(FrameError::Field("claim"))
     }
 
-    pub(super) fn owner(&mut self) -> Result<Arc<Owner>, FrameError> {
-        let client = if self.flag("client")? {
+    pub(super) fn owner_ids(&mut self) -> Result<(Option<ClientId>, Option<UserId>), FrameError> {
+        let (has_client, has_user) = match self.u8()? {
+            flags @ 0..=3 => (flags & 1 != 0, flags & 2 != 0),
+            _ => return Err(FrameError::Field("owner")),
+        };
+        let client = if has_client {
             Some(ClientId(self.array()?))
         } else {
             None
         };
+        let user = if has_user { self.user()? } else { None };
+        Ok((client, user))
+    }
+
+    pub(super) fn owner(&mut self) -> Result<Arc<Owner>, FrameError> {
+        let (client, user) = self.owner_ids()?;
         let name = NameRef::parse(self.text()?).map_err(|_| FrameError::Field("name"))?;
         let address = std::str::from_utf8(self.text()?)
             .ok()
@@ -209,7 +229,9 @@ impl<'a> Reader<'a> {
                     && address.bytes().all(|byte| byte.is_ascii_graphic())
             })
             .ok_or(FrameError::Field("address"))?;
-        Ok(Arc::new(Owner::new(client, name, address)))
+        let mut owner = Owner::new(client, name, address);
+        owner.user = user;
+        Ok(Arc::new(owner))
     }
 
     pub(super) fn tag(&mut self) -> Result<Option<Tag>, FrameError> {

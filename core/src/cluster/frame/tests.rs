@@ -4,20 +4,24 @@
 use super::*;
 use crate::cluster::members::Slot;
 use crate::cluster::message::{Beat, Copy, Handoff, Stage};
-use crate::engine::{ClaimId, Owner};
+use crate::engine::{ClaimId, Owner, UserId};
 use crate::protocol::{ClientId, Millis, NameRef, Tag, Token};
 use std::sync::Arc;
 
 const NOW: Time = Time(5_000_000_000);
+const USER: UserId = UserId(std::num::NonZeroU64::MAX);
 
 fn owner() -> Arc<Owner> {
     let name = NameRef::parse(b"worker%201").expect("a name");
-    Arc::new(Owner::new(Some(ClientId([7; 16])), name, "10.0.0.1:4711"))
+    let mut owner = Owner::new(Some(ClientId([7; 16])), name, "10.0.0.1:4711");
+    owner.user = Some(USER);
+    Arc::new(owner)
 }
 
 fn given_back(key: Option<&str>) -> GivenBack {
     GivenBack {
         token: Token::new(1).expect("a token"),
+        only_user: key.and(Some(USER)),
         key: key.map(|key| Key::encode(key.as_bytes()).expect("a key")),
     }
 }

@@ -2,7 +2,7 @@
 
 use super::STAGES;
 use crate::cluster::message::{Copy, Handoff, Message, Stage, Stream};
-use crate::engine::{Change, Holding, Owner, Time};
+use crate::engine::{Change, Holding, Owner, Time, UserId};
 use crate::protocol::Tag;
 
 pub(super) struct Writer<'a> {
@@ -107,13 +107,17 @@ impl Writer<'_> {
         }
     }
 
+    pub(super) fn user(&mut self, user: Option<UserId>) {
+        self.u64(user.map_or(0, |user| user.0.get()));
+    }
+
     pub(super) fn owner(&mut self, owner: &Owner) {
-        match owner.client {
-            None => self.u8(0),
-            Some(client) => {
-                self.u8(1);
-                self.out.extend_from_slice(&client.0);
-            }
+        self.u8(u8::from(owner.client.is_some()) | u8::from(owner.user.is_some()) << 1);
+        if let Some(client) = owner.client {
+            self.out.extend_from_slice(&client.0);
+        }
+        if owner.user.is_some() {
+            self.user(owner.user);
         }
         self.text(owner.name_spelling());
         self.text(owner.address().as_bytes());

@@ -7,7 +7,7 @@ use crate::cluster::frame::{BATCH_BYTES, Frame, change_bytes, given_back_bytes};
 use crate::cluster::members::Slot;
 use crate::cluster::message::{Copy, Stream};
 use crate::cluster::roles::{Event, Now, Stance};
-use crate::engine::{Change, ClaimId, Engine, ForeignGrant, GivenBack, News, Time};
+use crate::engine::{Change, ClaimId, Engine, ForeignGrant, GivenBack, News, Time, UserId};
 use crate::mutation::Mutation;
 use crate::protocol::{KeyRef, Token};
 use std::collections::VecDeque;
@@ -62,9 +62,13 @@ impl Member {
         let released = self.releases.not_known_elsewhere(now.time);
         for foreign in grants.iter().filter_map(foreign) {
             engine.merge(now.time, &foreign);
-            if GivenBack::ends(&released, foreign.token, &foreign.key) {
+            if GivenBack::ends(&released, foreign.token, &foreign.key, &foreign.owner) {
                 let (token, key) = (foreign.token, Some(foreign.key));
-                self.given_back.push(GivenBack { token, key });
+                self.given_back.push(GivenBack {
+                    token,
+                    key,
+                    only_user: foreign.owner.user,
+                });
             }
         }
         self.saw_tokens(now, engine);
@@ -84,11 +88,26 @@ impl Member {
 
     /// A client has released a key with a token that does not hold it. If this node has never known the
     /// token, the grant may still come from another one.
-    pub fn stale_release(&mut self, now: Time, key: KeyRef<'_>, token: Token) {
+    ///
+    /// With `only_user`, the release applies only if that user turns out to own the grant.
+    pub fn stale_release(
+        &mut self,
+        now: Time,
+        key: KeyRef<'_>,
+        token: Token,
+        only_user: Option<UserId>,
+    ) {
         let own = self.feeds.stream();
         if term_of(token) < own.term || slot_of(token) != self.members.own() {
             let key = Some(key.to_key());
-            self.releases.remember(now, GivenBack { token, key });
+            self.releases.remember(
+                now,
+                GivenBack {
+                    token,
+                    key,
+                    only_user,
+                },
+            );
         }
     }
 

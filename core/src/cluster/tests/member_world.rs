@@ -397,7 +397,7 @@ impl World {
                     && let Some(node) = &mut self.nodes[server]
                 {
                     if !node.engine.release(now, key.as_ref(), token) {
-                        node.member.stale_release(now, key.as_ref(), token);
+                        node.member.stale_release(now, key.as_ref(), token, None);
                     }
                     self.clients[client] = State::Idle;
                     self.after(server);

@@ -91,7 +91,7 @@ fn left_after_a_cut(granted_before: bool, released_at: usize) -> usize {
     if let Some(node) = &mut world.nodes[released_at]
         && !node.engine.release(now, key.as_ref(), token)
     {
-        node.member.stale_release(now, key.as_ref(), token);
+        node.member.stale_release(now, key.as_ref(), token, None);
     }
     world.after(released_at);
     world.run(SECOND);

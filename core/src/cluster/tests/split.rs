@@ -2,7 +2,7 @@
 
 use super::member_world::{HOP, LEASE, SECOND, client_id, key};
 use crate::cluster::*;
-use crate::engine::{Answer, ConnectionId, Effect, Engine, EngineSettings, Time};
+use crate::engine::{Answer, ConnectionId, Effect, Engine, EngineSettings, Time, UserId};
 use crate::protocol::{NameRef, Tag, Token, Wait};
 
 struct Side {
@@ -272,7 +272,7 @@ fn a_release_for_another_key_frees_nobodys_lock_after_a_split() {
     let (at, other) = (Time(pair.now), key(3));
     let side = &mut pair.sides[1];
     assert!(!side.engine.release(at, other.as_ref(), token));
-    side.member.stale_release(at, other.as_ref(), token);
+    side.member.stale_release(at, other.as_ref(), token, None);
     pair.link();
     pair.run(SECOND);
     assert_eq!(pair.stances(), [Stance::Serve, Stance::Redirect(Slot(0))]);
@@ -336,4 +336,28 @@ fn who_takes_over_grants_above_what_its_clients_have_named() {
     pair.run(SECOND);
     let token = pair.acquire(1, 1).expect("it is free");
     assert!(token.get() >> 32 > 2000, "{token:?}");
+}
+
+#[test]
+fn merge_checks_owner_of_remembered_release() {
+    let [owner, other] = [1, 2].map(|id| UserId(std::num::NonZeroU64::new(id).expect("nonzero")));
+    for granting in [0, 1] {
+        for (only_user, survives) in [(Some(other), true), (Some(owner), false), (None, false)] {
+            let mut pair = Pair::new();
+            pair.split();
+            let side = &mut pair.sides[granting];
+            side.engine.set_user(side.connection, owner);
+            let token = pair.acquire(granting, 1).expect("free key");
+            let releasing = &mut pair.sides[1 - granting].member;
+            releasing.stale_release(Time(pair.now), key(0).as_ref(), token, only_user);
+            pair.link();
+            pair.run(SECOND);
+            let merged = pair.sides[0].engine.grant_owner(key(0).as_ref(), token);
+            assert_eq!(
+                merged.map(|owner| owner.user),
+                survives.then_some(Some(owner)),
+                "granted by node {granting}, released by {only_user:?}"
+            );
+        }
+    }
 }

@@ -185,6 +185,7 @@ fn releases_of_the_other_side_end_the_grants_that_are_known_here() {
     let given_back = |token, key: Option<&str>| GivenBack {
         token,
         key: key.map(named),
+        only_user: None,
     };
     let unknown = given_back(token(77), None);
     let ended = [

@@ -2,7 +2,7 @@
 //! in, meaning out; files are the business of others.
 //!
 //! ```text
-//! fairlock journal, version 1 ⏎ node … ⏎ check … ⏎
+//! fairlock journal, version 2 ⏎ node … ⏎ check … ⏎
 //! ┌──────┬────────┬───────┬──────┬──────────┬───────────────┐
 //! │ mark │ length │ check │ wall │ position │ frame's body  │ …
 //! └──────┴────────┴───────┴──────┴──────────┴───────────────┘
@@ -19,7 +19,7 @@ use std::io::{self, Read};
 /// What a journal of any version begins with.
 const TITLE: &str = "fairlock journal, version ";
 /// The version that is written, and the only one that is read.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 /// No header is longer.
 const HEADER_BYTES: usize = 1024;
 
@@ -55,9 +55,9 @@ pub enum Problem {
     /// Something else, or its beginning is damaged.
     #[error("invalid journal header")]
     NoJournal,
-    /// Of a later version of fairlock.
+    /// Written in an older or newer format.
     #[error("unsupported format version {0}, expected {VERSION}")]
-    Newer(u32),
+    UnsupportedVersion(u32),
     /// Of another node.
     #[error("written by {0}, but this node is {1}")]
     OtherNode(String, String),
@@ -85,8 +85,8 @@ fn read_header(bytes: &[u8]) -> Result<(&str, usize), Problem> {
     let (title, title_length) = line().ok_or(Problem::NoJournal)?;
     let version = title.strip_prefix(TITLE).ok_or(Problem::NoJournal)?;
     let version: u32 = version.parse().map_err(|_| Problem::NoJournal)?;
-    if version > VERSION {
-        return Err(Problem::Newer(version));
+    if version != VERSION {
+        return Err(Problem::UnsupportedVersion(version));
     }
     let (node, node_length) = line().ok_or(Problem::NoJournal)?;
     let node = node.strip_prefix("node ").ok_or(Problem::NoJournal)?;

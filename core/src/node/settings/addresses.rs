@@ -76,6 +76,23 @@ impl Settings {
         Ok(())
     }
 
+    /// Rejects `user:password@host` without echoing the credentials.
+    pub(super) fn reject_credentials_in_addresses(&self) -> Result<(), SettingError> {
+        for (name, value) in [
+            ("listen", &self.listen),
+            ("advertise", &self.advertise),
+            ("admin", &self.admin),
+            ("peers", &self.peers),
+            ("node", &self.node),
+        ] {
+            if let Some((_, host)) = value.as_deref().and_then(|value| value.rsplit_once('@')) {
+                let expected = "an address must not contain credentials";
+                return Err(SettingError::new(name, format!("***@{host}"), expected));
+            }
+        }
+        Ok(())
+    }
+
     fn check_listen(&self, addresses: &[SocketAddr]) -> Result<(), SettingError> {
         let protected = self.secret.is_some()
             || self.secret_file.is_some()

@@ -15,6 +15,8 @@ impl Settings {
     ///
     /// Returns the first setting that is out of range or conflicts with another.
     pub fn check(&self) -> Result<(), SettingError> {
+        // This comes first because later errors quote addresses.
+        self.reject_credentials_in_addresses()?;
         if self.ephemeral && self.data_dir.is_some() {
             return Err(self.wrong("ephemeral", "conflicts with `data_dir`"));
         }
@@ -154,15 +156,17 @@ impl Settings {
         let secret = self.peer_secret().is_some()
             || self.secret_file.is_some()
             || self.cluster_secret_file.is_some();
-        if self.users_file.is_some()
-            && !secret
-            && !self.wants_client_certificates()
-            && !self.insecure
-        {
-            return Err(self.wrong(
-                "users_file",
-                "nodes are no users: with `peers` set `cluster_secret_file` too, or whoever reaches the port can join as a node",
-            ));
+        // Peers are fully trusted, so a user's password or a client certificate must not admit one.
+        for (name, enabled) in [
+            ("users_file", self.users_file.is_some()),
+            ("tls_client_ca", self.wants_client_certificates()),
+        ] {
+            if enabled && !secret {
+                return Err(self.wrong(
+                    name,
+                    "does not authenticate peers; set `cluster_secret_file` or `cluster_secret`",
+                ));
+            }
         }
         let max = members.others().count();
         if self.sync_standbys as usize > max {

@@ -172,7 +172,7 @@ fn rejects_invalid_cluster() {
         ("cluster_secret", "between 1 and", |s| {
             s.cluster_secret = Some(Secret::new(""))
         }),
-        ("users_file", "nodes are no users", |s| {
+        ("users_file", "cluster_secret", |s| {
             s.users_file = Some("x".into())
         }),
         ("cluster_secret_file", "conflicts with", |s| {
@@ -256,4 +256,45 @@ fn unknown_setting_redacts_value() {
         error.to_string(),
         "setting `secert` is `…`: unknown setting"
     );
+}
+
+#[test]
+fn client_credentials_do_not_authenticate_peers() {
+    for (users, certificates) in [(true, false), (false, true), (true, true)] {
+        for insecure in [false, true] {
+            let mut settings = Settings {
+                peers: Some("a:1,b:1".into()),
+                node: Some("a:1".into()),
+                tls_cert: Some("node.pem".into()),
+                tls_key: Some("node.key".into()),
+                tls_client_ca: certificates.then(|| "ca.pem".into()),
+                users_file: users.then(|| "users.toml".into()),
+                insecure,
+                ..Settings::default()
+            };
+            let error = settings.check().expect_err("no cluster secret");
+            assert!(error.expected.contains("cluster_secret"), "{error}");
+            settings.cluster_secret = Some(Secret::new("x"));
+            settings.check().expect("valid settings");
+        }
+    }
+}
+
+#[test]
+fn errors_redact_credentials() {
+    for name in ["listen", "advertise", "admin", "peers", "node"] {
+        for value in [
+            "user:needle@a:1",
+            "needle@a:1",
+            "fairlock://user:needle@,needle@a:1,b:1",
+        ] {
+            let mut settings = Settings::default();
+            let error = settings
+                .set(name, value)
+                .and_then(|()| settings.check())
+                .expect_err(value);
+            assert_eq!(error.name, name);
+            assert!(!format!("{error:?}").contains("needle"), "{error}");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The users file: TOML with a `[[user]]` for each. What is wrong with it is told with its line, and never with a secret.
 
 use super::hash::Hash;
+use super::identity::user_id;
 use super::{Proof, Right, Rights, User};
 use crate::node::error::ServerError;
 use crate::node::secret_file::warn_if_open;
@@ -204,6 +205,7 @@ fn user(
         })?,
     }
     Ok(User {
+        id: user_id(name),
         name: name.to_owned(),
         proof,
         prefixes: prefixes.into(),

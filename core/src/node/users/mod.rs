@@ -11,6 +11,7 @@
 mod admission;
 mod file;
 mod hash;
+mod identity;
 mod permission;
 #[cfg(test)]
 mod tests;
@@ -18,10 +19,12 @@ mod watch;
 
 pub(crate) use admission::{Admission, start_lanes};
 pub use hash::hash_secret;
+pub(crate) use identity::scoped_client_id;
 pub(crate) use watch::watch;
 
 use super::error::ServerError;
 use super::settings::Secret;
+use crate::engine::UserId;
 use crate::protocol::{Key, KeyRef};
 use crate::stamps::Stamps;
 use admission::Checks;
@@ -42,7 +45,7 @@ pub(crate) enum Right {
     Inspect,
     /// See which keys are held.
     List,
-    /// Release and keep locks that another client holds.
+    /// Release and renew other users' locks.
     ReleaseOthers,
 }
 
@@ -93,6 +96,7 @@ enum Proof {
 /// A user, as its entry in the file says.
 #[derive(Debug)]
 pub(crate) struct User {
+    id: UserId,
     name: String,
     proof: Proof,
     /// What the spellings of its keys begin with. Escapes are whole units, so the spelling of a prefix is the prefix of the

@@ -3,11 +3,19 @@
 //! A probe, a status and a cancel are everybody's: a cancel ends only what the same client has begun.
 
 use super::{Right, User};
-use crate::engine::{ConnectionId, Time, Whose};
+use crate::engine::{ConnectionId, Time, UserId};
 use crate::node::answer::{Flow, subject};
 use crate::node::state::Node;
-use crate::protocol::{ErrorCode, KeyRef, Reply, Request};
+use crate::protocol::{ErrorCode, KeyRef, Reply, Request, Token};
 use std::sync::Arc;
+
+/// How a grant relates to the user that names it in a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ownership {
+    Own,
+    Other,
+    NotHeld,
+}
 
 impl User {
     /// Why it may not see which keys are held, if so.
@@ -22,6 +30,41 @@ impl User {
 }
 
 impl Node {
+    /// Returns the user that the connection authenticated as.
+    pub(crate) fn user_id(&mut self, id: ConnectionId) -> Option<UserId> {
+        Some(self.connections.get_mut(id)?.user.as_ref()?.id)
+    }
+
+    /// Remembers the release of an unknown token, in case another node has the grant.
+    ///
+    /// The owner is not known yet, so the release carries the sender's restriction with it.
+    pub(crate) fn remember_release(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+    ) {
+        let (Some(cluster), Some(connection)) = (&mut self.cluster, self.connections.get_mut(id))
+        else {
+            return;
+        };
+        let only_user = connection
+            .user
+            .as_ref()
+            .filter(|user| !user.may(Right::ReleaseOthers, key))
+            .map(|user| user.id);
+        cluster.member.stale_release(now, key, token, only_user);
+    }
+
+    fn ownership(&self, user: &User, key: KeyRef<'_>, token: Token) -> Ownership {
+        match self.engine.grant_owner(key, token) {
+            Some(owner) if owner.user == Some(user.id) => Ownership::Own,
+            Some(_) => Ownership::Other,
+            None => Ownership::NotHeld,
+        }
+    }
+
     /// The user of a connection, if it may not do everything.
     pub(crate) fn limited_user(&mut self, id: ConnectionId) -> Option<Arc<User>> {
         let user = self.connections.get_mut(id)?.user.as_ref()?;
@@ -40,7 +83,7 @@ impl Node {
             return Flow::Close;
         }
         let user = self.limited_user(id);
-        match user.and_then(|user| self.denial(id, &user, request)) {
+        match user.and_then(|user| self.denial(&user, request)) {
             None => self.handle_request(now, id, request),
             Some(text) => {
                 let (operation, key, tag) = subject(request);
@@ -57,21 +100,21 @@ impl Node {
     }
 
     /// Why a user may not have what it asks for, if so.
-    fn denial(&self, id: ConnectionId, user: &User, request: &Request<'_>) -> Option<&'static str> {
+    fn denial(&self, user: &User, request: &Request<'_>) -> Option<&'static str> {
         let (allowed, text) = match *request {
             Request::Acquire { key, .. } => {
                 (user.may(Right::Lock, key), "no permission to lock this key")
             }
             Request::Release { key, token, .. } => {
                 // What it holds it may always give back, also if it may not lock the key any more.
-                let whose = self.engine.whose(id, key, token);
-                let allowed = whose == Whose::Own || may_touch(user, whose, key);
+                let ownership = self.ownership(user, key, token);
+                let allowed = ownership == Ownership::Own || may_touch(user, ownership, key);
                 (allowed, "no permission to release this lock")
             }
             Request::Renew { key, token, .. } => {
-                let whose = self.engine.whose(id, key, token);
+                let ownership = self.ownership(user, key, token);
                 (
-                    may_touch(user, whose, key),
+                    may_touch(user, ownership, key),
                     "no permission to renew this lock",
                 )
             }
@@ -89,7 +132,7 @@ impl Node {
 }
 
 /// Whether a user may change a grant of this key; one that is gone is only to be told so.
-fn may_touch(user: &User, whose: Whose, key: KeyRef<'_>) -> bool {
-    let own = whose != Whose::Others && user.may(Right::Lock, key);
+fn may_touch(user: &User, ownership: Ownership, key: KeyRef<'_>) -> bool {
+    let own = ownership != Ownership::Other && user.may(Right::Lock, key);
     own || user.may(Right::ReleaseOthers, key)
 }

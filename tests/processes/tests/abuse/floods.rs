@@ -98,6 +98,8 @@ fn garbage() {
             // Where a line was too long the connection is reset under what was sent behind it.
             let _ = reader.read_to_end(&mut rest);
         });
+        // A valid first line keeps the connection open.
+        let _ = (&socket).write_all(b"P\n");
         let _ = (&socket).write_all(&bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
         reading.join().expect("it has read to the end");

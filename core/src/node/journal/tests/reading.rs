@@ -121,8 +121,10 @@ fn what_is_no_journal_of_this_node_and_version_is_refused_and_named() {
     };
     assert!(problem(b"").contains("invalid journal header"));
     assert!(problem(b"fairlock term file, version 1\n").contains("invalid journal header"));
-    let newer = b"fairlock journal, version 2\nsomething else\n";
-    assert!(problem(newer).contains("version 2"), "{}", problem(newer));
+    for version in ["version 1", "version 3"] {
+        let problem = problem(format!("fairlock journal, {version}\nsomething else\n").as_bytes());
+        assert!(problem.contains(version), "{problem}");
+    }
     let other = format::header("10.0.0.2:7420");
     let problem = problem(&other);
     assert!(
