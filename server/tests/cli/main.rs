@@ -11,6 +11,7 @@ mod job_control;
 mod run;
 mod run_lost;
 mod secrets;
+mod security_guide;
 mod serve;
 mod support;
 mod tls;

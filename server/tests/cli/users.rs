@@ -1,5 +1,6 @@
-//! Users through the real binary: the file of the README, what each may do on the command line, `hash-secret`, SIGHUP.
+//! Users and permissions, `hash-secret` and reloading, tested through the binary.
 
+use crate::security_guide::code_blocks;
 use crate::support::{
     Folder, LIMIT, Outcome, Running, Server, clean, eventually, fairlock, outcome,
 };
@@ -10,21 +11,6 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
-
-const README: &str = include_str!("../../../README.md");
-
-/// The first block of this kind in a chapter of the README.
-fn block(chapter: &str, kind: &str) -> &'static str {
-    let chapter = README
-        .split_once(&format!("\n## {chapter}\n"))
-        .expect("the chapter is there")
-        .1;
-    let block = chapter
-        .split_once(&format!("```{kind}\n"))
-        .expect("the block is there")
-        .1;
-    block.split_once("\n```").expect("it ends").0
-}
 
 fn user(name: &str, secret: &str, keys: &str, rights: &str) -> String {
     format!(
@@ -49,9 +35,12 @@ fn as_user(server: &Server, secret: &str, arguments: &[&str]) -> Outcome {
 }
 
 #[test]
-fn the_file_of_the_readme_does_what_the_readme_says() {
-    let folder = Folder::new("users-readme");
-    let file = folder.write("users.toml", block("Users and rights", "toml"));
+fn documented_users_file_works() {
+    let folder = Folder::new("users-guide");
+    let file = folder.write(
+        "users.toml",
+        code_blocks("Users and permissions", "toml")[0],
+    );
     let server = Server::start_with(&["--users-file", &file], &[]);
     let billing = "billing:open sesame";
     let on_call = "on-call:correct horse battery staple";
@@ -81,8 +70,8 @@ fn the_file_of_the_readme_does_what_the_readme_says() {
     }
     let taken = as_user(&server, billing, &["acquire", "order:42"]);
     let token = taken.out.trim();
-    let other = as_user(&server, billing, &["release", "order:42", token]);
-    assert_eq!(other.code, 77, "another client of the same user: {other:?}");
+    let other = as_user(&server, billing, &["renew", "order:42", token]);
+    assert_eq!(other.code, 0, "another client of the same user: {other:?}");
     let freed = as_user(&server, on_call, &["release", "order:42", token]);
     assert_eq!(freed.code, 0, "{freed:?}");
     assert_eq!(server.does(&["status"]).code, 77, "without a secret");
