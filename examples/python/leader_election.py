@@ -9,7 +9,7 @@ import asyncio
 import fairlock
 
 
-async def campaign(name: str, work_seconds: float, elected: asyncio.Event) -> None:
+async def campaign(name: str, steps: int, elected: asyncio.Event) -> None:
     # If the leader crashes, the next candidate takes over when the lease expires.
     async with (
         fairlock.AsyncClient() as client,
