@@ -6,34 +6,33 @@
 use crate::engine::{Histogram, Refusal};
 use crate::protocol::{ErrorCode, Opcode, Reply};
 
-/// Counts up from the start of the node.
+/// Event counters since startup.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Counters {
-    /// Connections taken.
+    /// Accepted connections.
     pub accepted: u64,
-    /// How often taking connections paused because the system had nothing left for another one.
+    /// Pauses after a failed `accept`.
     pub accept_paused: u64,
     /// Lines read.
     pub lines: u64,
-    /// Reads that brought something; lines by reads is how well pipelining works.
+    /// Socket reads that returned data.
     pub reads: u64,
     /// Connections closed because a line was too long.
     pub too_long: u64,
-    /// Requests that were sent to the active node.
+    /// Requests redirected to the active node.
     pub moved: u64,
-    /// Requests that were kept until a node became active.
+    /// Requests deferred until a node became active.
     pub parked: u64,
     /// Connections closed for a missing or wrong secret.
     pub not_admitted: u64,
-    /// Connections closed because their users are gone, or have another secret.
+    /// Connections closed because their credentials were revoked.
     pub users_gone: u64,
-    /// Connections closed because there was no TLS, or the wrong one, where there should have been, or the reverse.
+    /// Connections closed because of a TLS error.
     pub not_secured: u64,
-    /// How often something could not be written to the journal.
+    /// Journal write failures and fsync timeouts.
     pub journal_failures: u64,
-    /// How long it took from what freed a lock, as the node read or noticed it, until the next holder's line had
-    /// been given to its socket.
+    /// Time from a release or expiry to sending the next waiter's grant.
     pub hand_over: Histogram,
     /// By operation, the last row for lines without one, and by outcome.
     answers: [[u64; Outcome::ALL.len()]; OPERATIONS.len() + 1],
@@ -41,7 +40,7 @@ pub struct Counters {
     by_limit: [u64; Limit::ALL.len()],
 }
 
-/// What there may be only so much of. Whoever would have more is refused or let go, and counted.
+/// A resource limit. See "Limits" in `docs/operations.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Limit {
     /// Keys that are held (`max_keys`): acquires are refused.
@@ -52,21 +51,21 @@ pub enum Limit {
     Waiters,
     /// Requests of one connection that wait (`max_waiting_per_connection`), parked ones included: requests are refused.
     WaitingOfConnection,
-    /// Memory of requests that are parked: requests are refused.
+    /// Total size of the requests waiting for an active node.
     ParkedBytes,
-    /// Connections (`max_connections`, or what the system allows): those beyond are turned away.
+    /// Open connections (`max_connections`).
     Connections,
-    /// What a client leaves unread (`max_output_buffer`): it is cut off.
+    /// Unsent replies for one client (`max_output_buffer`).
     Unread,
-    /// What all clients leave unread (`max_output_buffer_total`): those with more than their share are cut off.
+    /// Unsent replies for all clients (`max_output_buffer_total`).
     UnreadInAll,
-    /// TLS handshakes under way (`max_handshakes`): the oldest is ended.
+    /// Concurrent TLS handshakes (`max_handshakes`).
     Handshakes,
     /// The time until the hello (`handshake_timeout`): the connection is closed.
     HandshakeTimeout,
-    /// The silence of a client that gave an id (`idle_timeout`): the connection is closed.
+    /// Idle time of a client with an ID (`idle_timeout`).
     IdleTimeout,
-    /// Secrets that are checked against hashes: hellos are turned away.
+    /// Pending password hash checks.
     SecretChecks,
 }
 
@@ -119,20 +118,20 @@ impl Limit {
     }
 }
 
-/// What became of a request, as far as its reply says.
+/// The result of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was done: granted, released, kept, cancelled, answered.
+    /// The request succeeded.
     Ok,
     /// An acquire was not granted in time.
     TimedOut,
-    /// The token of a release or keep did not hold the key.
+    /// The token in a release or renewal does not hold the key.
     Stale,
     /// There was nothing to cancel.
     None,
-    /// It was sent to the active node.
+    /// The request was redirected to the active node.
     Moved,
-    /// It was refused; [`Counters::refusals`] says why.
+    /// The request failed. [`Counters::refusals`] has the counts by error code.
     Refused,
 }
 

@@ -56,6 +56,7 @@ pub enum SettingKind {
 /// An unknown, invalid or conflicting setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("setting `{name}` is `{value}`: {expected}")]
+#[non_exhaustive]
 pub struct SettingError {
     /// The name of the setting.
     pub name: String,
