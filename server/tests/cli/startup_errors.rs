@@ -1,36 +1,40 @@
-//! What a server is given and cannot use: it does not start, and says which file or setting, which line and why.
+//! Invalid configuration: the server does not start, and reports the file, line and reason.
 
 use crate::certificates;
-use crate::support::{Folder, Server, fairlock, outcome};
+use crate::support::{Server, TempDir, fairlock, outcome};
 use std::path::Path;
 
-/// What a server is started with, its exit code, and what has to stand in the one sentence that it ends with.
+/// Server arguments, with the expected exit code and fragments of the error message.
 struct Case {
     arguments: Vec<String>,
     code: i32,
-    words: Vec<String>,
+    expected: Vec<String>,
 }
 
-fn case<const A: usize, const W: usize>(code: i32, arguments: [&str; A], words: [&str; W]) -> Case {
+fn case<const A: usize, const W: usize>(
+    code: i32,
+    arguments: [&str; A],
+    expected: [&str; W],
+) -> Case {
     Case {
         arguments: arguments.map(str::to_owned).into(),
         code,
-        words: words.map(str::to_owned).into(),
+        expected: expected.map(str::to_owned).into(),
     }
 }
 
 #[test]
-fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behind() {
-    let folder = Folder::new("bad-input");
-    certificates::write_all(|name| Path::new(&folder.file(name)).to_owned());
-    let file = |name: &str| folder.file(name);
+fn invalid_config_fails_without_creating_data() {
+    let dir = TempDir::new("bad-input");
+    certificates::write_all(|name| Path::new(&dir.file(name)).to_owned());
+    let file = |name: &str| dir.file(name);
     let [server, server_key, client_key] = ["server.pem", "server.key", "client.key"].map(file);
     let [expired, expired_key] = ["expired.pem", "expired.key"].map(file);
-    let broken = folder.write(
+    let broken = dir.write(
         "broken.pem",
         "-----BEGIN CERTIFICATE-----\nnonsense!\n-----END CERTIFICATE-----\n",
     );
-    let config = |name: &str, text: &str| folder.write(name, text);
+    let config = |name: &str, text: &str| dir.write(name, text);
     let unknown = config("unknown.toml", "max_lease = 5\n\nmax_leese = 5\n");
     let wrong_type = config("type.toml", "max_lease = 5\nmax_keys = \"many\"\n");
     let no_toml = config("none.toml", "max_lease = 5\nmax_keys =\n");
@@ -39,11 +43,11 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
     let not_text = file("not-text.toml");
     std::fs::write(&not_text, [0xFF, 0xFE]).expect("written");
     let missing = file("missing");
-    let a_folder = folder.path().to_str().expect("text").to_owned();
+    let directory = dir.path().to_str().expect("text").to_owned();
 
     let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"\"]\n";
     let b = good.replace("\"a\"", "\"b\"");
-    let users = |name: &str, text: &str| folder.write(name, text);
+    let users = |name: &str, text: &str| dir.write(name, text);
     let users_toml = users("users-toml", "[[user]]\nname = \"a\nsecret = \"sesame\"\n");
     let users_unquoted = users(
         "users-unquoted",
@@ -59,8 +63,8 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
     );
     let users_empty = users("users-empty", "# nobody\n");
     let users_good = users("users-good", good);
-    let secret_empty = folder.write("secret-empty", "\n");
-    let secret_long = folder.write("secret-long", &"x".repeat(513));
+    let secret_empty = dir.write("secret-empty", "\n");
+    let secret_long = dir.write("secret-long", &"x".repeat(513));
 
     let running = Server::start();
     let cases = [
@@ -108,12 +112,8 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         case(64, ["--config", &twice], [&twice, "line 2", "duplicate"]),
         case(64, ["--config", &not_text], [&not_text, "UTF-8"]),
         case(64, ["--config", &missing], [&missing, "No such file"]),
-        case(64, ["--config", &a_folder], [&a_folder, "directory"]),
-        case(
-            64,
-            ["--max-leese", "5"],
-            ["--max-leese", "perhaps --max-lease"],
-        ),
+        case(64, ["--config", &directory], [&directory, "directory"]),
+        case(64, ["--max-leese", "5"], ["--max-leese", "'--max-lease'"]),
         case(64, ["--max-keys", "many"], ["--max-keys", "an integer"]),
         case(
             64,
@@ -134,8 +134,8 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         ),
         case(
             1,
-            ["--users-file", &a_folder],
-            ["users file", &a_folder, "directory"],
+            ["--users-file", &directory],
+            ["users file", &directory, "directory"],
         ),
         case(
             1,
@@ -212,21 +212,24 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         ),
     ];
     for case in cases {
-        let gives = |name: &str| case.arguments.iter().any(|argument| argument == name);
+        let has_flag = |name: &str| case.arguments.iter().any(|argument| argument == name);
         let mut command = fairlock(["serve"]);
-        let data = folder.file("data");
-        if !gives("--listen") && !gives("--node") {
+        let data = dir.file("data");
+        if !has_flag("--listen") && !has_flag("--node") {
             command.args(["--listen", "127.0.0.1:0"]);
         }
         command.args(["--data-dir", &data]).args(&case.arguments);
         let outcome = outcome(command);
         assert_eq!(outcome.code, case.code, "{:?}: {outcome:?}", case.arguments);
         assert_eq!(outcome.out, "", "{outcome:?}");
-        let last = outcome.err.lines().last().unwrap_or_default();
-        for words in &case.words {
+        let (_, message) = outcome
+            .err
+            .rsplit_once("fairlock: ")
+            .expect("error message");
+        for expected in &case.expected {
             assert!(
-                last.contains(words),
-                "{:?} lacks {words:?}: {outcome:?}",
+                message.contains(expected),
+                "{:?} lacks {expected:?}: {outcome:?}",
                 case.arguments
             );
         }
