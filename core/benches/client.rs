@@ -7,6 +7,7 @@
 //! the client on the first of two cores and the server on the second, which may be the same. `--only` takes only those whose
 //! names have this in them, for profilers.
 
+use fairlock::__internal::Block;
 use fairlock::{Client, Server};
 use std::env;
 use std::fmt::Write as _;
@@ -213,12 +214,12 @@ fn bare_pipelined(address: &str, time: Duration) -> f64 {
 
 fn blocking(address: &str, time: Duration) -> f64 {
     let client = Client::new(address).expect("an address");
-    client.connected().call().expect("the server is there");
+    client.connected().block().expect("the server is there");
     let start = Instant::now();
     let mut pairs = 0;
     while start.elapsed() < time {
-        let lock = client.acquire("bench").call().expect("free");
-        lock.release().call().expect("held");
+        let lock = client.acquire("bench").block().expect("free");
+        lock.release().block().expect("held");
         pairs += 1;
     }
     f64::from(pairs) / start.elapsed().as_secs_f64()
@@ -226,7 +227,7 @@ fn blocking(address: &str, time: Duration) -> f64 {
 
 fn threads(address: &str, count: usize, time: Duration) -> f64 {
     let client = Client::new(address).expect("an address");
-    client.connected().call().expect("the server is there");
+    client.connected().block().expect("the server is there");
     let start = Instant::now();
     let threads: Vec<_> = (0..count)
         .map(|nth| {
@@ -235,8 +236,8 @@ fn threads(address: &str, count: usize, time: Duration) -> f64 {
                 let key = format!("bench:{nth}");
                 let mut pairs = 0;
                 while start.elapsed() < time {
-                    let lock = client.acquire(&key).call().expect("free");
-                    lock.release().call().expect("held");
+                    let lock = client.acquire(&key).block().expect("free");
+                    lock.release().block().expect("held");
                     pairs += 1;
                 }
                 pairs
@@ -252,7 +253,7 @@ fn threads(address: &str, count: usize, time: Duration) -> f64 {
 
 fn futures(address: &str, depth: usize, time: Duration) -> f64 {
     let client = Client::new(address).expect("an address");
-    client.connected().call().expect("the server is there");
+    client.connected().block().expect("the server is there");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .expect("a runtime");
@@ -279,7 +280,7 @@ fn futures(address: &str, depth: usize, time: Duration) -> f64 {
 
 fn callbacks(address: &str, depth: usize, time: Duration) -> f64 {
     let client = Client::new(address).expect("an address");
-    client.connected().call().expect("the server is there");
+    client.connected().block().expect("the server is there");
     let start = Instant::now();
     let (told, done) = std::sync::mpsc::channel();
     let over = Arc::new(AtomicBool::new(false));

@@ -149,10 +149,16 @@ impl Error {
             LostReason::Unconfirmed => "no renewal was confirmed in time",
             LostReason::Closed => "the client was closed",
         };
-        Self::new(ErrorKind::LockLost { reason }, format!("lock lost: {cause}"))
+        Self::new(
+            ErrorKind::LockLost { reason },
+            format!("lock lost: {cause}"),
+        )
     }
 
-    pub(crate) fn with_source(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
+    pub(crate) fn with_source(
+        mut self,
+        source: impl std::error::Error + Send + Sync + 'static,
+    ) -> Self {
         self.0.source = Some(Arc::new(source));
         self
     }
@@ -173,8 +179,16 @@ impl Error {
         Self::invalid_argument(format!("key must be 1 to {max} bytes long, got {len}"))
     }
 
-    pub(crate) fn invalid_duration(option: &'static str, value: Duration, expected: &'static str) -> Self {
-        let details = InvalidDuration { option, value, expected };
+    pub(crate) fn invalid_duration(
+        option: &'static str,
+        value: Duration,
+        expected: &'static str,
+    ) -> Self {
+        let details = InvalidDuration {
+            option,
+            value,
+            expected,
+        };
         let mut error = Self::invalid_argument(details.message(option, format_args!("{value:?}")));
         error.0.invalid_duration = Some(details);
         error

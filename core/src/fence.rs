@@ -42,18 +42,18 @@ pub struct Fence {
 }
 
 impl Fence {
-/// Creates an empty fence.
+    /// Creates an empty fence.
     #[must_use]
     pub fn new() -> Fence {
         Fence::default()
     }
 
-/// Accepts and records `token` unless a higher one was recorded for `key`.
-///
-/// # Errors
-///
-/// [`ErrorKind::StaleToken`] if a higher token was recorded, or
-/// [`ErrorKind::InvalidArgument`] if the key is not 1 to 512 bytes long.
+    /// Accepts and records `token` unless a higher one was recorded for `key`.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::StaleToken`] if a higher token was recorded, or
+    /// [`ErrorKind::InvalidArgument`] if the key is not 1 to 512 bytes long.
     pub fn check(&self, key: impl AsRef<[u8]>, token: Token) -> Result<(), Error> {
         let key = key.as_ref();
         if !(1..=limits::KEY_BYTES).contains(&key.len()) {
@@ -63,9 +63,7 @@ impl Fence {
         match highest.get_mut(key) {
             Some(seen) if token < *seen => Err(Error::new(
                 ErrorKind::StaleToken,
-                format!(
-                    "stale fencing token {token}: the highest token seen is {seen}"
-                ),
+                format!("stale fencing token {token}: the highest token seen is {seen}"),
             )),
             Some(seen) => {
                 *seen = token;
@@ -78,13 +76,13 @@ impl Fence {
         }
     }
 
-/// Returns the highest token recorded for `key`.
+    /// Returns the highest token recorded for `key`.
     pub fn highest(&self, key: impl AsRef<[u8]>) -> Option<Token> {
         let highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
         highest.get(key.as_ref()).copied()
     }
 
-/// Removes the record for a deleted resource. The next token for `key` is always accepted.
+    /// Removes the record for a deleted resource. The next token for `key` is always accepted.
     pub fn forget(&self, key: impl AsRef<[u8]>) {
         let mut highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
         highest.remove(key.as_ref());

@@ -5,6 +5,7 @@
 #[path = "support/node.rs"]
 mod node;
 
+use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind, KeyState, Lock, LostReason, Server, Token};
 use node::{client, server};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -23,11 +24,11 @@ fn eventually(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 fn waiters(client: &Client, key: &str) -> u64 {
-    client.waiters(key, 1).call().expect("an answer").count
+    client.waiters(key, 1).block().expect("an answer").count
 }
 
 fn is_free(client: &Client, key: &str) -> bool {
-    client.inspect(key).call().expect("an answer") == KeyState::Free { waiters: 0 }
+    client.inspect(key).block().expect("an answer") == KeyState::Free { waiters: 0 }
 }
 
 #[test]
@@ -35,14 +36,20 @@ fn a_lock_is_had_and_released_in_every_face() {
     let server = server();
     let client = client(&server);
     // Blocking.
-    let lock = client.acquire("a").call().expect("free");
+    let lock = client.acquire("a").block().expect("free");
     assert_eq!(lock.key(), b"a");
     assert!(lock.is_held() && lock.remaining() > Duration::from_secs(25));
     let first = lock.token();
-    assert!(client.try_acquire("a").call().expect("an answer").is_none());
-    assert_eq!(lock.release().call(), Ok(true));
+    assert!(
+        client
+            .try_acquire("a")
+            .block()
+            .expect("an answer")
+            .is_none()
+    );
+    assert_eq!(lock.release().block(), Ok(true));
     assert!(!lock.is_held());
-    assert_eq!(lock.release().call(), Ok(true), "released already");
+    assert_eq!(lock.release().block(), Ok(true), "released already");
     // A future, under an executor that knows nothing of it.
     let lock = pollster::block_on(async { client.acquire("a").await }).expect("free");
     assert!(lock.token() > first);
@@ -56,7 +63,13 @@ fn a_lock_is_had_and_released_in_every_face() {
     assert_eq!(lock.key(), b"a b%");
     drop(lock);
     // Dropping releases in the background.
-    drop(client.acquire("a b%").wait(LIMIT).call().expect("released"));
+    drop(
+        client
+            .acquire("a b%")
+            .wait(LIMIT)
+            .block()
+            .expect("released"),
+    );
 }
 
 #[test]
@@ -73,12 +86,12 @@ fn keys_are_any_bytes() {
         b"%41",
         &long,
     ] {
-        let lock = client.acquire(key).call().expect("free");
+        let lock = client.acquire(key).block().expect("free");
         assert_eq!(lock.key(), key);
-        let page = client.locks(key, None, 10).call().expect("an answer");
+        let page = client.locks(key, None, 10).block().expect("an answer");
         assert_eq!(page.locks.len(), 1);
         assert_eq!(page.locks[0].key, key);
-        assert_eq!(lock.release().call(), Ok(true));
+        assert_eq!(lock.release().block(), Ok(true));
     }
 }
 
@@ -91,31 +104,37 @@ fn bad_arguments_are_refused_before_anything_is_sent() {
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
     };
     let second = Duration::from_secs(1);
-    bad(client.acquire("").call());
-    bad(client.acquire([b'x'; 513]).call());
-    bad(client.acquire("k").lease(Duration::ZERO).call());
-    bad(client.acquire("k").lease(Duration::from_micros(999)).call());
-    bad(client.acquire("k").lease(Duration::MAX).call());
-    bad(client.acquire("k").wait(Duration::from_micros(999)).call());
-    bad(client.acquire("k").wait(Duration::MAX).call());
-    bad(client.acquire("k").lease(second / 2).keep_alive().call());
-    bad(client.acquire("k").max_hold(Duration::ZERO).call());
+    bad(client.acquire("").block());
+    bad(client.acquire([b'x'; 513]).block());
+    bad(client.acquire("k").lease(Duration::ZERO).block());
+    bad(client
+        .acquire("k")
+        .lease(Duration::from_micros(999))
+        .block());
+    bad(client.acquire("k").lease(Duration::MAX).block());
+    bad(client.acquire("k").wait(Duration::from_micros(999)).block());
+    bad(client.acquire("k").wait(Duration::MAX).block());
+    bad(client.acquire("k").lease(second / 2).keep_alive().block());
+    bad(client.acquire("k").max_hold(Duration::ZERO).block());
     let kind = |error: fairlock::Error| error.kind().clone();
     assert_eq!(
-        client.waiters("k", 0).call().map_err(kind),
+        client.waiters("k", 0).block().map_err(kind),
         Err(ErrorKind::InvalidArgument)
     );
     assert_eq!(
-        client.locks("", None, 100_001).call().map_err(kind),
+        client.locks("", None, 100_001).block().map_err(kind),
         Err(ErrorKind::InvalidArgument)
     );
     let token = Token::new(1).expect("one");
     assert_eq!(
-        client.release("", token).call().map_err(kind),
+        client.release("", token).block().map_err(kind),
         Err(ErrorKind::InvalidArgument)
     );
     assert_eq!(
-        client.keep("k", token, Duration::ZERO).call().map_err(kind),
+        client
+            .renew("k", token, Duration::ZERO)
+            .block()
+            .map_err(kind),
         Err(ErrorKind::InvalidArgument)
     );
 }
@@ -132,7 +151,7 @@ fn a_lease_over_the_servers_limit_is_a_bad_argument_too() {
     let error = client
         .acquire("k")
         .lease(Duration::from_secs(61))
-        .call()
+        .block()
         .expect_err("too long");
     assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
 }
@@ -144,7 +163,7 @@ fn without_a_server_the_error_names_each_address_and_why() {
         .connect_timeout(Duration::from_millis(500))
         .build()
         .expect("options");
-    let error = client.acquire("k").call().expect_err("nobody is there");
+    let error = client.acquire("k").block().expect_err("nobody is there");
     assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
     let text = error.to_string();
     for part in [
@@ -160,12 +179,12 @@ fn without_a_server_the_error_names_each_address_and_why() {
 fn a_wait_ends_and_leaves_nothing() {
     let server = server();
     let client = client(&server);
-    let _held = client.acquire("k").call().expect("free");
+    let _held = client.acquire("k").block().expect("free");
     let start = Instant::now();
     let error = client
         .acquire("k")
         .wait(Duration::from_millis(100))
-        .call()
+        .block()
         .expect_err("held");
     assert_eq!(error.kind(), &ErrorKind::WaitTimeout);
     assert!(start.elapsed() >= Duration::from_millis(100), "never early");
@@ -183,7 +202,7 @@ fn dropped_futures_and_cancelled_calls_leave_nothing_at_every_moment() {
         .expect("a runtime");
     // Given up before, about and after the grant.
     for round in 0..300_u64 {
-        let held = (round % 2 == 0).then(|| other.acquire("k").wait(LIMIT).call().expect("free"));
+        let held = (round % 2 == 0).then(|| other.acquire("k").wait(LIMIT).block().expect("free"));
         let time = Duration::from_micros(round * 7 % 400);
         runtime.block_on(async {
             let waiting = client.acquire("k");
@@ -194,7 +213,7 @@ fn dropped_futures_and_cancelled_calls_leave_nothing_at_every_moment() {
     eventually("a free key", || is_free(&other, "k"));
     // The same for callbacks.
     for round in 0..300_u64 {
-        let held = (round % 2 == 0).then(|| other.acquire("k").wait(LIMIT).call().expect("free"));
+        let held = (round % 2 == 0).then(|| other.acquire("k").wait(LIMIT).block().expect("free"));
         let (told, done) = mpsc::channel();
         let pending = client.acquire("k").submit(move |result| {
             told.send(result.map(drop).map_err(|error| error.kind().clone()))
@@ -220,12 +239,12 @@ fn dropped_futures_and_cancelled_calls_leave_nothing_at_every_moment() {
 fn a_blocking_call_asks_whether_to_go_on_and_stops() {
     let server = server();
     let client = client(&server);
-    let held = client.acquire("k").call().expect("free");
+    let held = client.acquire("k").block().expect("free");
     let mut asked = 0;
     let start = Instant::now();
     let result = client
         .acquire("k")
-        .call_checking(Duration::from_millis(20), || {
+        .block_interruptible(Duration::from_millis(20), || {
             asked += 1;
             asked < 3
         });
@@ -237,7 +256,7 @@ fn a_blocking_call_asks_whether_to_go_on_and_stops() {
     let panics = std::panic::catch_unwind(|| {
         let _ = client
             .acquire("k")
-            .call_checking(Duration::from_millis(1), || panic!("as the test wants"));
+            .block_interruptible(Duration::from_millis(1), || panic!("as the test wants"));
     });
     assert!(panics.is_err());
     drop(held);
@@ -254,14 +273,14 @@ fn many_threads_share_a_client_and_exclude_each_other() {
         for _ in 0..8 {
             scope.spawn(|| {
                 for _ in 0..200 {
-                    let lock = client.acquire("k").wait(LIMIT).call().expect("in turn");
+                    let lock = client.acquire("k").wait(LIMIT).block().expect("in turn");
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0);
                     let mut last = last.lock().expect("no panic");
                     assert!(lock.token().get() > *last);
                     *last = lock.token().get();
                     drop(last);
                     inside.fetch_sub(1, Ordering::SeqCst);
-                    assert_eq!(lock.release().call(), Ok(true));
+                    assert_eq!(lock.release().block(), Ok(true));
                 }
             });
         }
@@ -272,7 +291,7 @@ fn many_threads_share_a_client_and_exclude_each_other() {
 fn a_lock_goes_from_thread_to_thread() {
     let server = server();
     let client = client(&server);
-    let lock = client.acquire("k").call().expect("free");
+    let lock = client.acquire("k").block().expect("free");
     let lock = std::thread::spawn(move || {
         assert!(lock.is_held());
         lock
@@ -280,7 +299,7 @@ fn a_lock_goes_from_thread_to_thread() {
     .join()
     .expect("no panic");
     assert_eq!(
-        std::thread::spawn(move || lock.release().call())
+        std::thread::spawn(move || lock.release().block())
             .join()
             .expect("no panic"),
         Ok(true)
@@ -321,7 +340,7 @@ fn each_way_to_lose_a_lock_is_told_once() {
             .lease(Duration::from_secs(1))
             .on_lost(move |reason| told.lock().expect("no panic").push((key, reason)));
         if keep { acquire.keep_alive() } else { acquire }
-            .call()
+            .block()
             .expect("free")
     };
     let expired = acquire("expired", false);
@@ -331,8 +350,8 @@ fn each_way_to_lose_a_lock_is_told_once() {
     let waiting = std::thread::spawn(move || {
         let reason = pollster::block_on(expired.lost());
         assert!(!expired.is_held() && expired.remaining().is_zero());
-        assert_eq!(expired.release().call(), Ok(false));
-        let error = expired.keep().call().expect_err("lost");
+        assert_eq!(expired.release().block(), Ok(false));
+        let error = expired.renew().block().expect_err("lost");
         assert_eq!(
             error.kind(),
             &ErrorKind::LockLost {
@@ -341,16 +360,16 @@ fn each_way_to_lose_a_lock_is_told_once() {
         );
         reason
     });
-    assert_eq!(operator.release("taken", taken.token()).call(), Ok(true));
-    assert_eq!(released.release().call(), Ok(true));
+    assert_eq!(operator.release("taken", taken.token()).block(), Ok(true));
+    assert_eq!(released.release().block(), Ok(true));
     assert_eq!(waiting.join().expect("no panic"), LostReason::Expired);
     eventually("the loss of the taken one", || {
         taken.lost_reason().is_some()
     });
-    assert_eq!(taken.release().call(), Ok(false));
-    client.close().call().expect("closing works");
+    assert_eq!(taken.release().block(), Ok(false));
+    client.close().block().expect("closing works");
     assert_eq!(closed.lost_reason(), Some(LostReason::Closed));
-    assert_eq!(closed.release().call(), Ok(false));
+    assert_eq!(closed.release().block(), Ok(false));
     assert!(is_free(&operator, "closed"));
     let (late, heard) = mpsc::channel();
     closed.on_lost(move |reason| late.send(reason).expect("the test waits"));
@@ -381,7 +400,7 @@ fn in_time(what: &str, run: impl FnOnce() + Send + 'static) {
 fn what_a_callback_owns_may_be_a_lock_of_the_same_client() {
     let server = server();
     let client = client(&server);
-    let hold = |key: &str| client.acquire(key).wait(LIMIT).call().expect("free");
+    let hold = |key: &str| client.acquire(key).wait(LIMIT).block().expect("free");
     let (outer, inner) = (hold("outer"), hold("inner"));
     outer.on_lost(move |_| drop(inner));
     in_time("a lock is dropped with its callback", move || drop(outer));
@@ -398,7 +417,7 @@ fn what_a_callback_owns_may_be_a_lock_of_the_same_client() {
     let acquire = client.acquire("blocked").wait(Duration::from_millis(20));
     let acquire = acquire.on_lost(move |_| drop(inner));
     in_time("an acquire without success drops its callback", move || {
-        acquire.call().expect_err("held");
+        acquire.block().expect_err("held");
     });
 
     let (left, inner) = (hold("left"), hold("inner"));
@@ -414,17 +433,17 @@ fn what_a_callback_owns_may_be_a_lock_of_the_same_client() {
 fn a_blocking_call_in_a_callback_is_refused_and_a_release_in_it_goes_on() {
     let server = server();
     let client = client(&server);
-    let lock = client.acquire("k").call().expect("free");
+    let lock = client.acquire("k").block().expect("free");
     let (done, is_done) = mpsc::channel();
     let inner = client.clone();
     let _pending = client.inspect("k").submit(move |_| {
-        let error = inner.inspect("k").call().expect_err("it would hang");
+        let error = inner.inspect("k").block().expect_err("it would hang");
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
-        lock.release().call().expect_err("it would hang");
+        lock.release().block().expect_err("it would hang");
         done.send(()).expect("the test waits");
     });
     is_done.recv_timeout(LIMIT).expect("no hang");
-    drop(client.acquire("k").wait(LIMIT).call().expect("released"));
+    drop(client.acquire("k").wait(LIMIT).block().expect("released"));
 }
 
 #[test]
@@ -434,7 +453,7 @@ fn futures_that_wait_for_a_loss_leave_nothing_when_they_are_dropped() {
         fn wake(self: Arc<Count>) {}
     }
     let server = server();
-    let lock = client(&server).acquire("k").call().expect("free");
+    let lock = client(&server).acquire("k").block().expect("free");
     let count = Arc::new(Count);
     for _ in 0..100 {
         let waker = std::task::Waker::from(count.clone());
@@ -457,7 +476,7 @@ fn a_turn_of_the_event_loop_within_a_callback_of_it_is_harmless() {
             .event_loop(event_loop.clone())
             .build()
             .expect("an address");
-        client.connected().call().expect("a server");
+        client.connected().block().expect("a server");
         for _ in 0..50 {
             let (done, is_done) = mpsc::channel();
             let inner = event_loop.clone();
@@ -476,18 +495,18 @@ fn a_turn_of_the_event_loop_within_a_callback_of_it_is_harmless() {
 fn closing_ends_everything_at_once_and_clearly() {
     let server = server();
     let client = client(&server);
-    let lock = client.acquire("k").call().expect("free");
+    let lock = client.acquire("k").block().expect("free");
     let (told, done) = mpsc::channel();
     let _pending = client.acquire("k").submit(move |result| {
         told.send(result.map(drop)).expect("the test waits");
     });
     let blocked = {
         let client = client.clone();
-        std::thread::spawn(move || client.acquire("k").call().map(drop))
+        std::thread::spawn(move || client.acquire("k").block().map(drop))
     };
     let other = Client::new(server.address().to_string()).expect("an address");
     eventually("two waiters", || waiters(&other, "k") == 2);
-    client.close().call().expect("closing works");
+    client.close().block().expect("closing works");
     for result in [
         done.recv_timeout(LIMIT).expect("called back"),
         blocked.join().expect("no panic"),
@@ -495,10 +514,10 @@ fn closing_ends_everything_at_once_and_clearly() {
         assert_eq!(result.expect_err("closed").kind(), &ErrorKind::Closed);
     }
     assert_eq!(
-        client.acquire("k").call().expect_err("closed").kind(),
+        client.acquire("k").block().expect_err("closed").kind(),
         &ErrorKind::Closed
     );
-    client.close().call().expect("closing twice is well");
+    client.close().block().expect("closing twice is well");
     drop(lock);
     eventually("a free key", || is_free(&other, "k"));
 }
@@ -507,11 +526,11 @@ fn closing_ends_everything_at_once_and_clearly() {
 fn a_client_ends_with_its_last_handle_lock_and_call() {
     let server = server();
     let observer = client(&server);
-    let connections = || observer.status().call().expect("an answer").connections;
+    let connections = || observer.status().block().expect("an answer").connections;
     let before = connections();
     for _ in 0..20 {
         let client = client_of(&server);
-        let lock = client.acquire("k").wait(LIMIT).call().expect("free");
+        let lock = client.acquire("k").wait(LIMIT).block().expect("free");
         drop(client);
         assert!(lock.is_held(), "the lock keeps its client alive");
         drop(lock);
@@ -553,22 +572,22 @@ fn dropping_during_everything_is_harmless() {
 fn a_lock_that_is_left_held_stays_so() {
     let server = server();
     let client = client(&server);
-    let token = client.acquire("k").call().expect("free").detach();
+    let token = client.acquire("k").block().expect("free").detach();
     drop(client);
     let other = client_of(&server);
     std::thread::sleep(Duration::from_millis(50));
-    let KeyState::Held(held) = other.inspect("k").call().expect("an answer") else {
+    let KeyState::Held(held) = other.inspect("k").block().expect("an answer") else {
         panic!("it was released");
     };
     assert_eq!(held.token, token);
     assert_eq!(
-        other.keep("k", token, Duration::from_secs(60)).call(),
+        other.renew("k", token, Duration::from_secs(60)).block(),
         Ok(true)
     );
-    assert_eq!(other.release("k", token).call(), Ok(true));
-    assert_eq!(other.release("k", token).call(), Ok(false));
+    assert_eq!(other.release("k", token).block(), Ok(true));
+    assert_eq!(other.release("k", token).block(), Ok(false));
     assert_eq!(
-        other.keep("k", token, Duration::from_secs(60)).call(),
+        other.renew("k", token, Duration::from_secs(60)).block(),
         Ok(false)
     );
 }
@@ -581,7 +600,7 @@ fn a_server_that_starts_later_is_found() {
         .connect_timeout(Duration::from_secs(10))
         .build()
         .expect("options");
-    let waiting = std::thread::spawn(move || client.acquire("k").call().map(drop));
+    let waiting = std::thread::spawn(move || client.acquire("k").block().map(drop));
     std::thread::sleep(Duration::from_millis(100));
     let _server = Server::builder()
         .listen(address.to_string())
@@ -595,12 +614,18 @@ fn a_server_that_starts_later_is_found() {
 fn ten_thousand_failed_tries_leave_nothing() {
     let server = server();
     let client = client(&server);
-    let held = client.acquire("k").call().expect("free");
+    let held = client.acquire("k").block().expect("free");
     for _ in 0..10_000 {
-        assert!(client.try_acquire("k").call().expect("an answer").is_none());
+        assert!(
+            client
+                .try_acquire("k")
+                .block()
+                .expect("an answer")
+                .is_none()
+        );
     }
-    assert_eq!(held.release().call(), Ok(true));
+    assert_eq!(held.release().block(), Ok(true));
     assert!(is_free(&client, "k"));
-    let status = client.status().call().expect("an answer");
+    let status = client.status().block().expect("an answer");
     assert_eq!((status.held, status.waiting), (0, 0));
 }

@@ -6,6 +6,7 @@
 #[path = "support/node.rs"]
 mod node;
 
+use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind};
 use node::{client, server};
 use std::cell::Cell;
@@ -52,6 +53,6 @@ fn a_callback_that_tries_again_what_fails_at_once_needs_no_more_of_the_stack() {
     let server = server();
     let client = client(&server);
     assert_eq!(ask_often(&client, ""), ErrorKind::InvalidArgument);
-    client.close().call().expect("closing works");
+    client.close().block().expect("closing works");
     assert_eq!(ask_often(&client, "k"), ErrorKind::Closed);
 }

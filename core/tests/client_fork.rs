@@ -9,6 +9,7 @@ mod forked;
 #[path = "support/node.rs"]
 mod node;
 
+use fairlock::__internal::Block;
 use forked::{ended_well, forked};
 use node::{client, server};
 
@@ -19,11 +20,11 @@ use std::time::{Duration, Instant};
 const LIMIT: Duration = Duration::from_secs(20);
 
 fn hold(client: &Client, key: &str) -> Lock {
-    client.acquire(key).wait(LIMIT).call().expect("free")
+    client.acquire(key).wait(LIMIT).block().expect("free")
 }
 
 fn is_held(client: &Client, key: &str) -> bool {
-    matches!(client.inspect(key).call(), Ok(KeyState::Held(_)))
+    matches!(client.inspect(key).block(), Ok(KeyState::Held(_)))
 }
 
 #[test]
@@ -40,18 +41,18 @@ fn the_old_client_works_in_the_child_with_an_identity_of_its_own() {
         assert!(
             client
                 .try_acquire("parents")
-                .call()
+                .block()
                 .expect("an answer")
                 .is_none()
         );
-        assert_eq!(mine.release().call(), Ok(true));
+        assert_eq!(mine.release().block(), Ok(true));
         // And once more by a future.
         let mine = pollster::block_on(async { client.acquire("childs").await }).expect("free");
         drop(mine);
     });
     assert!(lock.is_held());
     assert!(is_held(&client, "parents"));
-    assert_eq!(lock.release().call(), Ok(true));
+    assert_eq!(lock.release().block(), Ok(true));
     drop(hold(&client, "childs"));
 }
 
@@ -61,11 +62,11 @@ fn the_old_client_works_in_the_child_with_an_identity_of_its_own() {
 fn a_client_without_a_name_has_the_number_of_the_process_it_is_in() {
     fn holder(client: &Client) -> String {
         let lock = hold(client, "k");
-        let state = client.inspect("k").call().expect("an answer");
-        assert_eq!(lock.release().call(), Ok(true));
+        let state = client.inspect("k").block().expect("an answer");
+        assert_eq!(lock.release().block(), Ok(true));
         match state {
             KeyState::Held(held) => String::from_utf8(held.name.expect("a name")).expect("text"),
-            KeyState::Free { .. } => panic!("it is held"),
+            _ => panic!("it is held"),
         }
     }
 
@@ -89,8 +90,8 @@ fn a_new_client_works_in_the_child() {
     forked(|| {
         let client = Client::new(address.as_str()).expect("options");
         let lock = hold(&client, "childs");
-        assert_eq!(lock.release().call(), Ok(true));
-        client.close().call().expect("closing works");
+        assert_eq!(lock.release().block(), Ok(true));
+        client.close().block().expect("closing works");
     });
     drop(hold(&parents, "childs"));
 }
@@ -104,15 +105,15 @@ fn the_child_cannot_touch_the_parents_locks() {
         .lease(Duration::from_secs(2))
         .keep_alive()
         .on_lost(|reason| panic!("lost: {reason}"))
-        .call()
+        .block()
         .expect("free");
     let mut lock = Some(lock);
     forked(|| {
         let lock = lock.take().expect("it is there");
         assert!(!lock.is_held());
-        let error = lock.release().call().expect_err("not the child's");
+        let error = lock.release().block().expect_err("not the child's");
         assert_eq!(error.kind(), &ErrorKind::Forked);
-        let error = lock.keep().call().expect_err("not the child's");
+        let error = lock.renew().block().expect_err("not the child's");
         assert_eq!(error.kind(), &ErrorKind::Forked);
         drop(lock);
         drop(client.clone());
@@ -121,7 +122,7 @@ fn the_child_cannot_touch_the_parents_locks() {
     let lock = lock.expect("the child took its own copy");
     assert!(lock.is_held(), "the parent's keep-alive goes on");
     assert!(is_held(&client, "k"));
-    assert_eq!(lock.release().call(), Ok(true));
+    assert_eq!(lock.release().block(), Ok(true));
 }
 
 #[test]
@@ -135,15 +136,15 @@ fn forks_under_load_neither_hang_nor_disturb() {
             scope.spawn(move || {
                 let key = format!("load:{nth}");
                 while !stop.load(std::sync::atomic::Ordering::Relaxed) {
-                    let lock = client.acquire(&key).wait(LIMIT).call().expect("free");
-                    assert_eq!(lock.release().call(), Ok(true));
+                    let lock = client.acquire(&key).wait(LIMIT).block().expect("free");
+                    assert_eq!(lock.release().block(), Ok(true));
                 }
             });
         }
         for _ in 0..30 {
             forked(|| {
                 let lock = hold(&client, "child");
-                assert_eq!(lock.release().call(), Ok(true));
+                assert_eq!(lock.release().block(), Ok(true));
             });
         }
         stop.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -164,7 +165,7 @@ fn an_event_loop_of_the_parent_reads_nothing_in_the_child() {
     let _pending = client
         .acquire("k")
         .submit(move |result| done.send(result).expect("the test waits"));
-    assert_eq!(lock.release().call(), Ok(true));
+    assert_eq!(lock.release().block(), Ok(true));
     // The grant is on its way to the parent.
     forked(|| {
         let mut ran = false;
@@ -236,9 +237,9 @@ fn a_process_ends_at_once_with_calls_that_wait_and_locks_that_are_held() {
     let start = Instant::now();
     forked(|| {
         let client = client(&server);
-        let kept = client.acquire("kept").keep_alive().call().expect("free");
+        let kept = client.acquire("kept").keep_alive().block().expect("free");
         let waiting = client.clone();
-        std::thread::spawn(move || waiting.acquire("k").call());
+        std::thread::spawn(move || waiting.acquire("k").block());
         let _pending = client.acquire("k").submit(|_| {});
         while waiting_for(&client, "k") < 2 {
             std::thread::sleep(Duration::from_millis(1));
@@ -254,9 +255,9 @@ fn a_process_ends_at_once_with_calls_that_wait_and_locks_that_are_held() {
         assert!(start.elapsed() < LIMIT, "the dead still wait");
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(held.release().call(), Ok(true));
+    assert_eq!(held.release().block(), Ok(true));
 }
 
 fn waiting_for(client: &Client, key: &str) -> u64 {
-    client.waiters(key, 1).call().expect("an answer").count
+    client.waiters(key, 1).block().expect("an answer").count
 }

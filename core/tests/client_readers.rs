@@ -7,6 +7,7 @@
 #[path = "support/node.rs"]
 mod node;
 
+use fairlock::__internal::Block;
 use fairlock::{Client, EventLoop, Server};
 use node::{client, server};
 use std::sync::{Arc, mpsc};
@@ -22,7 +23,7 @@ fn client_of(event_loop: &Arc<EventLoop>, server: &Server) -> Client {
         .event_loop(event_loop.clone())
         .build()
         .expect("an address");
-    client.connected().call().expect("the server is there");
+    client.connected().block().expect("the server is there");
     client
 }
 
@@ -159,14 +160,14 @@ fn what_is_started_in_a_turn_that_does_not_end_leaves_all_the_same() {
     let client = client_of(&event_loop, &server);
     let observer = self::client(&server);
     let took = median(5, || {
-        let lock = client.acquire("k").wait(LIMIT).call().expect("free");
+        let lock = client.acquire("k").wait(LIMIT).block().expect("free");
         // Until the client's own thread has nothing to look after.
         std::thread::sleep(Duration::from_millis(60));
         let mut took = Duration::ZERO;
         event_loop.turn(|| {
             let start = Instant::now();
             drop(lock);
-            let next = observer.acquire("k").wait(LIMIT).call();
+            let next = observer.acquire("k").wait(LIMIT).block();
             drop(next.expect("it was released"));
             took = start.elapsed();
         });
@@ -181,15 +182,15 @@ fn what_follows_a_blocking_call_and_is_none_is_answered_at_once() {
     let server = server();
     let client = client(&server);
     let took = median(30, || {
-        let lock = client.acquire("k").call().expect("free");
+        let lock = client.acquire("k").block().expect("free");
         let (told, done) = mpsc::channel();
         let start = Instant::now();
-        let _pending = lock.keep().submit(move |kept| {
+        let _pending = lock.renew().submit(move |kept| {
             told.send(kept).expect("the test waits");
         });
         let kept = done.recv_timeout(LIMIT).expect("an answer");
         let took = start.elapsed();
-        assert_eq!((kept, lock.release().call()), (Ok(()), Ok(true)));
+        assert_eq!((kept, lock.release().block()), (Ok(()), Ok(true)));
         took
     });
     assert!(took < SOON, "kept in {took:?}");
@@ -205,12 +206,12 @@ fn a_blocking_call_that_is_asked_whether_to_go_on_reads_nothing_meanwhile_and_le
     let start = Instant::now();
     loop {
         assert!(start.elapsed() < LIMIT, "no call was asked");
-        let held = holder.acquire("held").wait(LIMIT).call().expect("free");
+        let held = holder.acquire("held").wait(LIMIT).block().expect("free");
         let (asks, is_asked) = mpsc::channel();
         let (answer, answered) = mpsc::channel();
         let waiting = client.clone();
         let waits = std::thread::spawn(move || {
-            waiting.acquire("held").call_checking(2 * LIMIT, || {
+            waiting.acquire("held").block_interruptible(2 * LIMIT, || {
                 asks.send(()).expect("the test waits");
                 answered.recv().unwrap_or(true)
             })
@@ -219,12 +220,12 @@ fn a_blocking_call_that_is_asked_whether_to_go_on_reads_nothing_meanwhile_and_le
         let begin = Instant::now();
         let mut asked = false;
         while !asked && begin.elapsed() < Duration::from_millis(50) {
-            client.inspect("k").call().expect("the server is there");
+            client.inspect("k").block().expect("the server is there");
             asked = is_asked.try_recv().is_ok();
         }
         if !asked {
             drop(answer);
-            held.release().call().expect("the server is there");
+            held.release().block().expect("the server is there");
             drop(waits.join().expect("no panic").expect("released"));
             continue;
         }

@@ -4,8 +4,9 @@ use crate::arguments::{AcquireOptions, Connection};
 use crate::exit::{Failure, report};
 use crate::text;
 use crate::values::{self, Wait};
+use fairlock::__internal::Block;
 use fairlock::protocol::limits;
-use fairlock::{Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock, Pending};
+use fairlock::{CancelHandle, Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock};
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
@@ -112,7 +113,7 @@ impl AcquireOptions {
         let token = std::env::var("FAIRLOCK_TOKEN").ok();
         let token = token.and_then(|text| values::token(&text).ok());
         // Compare tokens, because the outer command may hold the same key on another cluster.
-        match client.inspect(key).call() {
+        match client.inspect(key).block() {
             Ok(KeyState::Held(lock)) if Some(lock.token) == token => {
                 let key = text::key(key);
                 Err(Failure::usage(format_args!(
@@ -131,7 +132,7 @@ impl AcquireOptions {
         key: &[u8],
         keep_alive: bool,
         done: impl FnOnce(Result<Option<Lock>, Error>) + Send + 'static,
-    ) -> Pending {
+    ) -> CancelHandle {
         if self.no_wait {
             let mut acquire = client.try_acquire(key).lease(self.lease);
             if keep_alive {
@@ -164,7 +165,7 @@ pub(crate) fn report_wait(client: &Client, key: &[u8]) {
             text::name(lock.name.as_deref()),
             lock.address
         )),
-        Ok(KeyState::Free { .. }) | Err(_) => report(format_args!("waiting for lock {quoted}")),
+        _ => report(format_args!("waiting for lock {quoted}")),
     });
 }
 

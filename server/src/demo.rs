@@ -1,6 +1,7 @@
 //! `fairlock demo`: a narrated tour that runs real servers and clients in this process.
 
 use crate::exit::{self, Failure};
+use fairlock::__internal::Block;
 use fairlock::{Client, Error, Fence, IntoServers, Lock, Role, Server};
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -42,7 +43,7 @@ impl Demo {
     fn queue(&self) -> Result<(), Failure> {
         heading("1. Locks are granted in FIFO order, with increasing fencing tokens")?;
         let anna = connect(self.address, "anna")?;
-        let mut lock = anna.acquire(KEY).call()?;
+        let mut lock = anna.acquire(KEY).block()?;
         self.print(format_args!(
             "anna acquires {KEY:?} with token {}",
             lock.token()
@@ -57,7 +58,7 @@ impl Demo {
             lock = self.hand_over(holder, &lock, waiter)?;
             holder = waiter.name;
         }
-        lock.release().call()?;
+        lock.release().block()?;
         Ok(())
     }
 
@@ -67,16 +68,16 @@ impl Demo {
             connect(self.address, "anna")?,
             connect(self.address, "ben")?,
         );
-        let lock = anna.acquire(KEY).call()?;
+        let lock = anna.acquire(KEY).block()?;
         let wait = Duration::from_millis(300);
         self.print(format_args!(
             "anna holds the lock; ben waits for up to {wait:?}"
         ))?;
-        let Err(error) = ben.acquire(KEY).wait(wait).call() else {
+        let Err(error) = ben.acquire(KEY).wait(wait).block() else {
             return Err(demo_failure("two clients hold the lock"));
         };
         self.print(format_args!("ben gets an error: {error}"))?;
-        lock.release().call()?;
+        lock.release().block()?;
         Ok(())
     }
 
@@ -91,7 +92,7 @@ impl Demo {
             balance: 100,
         };
         let lease = Duration::from_secs(if self.fast { 1 } else { 2 });
-        let stale = eve.acquire(KEY).lease(lease).call()?;
+        let stale = eve.acquire(KEY).lease(lease).block()?;
         self.print(format_args!(
             "eve acquires the lock for {lease:?} with token {}",
             stale.token()
@@ -101,7 +102,7 @@ impl Demo {
             "eve records her token at the account, reads a balance of {stale_balance}, then stalls"
         ))?;
 
-        let lock = frank.acquire(KEY).call()?;
+        let lock = frank.acquire(KEY).block()?;
         self.print(format_args!(
             "the lease expires; frank acquires the lock with token {}",
             lock.token()
@@ -117,7 +118,7 @@ impl Demo {
         account.write(&lock, balance + 20)?;
         self.print(format_args!("frank writes {}: accepted", account.balance))?;
         self.print("record the token before reading, and check it atomically with the write")?;
-        lock.release().call()?;
+        lock.release().block()?;
         Ok(())
     }
 
@@ -139,13 +140,13 @@ impl Demo {
             peers[0]
         ))?;
         let anna = connect(&peers, "anna")?;
-        let lock = anna.acquire(KEY).call()?;
+        let lock = anna.acquire(KEY).block()?;
         let ben = Waiter::enqueue(&peers, "ben", 1)?;
         let chloe = Waiter::enqueue(&peers, "chloe", 2)?;
         self.print("anna holds the lock; ben and chloe wait")?;
         for standby in &peers[1..] {
             let client = connect(standby, "demo")?;
-            wait_until("replication", || Ok(client.status().call()?.waiting == 2))?;
+            wait_until("replication", || Ok(client.status().block()?.waiting == 2))?;
         }
 
         first.kill()?;
@@ -161,13 +162,13 @@ impl Demo {
             "{} shuts down gracefully and hands off to {}",
             peers[1], peers[2]
         ))?;
-        self.hand_over("ben", &lock, &chloe)?.release().call()?;
+        self.hand_over("ben", &lock, &chloe)?.release().block()?;
         Ok(())
     }
 
     /// Releases `lock` and checks that `next` acquires it with a higher token.
     fn hand_over(&self, holder: &str, lock: &Lock, next: &Waiter) -> Result<Lock, Failure> {
-        if !lock.release().call()? {
+        if !lock.release().block()? {
             return Err(demo_failure("a lock was lost"));
         }
         let granted = next.grant.recv_timeout(TIMEOUT).map_err(demo_failure)??;
@@ -231,7 +232,7 @@ impl Waiter {
             .acquire(KEY)
             .submit(move |lock| drop(sender.send(lock)));
         wait_until("a request to be queued", || {
-            Ok(client.waiters(KEY, 1).call()?.count >= position)
+            Ok(client.waiters(KEY, 1).block()?.count >= position)
         })?;
         Ok(Waiter {
             name,
@@ -254,7 +255,7 @@ fn connect(servers: impl IntoServers, name: &str) -> Result<Client, Error> {
 fn wait_for_standbys(node: &str, count: usize) -> Result<(), Failure> {
     let client = connect(node, "demo")?;
     wait_until("standbys to synchronize", || {
-        let status = client.status().call()?;
+        let status = client.status().block()?;
         Ok(status.role == Role::Active && status.standbys.len() == count)
     })
 }

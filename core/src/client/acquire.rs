@@ -107,7 +107,9 @@ impl<T: Send + 'static> Acquire<T> {
             return Err(Error::invalid_duration("lease", self.lease, expected));
         }
         let key = self.key.clone()?;
-        let max_hold = self.max_hold.map(|value| validate::duration("max_hold", value));
+        let max_hold = self
+            .max_hold
+            .map(|value| validate::duration("max_hold", value));
         let options = AcquireOptions {
             lease: validate::duration("lease", self.lease)?,
             wait: self.wait.clone()?,
@@ -124,7 +126,12 @@ impl<T: Send + 'static> Acquire<T> {
 impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
     fn from(acquire: Acquire<T>) -> Self {
         let command = acquire.command();
-        let Acquire { handle, on_lost, convert, .. } = acquire;
+        let Acquire {
+            handle,
+            on_lost,
+            convert,
+            ..
+        } = acquire;
         Call::new(handle, command, move |outcome, handle| {
             let Outcome::Acquired { lock, key, token } = outcome else {
                 return convert(None);

@@ -177,7 +177,9 @@ impl Client {
     /// ```
     pub fn release(&self, key: impl AsRef<[u8]>, token: Token) -> Call<bool> {
         let command = validate::key(key.as_ref()).map(|key| Command::Release { key, token });
-        Call::new(self.handle(), command, |outcome, _| matches!(outcome, Outcome::Confirmed))
+        Call::new(self.handle(), command, |outcome, _| {
+            matches!(outcome, Outcome::Confirmed)
+        })
     }
 
     /// Renews a lock by its token. Returns false if `token` does not hold `key`.
@@ -201,7 +203,9 @@ impl Client {
             let lease = validate::duration("lease", lease)?;
             Ok(Command::Renew { key, token, lease })
         });
-        Call::new(self.handle(), command, |outcome, _| matches!(outcome, Outcome::Confirmed))
+        Call::new(self.handle(), command, |outcome, _| {
+            matches!(outcome, Outcome::Confirmed)
+        })
     }
 
     /// Returns the holder of `key`, if any, and the length of its queue.
@@ -273,7 +277,12 @@ impl Client {
     /// }
     /// # Ok(()) }
     /// ```
-    pub fn locks(&self, prefix: impl AsRef<[u8]>, after: Option<&[u8]>, limit: u32) -> Call<LockPage> {
+    pub fn locks(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        after: Option<&[u8]>,
+        limit: u32,
+    ) -> Call<LockPage> {
         let prefix = Some(prefix.as_ref()).filter(|prefix| !prefix.is_empty());
         let command = validate::row_limit(limit).and_then(|limit| {
             Ok(Command::Locks {
@@ -303,10 +312,14 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn status(&self) -> Call<Status> {
-        Call::new(self.handle(), Ok(Command::Status), |outcome, _| match outcome {
-            Outcome::Status(status) => status,
-            other => unreachable!("status returned {other:?}"),
-        })
+        Call::new(
+            self.handle(),
+            Ok(Command::Status),
+            |outcome, _| match outcome {
+                Outcome::Status(status) => status,
+                other => unreachable!("status returned {other:?}"),
+            },
+        )
     }
 
     /// Closes the client and all its clones. This is idempotent.

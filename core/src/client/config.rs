@@ -103,7 +103,11 @@ impl Options {
         let connect_timeout = self.connect_timeout.unwrap_or(DEFAULT_CONNECT_TIMEOUT);
         validate::duration("connect_timeout", connect_timeout)?;
         if self.retry_for > Duration::from_millis(limits::TIME_MAX_MS) {
-            return Err(Error::invalid_duration("retry_for", self.retry_for, "at most 1 year"));
+            return Err(Error::invalid_duration(
+                "retry_for",
+                self.retry_for,
+                "at most 1 year",
+            ));
         }
         let secret = resolve_secret(self.secret, self.secret_file, env)?;
         validate::length("secret", secret.as_deref(), limits::SECRET_BYTES)?;
@@ -154,7 +158,11 @@ fn resolve_secret(
         (None, Some(file)) => read_secret(&file).map(Some),
         (None, None) => match env.string("FAIRLOCK_SECRET")? {
             Some(secret) => Ok(Some(secret.into_bytes())),
-            None => env.path("FAIRLOCK_SECRET_FILE").as_deref().map(read_secret).transpose(),
+            None => env
+                .path("FAIRLOCK_SECRET_FILE")
+                .as_deref()
+                .map(read_secret)
+                .transpose(),
         },
     }
 }
@@ -164,7 +172,9 @@ fn read_secret(path: &Path) -> Result<Vec<u8>, Error> {
         let message = format!("cannot read secret file {}: {error}", path.display());
         Error::invalid_argument(message).with_source(error)
     })?;
-    let line = contents.strip_suffix(b"\r\n").or(contents.strip_suffix(b"\n"));
+    let line = contents
+        .strip_suffix(b"\r\n")
+        .or(contents.strip_suffix(b"\n"));
     Ok(line.unwrap_or(&contents).to_vec())
 }
 
@@ -215,7 +225,9 @@ impl TlsOptions {
     #[cfg(feature = "tls")]
     fn load(self) -> Result<ClientTls, Error> {
         if self.cert_file.is_some() != self.key_file.is_some() {
-            return Err(Error::invalid_argument("cert_file and key_file must be set together"));
+            return Err(Error::invalid_argument(
+                "cert_file and key_file must be set together",
+            ));
         }
         let files = ClientFiles {
             root_certs: self.ca_file,
@@ -223,10 +235,12 @@ impl TlsOptions {
         };
         let server_name = self.server_name.map(|name| {
             let message = format!("server_name must be a host name or IP address, got {name:?}");
-            name.try_into().map_err(|_| Error::invalid_argument(message))
+            name.try_into()
+                .map_err(|_| Error::invalid_argument(message))
         });
         ClientTls::load(files, server_name.transpose()?).map_err(|error| {
-            Error::invalid_argument(format!("invalid TLS configuration: {error}")).with_source(error)
+            Error::invalid_argument(format!("invalid TLS configuration: {error}"))
+                .with_source(error)
         })
     }
 }
@@ -281,8 +295,12 @@ mod tests {
             set(&mut options);
             assert_invalid(options.resolve_with(Env(&|_| None)), expected);
         };
-        check("connect_timeout", |o| o.connect_timeout = Some(Duration::ZERO));
-        check("connect_timeout", |o| o.connect_timeout = Some(Duration::MAX));
+        check("connect_timeout", |o| {
+            o.connect_timeout = Some(Duration::ZERO)
+        });
+        check("connect_timeout", |o| {
+            o.connect_timeout = Some(Duration::MAX)
+        });
         check("retry_for", |o| o.retry_for = Duration::MAX);
         check("name", |o| o.name = Some(vec![]));
         check("name", |o| o.name = Some(vec![b'x'; 129]));
@@ -301,7 +319,10 @@ mod tests {
         let servers = |name| format!("{:?}", with_variable(name, "a:1,b:2").unwrap().servers);
         assert_eq!(servers("FAIRLOCK_SERVERS"), "[a:1, b:2]");
         assert_eq!(servers("OTHER"), "[127.0.0.1:7420]");
-        assert_invalid(with_variable("FAIRLOCK_SERVER", "a:1"), "mean FAIRLOCK_SERVERS?");
+        assert_invalid(
+            with_variable("FAIRLOCK_SERVER", "a:1"),
+            "mean FAIRLOCK_SERVERS?",
+        );
     }
 
     #[test]

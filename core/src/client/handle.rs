@@ -61,7 +61,9 @@ impl Handle {
     /// Never runs callbacks, so the caller may hold a mutex that they need.
     pub(super) fn lock_status(&self, lock: LockId) -> LockStatus {
         // If this finds the lease expired, the driver's timer is due and will report the loss.
-        let status = self.shared.with(|state, now| state.session.lock_status(lock, now));
+        let status = self
+            .shared
+            .with(|state, now| state.session.lock_status(lock, now));
         status.unwrap_or_default()
     }
 

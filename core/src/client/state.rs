@@ -109,7 +109,12 @@ impl State {
     }
 
     /// Starts a call. Its request stays buffered until the next flush.
-    pub(super) fn submit(&mut self, command: Command, completion: Completion, now: Micros) -> CallId {
+    pub(super) fn submit(
+        &mut self,
+        command: Command,
+        completion: Completion,
+        now: Micros,
+    ) -> CallId {
         let released = match command {
             Command::ReleaseLock { lock } => Some(lock),
             _ => None,
@@ -157,7 +162,8 @@ impl State {
         // After a failure, the session resends the requests on other connections.
         while let Err((connection, error)) = self.write() {
             self.transports.remove(&connection);
-            self.session.handle_disconnected(connection, error.into(), now);
+            self.session
+                .handle_disconnected(connection, error.into(), now);
             self.drain_events();
         }
     }
@@ -223,7 +229,11 @@ impl State {
 
     fn next_deadline(&self, now: Micros) -> Micros {
         let suspend_check = (!self.watchers.is_empty()).then_some(now + MAX_SLEEP_WITH_LOCKS);
-        let deadlines = [self.session.poll_timeout(), self.corked_until, suspend_check];
+        let deadlines = [
+            self.session.poll_timeout(),
+            self.corked_until,
+            suspend_check,
+        ];
         deadlines.into_iter().flatten().min().unwrap_or(Micros::MAX)
     }
 
@@ -235,7 +245,11 @@ impl State {
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Connect { connection, address, rotation } => {
+            Event::Connect {
+                connection,
+                address,
+                rotation,
+            } => {
                 let dialer = self.dialer.clone();
                 let dial = async move { dialer.dial(&address, rotation).await };
                 self.dials.insert(connection, Box::pin(dial));

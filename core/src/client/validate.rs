@@ -12,7 +12,11 @@ pub(super) fn key(bytes: &[u8]) -> Result<Key, Error> {
 pub(super) fn duration(option: &'static str, value: Duration) -> Result<Millis, Error> {
     match u64::try_from(value.as_millis()) {
         Ok(millis @ limits::TIME_MIN_MS..=limits::TIME_MAX_MS) => Ok(Millis(millis)),
-        _ => Err(Error::invalid_duration(option, value, "between 1 ms and 1 year")),
+        _ => Err(Error::invalid_duration(
+            option,
+            value,
+            "between 1 ms and 1 year",
+        )),
     }
 }
 

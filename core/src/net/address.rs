@@ -120,7 +120,16 @@ mod tests {
 
     #[test]
     fn rejects_malformed_addresses() {
-        let bad_hosts = ["", ":1", "::1", "[::1", "[x]:1", "[::1]x", "a b:1", "http://a:1"];
+        let bad_hosts = [
+            "",
+            ":1",
+            "::1",
+            "[::1",
+            "[x]:1",
+            "[::1]x",
+            "a b:1",
+            "http://a:1",
+        ];
         let bad_ports = ["a:", "a:0", "a:65536", "a:+1", "a:x"];
         for text in bad_hosts.into_iter().chain(bad_ports) {
             assert!(Address::parse(text).is_err(), "{text}");

@@ -74,7 +74,9 @@ impl Dialer {
         }
         let mut ips = until(deadline, self.resolver.resolve(address, self.timeout / 2))
             .await
-            .map_err(|error| ConnectionError::new(format!("cannot resolve host: {error}"), error))?;
+            .map_err(|error| {
+                ConnectionError::new(format!("cannot resolve host: {error}"), error)
+            })?;
         rotate(&mut ips, rotation);
 
         let mut errors = Vec::new();
@@ -101,7 +103,8 @@ impl Dialer {
         let socket = until(deadline, Socket::connect(ip)).await?;
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
-            tls.reload_in_background((deadline - Instant::now()) / 2).await;
+            tls.reload_in_background((deadline - Instant::now()) / 2)
+                .await;
             return match until(deadline, tls.connect(address.as_str(), socket)).await {
                 Ok(stream) => Ok(Box::new(stream)),
                 Err(error) => Err(handshake_error(error).map_message(|text| tls.annotate(text))),

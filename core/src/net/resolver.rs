@@ -63,8 +63,8 @@ impl Resolver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::{AtomicU16, Ordering};
     use std::sync::Barrier;
+    use std::sync::atomic::{AtomicU16, Ordering};
     use tokio::time::timeout;
 
     const LIMIT: Duration = Duration::from_secs(20);

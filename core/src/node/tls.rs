@@ -7,10 +7,12 @@ use super::log::now_and_then;
 use super::settings::Settings;
 use super::state::{Node, Shared, now};
 use super::stream::Stream;
-use crate::engine::ConnectionId;
-use crate::protocol::{Code, Reply};
 use super::tls_channel::{Channel, Progress, with_room};
-use crate::net::tls::{Acceptor, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector, ServerFiles};
+use crate::engine::ConnectionId;
+use crate::net::tls::{
+    Acceptor, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector, ServerFiles,
+};
+use crate::protocol::{ErrorCode, Reply};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -40,10 +42,13 @@ pub(crate) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, Con
     let (Some(certificate), Some(key)) = (&settings.tls_cert, &settings.tls_key) else {
         return Ok(None);
     };
-    let clients = settings.tls_client_ca.as_ref().map(|path| ClientVerification {
-        root_certs: path.clone(),
-        required: settings.wants_client_certificates(),
-    });
+    let clients = settings
+        .tls_client_ca
+        .as_ref()
+        .map(|path| ClientVerification {
+            root_certs: path.clone(),
+            required: settings.wants_client_certificates(),
+        });
     let files = ServerFiles {
         certificate: certificate.clone(),
         key: key.clone(),

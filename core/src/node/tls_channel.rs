@@ -182,7 +182,10 @@ impl Channel {
             if let Err(failure) = outcome
                 && filled == 0
             {
-                let text = match self.is_client() { true => describe_client_error(&failure), false => describe_server_error(&failure) };
+                let text = match self.is_client() {
+                    true => describe_client_error(&failure),
+                    false => describe_server_error(&failure),
+                };
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
         }
@@ -235,7 +238,10 @@ impl Channel {
     ///
     /// # Errors
     /// The socket's.
-    pub(crate) fn close(&mut self, mut send: impl FnMut(&[u8]) -> io::Result<usize>) -> io::Result<bool> {
+    pub(crate) fn close(
+        &mut self,
+        mut send: impl FnMut(&[u8]) -> io::Result<usize>,
+    ) -> io::Result<bool> {
         if !std::mem::replace(&mut self.closing, true) {
             self.connection.send_close_notify();
         }

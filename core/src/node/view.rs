@@ -12,8 +12,8 @@ use super::journal::Journal;
 use super::state::{Node, Shared};
 use crate::cluster::Stage;
 use crate::engine::{Histogram, ListCursor, LockRow, QueuePlace, Stats, Survey};
-use crate::protocol::{Key, Millis, Prefix, Role, Token};
 use crate::net::tls::Acceptor;
+use crate::protocol::{Key, Millis, Prefix, Role, Token};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
@@ -268,7 +268,7 @@ impl ServerView {
     pub fn snapshot(&self) -> Option<Snapshot> {
         let up = self.window.opened.elapsed();
         let address = self.address;
-        let certificate_ends = self.window.not_after();
+        let certificate_ends = self.window.certificate_ends();
         self.window.look(|node| Snapshot {
             certificate_ends,
             ..snapshot(node, address, up)

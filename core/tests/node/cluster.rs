@@ -2,6 +2,7 @@
 //! answer, what happens when one ends.
 
 use crate::raw::{LIMIT, Peer, token};
+use fairlock::__internal::Block;
 use fairlock::node::{Secret, Settings};
 use fairlock::{Client, FollowRedirects, Role, Server};
 use std::io::{self, ErrorKind, Read};
@@ -175,7 +176,7 @@ fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
                 let one = Client::builder().servers(peer);
                 let one = one.follow_redirects(FollowRedirects::Listed);
                 let one = one.connect_timeout(Duration::from_millis(100)).build();
-                one.and_then(|one| one.status().call()).ok()
+                one.and_then(|one| one.status().block()).ok()
             });
             if statuses.any(|status| status.role == Role::Active && status.standbys.len() == count)
             {
@@ -185,7 +186,7 @@ fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
         }
     };
     copies(2);
-    let lock = cluster.acquire("k").call().expect("it is free");
+    let lock = cluster.acquire("k").block().expect("it is free");
     let next = |client: &Client| {
         let (sender, granted) = mpsc::channel();
         client
@@ -195,9 +196,9 @@ fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
     };
     let [second, third] = [(); 2].map(|()| Client::new(&peers).expect("a client"));
     let second = (next(&second), second);
-    while cluster.waiters("k", 1).call().expect("an answer").count < 1 {}
+    while cluster.waiters("k", 1).block().expect("an answer").count < 1 {}
     let third = (next(&third), third);
-    while cluster.waiters("k", 1).call().expect("an answer").count < 2 {}
+    while cluster.waiters("k", 1).block().expect("an answer").count < 2 {}
 
     nodes[0]
         .take()
@@ -207,7 +208,7 @@ fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
     copies(1);
     assert!(lock.is_held());
     assert!(
-        lock.release().call().expect("an answer"),
+        lock.release().block().expect("an answer"),
         "it was still held"
     );
     let granted = second.0.recv_timeout(LIMIT).expect("in time");
@@ -220,7 +221,7 @@ fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
         .kill()
         .expect("it had not ended before");
     assert!(
-        granted.release().call().expect("an answer"),
+        granted.release().block().expect("an answer"),
         "it was still held"
     );
     let last = third.0.recv_timeout(LIMIT).expect("in time");

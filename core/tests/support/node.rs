@@ -1,6 +1,7 @@
 //! A node of the test's own, and clients of it.
 #![allow(dead_code, unreachable_pub, reason = "several test programs use it")]
 
+use fairlock::__internal::Block;
 use fairlock::{Client, Server};
 
 /// A node on a free port that keeps nothing.
@@ -15,6 +16,6 @@ pub fn server() -> Server {
 /// A client that is connected to it.
 pub fn client(server: &Server) -> Client {
     let client = Client::new(server.address().to_string()).expect("an address");
-    client.connected().call().expect("the server is there");
+    client.connected().block().expect("the server is there");
     client
 }

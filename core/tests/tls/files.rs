@@ -2,6 +2,7 @@
 
 use crate::certificates::{Authority, Wish};
 use crate::support::{World, start};
+use fairlock::__internal::Block;
 use fairlock::node::{ClientAuth, Settings};
 use fairlock::{Client, ErrorKind, Server, ServerError};
 use std::fs;
@@ -102,7 +103,7 @@ fn a_chain_leads_to_the_ca() {
     chain.extend(fs::read(&between).expect("it is there"));
     fs::write(&certificate, chain).expect("written");
     let server = start(world.builder("server")).expect("it starts");
-    world.client(&server).connected().call().expect("trusted");
+    world.client(&server).connected().block().expect("trusted");
     let _ = key;
 }
 

@@ -1,6 +1,7 @@
 //! Handshakes that come about, and those that must not.
 
 use crate::support::{LIMIT, World, refused, start};
+use fairlock::__internal::Block;
 use fairlock::node::ClientAuth;
 use fairlock::{Client, ErrorKind, Server};
 use std::io::{Read, Write};
@@ -63,7 +64,7 @@ fn a_server_of_another_ca_is_not_trusted() {
         .build()
         .expect("options")
         .connected()
-        .call()
+        .block()
         .expect("trusted");
 }
 
@@ -80,7 +81,7 @@ fn a_certificate_for_another_host_is_not_accepted_unless_that_name_is_expected()
         .build()
         .expect("options")
         .connected()
-        .call()
+        .block()
         .expect("expected");
 }
 
@@ -136,7 +137,7 @@ fn client_certificates_are_off_optional_or_required() {
             options = options.cert_file(certificate).key_file(key);
         }
         let client = options.build().expect("options");
-        client.connected().call()
+        client.connected().block()
     };
     let good = Some((&*certificate, &*key));
     let wrong = Some((&*stranger, &*stranger_key));
@@ -190,7 +191,7 @@ fn a_client_with_tls_hears_at_once_that_a_server_has_none() {
     );
     // The node serves on.
     let client = Client::new(plain.address().to_string()).expect("an address");
-    client.connected().call().expect("it serves");
+    client.connected().block().expect("it serves");
 }
 
 #[test]
@@ -217,7 +218,11 @@ fn a_client_without_tls_hears_at_once_that_a_server_wants_it() {
         answer,
         "E ? - syntax this port speaks TLS; set ca_file (or tls) of the client\n"
     );
-    world.client(&server).connected().call().expect("it serves");
+    world
+        .client(&server)
+        .connected()
+        .block()
+        .expect("it serves");
 }
 
 /// The end of a connection that says nothing more.
@@ -247,7 +252,11 @@ fn half_a_handshake_and_silence_end_after_three_seconds() {
         assert!(after >= Duration::from_millis(2800), "{after:?}");
         assert!(after < Duration::from_secs(6), "{after:?}");
     }
-    world.client(&server).connected().call().expect("it serves");
+    world
+        .client(&server)
+        .connected()
+        .block()
+        .expect("it serves");
 }
 
 #[test]
@@ -260,7 +269,11 @@ fn garbage_behind_the_first_byte_ends_at_once() {
         .expect("it reads");
     let after = ends_after(socket);
     assert!(after < Duration::from_secs(2), "{after:?}");
-    world.client(&server).connected().call().expect("it serves");
+    world
+        .client(&server)
+        .connected()
+        .block()
+        .expect("it serves");
 }
 
 #[test]

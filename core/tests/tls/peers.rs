@@ -1,6 +1,7 @@
 //! Nodes that speak TLS with each other, by the certificates that they show to clients.
 
 use crate::support::{LIMIT, World, eventually};
+use fairlock::__internal::Block;
 use fairlock::node::{Secret, Settings};
 use fairlock::{Client, Role, Server};
 use std::net::TcpListener;
@@ -49,18 +50,18 @@ fn a_lock_is_copied_and_handed_over_through_records() {
     let first = node(&world, &addresses, 0, "server");
     let second = node(&world, &addresses, 1, "server");
     let client = client(&world, &addresses.join(","), "ca.pem");
-    let lock = client.acquire("k").wait(LIMIT).call().expect("free");
+    let lock = client.acquire("k").wait(LIMIT).block().expect("free");
     let direct = self::client(&world, &addresses[0], "ca.pem");
     eventually("a complete standby", || {
-        let status = direct.status().call().expect("an answer");
+        let status = direct.status().block().expect("an answer");
         status.standbys == [addresses[1].clone()]
     });
     first.stop_blocking().expect("it stops");
     eventually(
         "the second node serves",
-        || matches!(client.status().call(), Ok(status) if status.role == Role::Active),
+        || matches!(client.status().block(), Ok(status) if status.role == Role::Active),
     );
-    assert_eq!(lock.release().call(), Ok(true));
+    assert_eq!(lock.release().block(), Ok(true));
     second.stop_blocking().expect("it stops");
 }
 
@@ -72,7 +73,7 @@ fn a_node_of_another_ca_is_no_peer_and_does_not_serve_beside_one_that_refuses_it
     let addresses = addresses();
     let serves_alone = |client: &Client| {
         eventually("it serves alone", || {
-            matches!(client.status().call(), Ok(status)
+            matches!(client.status().block(), Ok(status)
                 if status.role == Role::Active && status.standbys.is_empty())
         });
     };
@@ -81,7 +82,7 @@ fn a_node_of_another_ca_is_no_peer_and_does_not_serve_beside_one_that_refuses_it
     serves_alone(&of_first);
     let _second = node(&world, &addresses, 1, "stranger");
     let of_second = client(&world, &addresses[1], "other-ca.pem");
-    let asked = of_second.acquire("k").wait(3 * DISCOVERY).call();
+    let asked = of_second.acquire("k").wait(3 * DISCOVERY).block();
     assert!(asked.is_err(), "both nodes grant");
     serves_alone(&of_first);
     first.stop_blocking().expect("it stops");

@@ -2,6 +2,7 @@
 
 use crate::certificates::{Authority, Wish};
 use crate::support::{LIMIT, World, eventually, start};
+use fairlock::__internal::Block;
 use fairlock::{Client, Server};
 use std::fs;
 use std::time::Duration;
@@ -31,7 +32,7 @@ struct Watch {
 impl Watch {
     fn new(world: &World, server: &Server) -> Watch {
         let holder = world.client(server);
-        let lock = holder.acquire("watched").call().expect("free");
+        let lock = holder.acquire("watched").block().expect("free");
         let (told, waiting) = std::sync::mpsc::channel();
         let _pending = holder.acquire("watched").wait(LIMIT).submit(move |lock| {
             let _ = told.send(lock.expect("in time"));
@@ -39,7 +40,7 @@ impl Watch {
         eventually("the waiter", || {
             holder
                 .waiters("watched", 1)
-                .call()
+                .block()
                 .expect("an answer")
                 .count
                 == 1
@@ -58,14 +59,14 @@ impl Watch {
     }
 
     fn connections(&self) -> u64 {
-        self.holder.status().call().expect("an answer").connections
+        self.holder.status().block().expect("an answer").connections
     }
 
     /// The waiter has kept its place on its connection, and gets the lock.
     fn end(self) {
-        assert_eq!(self.lock.release().call(), Ok(true));
+        assert_eq!(self.lock.release().block(), Ok(true));
         let lock = self.waiting.recv_timeout(LIMIT).expect("it has waited on");
-        assert_eq!(lock.release().call(), Ok(true));
+        assert_eq!(lock.release().block(), Ok(true));
     }
 }
 
@@ -162,7 +163,12 @@ fn the_ca_of_clients_changes_too() {
     let connects = |identity: &str| {
         let [certificate, key] = world.identity(identity);
         let options = world.options(&server).cert_file(certificate).key_file(key);
-        options.build().expect("options").connected().call().is_ok()
+        options
+            .build()
+            .expect("options")
+            .connected()
+            .block()
+            .is_ok()
     };
     assert!(connects("client"));
     fs::copy(world.folder.file("other-ca.pem"), &clients).expect("copied");
@@ -181,14 +187,14 @@ fn a_client_reads_its_files_again_for_new_connections() {
     fs::copy(world.folder.file("ca.pem"), &trusted).expect("copied");
     let client = Client::builder().servers(&address).ca_file(&trusted);
     let client = client.build().expect("options");
-    client.connected().call().expect("trusted");
+    client.connected().block().expect("trusted");
     server.stop_blocking().expect("it stops");
     fs::write(&trusted, "no certificate").expect("written");
     let again = start(world.builder("server").listen(&address)).expect("it starts");
     // What cannot be used leaves the old in use.
-    eventually("a connection", || client.inspect("k").call().is_ok());
+    eventually("a connection", || client.inspect("k").block().is_ok());
     again.stop_blocking().expect("it stops");
     fs::copy(world.folder.file("other-ca.pem"), &trusted).expect("copied");
     let _other = start(world.builder("stranger").listen(&address)).expect("it starts");
-    eventually("a connection", || client.inspect("k").call().is_ok());
+    eventually("a connection", || client.inspect("k").block().is_ok());
 }

@@ -1,6 +1,7 @@
 //! Nodes and clients that speak TLS.
 
 use crate::certificates::{Folder, write_all};
+use fairlock::__internal::Block;
 use fairlock::{Client, ClientBuilder, Error, Server, ServerBuilder, ServerError};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -86,7 +87,7 @@ pub(crate) fn start(builder: ServerBuilder) -> Result<Server, ServerError> {
 pub(crate) fn refused(client: ClientBuilder) -> Error {
     let begin = Instant::now();
     let client = client.build().expect("options");
-    let error = client.connected().call().expect_err("no connection");
+    let error = client.connected().block().expect_err("no connection");
     assert!(
         begin.elapsed() < Duration::from_secs(8),
         "{:?}",

@@ -1,6 +1,7 @@
 //! What goes through connections that are secure, in every way of calling.
 
 use crate::support::{LIMIT, World, eventually};
+use fairlock::__internal::Block;
 use fairlock::{Client, EventLoop, KeyState};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
@@ -11,9 +12,15 @@ fn a_lock_is_had_and_released_in_every_face() {
     let world = World::new();
     let server = world.server();
     let client = world.client(&server);
-    let lock = client.acquire("a").call().expect("free");
-    assert!(client.try_acquire("a").call().expect("an answer").is_none());
-    assert_eq!(lock.release().call(), Ok(true));
+    let lock = client.acquire("a").block().expect("free");
+    assert!(
+        client
+            .try_acquire("a")
+            .block()
+            .expect("an answer")
+            .is_none()
+    );
+    assert_eq!(lock.release().block(), Ok(true));
     let lock = pollster::block_on(async { client.acquire("a").await }).expect("free");
     assert_eq!(pollster::block_on(async { lock.release().await }), Ok(true));
     let (told, done) = mpsc::channel();
@@ -21,7 +28,7 @@ fn a_lock_is_had_and_released_in_every_face() {
         told.send(result).expect("the test waits");
     });
     let lock = done.recv_timeout(LIMIT).expect("in time").expect("free");
-    assert_eq!(lock.release().call(), Ok(true));
+    assert_eq!(lock.release().block(), Ok(true));
 }
 
 #[test]
@@ -32,7 +39,7 @@ fn names_and_both_kinds_of_addresses_stand_in_a_certificate() {
     for host in ["localhost", "127.0.0.1"] {
         let client = world.options(&server).servers(format!("{host}:{port}"));
         let client = client.build().expect("options");
-        drop(client.acquire(host).wait(LIMIT).call().expect("free"));
+        drop(client.acquire(host).wait(LIMIT).block().expect("free"));
     }
 }
 
@@ -55,7 +62,7 @@ fn many_requests_share_a_connection() {
     }
     eventually("every grant", || done.load(Ordering::SeqCst) == MANY);
     // Two megabytes of rows.
-    let page = client.locks("", None, MANY).call().expect("an answer");
+    let page = client.locks("", None, MANY).block().expect("an answer");
     assert_eq!(page.locks.len(), MANY as usize);
 }
 
@@ -98,10 +105,10 @@ fn a_blocking_caller_gets_more_than_its_buffer_holds() {
     let client = world.client(&server);
     for number in 0..200 {
         let key = format!("{}{number}", "k".repeat(400));
-        client.acquire(key).call().expect("free").detach();
+        client.acquire(key).block().expect("free").detach();
     }
     for _ in 0..50 {
-        let page = client.locks("", None, 1000).call().expect("an answer");
+        let page = client.locks("", None, 1000).block().expect("an answer");
         assert_eq!(page.locks.len(), 200);
     }
 }
@@ -121,14 +128,14 @@ fn threads_that_block_and_callbacks_use_one_client() {
                     let lock = if round % 3 == 0 {
                         pollster::block_on(async { lock.await })
                     } else {
-                        lock.call()
+                        lock.block()
                     };
-                    assert_eq!(lock.expect("in time").release().call(), Ok(true));
+                    assert_eq!(lock.expect("in time").release().block(), Ok(true));
                 }
             });
         }
     });
-    let state = client.inspect("k99").call().expect("an answer");
+    let state = client.inspect("k99").block().expect("an answer");
     assert_eq!(state, KeyState::Free { waiters: 0 });
 }
 
@@ -166,7 +173,7 @@ fn waiters_are_served_in_order_and_hand_over_through_records() {
     let world = World::new();
     let server = world.server();
     let clients: Vec<Client> = (0..6).map(|_| world.client(&server)).collect();
-    let first = clients[0].acquire("k").call().expect("free");
+    let first = clients[0].acquire("k").block().expect("free");
     let (told, order) = mpsc::channel();
     let mut pending = Vec::new();
     for (number, client) in clients.iter().enumerate() {
@@ -176,11 +183,11 @@ fn waiters_are_served_in_order_and_hand_over_through_records() {
                 .expect("the test waits");
         }));
         eventually("the waiter", || {
-            let waiters = clients[0].waiters("k", 1).call().expect("an answer");
+            let waiters = clients[0].waiters("k", 1).block().expect("an answer");
             waiters.count == number as u64 + 1
         });
     }
-    first.release().call().expect("an answer");
+    first.release().block().expect("an answer");
     for expected in 0..clients.len() {
         let (number, lock) = order.recv_timeout(LIMIT).expect("the next");
         assert_eq!(number, expected);
@@ -193,11 +200,11 @@ fn a_node_that_stops_says_goodbye_through_records() {
     let world = World::new();
     let server = world.server();
     let client = world.client(&server);
-    let lock = client.acquire("k").call().expect("free");
+    let lock = client.acquire("k").block().expect("free");
     let mut peer = world.peer(&server, "ca.pem").expect("a connection");
     peer.send(b"A k 30 0\n");
     eventually("the waiter", || {
-        client.waiters("k", 1).call().expect("an answer").count == 1
+        client.waiters("k", 1).block().expect("an answer").count == 1
     });
     server.stop_blocking().expect("it stops");
     assert!(peer.hear().starts_with("E A k unavailable"));

@@ -2,15 +2,13 @@
 
 use crate::exit::{self, Failure};
 use bytes::BytesMut;
+use fairlock::__internal::net::{Address, Dialer, Transport};
 use fairlock::protocol::{
     Hello, Key, Millis, NameRef, Reply, Request, Role, SecretRef, Tag, Token, Wait, take_line,
 };
-use fairlock::tls::Connector;
 use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 /// Covers the TCP, TLS and protocol handshakes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,25 +16,9 @@ const READ_SIZE: usize = 4096;
 
 /// The server under test and its credentials.
 pub(super) struct Target {
-    pub(super) address: String,
+    pub(super) address: Address,
     pub(super) secret: Option<Vec<u8>>,
-    pub(super) tls: Option<Connector>,
-}
-
-trait Stream: AsyncRead + AsyncWrite + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
-
-async fn dial(target: &Target) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<>> {
-    let tcp = TcpStream::connect(&target.address).await?;
-    tcp.set_nodelay(true)?;
-    let stream: Box<dyn Stream> = match &target.tls {
-        None => Box::new(tcp),
-        Some(tls) => {
-            let (config, name) = tls.parameters(&target.address).map_err(io::Error::other)?;
-            Box::new(TlsConnector::from(config).connect(name, tcp).await?)
-        }
-    };
-    Ok(stream)
+    pub(super) dialer: Dialer,
 }
 
 /// A successful reply. `id` is the tag of the request.
@@ -48,8 +30,8 @@ pub(super) enum Response {
 
 /// Requests are buffered, and written when [`recv`](Self::recv) runs out of replies.
 pub(super) struct Connection {
-    reader: ReadHalf<Box<dyn Stream>>,
-    writer: WriteHalf<Box<dyn Stream>>,
+    reader: ReadHalf<Box<dyn Transport>>,
+    writer: WriteHalf<Box<dyn Transport>>,
     input: BytesMut,
     output: BytesMut,
 }
@@ -62,7 +44,8 @@ impl Connection {
             Failure::new(exit::UNREACHABLE, message)
         };
         let connect = async {
-            let stream: Box<dyn Stream> = Box::new(dial(target).await.map_err(connect_error)?);
+            let stream = target.dialer.dial(&target.address, 0).await;
+            let stream = stream.map_err(|error| connect_error(io::Error::other(error)))?;
             let (reader, writer) = tokio::io::split(stream);
             let mut connection = Connection {
                 reader,

@@ -16,6 +16,7 @@ use crate::exit::{self, Failure};
 use crate::shutdown::ShutdownSignals;
 use clap::ValueEnum;
 use connection::{Connection, Target};
+use fairlock::__internal::net::Address;
 use host::{NoiseMonitor, Process};
 use indicatif::{ProgressBar, ProgressStyle};
 use report::{Stats, thousands};
@@ -47,13 +48,14 @@ pub(crate) fn bench(arguments: &Bench) -> Result<u8, Failure> {
 
 async fn run_workloads(arguments: &Bench) -> Result<u8, Failure> {
     let address = arguments.connection.addresses().into_iter().next();
+    let address = address.ok_or_else(|| Failure::usage("no server address given"))?;
     let target = Target {
-        address: address.ok_or_else(|| Failure::usage("no server address given"))?,
+        address: Address::parse(&address)?,
         secret: arguments.connection.secret()?,
-        tls: arguments.connection.builder()?.connector()?,
+        dialer: arguments.connection.builder()?.into_dialer()?,
     };
     let mut runner = Runner {
-        server: Process::listening_on(&target.address),
+        server: Process::listening_on(target.address.as_str()),
         target,
         duration: arguments.seconds,
         signals: ShutdownSignals::new()?,
@@ -70,7 +72,7 @@ async fn run_workloads(arguments: &Bench) -> Result<u8, Failure> {
 
     let mut out = io::stdout().lock();
     if arguments.json {
-        report::json(&mut out, &runner.target.address, &results)?;
+        report::json(&mut out, runner.target.address.as_str(), &results)?;
     } else {
         report::table(&mut out, &results)?;
     }

@@ -5,6 +5,7 @@ use crate::connect;
 use crate::exit::{self, Failure};
 use crate::inbox::{Inbox, Received};
 use crate::text;
+use fairlock::__internal::Block;
 use fairlock::{Error, Lock};
 use nix::sys::signal::Signal;
 use std::io::{self, Write};
@@ -34,7 +35,7 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
             Ok(exit::OK)
         }
         Err(error) => {
-            let cleanup = match lock.release().call() {
+            let cleanup = match lock.release().block() {
                 Ok(_) => "the lock was released".to_owned(),
                 Err(error) => error.to_string(),
             };
@@ -82,10 +83,10 @@ fn wait_for(
             (Some(Received::Message(result)), Some(number)) => {
                 if let Ok(Some(lock)) = result {
                     // If the release fails, the lease expires.
-                    let _ = lock.release().call();
+                    let _ = lock.release().block();
                 }
                 // Waits up to one second for the cancellation to reach the server.
-                let _ = client.close().call();
+                let _ = client.close().block();
                 return Err(Failure::signal(number));
             }
             (Some(Received::Message(result)), None) => {

@@ -157,26 +157,28 @@ pub(super) fn print(out: &mut impl Write, value: &impl Serialize) -> io::Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use fairlock::Token;
-
-    fn held(key: &[u8]) -> String {
-        let lock = HeldLock {
-            key: key.to_vec(),
-            token: Token::new(123_695_058_124_800_001).expect("a token"),
-            remaining: Duration::from_millis(1500),
-            waiters: 2,
-            name: None,
-            address: "127.0.0.1:5".to_owned(),
-        };
-        serde_json::to_string(&Lock::from(&lock)).expect("serialize")
-    }
 
     #[test]
     fn encodes_tokens_and_binary_keys() {
+        let server = fairlock::Server::builder()
+            .listen("127.0.0.1:0")
+            .ephemeral();
+        let server = server.start_blocking().unwrap();
+        let client = fairlock::blocking::Client::new(server.address()).unwrap();
+        let _lock = client.acquire("café bar").unwrap();
+        let mut held = client.locks("", None, 1).unwrap().locks.remove(0);
+        held.token = fairlock::Token::new(123_695_058_124_800_001).unwrap();
+        held.remaining = Duration::from_millis(1500);
+        held.waiters = 2;
+        held.name = None;
+        held.address = "127.0.0.1:5".to_owned();
+
+        let encode = |held: &HeldLock| serde_json::to_string(&Lock::from(held)).unwrap();
         assert_eq!(
-            held("café bar".as_bytes()),
+            encode(&held),
             r#"{"key":"café bar","token":"123695058124800001","remaining":1.5,"waiters":2,"name":null,"address":"127.0.0.1:5"}"#
         );
-        assert!(held(b"\xff\0").starts_with(r#"{"key":null,"key_hex":"ff00","token":"#));
+        held.key = vec![0xff, 0];
+        assert!(encode(&held).starts_with(r#"{"key":null,"key_hex":"ff00","token":"#));
     }
 }

@@ -5,6 +5,7 @@ use crate::arguments::{KeyQuery, Locks};
 use crate::exit::{self, Failure};
 use crate::text::{self, Table};
 use crate::values::format_seconds;
+use fairlock::__internal::Block;
 use fairlock::protocol::limits;
 use fairlock::{Client, DEFAULT_ROWS, HeldLock, KeyState};
 use std::io::{self, BufWriter, Write};
@@ -12,7 +13,7 @@ use std::io::{self, BufWriter, Write};
 pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let key = arguments.key.bytes();
-    let state = client.inspect(key).call()?;
+    let state = client.inspect(key).block()?;
     let mut out = io::stdout().lock();
     if arguments.json {
         let inspection = match &state {
@@ -27,6 +28,7 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
                 state: "held",
                 details: KeyDetails::Held(lock.into()),
             },
+            other => unreachable!("unhandled key state {other:?}"),
         };
         json::print(&mut out, &inspection)?;
         return Ok(exit::OK);
@@ -55,6 +57,7 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
                 text::escape(lock.address.as_bytes())
             )?;
         }
+        other => unreachable!("unhandled key state {other:?}"),
     }
     Ok(exit::OK)
 }
@@ -64,7 +67,7 @@ pub(super) fn suggest_decoded_key(client: &Client, key: &[u8]) {
     let Some(decoded) = text::unescape(key) else {
         return;
     };
-    let Ok(KeyState::Held(_)) = client.inspect(&decoded).call() else {
+    let Ok(KeyState::Held(_)) = client.inspect(&decoded).block() else {
         return;
     };
     let argument = match text::key(&decoded) {
@@ -81,7 +84,7 @@ pub(super) fn suggest_decoded_key(client: &Client, key: &[u8]) {
 pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let key = arguments.key.bytes();
-    let queue = client.waiters(key, limits::ROWS_MAX).call()?;
+    let queue = client.waiters(key, limits::ROWS_MAX).block()?;
     let mut out = BufWriter::new(io::stdout().lock());
     if arguments.json {
         let queue = Queue {
@@ -140,7 +143,7 @@ pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
     loop {
         let page = client
             .locks(prefix, after.as_deref(), DEFAULT_ROWS)
-            .call()?;
+            .block()?;
         if first {
             // Deferred until the first reply, so that a connection error prints no partial JSON.
             printer.begin(&mut out)?;

@@ -5,13 +5,14 @@ use crate::arguments::{Release, Renew};
 use crate::exit::{self, Failure};
 use crate::text;
 use crate::values::Key;
+use fairlock::__internal::Block;
 use fairlock::{Client, Token};
 
 pub(crate) fn renew(arguments: &Renew) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let held = client
-        .keep(arguments.key.bytes(), arguments.token, arguments.lease)
-        .call()?;
+        .renew(arguments.key.bytes(), arguments.token, arguments.lease)
+        .block()?;
     outcome(held, &client, &arguments.key, arguments.token)
 }
 
@@ -19,7 +20,7 @@ pub(crate) fn release(arguments: &Release) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let held = client
         .release(arguments.key.bytes(), arguments.token)
-        .call()?;
+        .block()?;
     outcome(held, &client, &arguments.key, arguments.token)
 }
 

@@ -4,7 +4,7 @@ use super::json::{self, Node, NodeState};
 use crate::arguments::{Connection, Status};
 use crate::exit::{self, Failure};
 use crate::text::{self, Table};
-use fairlock::{Client, Error, Pending, Role};
+use fairlock::{CancelHandle, Client, Error, Role};
 use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc;
@@ -140,7 +140,7 @@ fn query(nodes: &[Target]) -> Vec<Response> {
             let _ = sender.send((index, response));
         })
     };
-    let pending: Vec<Pending> = nodes.iter().enumerate().map(query).collect();
+    let pending: Vec<CancelHandle> = nodes.iter().enumerate().map(query).collect();
     let mut responses: Vec<Response> = nodes
         .iter()
         .map(|node| Response {
@@ -152,7 +152,7 @@ fn query(nodes: &[Target]) -> Vec<Response> {
     for _ in nodes {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let Ok((index, result)) = receiver.recv_timeout(remaining) else {
-            pending.iter().for_each(Pending::cancel);
+            pending.iter().for_each(CancelHandle::cancel);
             break;
         };
         let response: &mut Response = &mut responses[index];

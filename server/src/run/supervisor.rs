@@ -11,7 +11,8 @@ use crate::connect;
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
 use crate::text;
-use fairlock::{Client, Error, ErrorKind, Lock, LostReason, Pending};
+use fairlock::__internal::Block;
+use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
 use nix::sys::signal::{SigSet, Signal as NixSignal};
 use rustix::process::{Pid, Signal, getpgid, getpgrp};
 use std::collections::VecDeque;
@@ -36,7 +37,7 @@ pub(super) struct Supervisor {
     arguments: Run,
     inbox: Inbox<Message>,
     client: Client,
-    pending: Option<Pending>,
+    pending: Option<CancelHandle>,
     wait_notice_at: Option<Time>,
     lock: Option<Lock>,
     /// When the last confirmed lease expires.
@@ -229,7 +230,7 @@ impl Supervisor {
             Err(error) => {
                 if matches!(error.kind(), ErrorKind::Cancelled) {
                     // Waits up to one second for the cancellation to reach the server.
-                    let _ = self.client.close().call();
+                    let _ = self.client.close().block();
                     return Event::NotAcquired { code: exit::FAILED };
                 }
                 let failure = Failure::from(error);

@@ -4,6 +4,7 @@ use crate::security_guide::code_blocks;
 use crate::support::{
     Outcome, Process, Server, TIMEOUT, TempDir, clean_command, eventually, fairlock, outcome,
 };
+use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind};
 use nix::pty::openpty;
 use rustix::process::Signal;
@@ -129,14 +130,14 @@ fn sighup_reloads_users() {
 fn client(server: &Server, secret: &str) -> Client {
     let client = Client::builder().servers(&server.address).secret(secret);
     let client = client.build().expect("options");
-    client.connected().call().expect("authenticate");
+    client.connected().block().expect("authenticate");
     client
 }
 
 fn assert_denied<T: std::fmt::Debug>(what: &str, result: Result<T, Error>) {
     let error = result.expect_err(what);
     let denied = ErrorKind::Refused {
-        code: "denied".into(),
+        code: fairlock::ErrorCode::Denied,
     };
     assert_eq!(error.kind(), &denied, "{what}: {error}");
 }
@@ -150,42 +151,42 @@ fn queries_require_permission() {
     let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
     let locks = client(&server, "locks:x");
-    let lock = locks.acquire("a:k").call().expect("permitted");
+    let lock = locks.acquire("a:k").block().expect("permitted");
     let (inspector, lister) = (client(&server, "looks:y"), client(&server, "lists:z"));
     for (name, client, key) in [
         ("locks", &locks, "a:k"),
         ("looks", &inspector, "b:k"),
         ("lists", &lister, "a:k"),
     ] {
-        assert_denied(name, client.inspect(key).call());
-        assert_denied(name, client.waiters(key, 10).call());
+        assert_denied(name, client.inspect(key).block());
+        assert_denied(name, client.waiters(key, 10).block());
     }
     for client in [&locks, &inspector] {
-        assert_denied("locks", client.locks("", None, 10).call());
+        assert_denied("locks", client.locks("", None, 10).block());
     }
     assert_denied(
         "acquire",
-        inspector.acquire("a:k").call().map(|lock| lock.token()),
+        inspector.acquire("a:k").block().map(|lock| lock.token()),
     );
     assert_eq!(
         inspector
             .waiters("a:k", 10)
-            .call()
+            .block()
             .expect("permitted")
             .count,
         0
     );
-    assert!(inspector.inspect("a:k").call().is_ok());
+    assert!(inspector.inspect("a:k").block().is_ok());
     assert_eq!(
         lister
             .locks("", None, 10)
-            .call()
+            .block()
             .expect("permitted")
             .locks
             .len(),
         1
     );
-    assert!(lock.release().call().expect("release"));
+    assert!(lock.release().block().expect("release"));
 }
 
 #[test]
@@ -196,21 +197,21 @@ fn reload_cancels_only_denied_waiters() {
     let file = dir.write("users.toml", &a("\"old:\", \"both:\""));
     let server = Server::start_with(&["--users-file", &file], &[]);
     let root = client(&server, "root:x");
-    let held = ["old:k", "both:k"].map(|key| root.acquire(key).call().expect("permitted"));
+    let held = ["old:k", "both:k"].map(|key| root.acquire(key).block().expect("permitted"));
     let a_client = client(&server, "a:y");
     let renewed = a_client
         .acquire("both:kept")
         .lease(Duration::from_secs(5))
         .keep_alive();
-    let renewed = renewed.call().expect("permitted");
+    let renewed = renewed.block().expect("permitted");
     let waiting = ["old:k", "both:k"].map(|key| {
         let client = a_client.clone();
-        std::thread::spawn(move || client.acquire(key).call())
+        std::thread::spawn(move || client.acquire(key).block())
     });
     eventually("both requests are queued", || {
         ["old:k", "both:k"]
             .iter()
-            .all(|key| root.waiters(key, 1).call().expect("permitted").count == 1)
+            .all(|key| root.waiters(key, 1).block().expect("permitted").count == 1)
     });
     dir.write("users.toml", &a("\"both:\", \"new:\""));
     server.signal(Signal::HUP);
@@ -221,23 +222,23 @@ fn reload_cancels_only_denied_waiters() {
     );
     assert!(!allowed.is_finished());
     let [_, both] = held;
-    assert!(both.release().call().expect("release"));
+    assert!(both.release().block().expect("release"));
     let lock = allowed.join().expect("no panic").expect("still queued");
-    assert!(lock.release().call().expect("release"));
+    assert!(lock.release().block().expect("release"));
     assert!(
         a_client
             .acquire("new:k")
-            .call()
+            .block()
             .expect("permitted after reload")
             .release()
-            .call()
+            .block()
             .expect("release")
     );
     assert_denied(
         "revoked prefix",
-        a_client.try_acquire("old:other").call().map(|_| ()),
+        a_client.try_acquire("old:other").block().map(|_| ()),
     );
-    renewed.keep().call().expect("held lock");
+    renewed.renew().block().expect("held lock");
     assert!(renewed.is_held());
     let mut process = server.process();
     process.wait_for_stderr("connections_updated=");
@@ -253,13 +254,18 @@ fn revoked_user_is_disconnected() {
     let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
     let root_client = client(&server, "root:x");
-    let held = root_client.acquire("k").call().expect("permitted");
+    let held = root_client.acquire("k").block().expect("permitted");
     let waiting = ["a:y", "b:v"].map(|secret| {
         let client = client(&server, secret);
-        std::thread::spawn(move || client.acquire("k").call().map(|lock| lock.token()))
+        std::thread::spawn(move || client.acquire("k").block().map(|lock| lock.token()))
     });
     eventually("both requests are queued", || {
-        root_client.waiters("k", 1).call().expect("permitted").count == 2
+        root_client
+            .waiters("k", 1)
+            .block()
+            .expect("permitted")
+            .count
+            == 2
     });
     dir.write(
         "users.toml",
@@ -269,11 +275,11 @@ fn revoked_user_is_disconnected() {
     for waiting in waiting {
         let error = waiting.join().expect("no panic").expect_err("revoked");
         let auth = ErrorKind::Refused {
-            code: "auth".into(),
+            code: fairlock::ErrorCode::Auth,
         };
         assert_eq!(error.kind(), &auth, "{error}");
     }
-    assert!(held.release().call().expect("release"));
+    assert!(held.release().block().expect("release"));
 }
 
 #[test]

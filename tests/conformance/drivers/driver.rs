@@ -75,7 +75,7 @@ impl Context {
                 let lock = self.lock(command);
                 let call = match command.time("lease") {
                     Some(lease) => lock.renew_for(lease),
-                    None => lock.keep(),
+                    None => lock.renew(),
                 };
                 self.run(command.op, call, |()| "renewed".to_owned());
             }
@@ -300,7 +300,9 @@ fn format_error(error: &Error) -> String {
         ErrorKind::WaitTimeout => "wait_timeout",
         ErrorKind::ConnectionFailed => "connection_failed",
         ErrorKind::InvalidArgument => "invalid_argument",
-        ErrorKind::Refused { code } => return format!("error refused {code}"),
+        ErrorKind::Refused { .. } => {
+            return format!("error refused {}", error.code().unwrap_or_default());
+        }
         ErrorKind::LockLost { reason } => return format!("error lock_lost {reason}"),
         ErrorKind::ReleaseUnconfirmed => "release_unconfirmed",
         ErrorKind::StaleToken => "stale_token",

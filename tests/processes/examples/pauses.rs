@@ -9,6 +9,7 @@
 //!
 //! `--rounds N` says how often each fault happens.
 
+use fairlock::__internal::Block;
 use fairlock::Client;
 use fairlock_processes::Peer;
 use fairlock_processes::cluster::Cluster;
@@ -133,10 +134,10 @@ impl Clients {
                 let client = Client::new(servers).expect("plain addresses");
                 let mut granted = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    match client.acquire(format!("key-{number}")).call() {
+                    match client.acquire(format!("key-{number}")).block() {
                         Ok(lock) => {
                             granted.push(moment());
-                            if lock.release().call().is_err() {
+                            if lock.release().block().is_err() {
                                 errors.fetch_add(1, Ordering::Relaxed);
                             }
                         }
@@ -200,7 +201,7 @@ fn waiting_on_a_frozen_node() -> f64 {
     let cluster = Cluster::start(3);
     let holder = Client::new(cluster.servers()).expect("plain addresses");
     let waiter = Client::new(cluster.servers()).expect("plain addresses");
-    let lock = holder.acquire("k").call().expect("a node runs");
+    let lock = holder.acquire("k").block().expect("a node runs");
     let had: Arc<Mutex<Option<Moment>>> = Arc::default();
     let (send, receive) = std::sync::mpsc::channel();
     let note = had.clone();
@@ -215,7 +216,7 @@ fn waiting_on_a_frozen_node() -> f64 {
     let from = moment();
     cluster.node(0).freeze();
     lock.release()
-        .call()
+        .block()
         .expect("it is confirmed by another node");
     let waited = receive.recv().expect("the callback is called");
     drop(waited.expect("it gets the lock"));

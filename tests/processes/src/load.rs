@@ -3,6 +3,7 @@
 
 use crate::history::{Attempt, Moment, Outcome, Release, moment};
 use crate::{LIMIT, skip};
+use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind, Lock};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -129,7 +130,7 @@ impl Load {
             servers.rotate_left(shift);
             let client = client(servers, retry_for);
             // A wait that is over before the first connection is up ends with an error.
-            client.connected().call().expect("a node runs");
+            client.connected().block().expect("a node runs");
             let id = client_number();
             for thread in 0..threads {
                 let worker = Worker {
@@ -211,14 +212,14 @@ impl Worker {
     fn once(&mut self, key: String, wait_ms: Option<u64>, keep_alive: bool) -> Attempt {
         let asked = moment();
         let lock = match wait_ms {
-            None => self.client.try_acquire(&key).lease(LEASE).call(),
+            None => self.client.try_acquire(&key).lease(LEASE).block(),
             Some(wait) => {
                 let mut acquire = self.client.acquire(&key).lease(LEASE);
                 if keep_alive {
                     acquire = acquire.keep_alive();
                 }
                 let wait = Duration::from_millis(wait);
-                acquire.wait(wait).call().map(Some)
+                acquire.wait(wait).block().map(Some)
             }
         };
         let ended = moment();
@@ -238,7 +239,7 @@ impl Worker {
             let lost = lock.lost_reason();
             let began = moment();
             attempt.lost = lost.map(|reason| (began, reason.as_str().to_owned()));
-            let released = lock.release().call();
+            let released = lock.release().block();
             attempt.release = Some(Release {
                 began,
                 ended: moment(),
@@ -290,7 +291,7 @@ impl Line {
         let client = client(servers.to_vec(), retry_for);
         let asked = moment();
         let acquire = client.acquire(key).lease(lease).keep_alive();
-        let holder = acquire.call().expect("the key is free");
+        let holder = acquire.block().expect("the key is free");
         let id = client_number();
         let held = Attempt {
             client: id,
@@ -340,7 +341,7 @@ impl Line {
         let lost = self.holder.lost_reason();
         let began = moment();
         self.held.lost = lost.map(|reason| (began, reason.as_str().to_owned()));
-        let released = self.holder.release().call();
+        let released = self.holder.release().block();
         self.held.release = Some(Release {
             began,
             ended: moment(),

@@ -154,9 +154,11 @@ impl Connector {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = match &tls.server_name {
             Some(name) => name.clone(),
-            None => ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|_| {
-                io::Error::other(format!("{host:?} is not a valid TLS name; set server_name"))
-            })?,
+            None => {
+                ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|_| {
+                    io::Error::other(format!("{host:?} is not a valid TLS name; set server_name"))
+                })?
+            }
         };
         Ok((tls.config.clone(), name))
     }

@@ -54,7 +54,9 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
             let delay = not_before.as_secs().saturating_sub(time.as_secs());
             format!("not valid for another {}", format_seconds(delay))
         }
-        CertificateError::UnknownIssuer => "not signed by a trusted CA; check the CA file".to_owned(),
+        CertificateError::UnknownIssuer => {
+            "not signed by a trusted CA; check the CA file".to_owned()
+        }
         CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
             "no subject alternative name".to_owned()
         }

@@ -146,7 +146,9 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
             _ if String::from_utf8_lossy(&bytes).contains("ENCRYPTED") => {
                 "private key is encrypted; remove its passphrase"
             }
-            pem::Error::NoItemsFound => "no private key found (expected -----BEGIN PRIVATE KEY-----)",
+            pem::Error::NoItemsFound => {
+                "no private key found (expected -----BEGIN PRIVATE KEY-----)"
+            }
             // The parser's message may quote key material.
             _ => "malformed PEM file",
         };

@@ -4,11 +4,11 @@
 //! works again; so a new one is tried at short intervals while the ones before are still waited for.
 
 use crate::cluster::is_welcome;
+use crate::net::tls::Connector;
 use crate::node::stream::Stream;
 use crate::node::tls::handshake;
 use crate::node::tls_channel::Channel;
-use crate::protocol::{Reply, Split, split};
-use crate::net::tls::Connector;
+use crate::protocol::{Reply, split_line};
 use std::future::poll_fn;
 use std::io;
 use std::time::Duration;

@@ -29,8 +29,8 @@ use crate::cluster::{
     Parking, Slot, Stage, Stance, Timing,
 };
 use crate::engine::{Engine, Time};
-use crate::protocol::{Millis, Role, SecretRef};
 use crate::net::tls::Connector;
+use crate::protocol::{Millis, Role, SecretRef};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;

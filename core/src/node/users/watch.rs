@@ -6,7 +6,7 @@ use crate::engine::{ConnectionId, Refusal, Time};
 use crate::node::connection::Connection;
 use crate::node::farewell;
 use crate::node::state::{Node, Shared, now};
-use crate::protocol::{Code, KeyRef, Reply};
+use crate::protocol::{ErrorCode, KeyRef, Reply};
 use crate::sys::fs::FileFingerprints;
 use std::time::Duration;
 use tokio::sync::watch;

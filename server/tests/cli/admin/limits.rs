@@ -4,6 +4,7 @@ use super::AdminServer;
 use super::http::connect;
 use crate::certificates;
 use crate::support::{TIMEOUT, TempDir, eventually};
+use fairlock::__internal::Block;
 use fairlock::{Client, Error};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -215,7 +216,7 @@ fn stalled_handshakes_do_not_block_clients() {
             .servers(&server.address)
             .ca_file(dir.file("ca.pem"));
         let client = client.build().expect("options");
-        client.connected().call().map(|()| client)
+        client.connected().block().map(|()| client)
     };
     let all_open = |clients: u32| {
         eventually("both connections of each client are open", || {
@@ -226,7 +227,7 @@ fn stalled_handshakes_do_not_block_clients() {
     all_open(1);
     let (mut longest, mut sockets) = (Duration::ZERO, Vec::new());
     let pair = |client: &Client| -> Result<(), Error> {
-        client.acquire("k").call()?.release().call().map(|_| ())
+        client.acquire("k").block()?.release().block().map(|_| ())
     };
     for round in 0..5 {
         sockets.extend((0..100).map(|_| stalled(&server)));

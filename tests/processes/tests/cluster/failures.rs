@@ -1,5 +1,6 @@
 //! Nodes that die, freeze, or are all gone at once.
 
+use fairlock::__internal::Block;
 use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::history::{Allowance, check, moment};
 use fairlock_processes::load::{Line, Load};
@@ -103,7 +104,7 @@ fn when_all_nodes_were_down_tokens_go_on_rising_and_waiting_clients_are_served()
         .retry_for(Duration::from_secs(60))
         .build()
         .expect("plain addresses");
-    client.status().call().expect("a node runs");
+    client.status().block().expect("a node runs");
     for index in 0..3 {
         cluster.kill(index);
     }
@@ -119,7 +120,7 @@ fn when_all_nodes_were_down_tokens_go_on_rising_and_waiting_clients_are_served()
     let lock = lock.expect("with a lock");
     assert!(lock.token().get() > before);
     cluster.settle(0);
-    assert!(lock.release().call().expect("it is confirmed"));
+    assert!(lock.release().block().expect("it is confirmed"));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! One name for the whole cluster: a service address that leads to its active node, or a name that has the addresses of all.
 
+use fairlock::__internal::Block;
 use fairlock::Client;
 use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::{Folder, LIMIT, binary, run, skip};
@@ -17,7 +18,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 fn who_waits_on_a_node_that_freezes_is_served_by_the_next_one_at_once() {
     let cluster = Cluster::start(3);
     let other = Client::new(cluster.servers()).expect("addresses");
-    let held = other.acquire("k").call().expect("free");
+    let held = other.acquire("k").block().expect("free");
     let client = Client::new(cluster.address(0).to_string()).expect("an address");
     let (told, granted) = mpsc::channel();
     let _waiting = client.acquire("k").submit(move |result| {
@@ -27,7 +28,7 @@ fn who_waits_on_a_node_that_freezes_is_served_by_the_next_one_at_once() {
     cluster.until(1, |status| field(status, "waiting") == "1");
     cluster.node(0).freeze();
     let frozen = Instant::now();
-    assert!(held.release().call().expect("another node confirms it"));
+    assert!(held.release().block().expect("another node confirms it"));
     let lock = granted.recv_timeout(LIMIT).expect("another node grants it");
     let took = frozen.elapsed();
     println!("granted by another node after {took:?}");
