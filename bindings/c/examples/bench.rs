@@ -1,5 +1,6 @@
 //! What `bench.c` does, through the Rust client: the measure for the C interface.
 
+use fairlock::__internal::Block;
 use fairlock::{Client, Error, Lock};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
@@ -11,7 +12,7 @@ fn one_at_a_time(client: &Client, time: Duration) -> Result<f64, Error> {
     let begun = Instant::now();
     let mut pairs = 0u64;
     while begun.elapsed() < time {
-        client.acquire("bench:one").call()?.release().call()?;
+        client.acquire("bench:one").block()?.release().call()?;
         pairs += 1;
     }
     Ok(pairs as f64 / begun.elapsed().as_secs_f64())
@@ -73,8 +74,8 @@ fn main() -> Result<(), Error> {
         .unwrap_or(1.0);
     let time = Duration::from_secs_f64(seconds);
     let client = Client::builder().build()?;
-    client.connected().call()?;
+    client.connected().block()?;
     println!("one_at_a_time {:.0}", one_at_a_time(&client, time)?);
     println!("callbacks {:.0}", callbacks(&client, time));
-    client.close().call()
+    client.close().block()
 }

@@ -4,7 +4,7 @@
 use crate::lock::fairlock_lock;
 use crate::report::{Failure, Outcome};
 use crate::status::{fairlock_lost_reason, fairlock_status, fairlock_status::*};
-use fairlock::fork_generation;
+use fairlock::__internal::fork_generation;
 use std::cell::Cell;
 use std::ffi::c_void;
 use std::ptr;

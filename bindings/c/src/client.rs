@@ -6,6 +6,7 @@ use crate::lock::{Wish, fairlock_lock};
 use crate::options::{self, fairlock_client_options, fairlock_options};
 use crate::report;
 use crate::status::fairlock_status;
+use fairlock::__internal::Block;
 use fairlock::Client;
 use std::ffi::{c_char, c_void};
 use std::ptr;
@@ -64,7 +65,7 @@ pub unsafe extern "C" fn fairlock_client_connected(
         // SAFETY: the handle is the caller's, alive during this call.
         let client = unsafe { borrow(client, "client")? };
         callback::may_block()?;
-        Ok(client.client.connected().call()?)
+        Ok(client.client.connected().block()?)
     })
 }
 
@@ -89,7 +90,7 @@ pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
             client.client.close().submit(drop);
             return Ok(());
         }
-        let closed = client.client.close().call();
+        let closed = client.client.close().block();
         client.calls.wait();
         drop(client);
         wait_for_end();
@@ -124,7 +125,7 @@ fn wait_for_end() {
     let begun = Instant::now();
     let alone = || OPEN.load(SeqCst) == 0 && begun.elapsed() < END;
     if alone() {
-        fairlock::wait_for_background_thread(alone);
+        fairlock::__internal::join_background_thread(alone);
     }
 }
 
@@ -158,7 +159,7 @@ pub unsafe extern "C" fn fairlock_acquire(
         };
         callback::may_block()?;
         let wish = Wish::new(client, &options);
-        let granted = wish.acquire(client, key, &options).call()?;
+        let granted = wish.acquire(client, key, &options).block()?;
         *lock = Box::into_raw(wish.handle(granted));
         Ok(())
     })
@@ -187,7 +188,7 @@ pub unsafe extern "C" fn fairlock_try_acquire(
         };
         callback::may_block()?;
         let wish = Wish::new(client, &options);
-        if let Some(granted) = wish.try_acquire(client, key, &options).call()? {
+        if let Some(granted) = wish.try_acquire(client, key, &options).block()? {
             *lock = Box::into_raw(wish.handle(granted));
         }
         Ok(())

@@ -8,7 +8,10 @@ use crate::client::fairlock_client;
 use crate::options::fairlock_options;
 use crate::report::{self, Failure, Outcome};
 use crate::status::fairlock_status;
-use fairlock::{Acquire, Call, Error, ErrorKind, Lock, LostReason, TryAcquire, fork_generation};
+use fairlock::__internal::Block;
+use fairlock::{
+    __internal::fork_generation, Acquire, Call, Error, ErrorKind, Lock, LostReason, TryAcquire,
+};
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr;
 use std::sync::{Arc, OnceLock};
@@ -175,7 +178,7 @@ pub unsafe extern "C" fn fairlock_lock_keep(
         // SAFETY: the handle is the caller's, alive during this call.
         let lock = unsafe { borrow(lock, "lock")? };
         callback::may_block()?;
-        Ok(lock.keep(lease_ms).call()?)
+        Ok(lock.keep(lease_ms).block()?)
     })
 }
 
@@ -247,7 +250,7 @@ pub unsafe extern "C" fn fairlock_release(lock: *mut fairlock_lock) -> fairlock_
             lock.lock.release().submit(drop);
             return if held { Ok(()) } else { Err(lock.lost()) };
         }
-        let released = lock.lock.release().call();
+        let released = lock.lock.release().block();
         lock.released(released)
     })
 }
@@ -296,7 +299,7 @@ pub unsafe extern "C" fn fairlock_lock_detach(lock: *mut fairlock_lock) -> u64 {
 impl fairlock_lock {
     fn keep(&self, lease_ms: u64) -> Call<()> {
         match lease_ms {
-            0 => self.lock.keep(),
+            0 => self.lock.renew(),
             _ => self.lock.renew_for(Duration::from_millis(lease_ms)),
         }
     }

@@ -5,6 +5,7 @@ use crate::callback;
 use crate::client::fairlock_client;
 use crate::report::{self, Failure, Outcome};
 use crate::status::fairlock_status::{self, *};
+use fairlock::__internal::Block;
 use fairlock::{HeldLock, KeyState, LockPage, Status, Waiter, Waiters};
 use std::ffi::{c_char, c_void};
 use std::ptr;
@@ -107,12 +108,13 @@ pub unsafe extern "C" fn fairlock_inspect(
         };
         callback::may_block()?;
         let mut seen = fairlock_view::default();
-        match client.client.inspect(key).call()? {
+        match client.client.inspect(key).block()? {
             KeyState::Free { waiters } => seen.waiting = waiters,
             KeyState::Held(lock) => {
                 seen.waiting = lock.waiters;
                 seen.add_lock(lock);
             }
+            _ => {}
         }
         *view = Box::into_raw(Box::new(seen));
         Ok(())
@@ -139,7 +141,7 @@ pub unsafe extern "C" fn fairlock_waiters(
             )
         };
         callback::may_block()?;
-        let Waiters { count, first } = client.client.waiters(key, limit).call()?;
+        let Waiters { count, first, .. } = client.client.waiters(key, limit).block()?;
         let mut seen = fairlock_view {
             waiting: count,
             ..fairlock_view::default()
@@ -183,7 +185,7 @@ pub unsafe extern "C" fn fairlock_locks(
             )
         };
         callback::may_block()?;
-        let LockPage { locks, next } = client.client.locks(prefix, after, limit).call()?;
+        let LockPage { locks, next, .. } = client.client.locks(prefix, after, limit).block()?;
         let mut seen = fairlock_view::default();
         for lock in locks {
             seen.add_lock(lock);
@@ -211,7 +213,7 @@ pub unsafe extern "C" fn fairlock_server_status(
         };
         callback::may_block()?;
         let mut seen = fairlock_view::default();
-        seen.set_node(client.client.status().call()?);
+        seen.set_node(client.client.status().block()?);
         *view = Box::into_raw(Box::new(seen));
         Ok(())
     })
@@ -310,7 +312,7 @@ pub unsafe extern "C" fn fairlock_release_token(
         let (client, key) = unsafe { (borrow(client, "client")?, bytes(key, key_length, "key")?) };
         let token = self::token(token)?;
         callback::may_block()?;
-        held(client.client.release(key, token).call()?)
+        held(client.client.release(key, token).block()?)
     })
 }
 
@@ -333,8 +335,8 @@ pub unsafe extern "C" fn fairlock_keep_token(
         held(
             client
                 .client
-                .keep(key, token, Duration::from_millis(lease_ms))
-                .call()?,
+                .renew(key, token, Duration::from_millis(lease_ms))
+                .block()?,
         )
     })
 }

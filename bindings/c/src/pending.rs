@@ -7,7 +7,7 @@ use crate::lock::{Wish, fairlock_lock};
 use crate::options::{self, fairlock_options};
 use crate::report::{self, Failure, Outcome};
 use crate::status::fairlock_status;
-use fairlock::Pending;
+use fairlock::CancelHandle;
 use std::ffi::c_void;
 use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -19,12 +19,12 @@ pub struct fairlock_pending(Arc<Started>);
 /// What is known of the call by now: its callback may come, and free the handle, before it is.
 #[derive(Default)]
 struct Started {
-    pending: OnceLock<Pending>,
+    pending: OnceLock<CancelHandle>,
     cancelled: AtomicBool,
 }
 
 impl Started {
-    fn begin(&self, pending: Pending) {
+    fn begin(&self, pending: CancelHandle) {
         let pending = self.pending.get_or_init(|| pending);
         if self.cancelled.load(SeqCst) {
             pending.cancel();

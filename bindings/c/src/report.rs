@@ -59,15 +59,15 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let reason = match error.kind() {
-            ErrorKind::Refused { code } => code.to_string(),
+            ErrorKind::Refused { .. } => error.code().unwrap_or_default().to_owned(),
             ErrorKind::LockLost { reason } => reason.to_string(),
             _ => String::new(),
         };
         Failure {
             status: fairlock_status::of(error.kind()),
-            message: match error.time_out_of_limits() {
+            message: match error.as_invalid_duration() {
                 Some(wrong) => {
-                    wrong.sentence(format_args!("{}_ms", wrong.option), wrong.time.as_millis())
+                    wrong.message(format_args!("{}_ms", wrong.option), wrong.value.as_millis())
                 }
                 None => error.to_string(),
             },

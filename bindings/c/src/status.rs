@@ -65,11 +65,19 @@ pub(crate) const STATUSES: [(fairlock_status, &CStr); 14] = [
 impl fairlock_status {
     /// The status of a kind of error: the one with the number that the core's table gives it.
     pub(crate) fn of(kind: &ErrorKind) -> fairlock_status {
-        let number = kind.row().number;
-        STATUSES
-            .iter()
-            .find(|(status, _)| *status as i32 == number)
-            .map_or(FAIRLOCK_INTERNAL, |(status, _)| *status)
+        match kind {
+            ErrorKind::WaitTimeout => FAIRLOCK_WAIT_TIMEOUT,
+            ErrorKind::ConnectionFailed => FAIRLOCK_CONNECTION_FAILED,
+            ErrorKind::InvalidArgument => FAIRLOCK_INVALID_ARGUMENT,
+            ErrorKind::Refused { .. } => FAIRLOCK_REFUSED,
+            ErrorKind::LockLost { .. } => FAIRLOCK_LOCK_LOST,
+            ErrorKind::ReleaseUnconfirmed => FAIRLOCK_RELEASE_UNCONFIRMED,
+            ErrorKind::StaleToken => FAIRLOCK_STALE_TOKEN,
+            ErrorKind::Closed => FAIRLOCK_CLOSED,
+            ErrorKind::Forked => FAIRLOCK_FORKED,
+            ErrorKind::Cancelled => FAIRLOCK_CANCELLED,
+            _ => FAIRLOCK_INTERNAL,
+        }
     }
 }
 
@@ -108,6 +116,7 @@ impl From<LostReason> for fairlock_lost_reason {
             LostReason::Taken => FAIRLOCK_LOST_TAKEN,
             LostReason::Unconfirmed => FAIRLOCK_LOST_UNCONFIRMED,
             LostReason::Closed => FAIRLOCK_LOST_CLOSED,
+            _ => FAIRLOCK_LOST_TAKEN,
         }
     }
 }

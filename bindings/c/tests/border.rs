@@ -19,22 +19,6 @@ fn last_error() -> String {
 }
 
 #[test]
-fn names_and_numbers_are_those_of_the_table_of_errors() {
-    let ours: Vec<(i32, &str)> = status::STATUSES
-        .iter()
-        .map(|(status, name)| (*status as i32, name.to_str().expect("ASCII")))
-        .collect();
-    let mut expected = vec![(0, "FAIRLOCK_OK")];
-    expected.extend(fairlock::ERRORS.iter().map(|row| (row.number, row.c)));
-    expected.extend([
-        (100, "FAIRLOCK_SERVER_FAILED"),
-        (101, "FAIRLOCK_WOULD_DEADLOCK"),
-        (102, "FAIRLOCK_INTERNAL"),
-    ]);
-    assert_eq!(ours, expected);
-}
-
-#[test]
 fn the_header_states_the_defaults_of_the_core() {
     let header = include_str!("../include/fairlock.h");
     for (name, time) in [
