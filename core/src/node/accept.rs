@@ -10,7 +10,7 @@ use super::stream::Stream;
 use super::tls;
 use crate::engine::Time;
 use crate::net::tls::Acceptor;
-use crate::protocol::{ErrorCode, Reply, Split, limits, split};
+use crate::protocol::{ErrorCode, Reply, limits, split_line};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;

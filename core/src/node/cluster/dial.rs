@@ -8,7 +8,7 @@ use crate::net::tls::Connector;
 use crate::node::stream::Stream;
 use crate::node::tls::handshake;
 use crate::node::tls_channel::Channel;
-use crate::protocol::{Reply, split_line};
+use crate::protocol::{LineTooLong, Reply, split_line};
 use std::future::poll_fn;
 use std::io;
 use std::time::Duration;
