@@ -7,7 +7,8 @@ use crate::text::{self, Table};
 use crate::values::format_seconds;
 use fairlock::__internal::Block;
 use fairlock::protocol::limits;
-use fairlock::{Client, DEFAULT_ROWS, HeldLock, KeyState};
+use fairlock::__internal::DEFAULT_ROWS;
+use fairlock::{Client, HeldLock, KeyState};
 use std::io::{self, BufWriter, Write};
 
 pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
