@@ -195,7 +195,7 @@ fn query_error(server: &str, error: Error) -> QueryError {
         .split_once(&prefix)
         .map_or(&*text, |(_, reason)| reason);
     let reason = reason
-        .rsplit_once(" (is a server")
+        .rsplit_once(" (check that the server")
         .map_or(reason, |(reason, _)| reason);
     QueryError {
         reason: reason.to_owned(),

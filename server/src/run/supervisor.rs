@@ -439,5 +439,6 @@ fn describe(reason: LostReason) -> &'static str {
         LostReason::Taken => "the server reports that it is no longer held",
         LostReason::Unconfirmed => "the lease could not be renewed in time",
         LostReason::Closed => "the client was closed",
+        _ => reason.as_str(),
     }
 }
