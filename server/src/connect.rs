@@ -1,8 +1,7 @@
-//! From the options of a client command to a client and an acquire: which servers, what secret to say
-//! to them, how to be sure of them, and how to wait for a lock and say so.
+//! Builds clients and acquire requests from command-line options.
 
-use crate::arguments::{Connection, Want};
-use crate::exit::{Failure, tell};
+use crate::arguments::{AcquireOptions, Connection};
+use crate::exit::{Failure, report};
 use crate::text;
 use crate::values::{self, Wait};
 use fairlock::protocol::limits;
@@ -12,14 +11,12 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a connection to one server of several may take.
-const SOON: Duration = Duration::from_secs(1);
+const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long people wait for a lock before they are told what for.
-const QUIET_WAIT: Duration = Duration::from_secs(5);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 impl Connection {
-    /// The client that these options describe. Does not wait for the network.
+    /// Builds a client, which connects in the background.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         let mut builder = self.builder()?;
         if let Some(servers) = &self.servers {
@@ -28,22 +25,24 @@ impl Connection {
         Ok(builder.build()?)
     }
 
-    /// The same for `want`, which may go on trying where no server is in reach.
-    pub(crate) fn client_for(&self, want: &Want) -> Result<Client, Failure> {
-        let mut builder = self.builder()?.retry_for(want.retry_for);
+    /// Builds a client that also applies `--retry-for`.
+    pub(crate) fn acquire_client(&self, acquire: &AcquireOptions) -> Result<Client, Failure> {
+        let mut builder = self.builder()?.retry_for(acquire.retry_for);
         if let Some(servers) = &self.servers {
             builder = builder.servers(servers);
         }
         Ok(builder.build()?)
     }
 
-    /// A client of one server alone, which does not turn to another one when that is down.
-    pub(crate) fn client_of(&self, server: &str) -> Result<Client, Failure> {
-        let builder = self.builder()?.servers(server).connect_timeout(SOON);
+    /// Builds a client that connects only to `server` and never fails over.
+    pub(crate) fn single_node_client(&self, server: &str) -> Result<Client, Failure> {
+        let builder = self
+            .builder()?
+            .servers(server)
+            .connect_timeout(NODE_CONNECT_TIMEOUT);
         Ok(builder.follow_redirects(FollowRedirects::Listed).build()?)
     }
 
-    /// The servers as the user gave them, one by one.
     pub(crate) fn addresses(&self) -> Vec<String> {
         match &self.servers {
             None => vec![format!("127.0.0.1:{}", limits::DEFAULT_PORT)],
@@ -55,8 +54,8 @@ impl Connection {
         }
     }
 
-    /// The secret: from the file that an argument names, else from FAIRLOCK_SECRET, else from the file
-    /// that FAIRLOCK_SECRET_FILE names.
+    /// Reads the secret from `--secret-file`, `FAIRLOCK_SECRET` or `FAIRLOCK_SECRET_FILE`, in that
+    /// order of precedence.
     pub(crate) fn secret(&self) -> Result<Option<Vec<u8>>, Failure> {
         let variable = std::env::var_os("FAIRLOCK_SECRET").filter(|secret| !secret.is_empty());
         let Some(path) = &self.secret_file else {
@@ -71,12 +70,12 @@ impl Connection {
     }
 
     pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
-        let is_in_blanks = |address: &str| address.trim().contains(char::is_whitespace);
+        let has_whitespace = |address: &str| address.trim().contains(char::is_whitespace);
         if let Some(list) = &self.servers
-            && list.split(',').any(is_in_blanks)
+            && list.split(',').any(has_whitespace)
         {
             return Err(Failure::usage(format_args!(
-                "`{list}` is no list of servers: commas stand between the addresses, as in a:7420,b:7420"
+                "invalid server list {list:?}: separate addresses with commas, as in a:7420,b:7420"
             )));
         }
         let mut builder = Client::builder();
@@ -102,30 +101,30 @@ impl Connection {
     }
 }
 
-impl Want {
-    /// Refuses a wait that cannot end: for a key that the `fairlock run` around this process holds as long as it runs.
-    pub(crate) fn check_for_outer_run(&self, client: &Client, key: &[u8]) -> Result<(), Failure> {
-        let is_key_of_outer =
+impl AcquireOptions {
+    /// Rejects an unlimited wait for a lock that an enclosing `fairlock run` holds.
+    pub(crate) fn check_self_deadlock(&self, client: &Client, key: &[u8]) -> Result<(), Failure> {
+        let is_outer_key =
             || std::env::var_os("FAIRLOCK_KEY").is_some_and(|outer| outer.as_bytes() == key);
-        if self.no_wait || self.wait != Wait::Forever || !is_key_of_outer() {
+        if self.no_wait || self.wait != Wait::Forever || !is_outer_key() {
             return Ok(());
         }
         let token = std::env::var("FAIRLOCK_TOKEN").ok();
         let token = token.and_then(|text| values::token(&text).ok());
-        // Only the token tells whether it is the same lock: that of other servers may have the same key.
+        // Compare tokens, because the outer command may hold the same key on another cluster.
         match client.inspect(key).call() {
             Ok(KeyState::Held(lock)) if Some(lock.token) == token => {
                 let key = text::key(key);
                 Err(Failure::usage(format_args!(
-                    "a `fairlock run {key}` around this command holds {key} until it has ended, so this would wait for itself: \
-                     give --wait or --no-wait, or start it with `env -u FAIRLOCK_KEY` where the outer one does not wait for it"
+                    "deadlock: an enclosing `fairlock run` holds lock {key}; use --wait or \
+                     --no-wait, or unset FAIRLOCK_KEY if it does not wait for this command"
                 )))
             }
             _ => Ok(()),
         }
     }
 
-    /// Starts to acquire `key`; `done` gets the lock, or `None` if it was not to be waited for.
+    /// Starts acquiring `key`. With `--no-wait`, `done` receives `None` if the lock is held.
     pub(crate) fn submit(
         &self,
         client: &Client,
@@ -151,25 +150,25 @@ impl Want {
     }
 }
 
-/// How long to wait for a lock before [`tell_of_wait`] is called; None where nobody would read it.
-pub(crate) fn quiet_wait() -> Option<Duration> {
-    io::stderr().is_terminal().then_some(QUIET_WAIT)
+/// The delay before calling [`report_wait`], or `None` if stderr is not a terminal.
+pub(crate) fn wait_notice_delay() -> Option<Duration> {
+    io::stderr().is_terminal().then_some(WAIT_NOTICE_DELAY)
 }
 
-/// Says what is waited for, and who holds it if that may be known.
-pub(crate) fn tell_of_wait(client: &Client, key: &[u8]) {
-    let shown = text::key(key);
+/// Prints the awaited key, and its holder if the user may inspect it.
+pub(crate) fn report_wait(client: &Client, key: &[u8]) {
+    let quoted = text::key(key);
     client.inspect(key).submit(move |state| match state {
-        Ok(KeyState::Held(lock)) => tell(format_args!(
-            "waiting for {shown}, which {} at {} holds",
+        Ok(KeyState::Held(lock)) => report(format_args!(
+            "waiting for lock {quoted}, held by {} at {}",
             text::name(lock.name.as_deref()),
             lock.address
         )),
-        Ok(KeyState::Free { .. }) | Err(_) => tell(format_args!("waiting for {shown}")),
+        Ok(KeyState::Free { .. }) | Err(_) => report(format_args!("waiting for lock {quoted}")),
     });
 }
 
-/// Reads a secret; one line end behind it does not belong to it.
+/// Reads a secret file, ignoring one trailing newline.
 fn read_secret(path: &Path) -> Result<Vec<u8>, Failure> {
     let mut secret = std::fs::read(path).map_err(|error| {
         Failure::usage(format_args!(

@@ -1,38 +1,35 @@
-//! How a command ends: the exit codes of all commands in one place, and the one sentence that goes
-//! with each of them.
+//! Exit codes and error reporting.
 
 use crate::text;
 use fairlock::{Error, ErrorKind, ServerError};
 use std::fmt::Display;
 use std::io::{self, Write};
 
-/// The command did what it was asked to do.
 pub(crate) const OK: u8 = 0;
-/// The command failed for a reason that has no code of its own: a disk, a pipe, an address in use.
+/// Any error without a more specific code.
 pub(crate) const FAILED: u8 = 1;
-/// Wrong arguments, or a wrong setting.
+/// Invalid arguments or configuration.
 pub(crate) const USAGE: u8 = 64;
-/// No server was reached.
+/// No server was reachable.
 pub(crate) const UNREACHABLE: u8 = 69;
-/// The lock was lost, or the token does not hold it.
+/// The lock was lost, or the token is stale.
 pub(crate) const LOST: u8 = 74;
-/// The lock was not had within the wait.
-pub(crate) const NOT_HAD: u8 = 75;
-/// The server refused.
+/// The wait timed out, or `--no-wait` found the lock held.
+pub(crate) const NOT_ACQUIRED: u8 = 75;
+/// The server refused the request.
 pub(crate) const REFUSED: u8 = 77;
 /// `run`: COMMAND was found but cannot be executed.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// `run`: COMMAND was not found.
 pub(crate) const NOT_FOUND: u8 = 127;
-/// A signal ended it: this plus the number of the signal.
+/// Termination by signal N is reported as `SIGNAL + N`.
 pub(crate) const SIGNAL: u8 = 128;
 
-/// Why a command ended without success.
+/// The exit code and error message of a failed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// The exit code.
     pub(crate) code: u8,
-    /// One sentence for people; nothing is printed if it is empty.
+    /// Printed to stderr unless empty.
     pub(crate) message: String,
 }
 
@@ -48,21 +45,20 @@ impl Failure {
         Failure::new(USAGE, message)
     }
 
-    /// Ended by a signal, which says enough by itself.
+    /// A silent exit caused by a signal.
     pub(crate) fn signal(number: i32) -> Failure {
-        Failure::new(code_of_signal(number), "")
+        Failure::new(signal_code(number), "")
     }
 }
 
-/// The code that a shell gives to a command that this signal ended.
-pub(crate) fn code_of_signal(number: i32) -> u8 {
+pub(crate) fn signal_code(number: i32) -> u8 {
     SIGNAL.saturating_add(u8::try_from(number).unwrap_or(0))
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let code = match error.kind() {
-            ErrorKind::WaitTimeout => NOT_HAD,
+            ErrorKind::WaitTimeout => NOT_ACQUIRED,
             ErrorKind::ConnectionFailed | ErrorKind::ReleaseUnconfirmed => UNREACHABLE,
             ErrorKind::InvalidArgument => USAGE,
             ErrorKind::Refused { .. } => REFUSED,
@@ -74,7 +70,7 @@ impl From<Error> for Failure {
 }
 
 impl From<ServerError> for Failure {
-    /// A wrong setting stays wrong at the next try, which service managers are told by its code; all else may not.
+    /// Configuration errors have their own code so that service managers do not restart on them.
     fn from(error: ServerError) -> Failure {
         let code = match error {
             ServerError::Setting(_) => USAGE,
@@ -85,18 +81,18 @@ impl From<ServerError> for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Output that nobody reads any more is the reader's choice and no failure worth a word.
+    /// Converts an output error. A broken pipe, as in `fairlock locks | head`, counts as success.
     fn from(error: io::Error) -> Failure {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::new(OK, ""),
-            _ => Failure::new(FAILED, format_args!("cannot write the output: {error}")),
+            _ => Failure::new(FAILED, format_args!("cannot write output: {error}")),
         }
     }
 }
 
-/// Tells people something on standard error; part of it may be the words of a server. Nobody there to read it is no reason
-/// to stop.
-pub(crate) fn tell(message: impl Display) {
-    let message = text::plain(&message.to_string());
+/// Prints a diagnostic to stderr, ignoring write errors. Control characters are escaped because the
+/// message may quote a server.
+pub(crate) fn report(message: impl Display) {
+    let message = text::sanitize(&message.to_string());
     let _ = writeln!(io::stderr(), "fairlock: {message}");
 }

@@ -1,60 +1,61 @@
-//! `fairlock hash-secret`: reads a secret and prints the line that stands for it in a users file. The secret comes from
-//! standard input, never from an argument, and is not shown where it is typed.
+//! `fairlock hash-secret`: hashes a password from standard input for the users file.
 
-use crate::exit::{self, Failure, tell};
+use crate::exit::{self, Failure, report};
 use fairlock::node::hash_secret;
 use fairlock::protocol::limits;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::{self, IsTerminal, Read, Stdin, Write};
 
-/// The longest secret beside a name of one letter.
-const LONGEST: usize = limits::SECRET_BYTES - 2;
-/// What Ctrl+C exits with elsewhere.
-const INTERRUPTED: i32 = 2;
+/// Leaves room for a one-byte user name and the colon in `user:password`.
+const MAX_PASSWORD_BYTES: usize = limits::SECRET_BYTES - 2;
 
-/// Reads, hashes, prints.
+const CTRL_C: u8 = 0x03;
+const CTRL_D: u8 = 0x04;
+const CTRL_U: u8 = 0x15;
+const BACKSPACE: u8 = 0x08;
+const DELETE: u8 = 0x7f;
+
 pub(crate) fn run() -> Result<u8, Failure> {
     let input = io::stdin();
     let secret = if input.is_terminal() {
-        type_twice(&input)?
+        prompt_and_confirm(&input)?
     } else {
         read(&input)?
     };
-    if !(1..=LONGEST).contains(&secret.len()) {
-        let length = secret.len();
+    if !(1..=MAX_PASSWORD_BYTES).contains(&secret.len()) {
         return Err(Failure::usage(format_args!(
-            "a secret has 1 to {LONGEST} bytes, this one has {length}"
+            "password must be 1 to {MAX_PASSWORD_BYTES} bytes long"
         )));
     }
-    let hash = hash_secret(&secret).map_err(cannot)?;
+    let hash = hash_secret(&secret).map_err(hash_error)?;
     writeln!(io::stdout(), "secret_hash = \"{hash}\"")?;
     Ok(exit::OK)
 }
 
-fn cannot(error: io::Error) -> Failure {
+fn hash_error(error: io::Error) -> Failure {
     Failure::new(
         exit::FAILED,
-        format_args!("cannot hash the secret: {error}"),
+        format_args!("cannot hash the password: {error}"),
     )
 }
 
-fn cannot_read(error: io::Error) -> Failure {
+fn read_error(error: io::Error) -> Failure {
     Failure::new(
         exit::FAILED,
-        format_args!("cannot read the secret: {error}"),
+        format_args!("cannot read the password: {error}"),
     )
 }
 
-/// All of a pipe or file; a line end after it does not count, as in a secret file.
+/// Reads to the end of input, ignoring one trailing newline.
 fn read(input: &Stdin) -> Result<Vec<u8>, Failure> {
     let mut secret = Vec::new();
-    // Two bytes for the line end, and one that is too much.
-    let most = LONGEST as u64 + 3;
+    // Allow for CRLF, plus one byte to detect oversized input.
+    let limit = MAX_PASSWORD_BYTES as u64 + 3;
     input
         .lock()
-        .take(most)
+        .take(limit)
         .read_to_end(&mut secret)
-        .map_err(cannot_read)?;
+        .map_err(read_error)?;
     if secret.ends_with(b"\n") {
         secret.pop();
         if secret.ends_with(b"\r") {
@@ -64,19 +65,19 @@ fn read(input: &Stdin) -> Result<Vec<u8>, Failure> {
     Ok(secret)
 }
 
-fn type_twice(input: &Stdin) -> Result<Vec<u8>, Failure> {
-    let quiet = Quiet::new(input).map_err(cannot_read)?;
-    let secret = type_once(input, "secret: ")?;
-    let again = type_once(input, "the same again: ")?;
-    drop(quiet);
-    if secret != again {
-        return Err(Failure::usage("the two are not the same"));
+fn prompt_and_confirm(input: &Stdin) -> Result<Vec<u8>, Failure> {
+    let raw_mode = RawMode::new(input).map_err(read_error)?;
+    let secret = prompt_line(input, "Password: ")?;
+    let confirmation = prompt_line(input, "Confirm password: ")?;
+    drop(raw_mode);
+    if secret != confirmation {
+        return Err(Failure::usage("passwords do not match"));
     }
     Ok(secret)
 }
 
-/// One line, as it is typed: with the keys that take letters back, and Ctrl+C.
-fn type_once(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
+/// Reads one line in raw mode, with basic line editing.
+fn prompt_line(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
     let mut out = io::stderr();
     let show = |out: &mut io::Stderr, text: &str| {
         let _ = out.write_all(text.as_bytes());
@@ -85,17 +86,17 @@ fn type_once(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
     show(&mut out, prompt);
     let mut line = Vec::new();
     for byte in input.lock().bytes() {
-        match byte.map_err(cannot_read)? {
-            b'\r' | b'\n' | 4 => break,
-            3 => {
+        match byte.map_err(read_error)? {
+            b'\r' | b'\n' | CTRL_D => break,
+            CTRL_C => {
                 show(&mut out, "\n");
-                return Err(Failure::signal(INTERRUPTED));
+                return Err(Failure::signal(libc::SIGINT));
             }
-            8 | 0x7f => {
-                // A letter may be several bytes.
+            BACKSPACE | DELETE => {
+                // Remove a whole UTF-8 sequence.
                 while line.pop().is_some_and(|byte| byte & 0xC0 == 0x80) {}
             }
-            0x15 => line.clear(),
+            CTRL_U => line.clear(),
             byte => line.push(byte),
         }
     }
@@ -103,28 +104,28 @@ fn type_once(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
     Ok(line)
 }
 
-/// A terminal that shows nothing of what is typed and passes each key on, until this is dropped.
-struct Quiet<'a> {
+/// Disables terminal echo and line buffering until dropped.
+struct RawMode<'a> {
     terminal: &'a Stdin,
-    before: Termios,
+    original: Termios,
 }
 
-impl Quiet<'_> {
-    fn new(terminal: &Stdin) -> io::Result<Quiet<'_>> {
-        let before = tcgetattr(terminal)?;
-        let mut modes = before.clone();
-        // Without signals, so that none ends this process while the terminal is so.
+impl RawMode<'_> {
+    fn new(terminal: &Stdin) -> io::Result<RawMode<'_>> {
+        let original = tcgetattr(terminal)?;
+        let mut modes = original.clone();
+        // Clear ISIG so that Ctrl+C cannot kill the process before echo is restored.
         modes.local_modes -= LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG;
         tcsetattr(terminal, OptionalActions::Flush, &modes)?;
-        Ok(Quiet { terminal, before })
+        Ok(RawMode { terminal, original })
     }
 }
 
-impl Drop for Quiet<'_> {
+impl Drop for RawMode<'_> {
     fn drop(&mut self) {
-        if let Err(error) = tcsetattr(self.terminal, OptionalActions::Now, &self.before) {
-            tell(format_args!(
-                "the terminal stays quiet ({error}); `stty sane` helps"
+        if let Err(error) = tcsetattr(self.terminal, OptionalActions::Now, &self.original) {
+            report(format_args!(
+                "cannot restore terminal settings: {error}; run `stty sane`"
             ));
         }
     }

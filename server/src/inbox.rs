@@ -1,6 +1,5 @@
-//! One place to wait for everything that can happen to a command: signals sent to this process and
-//! messages from the threads of the client. Signals are blocked and read like messages, so no code
-//! runs inside a signal handler, and none is missed between a look and a sleep.
+//! Waits for signals and for messages from other threads at once. Signals are blocked and read from
+//! a signalfd, so no code runs in a signal handler.
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
@@ -12,45 +11,39 @@ use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Signals and messages, in the order in which they are found.
 pub(crate) struct Inbox<T> {
     signals: SignalFd,
     messages: mpsc::Receiver<T>,
     sender: mpsc::Sender<T>,
-    bell: Arc<OwnedFd>,
+    wakeup: Arc<OwnedFd>,
 }
 
-/// What came in.
 pub(crate) enum Received<T> {
-    /// A signal.
     Signal {
-        /// Its number.
         number: i32,
-        /// The process that sent it, unless it was the kernel.
+        /// The sender's pid, or `None` if the kernel generated the signal.
         sender: Option<u32>,
     },
-    /// A message.
     Message(T),
 }
 
-/// Puts messages into an inbox, from any thread.
 pub(crate) struct Sender<T> {
     messages: mpsc::Sender<T>,
-    bell: Arc<OwnedFd>,
+    wakeup: Arc<OwnedFd>,
 }
 
 impl<T> Sender<T> {
     pub(crate) fn send(&self, message: T) {
-        // An inbox that is gone needs no message any more.
+        // The inbox may have been dropped.
         if self.messages.send(message).is_ok() {
-            let _ = rustix::io::write(&*self.bell, &1u64.to_ne_bytes());
+            let _ = rustix::io::write(&*self.wakeup, &1u64.to_ne_bytes());
         }
     }
 }
 
 impl<T> Inbox<T> {
-    /// Blocks `signals` in this thread and in all that it starts from now on, and receives them here.
-    /// A signal that this process was started to ignore (`nohup`) stays ignored.
+    /// Blocks `signals` in this thread and in threads it spawns later, and delivers them to the
+    /// inbox. Signals ignored at startup, for example by `nohup`, stay ignored.
     pub(crate) fn new(signals: &[Signal]) -> io::Result<Inbox<T>> {
         let ignored = ignored_signals();
         let set: SigSet = signals
@@ -64,41 +57,41 @@ impl<T> Inbox<T> {
             signals: SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?,
             messages,
             sender,
-            bell: Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?),
+            wakeup: Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?),
         })
     }
 
     pub(crate) fn sender(&self) -> Sender<T> {
         Sender {
             messages: self.sender.clone(),
-            bell: self.bell.clone(),
+            wakeup: self.wakeup.clone(),
         }
     }
 
-    /// The next signal or message; `None` if there is none within `limit`.
-    pub(crate) fn next(&self, limit: Option<Duration>) -> io::Result<Option<Received<T>>> {
-        if let Some(received) = self.take()? {
+    /// Returns the next signal or message, or `None` on timeout or a spurious wakeup.
+    pub(crate) fn next(&self, timeout: Option<Duration>) -> io::Result<Option<Received<T>>> {
+        if let Some(received) = self.try_next()? {
             return Ok(Some(received));
         }
-        let limit = limit.map(|limit| {
-            // Rounded up, so that who comes back finds the time to have come.
-            let limit = limit + Duration::from_micros(1);
-            Timespec::try_from(limit).unwrap_or(Timespec {
+        let timeout = timeout.map(|timeout| {
+            // Round up so that the caller's deadline has passed when `poll` returns.
+            let timeout = timeout + Duration::from_micros(1);
+            Timespec::try_from(timeout).unwrap_or(Timespec {
                 tv_sec: 3600,
                 tv_nsec: 0,
             })
         });
         let mut sources = [
             PollFd::from_borrowed_fd(self.signals.as_fd(), PollFlags::IN),
-            PollFd::from_borrowed_fd(self.bell.as_fd(), PollFlags::IN),
+            PollFd::from_borrowed_fd(self.wakeup.as_fd(), PollFlags::IN),
         ];
-        match poll(&mut sources, limit.as_ref()) {
-            Ok(_) | Err(rustix::io::Errno::INTR) => self.take(),
+        match poll(&mut sources, timeout.as_ref()) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => self.try_next(),
             Err(error) => Err(error.into()),
         }
     }
 
-    fn take(&self) -> io::Result<Option<Received<T>>> {
+    fn try_next(&self) -> io::Result<Option<Received<T>>> {
         match self.signals.read_signal() {
             Ok(Some(info)) => {
                 return Ok(Some(Received::Signal {
@@ -109,19 +102,19 @@ impl<T> Inbox<T> {
             Ok(None) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
-        // The bell is stilled before the look, so that a message after the look rings it again.
-        let mut rung = [0; 8];
-        let _ = rustix::io::read(&*self.bell, &mut rung);
+        // Reset the eventfd before checking the channel, to avoid a lost wakeup.
+        let mut counter = [0; 8];
+        let _ = rustix::io::read(&*self.wakeup, &mut counter);
         let message = self.messages.try_recv().ok();
         if message.is_some() {
-            let _ = rustix::io::write(&*self.bell, &1u64.to_ne_bytes());
+            let _ = rustix::io::write(&*self.wakeup, &1u64.to_ne_bytes());
         }
         Ok(message.map(Received::Message))
     }
 }
 
-/// The signals that this process ignores, bit 0 for signal 1. The kernel tells it; asking by
-/// `sigaction` would take unsafe code.
+/// Returns the mask of ignored signals, with signal 1 in bit 0. Uses procfs because `sigaction`
+/// requires unsafe code.
 fn ignored_signals() -> u64 {
     std::fs::read_to_string("/proc/self/status")
         .ok()

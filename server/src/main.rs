@@ -1,5 +1,4 @@
-//! The `fairlock` binary: the server, and the commands for people and scripts that use one. `main`
-//! only reads the arguments; everything that locks, waits or serves is in the library `fairlock`.
+//! The `fairlock` command: the server and its command-line clients, built on the `fairlock` crate.
 
 mod admin;
 mod arguments;
@@ -10,20 +9,19 @@ mod defaults;
 mod demo;
 mod exit;
 mod hash_secret;
-mod hints;
 mod inbox;
 mod manual;
 mod memory;
-mod misspelled;
-mod notify;
 mod run;
 mod serve;
 mod settings;
+mod shutdown;
+mod suggest;
 mod text;
 mod values;
 
 use arguments::{Command, Parsed};
-use exit::{Failure, tell};
+use exit::{Failure, report};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -36,7 +34,7 @@ fn main() -> ExitCode {
         Ok(code) => code.into(),
         Err(failure) => {
             if !failure.message.is_empty() {
-                tell(&failure.message);
+                report(&failure.message);
             }
             failure.code.into()
         }
@@ -44,15 +42,15 @@ fn main() -> ExitCode {
 }
 
 fn execute(command: Command) -> Result<u8, Failure> {
-    if command.is_of_a_client() {
-        for (wrong, near) in misspelled::variables_of_client() {
-            tell(format_args!(
-                "the variable {wrong} is not read; perhaps {near} is meant"
+    if command.is_client() {
+        for (name, suggestion) in suggest::client_env_typos() {
+            report(format_args!(
+                "ignoring unknown variable {name}; did you mean {suggestion}?"
             ));
         }
     }
     match command {
-        Command::Serve(given) => serve::serve(&given),
+        Command::Serve(options) => serve::serve(&options),
         Command::Run(arguments) => run::run(arguments),
         Command::Status(arguments) => commands::status(&arguments),
         Command::Inspect(arguments) => commands::inspect(&arguments),
@@ -66,6 +64,6 @@ fn execute(command: Command) -> Result<u8, Failure> {
         Command::HashSecret => hash_secret::run(),
         Command::Man(arguments) => manual::man(arguments.dir.as_deref()),
         Command::Completions(arguments) => manual::completions(arguments.shell),
-        Command::RunGuard => Ok(run::guard::watch()),
+        Command::RunWatchdog => Ok(run::watchdog::watch()),
     }
 }

@@ -1,5 +1,4 @@
-//! Manual pages and shell completions, made from the command line as clap knows it, so that an option
-//! added there appears in all of them. Nothing is written by hand here but what no option says.
+//! Generates man pages and shell completions from the clap definition.
 
 use crate::arguments::{self, Shell};
 use crate::exit::{self, Failure};
@@ -9,20 +8,20 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Prints the page of `fairlock`, or writes those of all commands into a folder.
+/// Prints `fairlock.1`, or writes the pages of all commands to `dir`.
 pub(crate) fn man(dir: Option<&Path>) -> Result<u8, Failure> {
-    let command = visible();
+    let command = public_command();
     let Some(dir) = dir else {
         io::stdout().write_all(&page(command, Vec::new())?)?;
         return Ok(exit::OK);
     };
-    let cannot_write = |path: &Path, error: io::Error| {
+    let write_error = |path: &Path, error: io::Error| {
         Failure::new(
             exit::FAILED,
             format_args!("cannot write {}: {error}", path.display()),
         )
     };
-    fs::create_dir_all(dir).map_err(|error| cannot_write(dir, error))?;
+    fs::create_dir_all(dir).map_err(|error| write_error(dir, error))?;
     let names: Vec<String> = command
         .get_subcommands()
         .map(|subcommand| format!("fairlock-{}", subcommand.get_name()))
@@ -36,15 +35,14 @@ pub(crate) fn man(dir: Option<&Path>) -> Result<u8, Failure> {
     }
     for (name, page) in pages {
         let path = dir.join(name).with_extension("1");
-        fs::write(&path, page).map_err(|error| cannot_write(&path, error))?;
+        fs::write(&path, page).map_err(|error| write_error(&path, error))?;
     }
     Ok(exit::OK)
 }
 
-/// Prints what a shell has to read to complete `fairlock`.
 pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
-    let mut command = visible();
-    // `fairlock` alone is `fairlock serve`, so its options can be typed without that word.
+    let mut command = public_command();
+    // `serve` is the default command, so its options are also valid at the top level.
     let serve: Vec<clap::Arg> = command
         .find_subcommand("serve")
         .map(|serve| serve.get_arguments().cloned().collect())
@@ -61,20 +59,20 @@ pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// The command line without what only the program itself calls.
-fn visible() -> Command {
+/// The command definition without hidden subcommands.
+fn public_command() -> Command {
     let all = arguments::command().disable_help_subcommand(true);
-    let shown: Vec<Command> = all
+    let subcommands: Vec<Command> = all
         .get_subcommands()
         .filter(|subcommand| !subcommand.is_hide_set())
         .cloned()
         .collect();
-    // clap has no way to take a subcommand away, so a new command is made of all the rest.
+    // Clap cannot remove a subcommand, so rebuild the command.
     let mut command = Command::new("fairlock")
         .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
         .disable_help_subcommand(true)
-        .subcommands(shown);
+        .subcommands(subcommands);
     if let Some(about) = all.get_about() {
         command = command.about(about.clone());
     }
@@ -84,20 +82,18 @@ fn visible() -> Command {
     command
 }
 
-/// One page, with the pages that belong to it at its end.
 fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
     let title = command.get_name().to_uppercase();
     let has_subcommands = command.has_subcommands();
     let has_notes = command.get_after_help().is_some();
-    let behind_dashes = command
+    let trailing = command
         .get_positionals()
         .find(|argument| argument.is_last_set())
         .and_then(|argument| argument.get_value_names())
         .map(|names| format!("<\\fI{}\\fR>", names.join(" ")));
     let man = Man::new(command)
         .title(title)
-        // Without a word here the rest of the head would move one place to the left; a date would not be the
-        // same in two builds.
+        // An empty date would shift the other header fields; a real one is not reproducible.
         .date("-")
         .source(concat!("fairlock ", env!("CARGO_PKG_VERSION")))
         .manual("fairlock");
@@ -107,7 +103,7 @@ fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
     let mut synopsis = Vec::new();
     man.render_synopsis_section(&mut synopsis)?;
     let mut synopsis = String::from_utf8_lossy(&synopsis).into_owned();
-    if let Some(argument) = behind_dashes {
+    if let Some(argument) = trailing {
         synopsis = synopsis.replace(&argument, &format!("\\fB\\-\\-\\fR {argument}"));
     }
     text.extend_from_slice(synopsis.as_bytes());
@@ -137,10 +133,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_synopsis_of_run_says_what_stands_before_the_command() {
-        let run = visible()
+    fn run_synopsis_shows_separator() {
+        let run = public_command()
             .find_subcommand("run")
-            .expect("there is one")
+            .expect("run subcommand")
             .clone();
         let page = page(run, Vec::new()).expect("a page");
         let page = String::from_utf8(page).expect("text");

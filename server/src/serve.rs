@@ -1,50 +1,54 @@
-//! `fairlock serve`: reads the settings, starts the node, says where it listens, stops it on
-//! SIGINT or SIGTERM, and lets it read its files again on SIGHUP. All that a node does is in the library.
+//! `fairlock serve`: runs a node, with logging, signal handling and systemd notification.
 
 use crate::admin::Admin;
-use crate::exit::{self, Failure, tell};
+use crate::exit::{self, Failure, report};
 use crate::memory;
-use crate::misspelled;
-use crate::notify;
 use crate::settings::Given;
+use crate::shutdown::{ShutdownSignals, register};
+use crate::suggest;
 use crate::text;
 use fairlock::Server;
 use fairlock::node::{ClientAuth, LogFormat, LogLevel, Settings};
+use sd_notify::NotifyState;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
-/// Runs a server until it is told to stop.
-pub(crate) fn serve(given: &Given) -> Result<u8, Failure> {
-    memory::give_back_what_is_freed();
+pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
+    memory::enable_trimming();
     fairlock::node::journal::allow_mapped_journals();
-    let (settings, overruled) = given.settings()?;
-    start_log(settings.log_format, settings.log_level);
-    for line in overruled {
+    let (settings, overrides) = options.settings()?;
+    init_logging(settings.log_format, settings.log_level);
+    for line in overrides {
         tracing::info!("{line}");
     }
-    for (wrong, near) in misspelled::variables_of_server() {
-        tracing::warn!("the variable {wrong} is no setting; perhaps {near}");
+    for (name, suggestion) in suggest::server_env_typos() {
+        tracing::warn!("ignoring unknown variable {name}; did you mean {suggestion}?");
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(exit::FAILED, format_args!("cannot run: {error}")))?;
+        .map_err(|error| {
+            Failure::new(
+                exit::FAILED,
+                format_args!("cannot start the runtime: {error}"),
+            )
+        })?;
     runtime.block_on(run(settings))
 }
 
 async fn run(settings: Settings) -> Result<u8, Failure> {
-    // Before the node starts, so that no signal can fall between.
-    let mut stop = StopSignals::new()?;
-    let mut hangup = listen_for(SignalKind::hangup())?;
-    let all = nodes(settings.peers.as_deref());
-    let proof = proof_options(&settings);
+    // Install the handlers first so that a signal during startup is not lost.
+    let mut stop = ShutdownSignals::new()?;
+    let mut hangup = register(SignalKind::hangup())?;
+    let cluster = addresses(settings.peers.as_deref());
+    let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
     let mut server = Server::builder().settings(settings).start().await?;
     let admin = admin.map(|admin| admin.serve(server.view())).transpose()?;
-    announce(server.address(), admin, &all, &proof);
-    notify::ready();
+    announce(server.address(), admin, &cluster, &auth);
+    notify_systemd(NotifyState::Ready);
     loop {
         tokio::select! {
             _ = hangup.recv() => server.reload(),
@@ -52,27 +56,28 @@ async fn run(settings: Settings) -> Result<u8, Failure> {
             () = server.stopped() => break,
         }
     }
-    notify::stopping();
+    notify_systemd(NotifyState::Stopping);
     tokio::select! {
         stopped = server.stop() => Ok(stopped.map(|()| exit::OK)?),
         signal = stop.next() => {
-            tell("stopped at once");
-            // The node's thread is left as it is: whoever says it twice does not want to wait for it.
-            std::process::exit(exit::code_of_signal(signal.as_raw_value()).into());
+            report("received a second signal, exiting immediately");
+            // Returning would wait for the node's thread.
+            std::process::exit(exit::signal_code(signal.as_raw_value()).into());
         }
     }
 }
 
-/// The nodes of a cluster as a client is told them; empty where there is none.
-fn nodes(peers: Option<&str>) -> String {
-    let nodes = peers.into_iter().flat_map(|peers| peers.split(','));
-    let nodes = nodes.map(str::trim).filter(|node| *node != "-");
-    nodes.collect::<Vec<_>>().join(",")
+/// Converts the peer list to a `--servers` value, which is empty for a single node.
+fn addresses(peers: Option<&str>) -> String {
+    let addresses = peers.into_iter().flat_map(|peers| peers.split(','));
+    let addresses = addresses.map(str::trim).filter(|node| *node != "-");
+    addresses.collect::<Vec<_>>().join(",")
 }
 
-/// The lines for scripts, and one to try the server. A script may stop reading after the first.
-fn announce(address: SocketAddr, admin: Option<SocketAddr>, all: &str, proof: &str) {
-    let servers = servers_option(address, all);
+/// Prints the bound addresses and an example command. Write errors are ignored because a script may
+/// close the pipe after the first line.
+fn announce(address: SocketAddr, admin: Option<SocketAddr>, cluster: &str, auth: &str) {
+    let servers = servers_option(address, cluster);
     let mut out = io::stdout().lock();
     let _ = writeln!(out, "listening on {address}");
     if let Some(admin) = admin {
@@ -80,13 +85,13 @@ fn announce(address: SocketAddr, admin: Option<SocketAddr>, all: &str, proof: &s
     }
     let _ = writeln!(
         out,
-        "try it: fairlock run {servers}{proof}my-key -- echo \"I hold the lock\""
+        "try it: fairlock run {servers}{auth}my-key -- echo \"I hold the lock\""
     );
     let _ = out.flush();
 }
 
-/// What a client needs to be served: files, by their names where the server knows them.
-fn proof_options(settings: &Settings) -> String {
+/// The example command's authentication options, with placeholders for unknown paths.
+fn auth_options(settings: &Settings) -> String {
     let mut options = String::new();
     match &settings.secret_file {
         Some(path) => {
@@ -101,59 +106,34 @@ fn proof_options(settings: &Settings) -> String {
     if settings.tls_cert.is_some() {
         options += "--ca-file CA.pem ";
     }
-    let are_certificates_asked_for = match settings.tls_client_auth {
+    let needs_client_cert = match settings.tls_client_auth {
         None => settings.tls_client_ca.is_some(),
-        Some(wanted) => wanted == ClientAuth::Required,
+        Some(mode) => mode == ClientAuth::Required,
     };
-    if are_certificates_asked_for {
+    if needs_client_cert {
         options += "--cert-file CLIENT.pem --key-file CLIENT.key ";
     }
     options
 }
 
-/// What a client on this machine has to be told to find the server: nothing where it looks by itself.
-fn servers_option(address: SocketAddr, all: &str) -> String {
+/// The example command's `--servers` option, omitted for the default address.
+fn servers_option(address: SocketAddr, cluster: &str) -> String {
     let local = [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].map(IpAddr::from);
     match address.port() {
-        _ if !all.is_empty() => format!("--servers {all} "),
+        _ if !cluster.is_empty() => format!("--servers {cluster} "),
         fairlock::protocol::limits::DEFAULT_PORT if local.contains(&address.ip()) => String::new(),
         _ => format!("--servers {address} "),
     }
 }
 
-/// SIGINT and SIGTERM, one by one.
-struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl StopSignals {
-    fn new() -> Result<StopSignals, Failure> {
-        Ok(StopSignals {
-            interrupt: listen_for(SignalKind::interrupt())?,
-            terminate: listen_for(SignalKind::terminate())?,
-        })
-    }
-
-    async fn next(&mut self) -> SignalKind {
-        tokio::select! {
-            _ = self.interrupt.recv() => SignalKind::interrupt(),
-            _ = self.terminate.recv() => SignalKind::terminate(),
-        }
+/// Does nothing unless `NOTIFY_SOCKET` is set.
+fn notify_systemd(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
-fn listen_for(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| {
-        Failure::new(
-            exit::FAILED,
-            format_args!("cannot listen for signals: {error}"),
-        )
-    })
-}
-
-/// The log goes to standard error, without colours: it is mostly read from a file or a journal.
-fn start_log(format: LogFormat, level: LogLevel) {
+fn init_logging(format: LogFormat, level: LogLevel) {
     let level = match level {
         LogLevel::Error => tracing::Level::ERROR,
         LogLevel::Warn => tracing::Level::WARN,
@@ -163,7 +143,7 @@ fn start_log(format: LogFormat, level: LogLevel) {
         .with_writer(io::stderr)
         .with_ansi(false)
         .with_target(false)
-        // A line that cannot be written would be complained about on standard error, which is just what cannot be written, and that panics.
+        // Reporting a failed write to stderr on stderr would panic.
         .log_internal_errors(false)
         .with_max_level(level);
     match format {
@@ -177,8 +157,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_to_try_says_what_the_server_asks_a_client_for() {
-        for (given, expected) in [
+    fn example_includes_auth_options() {
+        for (options, expected) in [
             (&[][..], ""),
             (&[("secret", "x")], "--secret-file SECRET "),
             (&[("users_file", "u.toml")], "--secret-file SECRET "),
@@ -200,16 +180,16 @@ mod tests {
             ),
         ] {
             let mut settings = Settings::default();
-            for (name, text) in given {
-                settings.set(name, text).expect("it can be used");
+            for (name, text) in options {
+                settings.set(name, text).expect("valid setting");
             }
-            assert_eq!(proof_options(&settings), expected);
+            assert_eq!(auth_options(&settings), expected);
         }
     }
 
     #[test]
-    fn the_line_to_try_names_the_server_unless_clients_look_there_anyway() {
-        for (address, all, expected) in [
+    fn example_omits_default_address() {
+        for (address, cluster, expected) in [
             ("127.0.0.1:7420", "", ""),
             ("0.0.0.0:7420", "", ""),
             ("127.0.0.2:7420", "", "--servers 127.0.0.2:7420 "),
@@ -218,7 +198,7 @@ mod tests {
             ("127.0.0.1:7420", "a:1,b:2", "--servers a:1,b:2 "),
         ] {
             let address = address.parse().expect("an address");
-            assert_eq!(servers_option(address, all), expected);
+            assert_eq!(servers_option(address, cluster), expected);
         }
     }
 }

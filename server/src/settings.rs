@@ -2,7 +2,7 @@
 
 use crate::defaults;
 use crate::exit::Failure;
-use crate::misspelled;
+use crate::suggest;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, FromArgMatches};
 use fairlock::node::{Setting, SettingError, SettingKind, Settings};
@@ -334,7 +334,7 @@ fn parse_file(path: &Path, text: &str) -> Result<Vec<Value>, Failure> {
         let offset = key.span().start;
         let name: &str = key.get_ref();
         let Some(setting) = Settings::ALL.iter().find(|setting| setting.name == name) else {
-            let nearest = misspelled::nearest(name)
+            let nearest = suggest::nearest(name)
                 .map_or(String::new(), |near| format!("; did you mean {near}?"));
             return Err(error_at(
                 offset,

@@ -1,134 +1,129 @@
-//! Shows what clients have named — keys, names, addresses — to people: whatever bytes they have, they
-//! stay on their line and do nothing to a terminal. And tables whose columns stand in line.
+//! Terminal output: escaping of untrusted text, and aligned tables.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
-/// Bytes as text that is safe to show: what is no text, does something or cannot be seen is written
-/// `%XX`, as on the wire.
-pub(crate) fn safe(bytes: &[u8]) -> String {
-    let mut shown = String::with_capacity(bytes.len());
+/// Percent-encodes invalid UTF-8, whitespace, `%` and unprintable characters.
+pub(crate) fn escape(bytes: &[u8]) -> String {
+    let mut output = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            if is_harmless(letter) {
-                shown.push(letter);
+        for c in chunk.valid().chars() {
+            if is_printable(c) {
+                output.push(c);
             } else {
                 let mut buffer = [0; 4];
-                escape(letter.encode_utf8(&mut buffer).as_bytes(), &mut shown);
+                percent_encode(c.encode_utf8(&mut buffer).as_bytes(), &mut output);
             }
         }
-        escape(chunk.invalid(), &mut shown);
+        percent_encode(chunk.invalid(), &mut output);
     }
-    shown
+    output
 }
 
-/// A key as it can be typed: as it is, or in quotes where a shell wants them. One that cannot be shown is written as on the
-/// wire, `%XX` for what cannot be seen.
+/// Formats a key as a shell argument, or percent-encodes it if it is unprintable.
 pub(crate) fn key(bytes: &[u8]) -> String {
-    let shown = |letter| letter == ' ' || letter == '%' || is_harmless(letter);
+    let is_quotable = |c| c == ' ' || c == '%' || is_printable(c);
     let Some(text) = str::from_utf8(bytes)
         .ok()
-        .filter(|text| text.chars().all(shown))
+        .filter(|text| text.chars().all(is_quotable))
     else {
-        return safe(bytes);
+        return escape(bytes);
     };
-    let plain = |letter: char| letter.is_alphanumeric() || "%+,-./:=@_".contains(letter);
-    if text.chars().all(plain) && !text.starts_with('=') {
+    let is_literal = |c: char| c.is_alphanumeric() || "%+,-./:=@_".contains(c);
+    if text.chars().all(is_literal) && !text.starts_with('=') {
         return text.to_owned();
     }
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-/// A key in the quotes in which bash, zsh and ksh take any bytes. None for NUL, which no argument can hold.
-pub(crate) fn key_in_bash(bytes: &[u8]) -> Option<String> {
-    let mut shown = String::from("$'");
+/// Quotes bytes as `$'...'` for bash, zsh and ksh. Returns `None` if they contain NUL.
+pub(crate) fn ansi_c_quote(bytes: &[u8]) -> Option<String> {
+    let mut output = String::from("$'");
     for byte in bytes {
         match byte {
             0 => return None,
-            b'\'' | b'\\' => shown.extend(['\\', char::from(*byte)]),
-            b' '..=b'~' => shown.push(char::from(*byte)),
-            // Three digits always: what follows may be a digit too.
-            // Writing to a string does not fail.
-            _ => drop(write!(shown, "\\{byte:03o}")),
+            b'\'' | b'\\' => output.extend(['\\', char::from(*byte)]),
+            b' '..=b'~' => output.push(char::from(*byte)),
+            // Always three octal digits, because the next character may be a digit.
+            _ => drop(write!(output, "\\{byte:03o}")),
         }
     }
-    shown.push('\'');
-    Some(shown)
+    output.push('\'');
+    Some(output)
 }
 
-/// The bytes that are spelled so on the wire, if any `%XX` is in it.
+/// Percent-decodes `text`. Returns `None` if it contains no escapes.
 pub(crate) fn unescape(text: &[u8]) -> Option<Vec<u8>> {
-    let digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16);
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((first, behind)) = rest.split_first() {
-        let spelled = match first {
-            b'%' => digit(behind.first()).zip(digit(behind.get(1))),
-            _ => None,
-        };
-        match spelled {
-            Some((high, low)) => {
-                bytes.push(u8::try_from(high << 4 | low).ok()?);
-                rest = &behind[2..];
-            }
-            None => {
-                bytes.push(*first);
-                rest = behind;
-            }
-        }
-    }
+    let bytes: Vec<u8> = percent_encoding::percent_decode(text).collect();
     (bytes != text).then_some(bytes)
 }
 
-fn escape(bytes: &[u8], shown: &mut String) {
+fn percent_encode(bytes: &[u8], output: &mut String) {
     for byte in bytes {
-        // Writing to a string does not fail.
-        let _ = write!(shown, "%{byte:02X}");
+        let _ = write!(output, "%{byte:02X}");
     }
 }
 
-/// Whether a letter can be shown as it is: no control character, no blank, nothing that changes the
-/// direction of the text or takes no room.
-fn is_harmless(letter: char) -> bool {
-    let invisible = matches!(letter,
+/// False for `%`, whitespace, and control, bidirectional and zero-width characters.
+fn is_printable(c: char) -> bool {
+    let invisible = matches!(c,
         '\u{AD}' | '\u{61C}' | '\u{180E}' | '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}'
         | '\u{2060}'..='\u{206F}' | '\u{FEFF}' | '\u{FFF9}'..='\u{FFFB}' | '\u{E0000}'..='\u{E0FFF}');
-    letter != '%' && !invisible && !letter.is_control() && !letter.is_whitespace()
+    c != '%' && !invisible && !c.is_control() && !c.is_whitespace()
 }
 
-/// A sentence with words in it that others chose, such as what a server says: blanks stay, and what would do something to a
-/// terminal or turn the letters around it is spelled out.
-pub(crate) fn plain(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            ' ' | '%' | '\n' => shown.push(letter),
-            letter if is_harmless(letter) => shown.push(letter),
-            letter => shown.extend(letter.escape_unicode()),
+/// Escapes the characters in a message that could manipulate a terminal.
+pub(crate) fn sanitize(text: &str) -> String {
+    let mut output = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            ' ' | '%' | '\n' => output.push(c),
+            c if is_printable(c) => output.push(c),
+            c => output.extend(c.escape_unicode()),
         }
     }
-    shown
+    output
 }
 
-/// A client's name as people see it.
+/// Prepares an argument for an error message: masks the parts of an address that may contain a
+/// password (user information and query), and truncates long input.
+pub(crate) fn redact(input: &str) -> String {
+    const MAX_CHARS: usize = 60;
+    let start = input.rfind('@');
+    let end = input.find('?');
+    let Some(host) = input.get(start.unwrap_or(0)..end.unwrap_or(input.len())) else {
+        return "***".to_owned();
+    };
+    let mut output = [
+        start.map_or("", |_| "***"),
+        host,
+        end.map_or("", |_| "?***"),
+    ]
+    .concat();
+    if let Some((index, _)) = output.char_indices().nth(MAX_CHARS) {
+        output.replace_range(index.., "...");
+    }
+    output
+}
+
+/// Formats a client name, or `-` if there is none.
 pub(crate) fn name(name: Option<&[u8]>) -> String {
-    name.map_or_else(|| "-".to_owned(), safe)
+    name.map_or_else(|| "-".to_owned(), escape)
 }
 
-/// Rows whose columns stand in line. The last column is not padded, so it is the place for what can
-/// be long.
+/// A table with aligned columns. Put long values in the last column, which is not padded.
 pub(crate) struct Table<const N: usize> {
     widths: [usize; N],
-    numbers: [bool; N],
+    right_aligned: [bool; N],
     rows: Vec<[String; N]>,
 }
 
 impl<const N: usize> Table<N> {
-    /// A table with these headings; a column that stands to the right begins with `>`.
+    /// Creates a table. A heading that starts with `>` marks a right-aligned column.
     pub(crate) fn new(headings: [&str; N]) -> Table<N> {
         let mut table = Table {
             widths: [0; N],
-            numbers: headings.map(|heading| heading.starts_with('>')),
+            right_aligned: headings.map(|heading| heading.starts_with('>')),
             rows: Vec::new(),
         };
         table.push(headings.map(|heading| heading.trim_start_matches('>').to_owned()));
@@ -142,12 +137,12 @@ impl<const N: usize> Table<N> {
         self.rows.push(row);
     }
 
-    /// Writes the rows that have been collected; further ones keep at least the width of these.
+    /// Writes and clears the buffered rows. Column widths carry over to later rows.
     pub(crate) fn write(&mut self, out: &mut impl Write) -> io::Result<()> {
         for row in self.rows.drain(..) {
             for (column, cell) in row.iter().enumerate() {
                 let padding = " ".repeat(self.widths[column].saturating_sub(cell.chars().count()));
-                match (self.numbers[column], column + 1 == N) {
+                match (self.right_aligned[column], column + 1 == N) {
                     (true, true) => write!(out, "{padding}{cell}")?,
                     (true, false) => write!(out, "{padding}{cell}  ")?,
                     (false, true) => write!(out, "{cell}")?,
@@ -165,8 +160,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_bytes_a_key_has_it_stays_on_its_line() {
-        for (bytes, shown) in [
+    fn escapes_unprintable_bytes() {
+        for (bytes, output) in [
             (&b"order:42"[..], "order:42"),
             ("café/日本".as_bytes(), "café/日本"),
             (b"a b", "a%20b"),
@@ -179,21 +174,19 @@ mod tests {
             ("\u{85}".as_bytes(), "%C2%85"),
             ("\u{a0}".as_bytes(), "%C2%A0"),
         ] {
-            assert_eq!(safe(bytes), shown);
+            assert_eq!(escape(bytes), output);
         }
         for byte in 0..=u8::MAX {
             assert!(
-                safe(&[byte])
-                    .chars()
-                    .all(|letter| letter.is_ascii_graphic()),
+                escape(&[byte]).chars().all(|c| c.is_ascii_graphic()),
                 "{byte}"
             );
         }
     }
 
     #[test]
-    fn a_key_is_shown_as_it_can_be_typed_and_spelled_out_only_where_it_cannot_be_seen() {
-        for (bytes, shown) in [
+    fn quotes_keys_for_the_shell() {
+        for (bytes, output) in [
             (&b"order:42"[..], "order:42"),
             ("café/日本".as_bytes(), "café/日本"),
             (b"key with spaces", "'key with spaces'"),
@@ -205,34 +198,34 @@ mod tests {
             (b"\xff", "%FF"),
             ("\u{202e}evil".as_bytes(), "%E2%80%AEevil"),
         ] {
-            assert_eq!(key(bytes), shown);
-            let has_spelling = matches!(bytes, b"a b\nc" | b"\xff") || bytes.starts_with(b"\xe2");
-            let spelled = has_spelling.then(|| bytes.to_vec());
-            assert_eq!(unescape(shown.as_bytes()), spelled, "{shown}");
+            assert_eq!(key(bytes), output);
+            let is_encoded = matches!(bytes, b"a b\nc" | b"\xff") || bytes.starts_with(b"\xe2");
+            let decoded = is_encoded.then(|| bytes.to_vec());
+            assert_eq!(unescape(output.as_bytes()), decoded, "{output}");
         }
         assert_eq!(unescape(b"100%2"), None);
         assert_eq!(
-            key_in_bash(b"it's\n\xff1\\").as_deref(),
+            ansi_c_quote(b"it's\n\xff1\\").as_deref(),
             Some("$'it\\'s\\012\\3771\\\\'")
         );
-        assert_eq!(key_in_bash(b"a\0"), None);
+        assert_eq!(ansi_c_quote(b"a\0"), None);
     }
 
     #[test]
-    fn a_sentence_with_words_of_others_moves_no_cursor_and_turns_no_letters() {
+    fn sanitizes_control_characters() {
         assert_eq!(
-            plain("100 % of \u{1b}[2K\r\u{9b}31m \u{202e}café\t\u{7}."),
+            sanitize("100 % of \u{1b}[2K\r\u{9b}31m \u{202e}café\t\u{7}."),
             "100 % of \\u{1b}[2K\\u{d}\\u{9b}31m \\u{202e}café\\u{9}\\u{7}."
         );
     }
 
     #[test]
-    fn columns_stand_in_line() {
+    fn aligns_columns() {
         let mut table = Table::new([">N", "NAME", "KEY"]);
         table.push(["1".into(), "é".into(), "k".into()]);
         table.push(["10".into(), "longer".into(), "k2".into()]);
         let mut out = Vec::new();
-        table.write(&mut out).expect("memory takes all");
+        table.write(&mut out).expect("write table");
         assert_eq!(
             String::from_utf8_lossy(&out),
             " N  NAME    KEY\n 1  é       k\n10  longer  k2\n"

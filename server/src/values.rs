@@ -1,5 +1,4 @@
-//! What the values of arguments may be: keys, tokens and times. Each reader either gives the exact
-//! value or a sentence that says what would be right; nothing is rounded, wrapped or clamped.
+//! Parsers for argument values. Out-of-range input is rejected, never rounded or clamped.
 
 use fairlock::Token;
 use fairlock::protocol::limits;
@@ -8,7 +7,7 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-/// A key as the user typed it: any bytes, though an argument cannot hold NUL.
+/// A key from the command line: any bytes except NUL.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Key(Box<OsStr>);
 
@@ -28,81 +27,83 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Reads a KEY.
 pub(crate) fn key(text: &OsStr) -> Result<Key, String> {
     match text.len() {
-        0 => Err("a key is not empty".to_owned()),
+        0 => Err("key must not be empty".to_owned()),
         length if length > limits::KEY_BYTES => Err(format!(
-            "a key has at most {} bytes, this one has {length}",
+            "key must be at most {} bytes, got {length}",
             limits::KEY_BYTES
         )),
         _ => Ok(Key(text.into())),
     }
 }
 
-/// What the keys of a list begin with.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Prefix(pub(crate) Vec<u8>);
 
-/// Reads the value of `--prefix`.
 pub(crate) fn prefix(text: &OsStr) -> Result<Prefix, String> {
     if text.len() > limits::KEY_BYTES {
-        return Err(format!("no key is longer than {} bytes", limits::KEY_BYTES));
+        return Err(format!(
+            "prefix must be at most {} bytes",
+            limits::KEY_BYTES
+        ));
     }
     Ok(Prefix(text.as_bytes().to_vec()))
 }
 
-/// Reads a TOKEN.
+/// Rejects credentials in an address list, before it is split or quoted in any other message.
+pub(crate) fn addresses(text: &str) -> Result<String, &'static str> {
+    if text.contains(['@', '?']) {
+        return Err("expected HOST:PORT; pass credentials with --secret-file or FAIRLOCK_SECRET");
+    }
+    Ok(text.to_owned())
+}
+
 pub(crate) fn token(text: &str) -> Result<Token, String> {
     Some(text)
         .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
         .and_then(|text| text.parse().ok())
         .and_then(Token::new)
-        .ok_or_else(|| {
-            "a token is a whole number from 1 to 9223372036854775807, as `acquire` prints it"
-                .to_owned()
-        })
+        .ok_or_else(|| "token must be an integer from 1 to 9223372036854775807".to_owned())
 }
 
-/// How long an acquire waits, as `--wait` says it; not waiting is an argument of its own.
+/// The value of `--wait`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wait {
     Forever,
     For(Duration),
 }
 
-/// Reads the value of `--lease`.
 pub(crate) fn lease(text: &str) -> Result<Duration, String> {
     match seconds(text)? {
-        0 => Err("a lease is at least 0.001 seconds".to_owned()),
+        0 => Err("must be at least 0.001 seconds".to_owned()),
         millis => Ok(Duration::from_millis(millis)),
     }
 }
 
-/// Reads a time that may be none.
+/// Parses a duration that may be zero.
 pub(crate) fn time(text: &str) -> Result<Duration, String> {
     seconds(text).map(Duration::from_millis)
 }
 
-/// Reads the value of `--wait`.
 pub(crate) fn wait(text: &str) -> Result<Wait, String> {
     match seconds(text)? {
         0 if text == "0" => Ok(Wait::Forever),
-        0 => Err("say 0 to wait without limit, or --no-wait not to wait at all".to_owned()),
+        0 => Err("use 0 to wait without limit, or --no-wait to fail immediately".to_owned()),
         millis => Ok(Wait::For(Duration::from_millis(millis))),
     }
 }
 
-/// Reads seconds with at most three fraction digits, from 0 to a year, as milliseconds.
+/// Parses decimal seconds, from 0 to one year, into milliseconds.
 fn seconds(text: &str) -> Result<u64, String> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let padded = whole.len() > 1 && whole.starts_with('0');
     if padded || !digits(whole) || !digits(fraction) {
-        return Err("a time is a number of seconds, such as 30 or 0.25".to_owned());
+        return Err("expected a number of seconds, such as 30 or 0.25".to_owned());
     }
     if fraction.len() > 3 {
-        return Err("a time has at most three digits after the point".to_owned());
+        return Err("must have at most three decimal places".to_owned());
     }
     let millis = whole
         .parse::<u64>()
@@ -114,14 +115,14 @@ fn seconds(text: &str) -> Result<u64, String> {
         .filter(|millis| *millis <= limits::TIME_MAX_MS)
         .ok_or_else(|| {
             format!(
-                "a time is at most {} seconds (a year)",
+                "must be at most {} seconds (one year)",
                 limits::TIME_MAX_MS / 1000
             )
         })
 }
 
-/// Shows a time in seconds, as an argument would say it.
-pub(crate) fn show_seconds(time: Duration) -> String {
+/// Formats a duration as seconds without trailing zeros.
+pub(crate) fn format_seconds(time: Duration) -> String {
     let millis = time.as_millis();
     let text = format!("{}.{:03}", millis / 1000, millis % 1000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_exact_or_refused() {
+    fn parses_durations_exactly() {
         for (text, millis) in [
             ("30", 30_000),
             ("0.25", 250),
@@ -141,7 +142,7 @@ mod tests {
             ("31536000", 31_536_000_000),
         ] {
             assert_eq!(lease(text), Ok(Duration::from_millis(millis)), "{text}");
-            assert_eq!(show_seconds(Duration::from_millis(millis)), text);
+            assert_eq!(format_seconds(Duration::from_millis(millis)), text);
         }
         for text in [
             "",
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_plain_zero_waits_without_limit() {
+    fn only_literal_zero_waits_forever() {
         assert_eq!(wait("0"), Ok(Wait::Forever));
         assert_eq!(wait("0.5"), Ok(Wait::For(Duration::from_millis(500))));
         for text in ["0.0", "00", "0.000", "-0", "-1", "NaN"] {
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_those_a_server_can_issue() {
+    fn validates_token_range() {
         assert!(token("1").is_ok());
         assert!(token("9223372036854775807").is_ok());
         for text in [
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_1_to_512_bytes() {
+    fn validates_key_length() {
         assert!(key(OsStr::new("a")).is_ok());
         assert!(key(OsStr::from_bytes(&[0xFF; 512])).is_ok());
         assert!(key(OsStr::new("")).is_err());

@@ -86,7 +86,7 @@ def start_like_unit(tmp_path, start, program):
 def test_start_reload_stop(tmp_path, start):
     node, env, notify = start_like_unit(tmp_path, start, [BINARY])
     assert value("Type") == "notify"
-    assert notify.recv(100) == b"READY=1"
+    assert notify.recv(100) == b"READY=1\n"
     node.wait_until_listening()
     client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"]}
     assert run(BINARY, "status", env=client).returncode != 0, "the secret is required"
@@ -95,7 +95,7 @@ def test_start_reload_stop(tmp_path, start):
     node.process.send_signal(getattr(signal, "SIG" + re.search(r"-(\w+)", value("ExecReload"))[1]))
     succeed(BINARY, "status", env=client | {"FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]})
     node.process.send_signal(signal.SIGTERM)
-    assert notify.recv(100) == b"STOPPING=1"
+    assert notify.recv(100) == b"STOPPING=1\n"
     assert node.process.wait(30) == 0
 
 
@@ -149,7 +149,7 @@ def test_syscall_filter_allows_server(tmp_path, start):
     if run(*program[:-1], "true").returncode != 0:
         skip("ptrace is not permitted")
     node, env, notify = start_like_unit(tmp_path, start, program)
-    assert notify.recv(100) == b"READY=1"
+    assert notify.recv(100) == b"READY=1\n"
     client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"], "FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]}
     succeed(BINARY, "run", "k", "--", "true", env=client)
     succeed(BINARY, "bench", "--workload", "pipelined", "--seconds", "0.2", env=client)

@@ -90,13 +90,25 @@ impl Connector {
     /// # Errors
     /// The host can stand in no certificate.
     pub fn channel(&self, address: &str) -> Result<Channel, String> {
+        let (config, name) = self.parameters(address)?;
+        ClientConnection::new(config, name)
+            .map(Channel::new)
+            .map_err(|error| error.to_string())
+    }
+
+    /// Returns the rustls configuration and the server name to verify for `address`.
+    ///
+    /// # Errors
+    /// Fails if the host is not a valid DNS name or IP address.
+    pub fn parameters(
+        &self,
+        address: &str,
+    ) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
         let name = match &self.server_name {
             Some(name) => name.clone(),
             None => name_of(address)?,
         };
-        ClientConnection::new(self.config(), name)
-            .map(Channel::new)
-            .map_err(|error| error.to_string())
+        Ok((self.config(), name))
     }
 
     /// Why the files as they are now are not used, if so: those that were read before are.

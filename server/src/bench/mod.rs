@@ -1,161 +1,188 @@
-//! `fairlock bench`: how many locks a server gives and takes back in a second, and how long each
-//! request takes. The load speaks the protocol over sockets of its own, so that the client's work is
-//! not measured with it. It uses keys that begin with `bench:` and leaves none of them held.
+//! `fairlock bench`: measures a server's throughput, latency and memory use.
+//!
+//! The load generator uses the wire protocol directly, so results exclude the client library's
+//! overhead. Its keys start with `bench:` and are released afterwards.
 
-mod crowd;
-mod link;
-mod load;
-mod machine;
+mod connection;
+mod host;
 mod report;
+mod task;
 mod workload;
 
 pub(crate) use workload::Name;
 
 use crate::arguments::Bench;
 use crate::exit::{self, Failure};
-use crate::inbox::{Inbox, Received};
+use crate::shutdown::ShutdownSignals;
 use clap::ValueEnum;
-use crowd::Crowd;
+use connection::{Connection, Target};
+use host::{NoiseMonitor, Process};
 use indicatif::{ProgressBar, ProgressStyle};
-use link::Link;
-use load::Load;
-use machine::{Process, Watch};
-use nix::sys::signal::Signal;
-use report::{Figures, thousands};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use report::{Stats, thousands};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use std::io;
-use std::time::Duration;
-use workload::{Kind, Workload};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use task::{Shared, Task};
+use tokio::task::{JoinSet, LocalSet};
+use workload::Workload;
 
-/// Runs the workloads one after the other.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// A workload fails if no connection receives a reply for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub(crate) fn bench(arguments: &Bench) -> Result<u8, Failure> {
-    let inbox: Inbox<()> = Inbox::new(&[Signal::SIGINT, Signal::SIGTERM]).map_err(|error| {
-        Failure::new(
-            exit::FAILED,
-            format_args!("cannot listen for signals: {error}"),
-        )
-    })?;
-    let addresses = arguments.connection.addresses();
-    let server = addresses
-        .first()
-        .ok_or_else(|| Failure::usage("no server is named"))?;
-    let secret = arguments.connection.secret()?;
-    let connector = arguments.connection.builder()?.connector()?;
-    let connector = connector.as_ref();
-    let workloads = workloads(arguments);
-    let process = Process::listening_on(server);
-    allow_many_descriptors();
+    raise_file_limit();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| {
+            Failure::new(
+                exit::FAILED,
+                format_args!("cannot start the runtime: {error}"),
+            )
+        })?;
+    LocalSet::new().block_on(&runtime, run_workloads(arguments))
+}
 
-    let mut ended_by = None;
-    let mut all: Vec<(&Workload, Figures)> = Vec::new();
+async fn run_workloads(arguments: &Bench) -> Result<u8, Failure> {
+    let address = arguments.connection.addresses().into_iter().next();
+    let target = Target {
+        address: address.ok_or_else(|| Failure::usage("no server address given"))?,
+        secret: arguments.connection.secret()?,
+        tls: arguments.connection.builder()?.connector()?,
+    };
+    let mut runner = Runner {
+        server: Process::listening_on(&target.address),
+        target,
+        duration: arguments.seconds,
+        signals: ShutdownSignals::new()?,
+        interrupted_by: None,
+    };
+    let workloads = selected_workloads(arguments);
+    let mut results = Vec::new();
     for workload in &workloads {
-        let progress = progress(workload, arguments.seconds);
-        let mut watch = Watch::new(process);
-        let mut noted = Duration::ZERO;
-        let mut go_on = |passed: Duration, done: u64| {
-            if passed >= noted + LOOK {
-                noted = passed;
-                watch.note(passed, done);
-                let rate = done as f64 / passed.as_secs_f64();
-                progress.set_message(thousands(rate as u64));
-                progress.set_position(match workload.kind {
-                    Kind::OwnKeys | Kind::HotKey => {
-                        u64::try_from(passed.as_millis()).unwrap_or(u64::MAX)
-                    }
-                    Kind::Held | Kind::Queue | Kind::Expiry => done,
-                });
-                let signal = inbox.next(Some(Duration::ZERO));
-                if let Ok(Some(Received::Signal { number, .. })) = signal {
-                    ended_by = Some(number);
-                }
-            }
-            ended_by.is_none()
-        };
-        let secret = secret.as_deref();
-        let links = || {
-            let links = (0..workload.connections).map(|_| Link::open(server, secret, connector));
-            links.collect::<Result<Vec<_>, _>>()
-        };
-        let figures = match workload.kind {
-            Kind::OwnKeys | Kind::HotKey => {
-                Load::new(workload, server, secret, connector)?.run(arguments.seconds, go_on)
-            }
-            Kind::Held | Kind::Queue | Kind::Expiry => {
-                Crowd::new(workload, links()?, process, &mut go_on)?.run()
-            }
-        };
-        let figures = figures.map(|mut figures| {
-            figures.noise = watch.end();
-            figures
-        });
-        progress.finish_and_clear();
-        all.push((workload, figures?));
-        if ended_by.is_some() {
+        results.push((workload, runner.run(*workload).await?));
+        if runner.interrupted_by.is_some() {
             break;
         }
     }
 
     let mut out = io::stdout().lock();
     if arguments.json {
-        report::json(&mut out, server, &all)?;
+        report::json(&mut out, &runner.target.address, &results)?;
     } else {
-        report::table(&mut out, &all)?;
+        report::table(&mut out, &results)?;
     }
-    Ok(ended_by.map_or(exit::OK, exit::code_of_signal))
+    Ok(runner.interrupted_by.map_or(exit::OK, exit::signal_code))
 }
 
-/// How often it is looked how far a load is.
-const LOOK: Duration = Duration::from_millis(50);
-
-/// What runs, one after the other.
-fn workloads(arguments: &Bench) -> Vec<Workload> {
-    let own = Workload {
-        name: "load",
-        kind: Kind::OwnKeys,
-        connections: 1,
-        depth: 1,
-        count: 0,
-    };
-    let chosen: Vec<Workload> = match &arguments.workload[..] {
-        [] if arguments.connections.is_some() || arguments.depth.is_some() => vec![own],
-        [] => Name::value_variants()
-            .iter()
-            .map(|name| name.workload())
-            .collect(),
-        names => names.iter().map(|name| name.workload()).collect(),
-    };
-    let changed = chosen.into_iter().map(|workload| Workload {
-        connections: arguments.connections.unwrap_or(workload.connections),
-        depth: arguments.depth.unwrap_or(workload.depth),
-        count: arguments.count.unwrap_or(workload.count),
-        ..workload
-    });
-    changed.collect()
+struct Runner {
+    target: Target,
+    server: Option<Process>,
+    duration: Duration,
+    signals: ShutdownSignals,
+    interrupted_by: Option<i32>,
 }
 
-/// A line that shows how far a workload is; nothing where there is no terminal.
-fn progress(workload: &Workload, time: Duration) -> ProgressBar {
-    let length = match workload.kind {
-        Kind::OwnKeys | Kind::HotKey => u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
-        Kind::Held | Kind::Queue | Kind::Expiry => u64::from(workload.count),
+impl Runner {
+    /// Spawns one task per connection and monitors the tasks until they finish.
+    async fn run(&mut self, workload: Workload) -> Result<Stats, Failure> {
+        let mut connections = Vec::new();
+        for _ in 0..workload.connections {
+            connections.push(Connection::open(&self.target).await?);
+        }
+        let progress = progress_bar(&workload, self.duration);
+        let mut noise = NoiseMonitor::new(self.server);
+        let shared = Rc::new(Shared::new(workload, self.server));
+        let mut tasks = JoinSet::new();
+        for (index, connection) in connections.into_iter().enumerate() {
+            let task = Task {
+                index,
+                connection,
+                shared: shared.clone(),
+            };
+            tasks.spawn_local(task.run());
+        }
+
+        let start = Instant::now();
+        loop {
+            tokio::select! {
+                result = tasks.join_next() => match result {
+                    Some(result) => result.expect("benchmark task panicked")?,
+                    None => break,
+                },
+                signal = self.signals.next() => {
+                    shared.stop();
+                    // A second signal skips the cleanup.
+                    if self.interrupted_by.replace(signal.as_raw_value()).is_some() {
+                        break;
+                    }
+                }
+                () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
+            }
+            if shared.last_reply.get().elapsed() > STALL_TIMEOUT {
+                let message = format!("no reply from the server for {STALL_TIMEOUT:?}");
+                return Err(Failure::new(exit::UNREACHABLE, message));
+            }
+            let (elapsed, pairs) = (start.elapsed(), shared.stats.borrow().pairs);
+            progress.set_message(thousands((pairs as f64 / elapsed.as_secs_f64()) as u64));
+            if !workload.is_timed() {
+                progress.set_position(pairs);
+            } else if shared.is_running() {
+                progress.set_position(elapsed.as_millis() as u64);
+                noise.sample(elapsed, pairs);
+                if elapsed >= self.duration && pairs > 0 {
+                    shared.stop();
+                }
+            }
+        }
+        shared.stop();
+        let mut stats = shared.stats.replace(Stats::new());
+        stats.noise = noise.finish();
+        stats.interrupted = self.interrupted_by.is_some();
+        Ok(stats)
+    }
+}
+
+fn selected_workloads(arguments: &Bench) -> Vec<Workload> {
+    let configure = |name: &Name| {
+        let defaults = name.workload();
+        Workload {
+            connections: arguments.connections.unwrap_or(defaults.connections),
+            depth: arguments.depth.unwrap_or(defaults.depth),
+            count: arguments.count.unwrap_or(defaults.count),
+            ..defaults
+        }
     };
-    let name = workload.name;
+    match &arguments.workload[..] {
+        [] if arguments.connections.is_some() || arguments.depth.is_some() => vec![Workload {
+            name: "custom",
+            ..configure(&Name::Single)
+        }],
+        [] => Name::value_variants().iter().map(configure).collect(),
+        names => names.iter().map(configure).collect(),
+    }
+}
+
+/// The bar is drawn only if stderr is a terminal, and is cleared on drop.
+fn progress_bar(workload: &Workload, duration: Duration) -> ProgressBar {
+    let length = if workload.is_timed() {
+        duration.as_millis() as u64
+    } else {
+        workload.count.into()
+    };
     let style = ProgressStyle::with_template("{prefix:18} {wide_bar} {msg:>12} /s")
-        .unwrap_or_else(|_| ProgressStyle::default_bar());
-    let bar = ProgressBar::new(length).with_style(style).with_prefix(name);
-    bar.set_message("0");
-    bar
+        .expect("valid template");
+    ProgressBar::new(length)
+        .with_style(style)
+        .with_prefix(workload.name)
 }
 
-/// Each connection takes a descriptor; the usual soft limit allows a thousand. Where the hard limit is
-/// too low as well, connecting says so.
-fn allow_many_descriptors() {
-    let limit = getrlimit(Resource::Nofile);
-    let _ = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: limit.maximum,
-            maximum: limit.maximum,
-        },
-    );
+/// Raises the soft limit on open files to the hard limit. Best effort: if the limit is still too
+/// low, connecting reports the error.
+fn raise_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    let _ = setrlimit(Resource::Nofile, limit);
 }

@@ -1,7 +1,6 @@
-//! What a load has found out, as a table and as JSON.
+//! Benchmark results, formatted as a table or JSON.
 
-use super::load::News;
-use super::machine::Noise;
+use super::host::Noise;
 use super::workload::{Kind, Workload};
 use crate::text::Table;
 use hdrhistogram::Histogram;
@@ -9,35 +8,32 @@ use serde::Serialize;
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// What one workload has found out.
-pub(super) struct Figures {
+/// The measurements of one workload.
+pub(super) struct Stats {
     pub(super) time: Duration,
-    /// Locks taken and given back.
+    /// Completed acquire-release pairs.
     pub(super) pairs: u64,
-    /// How often each worker has had the hot key.
+    /// Grants per worker, for the hot-key workload.
     pub(super) grants: Vec<u64>,
     pub(super) interrupted: bool,
-    /// Bytes of the server's memory for each key or waiting request.
-    pub(super) bytes_each: Option<f64>,
+    /// Server memory per held key or waiter.
+    pub(super) bytes_per_entry: Option<f64>,
     pub(super) noise: Noise,
-    /// A buffer that the load uses again and again.
-    pub(super) news: Vec<News>,
     /// Nanoseconds.
     latency: Histogram<u64>,
 }
 
-impl Figures {
-    pub(super) fn new() -> Figures {
+impl Stats {
+    pub(super) fn new() -> Stats {
         let minute = 60_000_000_000;
-        Figures {
+        Stats {
             time: Duration::ZERO,
             pairs: 0,
             grants: Vec::new(),
             interrupted: false,
-            bytes_each: None,
+            bytes_per_entry: None,
             noise: Noise::default(),
-            news: Vec::new(),
-            latency: Histogram::new_with_bounds(1, minute, 3).expect("these bounds are allowed"),
+            latency: Histogram::new_with_bounds(1, minute, 3).expect("valid bounds"),
         }
     }
 
@@ -54,12 +50,11 @@ struct Report<'a> {
     workloads: Vec<Row>,
 }
 
-/// One workload's line. Times are in microseconds.
 #[derive(Serialize)]
 struct Row {
     name: &'static str,
-    /// What the latency is of.
-    latency_of: &'static str,
+    /// The measured interval: request to reply, release to next grant, or expiry to next grant.
+    latency_kind: &'static str,
     connections: u32,
     depth: u32,
     seconds: f64,
@@ -67,9 +62,8 @@ struct Row {
     pairs_per_second: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     latency_us: Option<Latency>,
-    /// Of the server's memory, for each key or waiting request.
     #[serde(skip_serializing_if = "Option::is_none")]
-    bytes_each: Option<f64>,
+    bytes_per_entry: Option<f64>,
     noise: NoiseRow,
     #[serde(skip_serializing_if = "Option::is_none")]
     fairness: Option<Fairness>,
@@ -84,14 +78,13 @@ struct Latency {
     max: f64,
 }
 
-/// What else the machine did meanwhile, in percent of one core, and how far the fifths of the run lie
-/// apart, in percent of the middle one.
+/// [`Noise`], in percent.
 #[derive(Serialize)]
 struct NoiseRow {
-    trustworthy: bool,
+    reliable: bool,
     reasons: Vec<String>,
-    others_percent: Option<f64>,
-    stolen_percent: Option<f64>,
+    other_cpu_percent: Option<f64>,
+    steal_percent: Option<f64>,
     spread_percent: Option<f64>,
 }
 
@@ -100,75 +93,73 @@ impl NoiseRow {
         let percent = |share: Option<f64>| share.map(|share| (share * 1000.0).round() / 10.0);
         let reasons = noise.reasons();
         NoiseRow {
-            trustworthy: reasons.is_empty(),
+            reliable: reasons.is_empty(),
             reasons,
-            others_percent: percent(noise.others),
-            stolen_percent: percent(noise.stolen),
+            other_cpu_percent: percent(noise.other_cpu),
+            steal_percent: percent(noise.steal),
             spread_percent: percent(noise.spread),
         }
     }
 }
 
-/// How evenly the hot key went round.
+/// The distribution of hot-key grants among workers.
 #[derive(Serialize)]
 struct Fairness {
     workers: usize,
-    least_grants: u64,
-    most_grants: u64,
+    min_grants: u64,
+    max_grants: u64,
 }
 
 impl Row {
-    fn new(workload: &Workload, figures: &Figures) -> Row {
-        let seconds = figures.time.as_secs_f64();
-        let micros = |quantile| figures.latency.value_at_quantile(quantile) as f64 / 1000.0;
-        let fairness = figures.grants.iter().min().zip(figures.grants.iter().max());
+    fn new(workload: &Workload, stats: &Stats) -> Row {
+        let seconds = stats.time.as_secs_f64();
+        let micros = |quantile| stats.latency.value_at_quantile(quantile) as f64 / 1000.0;
+        let fairness = stats.grants.iter().min().zip(stats.grants.iter().max());
         Row {
             name: workload.name,
-            latency_of: match workload.kind {
-                Kind::OwnKeys | Kind::Held => "request",
-                Kind::HotKey | Kind::Queue => "hand-over",
-                Kind::Expiry => "lateness",
+            latency_kind: match workload.kind {
+                Kind::Uncontended | Kind::Held => "request",
+                Kind::HotKey | Kind::Queue => "handover",
+                Kind::Expiry => "expiry_delay",
             },
             connections: workload.connections,
             depth: workload.depth,
             seconds,
-            pairs: figures.pairs,
-            pairs_per_second: (figures.pairs as f64 / seconds.max(1e-9)).round(),
-            latency_us: (!figures.latency.is_empty()).then(|| Latency {
+            pairs: stats.pairs,
+            pairs_per_second: (stats.pairs as f64 / seconds.max(1e-9)).round(),
+            latency_us: (!stats.latency.is_empty()).then(|| Latency {
                 p50: micros(0.5),
                 p90: micros(0.9),
                 p99: micros(0.99),
                 p999: micros(0.999),
-                max: figures.latency.max() as f64 / 1000.0,
+                max: stats.latency.max() as f64 / 1000.0,
             }),
-            bytes_each: figures.bytes_each.map(f64::round),
-            noise: NoiseRow::new(&figures.noise),
-            fairness: fairness.map(|(least, most)| Fairness {
-                workers: figures.grants.len(),
-                least_grants: *least,
-                most_grants: *most,
+            bytes_per_entry: stats.bytes_per_entry.map(f64::round),
+            noise: NoiseRow::new(&stats.noise),
+            fairness: fairness.map(|(min, max)| Fairness {
+                workers: stats.grants.len(),
+                min_grants: *min,
+                max_grants: *max,
             }),
         }
     }
 }
 
-/// Prints all workloads as one JSON object.
 pub(super) fn json(
     out: &mut impl Write,
     server: &str,
-    all: &[(&Workload, Figures)],
+    results: &[(&Workload, Stats)],
 ) -> io::Result<()> {
     let report = Report {
         server,
-        interrupted: all.iter().any(|(_, figures)| figures.interrupted),
-        workloads: rows(all),
+        interrupted: results.iter().any(|(_, stats)| stats.interrupted),
+        workloads: rows(results),
     };
     serde_json::to_writer_pretty(&mut *out, &report)?;
     writeln!(out)
 }
 
-/// Prints all workloads as a table.
-pub(super) fn table(out: &mut impl Write, all: &[(&Workload, Figures)]) -> io::Result<()> {
+pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Stats)]) -> io::Result<()> {
     let mut table = Table::new([
         "WORKLOAD",
         ">CONNECTIONS",
@@ -179,13 +170,13 @@ pub(super) fn table(out: &mut impl Write, all: &[(&Workload, Figures)]) -> io::R
         ">P99",
         ">P99.9",
         ">MAX",
-        "OF",
-        "BYTES EACH",
+        "LATENCY",
+        "BYTES/ENTRY",
     ]);
-    let rows = rows(all);
+    let rows = rows(results);
     for row in &rows {
-        let latency = |of: fn(&Latency) -> f64| match &row.latency_us {
-            Some(latency) => format!("{:.1}", of(latency)),
+        let latency = |field: fn(&Latency) -> f64| match &row.latency_us {
+            Some(latency) => format!("{:.1}", field(latency)),
             None => "-".to_owned(),
         };
         table.push([
@@ -198,8 +189,8 @@ pub(super) fn table(out: &mut impl Write, all: &[(&Workload, Figures)]) -> io::R
             latency(|latency| latency.p99),
             latency(|latency| latency.p999),
             latency(|latency| latency.max),
-            row.latency_of.to_owned(),
-            row.bytes_each
+            row.latency_kind.to_owned(),
+            row.bytes_per_entry
                 .map_or_else(|| "-".to_owned(), |bytes| bytes.to_string()),
         ]);
     }
@@ -207,34 +198,37 @@ pub(super) fn table(out: &mut impl Write, all: &[(&Workload, Figures)]) -> io::R
     for fairness in rows.iter().filter_map(|row| row.fairness.as_ref()) {
         writeln!(
             out,
-            "the hot key went round {} workers: each had it between {} and {} times",
+            "hot-key fairness: {} workers, {} to {} grants each",
             fairness.workers,
-            thousands(fairness.least_grants),
-            thousands(fairness.most_grants)
+            thousands(fairness.min_grants),
+            thousands(fairness.max_grants)
         )?;
     }
-    for row in rows.iter().filter(|row| !row.noise.trustworthy) {
+    for row in rows.iter().filter(|row| !row.noise.reliable) {
         writeln!(
             out,
-            "do not trust the figures of `{}`: {}",
+            "warning: results for `{}` are unreliable: {}",
             row.name,
             row.noise.reasons.join(", ")
         )?;
     }
-    if all.iter().any(|(_, figures)| figures.interrupted) {
-        writeln!(out, "interrupted: the last line is shorter than the others")?;
+    if results.iter().any(|(_, stats)| stats.interrupted) {
+        writeln!(
+            out,
+            "interrupted: results for the last workload are partial"
+        )?;
     }
     Ok(())
 }
 
-fn rows(all: &[(&Workload, Figures)]) -> Vec<Row> {
-    let rows = all
+fn rows(results: &[(&Workload, Stats)]) -> Vec<Row> {
+    let rows = results
         .iter()
-        .map(|(workload, figures)| Row::new(workload, figures));
+        .map(|(workload, stats)| Row::new(workload, stats));
     rows.collect()
 }
 
-/// A number with a comma every three digits.
+/// Formats a number with thousands separators.
 pub(super) fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -252,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_a_comma_every_three_digits() {
+    fn formats_thousands() {
         for (number, text) in [
             (0, "0"),
             (999, "999"),
@@ -264,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_come_from_all_that_was_recorded() {
+    fn computes_percentiles() {
         let workload = Workload {
             name: "test",
             kind: Kind::HotKey,
@@ -272,15 +266,15 @@ mod tests {
             depth: 1,
             count: 0,
         };
-        let mut figures = Figures::new();
+        let mut stats = Stats::new();
         for micros in 1..=1000 {
-            figures.record(Duration::from_micros(micros));
+            stats.record(Duration::from_micros(micros));
         }
-        figures.pairs = 1000;
-        figures.time = Duration::from_millis(500);
-        figures.grants = vec![499, 501];
-        let row = Row::new(&workload, &figures);
-        let latency = row.latency_us.as_ref().expect("some were recorded");
+        stats.pairs = 1000;
+        stats.time = Duration::from_millis(500);
+        stats.grants = vec![499, 501];
+        let row = Row::new(&workload, &stats);
+        let latency = row.latency_us.as_ref().expect("latency");
         let near = |value: f64, expected: f64| (value / expected - 1.0).abs() < 0.002;
         assert!(near(latency.p50, 500.0), "{}", latency.p50);
         assert!(near(latency.p99, 990.0), "{}", latency.p99);
@@ -290,7 +284,7 @@ mod tests {
             "{}",
             row.pairs_per_second
         );
-        let fairness = row.fairness.expect("a hot key has one");
-        assert_eq!((fairness.least_grants, fairness.most_grants), (499, 501));
+        let fairness = row.fairness.expect("fairness");
+        assert_eq!((fairness.min_grants, fairness.max_grants), (499, 501));
     }
 }

@@ -1,59 +1,64 @@
-//! The loads that `bench` knows.
+//! Workload definitions.
 
 use clap::ValueEnum;
 
-/// A load.
 #[derive(Clone, Copy)]
 pub(crate) struct Workload {
     pub(super) name: &'static str,
     pub(super) kind: Kind,
     pub(super) connections: u32,
-    /// Requests under way on each connection.
+    /// Requests in flight per connection.
     pub(super) depth: u32,
-    /// How many keys are held, requests wait or leases end, where that is what the load is about.
+    /// The number of keys or waiters in a fixed-size workload.
     pub(super) count: u32,
 }
 
-/// What a load does.
+impl Workload {
+    /// Whether the workload runs for a fixed time rather than to a fixed count.
+    pub(super) fn is_timed(&self) -> bool {
+        matches!(self.kind, Kind::Uncontended | Kind::HotKey)
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Each worker takes and gives back a key of its own: nobody waits for anybody.
-    OwnKeys,
-    /// All want the same key: what counts is the hand-over.
+    /// Each worker acquires and releases its own key.
+    Uncontended,
+    /// All workers contend for one key.
     HotKey,
-    /// Many keys are taken and held.
+    /// Holds many keys at once.
     Held,
-    /// Many requests wait for one key, and then get it one after the other.
+    /// Builds a long queue for one key, then drains it.
     Queue,
-    /// Many leases end at the same moment, a waiting request behind each.
+    /// Lets many leases expire together, each with one waiter.
     Expiry,
 }
 
-/// A load, as it is asked for.
+/// A value of `--workload`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Name {
     /// One connection, one request at a time
     Single,
     /// 64 connections, one request at a time on each
     Connections,
-    /// 4 connections, 64 requests under way on each
+    /// 4 connections, 64 requests in flight on each
     Pipelined,
-    /// 16 connections hand one key round
+    /// 16 connections contending for one key
     HotKey,
-    /// 100,000 keys are held: bytes a key
+    /// 100,000 held keys; measures memory per key
     Held,
-    /// 10,000 requests wait for one key and get it in turn
+    /// 10,000 waiters for one key; measures memory per waiter and handover latency
     Queue,
-    /// 10,000 leases end together, with a waiting request behind each
+    /// 10,000 leases expiring together; measures the delay until the next grant
     Expiry,
 }
 
 impl Name {
     pub(super) fn workload(self) -> Workload {
         let (name, kind, connections, depth, count) = match self {
-            Name::Single => ("single", Kind::OwnKeys, 1, 1, 0),
-            Name::Connections => ("connections", Kind::OwnKeys, 64, 1, 0),
-            Name::Pipelined => ("pipelined", Kind::OwnKeys, 4, 64, 0),
+            Name::Single => ("single", Kind::Uncontended, 1, 1, 0),
+            Name::Connections => ("connections", Kind::Uncontended, 64, 1, 0),
+            Name::Pipelined => ("pipelined", Kind::Uncontended, 4, 64, 0),
             Name::HotKey => ("hot-key", Kind::HotKey, 16, 1, 0),
             Name::Held => ("held", Kind::Held, 4, 64, 100_000),
             Name::Queue => ("queue", Kind::Queue, 4, 64, 10_000),

@@ -1,5 +1,4 @@
-//! `fairlock acquire`: takes a lock, prints its token and leaves it held. A lock whose token could
-//! not be told to anybody is released again.
+//! `fairlock acquire`: acquires a lock, prints its token and exits without releasing it.
 
 use crate::arguments::Acquire;
 use crate::connect;
@@ -11,7 +10,7 @@ use nix::sys::signal::Signal;
 use std::io::{self, Write};
 use std::time::Instant;
 
-/// What ends the wait. The terminal may stop and continue this process as any other.
+/// Signals that cancel the wait.
 const SIGNALS: [Signal; 4] = [
     Signal::SIGINT,
     Signal::SIGTERM,
@@ -19,13 +18,12 @@ const SIGNALS: [Signal; 4] = [
     Signal::SIGQUIT,
 ];
 
-/// Takes the lock.
 pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
-    // Before any thread is there, so that all of them leave the signals to the inbox.
+    // Created before any other thread, so that all threads inherit the signal mask.
     let inbox = Inbox::new(&SIGNALS).map_err(|error| {
         Failure::new(
             exit::FAILED,
-            format_args!("cannot listen for signals: {error}"),
+            format_args!("cannot set up signal handling: {error}"),
         )
     })?;
     let lock = wait_for(&inbox, arguments)?;
@@ -36,13 +34,13 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
             Ok(exit::OK)
         }
         Err(error) => {
-            let freed = match lock.release().call() {
-                Ok(_) => "so it is released again".to_owned(),
+            let cleanup = match lock.release().call() {
+                Ok(_) => "the lock was released".to_owned(),
                 Err(error) => error.to_string(),
             };
             Err(Failure::new(
                 exit::FAILED,
-                format_args!("the token cannot be printed ({error}), {freed}"),
+                format_args!("cannot print the token: {error}; {cleanup}"),
             ))
         }
     }
@@ -52,45 +50,51 @@ fn wait_for(
     inbox: &Inbox<Result<Option<Lock>, Error>>,
     arguments: &Acquire,
 ) -> Result<Lock, Failure> {
-    let client = arguments.connection.client_for(&arguments.want)?;
+    let client = arguments.connection.acquire_client(&arguments.acquire)?;
     let key = arguments.key.bytes();
-    arguments.want.check_for_outer_run(&client, key)?;
+    arguments.acquire.check_self_deadlock(&client, key)?;
     let done = inbox.sender();
     let pending = arguments
-        .want
+        .acquire
         .submit(&client, key, false, move |result| done.send(result));
-    let mut ended_by = None;
-    let mut tell_at = connect::quiet_wait().map(|time| Instant::now() + time);
+    let mut cancelled_by = None;
+    let mut notice_at = connect::wait_notice_delay().map(|time| Instant::now() + time);
     loop {
-        let quiet = tell_at.map(|time| time.saturating_duration_since(Instant::now()));
-        let received = inbox
-            .next(quiet)
-            .map_err(|error| Failure::new(exit::FAILED, format_args!("cannot wait: {error}")))?;
-        match (received, ended_by) {
+        let timeout = notice_at.map(|time| time.saturating_duration_since(Instant::now()));
+        let received = inbox.next(timeout).map_err(|error| {
+            Failure::new(
+                exit::FAILED,
+                format_args!("cannot poll for events: {error}"),
+            )
+        })?;
+        match (received, cancelled_by) {
             (None, _) => {
-                if tell_at.take_if(|time| *time <= Instant::now()).is_some() {
-                    connect::tell_of_wait(&client, key);
+                if notice_at.take_if(|time| *time <= Instant::now()).is_some() {
+                    connect::report_wait(&client, key);
                 }
             }
             (Some(Received::Signal { number, .. }), None) => {
-                ended_by = Some(number);
+                cancelled_by = Some(number);
                 pending.cancel();
             }
-            // Whoever says it again does not want to wait for an answer of the server.
+            // A second signal exits without waiting for the server.
             (Some(Received::Signal { .. }), Some(number)) => return Err(Failure::signal(number)),
             (Some(Received::Message(result)), Some(number)) => {
                 if let Ok(Some(lock)) = result {
-                    // Nothing can be done about a release that nobody answers.
+                    // If the release fails, the lease expires.
                     let _ = lock.release().call();
                 }
-                // Until the server knows that nobody waits any more, for at most a second.
+                // Waits up to one second for the cancellation to reach the server.
                 let _ = client.close().call();
                 return Err(Failure::signal(number));
             }
             (Some(Received::Message(result)), None) => {
                 return result?.ok_or_else(|| {
                     let key = text::key(key);
-                    Failure::new(exit::NOT_HAD, format_args!("somebody else holds {key}"))
+                    Failure::new(
+                        exit::NOT_ACQUIRED,
+                        format_args!("lock {key} is already held"),
+                    )
                 });
             }
         }

@@ -1,12 +1,12 @@
-//! What `--json` prints. The fields are stable: scripts read them. Tokens are strings, because they
-//! are greater than 2⁵³ and many readers of JSON have no number that large.
+//! The `--json` output. Field names are stable. Tokens are strings because they exceed 2^53, above
+//! which many JSON parsers lose precision.
 
 use fairlock::{HeldLock, Status, Waiter};
 use serde::Serialize;
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// A key: as text, or where it is no text as the hex digits of its bytes.
+/// A key: `key` if it is valid UTF-8, otherwise `key_hex`.
 #[derive(Serialize)]
 pub(crate) struct Key {
     key: Option<String>,
@@ -57,12 +57,12 @@ impl From<&HeldLock> for Lock {
 pub(super) struct Inspection {
     pub(super) state: &'static str,
     #[serde(flatten)]
-    pub(super) rest: InspectionRest,
+    pub(super) details: KeyDetails,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-pub(super) enum InspectionRest {
+pub(super) enum KeyDetails {
     Free {
         #[serde(flatten)]
         key: Key,
@@ -168,11 +168,11 @@ mod tests {
             name: None,
             address: "127.0.0.1:5".to_owned(),
         };
-        serde_json::to_string(&Lock::from(&lock)).expect("it can be written")
+        serde_json::to_string(&Lock::from(&lock)).expect("serialize")
     }
 
     #[test]
-    fn tokens_are_strings_and_keys_are_text_or_hex() {
+    fn encodes_tokens_and_binary_keys() {
         assert_eq!(
             held("café bar".as_bytes()),
             r#"{"key":"café bar","token":"123695058124800001","remaining":1.5,"waiters":2,"name":null,"address":"127.0.0.1:5"}"#

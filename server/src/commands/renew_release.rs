@@ -1,13 +1,12 @@
-//! `fairlock renew` and `fairlock release`: say nothing if it went well, as a script likes it.
+//! `fairlock renew` and `fairlock release`. Both are silent on success.
 
-use super::look::tell_of_spelling;
+use super::query::suggest_decoded_key;
 use crate::arguments::{Release, Renew};
 use crate::exit::{self, Failure};
 use crate::text;
 use crate::values::Key;
 use fairlock::{Client, Token};
 
-/// Lets the lease of a lock begin again.
 pub(crate) fn renew(arguments: &Renew) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let held = client
@@ -16,7 +15,6 @@ pub(crate) fn renew(arguments: &Renew) -> Result<u8, Failure> {
     outcome(held, &client, &arguments.key, arguments.token)
 }
 
-/// Frees a lock.
 pub(crate) fn release(arguments: &Release) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let held = client
@@ -29,10 +27,10 @@ fn outcome(held: bool, client: &Client, key: &Key, token: Token) -> Result<u8, F
     if held {
         return Ok(exit::OK);
     }
-    tell_of_spelling(client, key.bytes());
+    suggest_decoded_key(client, key.bytes());
     let key = text::key(key.bytes());
     Err(Failure::new(
         exit::LOST,
-        format_args!("the token {token} does not hold {key} (any more)"),
+        format_args!("lock {key} is not held with token {token}"),
     ))
 }

@@ -1,5 +1,4 @@
-//! `fairlock status`: one line for each node of the cluster, the given servers first asked and then
-//! every node that one of them names.
+//! `fairlock status`: queries the given servers and their peers, and prints one row per node.
 
 use super::json::{self, Node, NodeState};
 use crate::arguments::{Connection, Status};
@@ -11,123 +10,118 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// How often `--watch` looks.
-const EVERY: Duration = Duration::from_secs(1);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a node may take for its answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
 struct Nodes {
     nodes: Vec<Node>,
 }
 
-/// A node that is asked, over a client of its own.
-struct Asked {
-    /// As the user or another node called it.
+/// A node to query, with a dedicated client.
+struct Target {
     server: String,
     client: Client,
 }
 
-struct Answer {
+struct Response {
     server: String,
-    result: Result<fairlock::Status, Silence>,
+    result: Result<fairlock::Status, QueryError>,
 }
 
-/// Why there is no status of a node.
 #[derive(Clone)]
-struct Silence {
-    /// Beside the name of the node.
+struct QueryError {
+    /// The short form, for the node's row.
     reason: String,
-    /// By itself.
+    /// The full error, used if this is the only node.
     failure: Failure,
 }
 
-impl Answer {
-    /// Whether this node is the one that others call `name`.
-    fn is_of(&self, name: &str) -> bool {
+impl Response {
+    fn is_from(&self, name: &str) -> bool {
         self.server == name || self.result.as_ref().is_ok_and(|status| status.node == name)
     }
 }
 
-/// Shows the status, once or again and again.
 pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
     let connection = &arguments.connection;
     let mut nodes = Vec::new();
     for address in connection.addresses() {
-        nodes.push(asked(connection, address)?);
+        nodes.push(target(connection, address)?);
     }
     let in_place = arguments.watch && !arguments.json && io::stdout().is_terminal();
-    let mut shown = 0;
+    let mut printed_lines = 0;
     loop {
-        let answers = ask_all(connection, &mut nodes)?;
-        if !arguments.watch && answers.iter().all(|answer| answer.result.is_err()) {
-            return Err(no_answer(answers));
+        let responses = query_cluster(connection, &mut nodes)?;
+        if !arguments.watch && responses.iter().all(|response| response.result.is_err()) {
+            return Err(combine_errors(responses));
         }
-        let warning = of_two_active(&answers);
+        let warning = split_brain_warning(&responses);
         let code = match warning {
             Some(_) => exit::FAILED,
             None => exit::OK,
         };
         let mut lines = if arguments.json {
-            json_lines(answers)?
+            json_lines(responses)?
         } else {
-            table_lines(&answers)?
+            table_lines(&responses)?
         };
         match warning {
-            // It has to stand where it is wiped away with the rest.
-            Some(warning) if in_place => writeln!(lines, "{}", text::plain(&warning))?,
-            Some(warning) => exit::tell(warning),
+            // Printed with the table so that the next refresh erases it.
+            Some(warning) if in_place => writeln!(lines, "{}", text::sanitize(&warning))?,
+            Some(warning) => exit::report(warning),
             None => {}
         }
         let mut out = io::stdout().lock();
-        if in_place && shown > 0 {
-            // Up over what stands there, and away with it.
-            write!(out, "\x1b[{shown}A\x1b[J")?;
+        if in_place && printed_lines > 0 {
+            // Move the cursor up and erase the previous table.
+            write!(out, "\x1b[{printed_lines}A\x1b[J")?;
         }
-        shown = lines.iter().filter(|byte| **byte == b'\n').count();
+        printed_lines = lines.iter().filter(|byte| **byte == b'\n').count();
         out.write_all(&lines)?;
         out.flush()?;
         if !arguments.watch {
             return Ok(code);
         }
         drop(out);
-        std::thread::sleep(EVERY);
+        std::thread::sleep(WATCH_INTERVAL);
     }
 }
 
-fn asked(connection: &Connection, server: String) -> Result<Asked, Failure> {
-    let client = connection.client_of(&server)?;
-    Ok(Asked { server, client })
+fn target(connection: &Connection, server: String) -> Result<Target, Failure> {
+    let client = connection.single_node_client(&server)?;
+    Ok(Target { server, client })
 }
 
-/// Asks all nodes that are known, and those that their answers name, until no new one is named. Gives
-/// the answers in the order of the cluster's own list.
-fn ask_all(connection: &Connection, nodes: &mut Vec<Asked>) -> Result<Vec<Answer>, Failure> {
-    let mut answers: Vec<Answer> = Vec::new();
-    while answers.len() < nodes.len() {
-        answers.extend(ask(&nodes[answers.len()..]));
-        for name in named(&answers) {
-            if !answers.iter().any(|answer| answer.is_of(&name)) {
-                nodes.push(asked(connection, name)?);
+/// Queries `nodes`, adding newly discovered peers. Returns the responses in priority order.
+fn query_cluster(
+    connection: &Connection,
+    nodes: &mut Vec<Target>,
+) -> Result<Vec<Response>, Failure> {
+    let mut responses: Vec<Response> = Vec::new();
+    while responses.len() < nodes.len() {
+        responses.extend(query(&nodes[responses.len()..]));
+        for name in peer_names(&responses) {
+            if !responses.iter().any(|response| response.is_from(&name)) {
+                nodes.push(target(connection, name)?);
             }
         }
     }
-    let list = named(&answers);
-    // Stable, so what no list names stays in the order in which it was given, behind the rest.
-    answers.sort_by_key(|answer| {
-        let place = list.iter().position(|name| answer.is_of(name));
-        place.unwrap_or(list.len())
+    let peers = peer_names(&responses);
+    // Servers that are in no peer list come last, in the order given.
+    responses.sort_by_key(|response| {
+        let index = peers.iter().position(|name| response.is_from(name));
+        index.unwrap_or(peers.len())
     });
-    Ok(answers)
+    Ok(responses)
 }
 
-/// All nodes that any answer names, each once.
-fn named(answers: &[Answer]) -> Vec<String> {
+fn peer_names(responses: &[Response]) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
-    let statuses = answers
+    let statuses = responses
         .iter()
-        .filter_map(|answer| answer.result.as_ref().ok());
+        .filter_map(|response| response.result.as_ref().ok());
     for name in statuses.flat_map(|status| &status.peers) {
         if !names.contains(name) {
             names.push(name.clone());
@@ -136,113 +130,113 @@ fn named(answers: &[Answer]) -> Vec<String> {
     names
 }
 
-/// Asks nodes at once, so that one that is down or frozen holds up the rest for [`PATIENCE`] at most.
-fn ask(nodes: &[Asked]) -> Vec<Answer> {
+/// Queries the nodes concurrently, within one [`QUERY_TIMEOUT`].
+fn query(nodes: &[Target]) -> Vec<Response> {
     let (sender, receiver) = mpsc::channel();
-    let ask = |(place, node): (usize, &Asked)| {
+    let query = |(index, node): (usize, &Target)| {
         let sender = sender.clone();
-        node.client.status().submit(move |answer| {
-            // Nobody may wait for it any more.
-            let _ = sender.send((place, answer));
+        node.client.status().submit(move |response| {
+            // The receiver is gone after a timeout.
+            let _ = sender.send((index, response));
         })
     };
-    let pending: Vec<Pending> = nodes.iter().enumerate().map(ask).collect();
-    let mut answers: Vec<Answer> = nodes
+    let pending: Vec<Pending> = nodes.iter().enumerate().map(query).collect();
+    let mut responses: Vec<Response> = nodes
         .iter()
-        .map(|node| Answer {
+        .map(|node| Response {
             server: node.server.clone(),
-            result: Err(silence(&node.server)),
+            result: Err(timeout_error(&node.server)),
         })
         .collect();
-    let end = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + QUERY_TIMEOUT;
     for _ in nodes {
-        let left = end.saturating_duration_since(Instant::now());
-        let Ok((place, result)) = receiver.recv_timeout(left) else {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let Ok((index, result)) = receiver.recv_timeout(remaining) else {
             pending.iter().for_each(Pending::cancel);
             break;
         };
-        let answer: &mut Answer = &mut answers[place];
-        answer.result = result.map_err(|error| refusal(&answer.server, error));
+        let response: &mut Response = &mut responses[index];
+        response.result = result.map_err(|error| query_error(&response.server, error));
     }
-    answers
+    responses
 }
 
-/// What to say where nobody answered: one server's own words, or each with its reason. The code is that of the first.
-fn no_answer(answers: Vec<Answer>) -> Failure {
-    let silent: Vec<(String, Silence)> = answers
+/// Builds the failure for when every query failed. The first error determines the exit code.
+fn combine_errors(responses: Vec<Response>) -> Failure {
+    let errors: Vec<(String, QueryError)> = responses
         .into_iter()
-        .filter_map(|answer| Some((answer.server, answer.result.err()?)))
+        .filter_map(|response| Some((response.server, response.result.err()?)))
         .collect();
-    let each = |(server, silence): &(String, Silence)| format!("{server}: {}", silence.reason);
-    match silent.as_slice() {
-        [] => Failure::usage("no server is named"),
-        [(_, silence)] => silence.failure.clone(),
+    let describe = |(server, error): &(String, QueryError)| format!("{server}: {}", error.reason);
+    match errors.as_slice() {
+        [] => Failure::usage("no server address given"),
+        [(_, error)] => error.failure.clone(),
         [(_, first), ..] => Failure::new(
             first.failure.code,
             format_args!(
-                "no server answered: {}",
-                silent.iter().map(each).collect::<Vec<_>>().join("; ")
+                "all servers failed: {}",
+                errors.iter().map(describe).collect::<Vec<_>>().join("; ")
             ),
         ),
     }
 }
 
-fn silence(server: &str) -> Silence {
-    let reason = format!("no answer within {} s", PATIENCE.as_secs());
+fn timeout_error(server: &str) -> QueryError {
+    let reason = format!("timed out after {}s", QUERY_TIMEOUT.as_secs());
     let failure = Failure::new(exit::UNREACHABLE, format_args!("{server}: {reason}"));
-    Silence { reason, failure }
+    QueryError { reason, failure }
 }
 
-/// What an error says of one server: without its address, and without the advice for those who have
-/// only one.
-fn refusal(server: &str, error: Error) -> Silence {
+/// Strips the address and the troubleshooting hint from a client error to fit it in a table row.
+fn query_error(server: &str, error: Error) -> QueryError {
     let text = error.to_string();
-    let own = format!("{server}: ");
-    let reason = text.split_once(&own).map_or(&*text, |(_, reason)| reason);
+    let prefix = format!("{server}: ");
+    let reason = text
+        .split_once(&prefix)
+        .map_or(&*text, |(_, reason)| reason);
     let reason = reason
         .rsplit_once(" (is a server")
         .map_or(reason, |(reason, _)| reason);
-    Silence {
+    QueryError {
         reason: reason.to_owned(),
         failure: error.into(),
     }
 }
 
-/// What nobody should overlook: two nodes that take each other for dead, or do not know each other.
-fn of_two_active(answers: &[Answer]) -> Option<String> {
-    let statuses = answers
+fn split_brain_warning(responses: &[Response]) -> Option<String> {
+    let statuses = responses
         .iter()
-        .filter_map(|answer| answer.result.as_ref().ok());
+        .filter_map(|response| response.result.as_ref().ok());
     let active = statuses.filter(|status| status.role == Role::Active);
     let mut nodes: Vec<&str> = active.map(|status| &*status.node).collect();
     nodes.sort_unstable();
-    // One that was asked under two of its addresses is one.
+    // A node may have been queried under two addresses.
     nodes.dedup();
     (nodes.len() > 1).then(|| {
         format!(
-            "more than one node is active: {}. Each of them may grant the same key; their logs say why they do not hear each other",
+            "split brain: multiple active nodes ({}) may grant the same lock; check their logs",
             nodes.join(", ")
         )
     })
 }
 
-fn json_lines(answers: Vec<Answer>) -> io::Result<Vec<u8>> {
-    let node = |Answer { server, result }| Node {
+fn json_lines(responses: Vec<Response>) -> io::Result<Vec<u8>> {
+    let node = |Response { server, result }| Node {
         state: match result {
             Ok(status) => status.into(),
-            Err(silence) => NodeState::Failed {
-                error: silence.reason,
+            Err(error) => NodeState::Failed {
+                error: error.reason,
             },
         },
         server,
     };
-    let nodes = answers.into_iter().map(node).collect();
+    let nodes = responses.into_iter().map(node).collect();
     let mut lines = Vec::new();
     json::print(&mut lines, &Nodes { nodes })?;
     Ok(lines)
 }
 
-fn table_lines(answers: &[Answer]) -> io::Result<Vec<u8>> {
+fn table_lines(responses: &[Response]) -> io::Result<Vec<u8>> {
     let mut table = Table::new([
         "SERVER",
         "ROLE",
@@ -252,11 +246,11 @@ fn table_lines(answers: &[Answer]) -> io::Result<Vec<u8>> {
         ">CONNECTIONS",
         "STANDBYS",
     ]);
-    for Answer { server, result } in answers {
-        let shown = text::safe(server.as_bytes());
+    for Response { server, result } in responses {
+        let address = text::escape(server.as_bytes());
         table.push(match result {
             Ok(status) => [
-                shown,
+                address,
                 status.role.to_string(),
                 status.term.to_string(),
                 status.held.to_string(),
@@ -264,14 +258,14 @@ fn table_lines(answers: &[Answer]) -> io::Result<Vec<u8>> {
                 status.connections.to_string(),
                 match status.standbys.as_slice() {
                     [] => "-".to_owned(),
-                    standbys => text::safe(standbys.join(",").as_bytes()),
+                    standbys => text::escape(standbys.join(",").as_bytes()),
                 },
             ],
-            Err(silence) => {
+            Err(error) => {
                 let none = || "-".to_owned();
-                let reason = text::plain(&silence.reason);
+                let reason = text::sanitize(&error.reason);
                 [
-                    shown,
+                    address,
                     "down".to_owned(),
                     none(),
                     none(),

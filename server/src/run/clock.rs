@@ -1,9 +1,9 @@
-//! The clock that leases are counted by: it goes on while the machine sleeps.
+//! The clock for lease deadlines.
 
-use super::plan::Time;
+use super::state::Time;
 use rustix::time::{ClockId, clock_gettime};
 
-/// The time since the machine was started, sleep included.
+/// Returns the time since boot, including time spent in system suspend.
 pub(super) fn now() -> Time {
     let now = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);

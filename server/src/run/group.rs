@@ -1,8 +1,8 @@
-//! COMMAND and its process group: how it is started, told something, and found to have ended.
+//! Spawns, signals and reaps the command's process group.
 
-use super::guard::{Line, Word};
-use super::plan::Ended;
+use super::state::Exited;
 use super::terminal::Terminal;
+use super::watchdog::{Instruction, Pipe};
 use nix::sys::signal::{SigHandler, SigSet, Signal as NixSignal};
 use rustix::io::Errno;
 use rustix::process::{
@@ -14,74 +14,70 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// What to start, and with what.
-pub(super) struct Start<'a> {
+pub(super) struct SpawnOptions<'a> {
     pub(super) command: &'a [OsString],
     pub(super) key: &'a OsStr,
     pub(super) token: u64,
     /// The terminal, if this process's group is in its foreground.
     pub(super) terminal: Option<Terminal>,
-    /// Where the guard hears of the new group.
-    pub(super) guard: Option<Line>,
-    /// The signals that COMMAND is to find blocked: those that were when this process began.
+    /// The pipe on which the child reports its process group to the watchdog.
+    pub(super) watchdog: Option<Pipe>,
+    /// The signal mask that `run` inherited, to be restored in the child.
     pub(super) blocked: SigSet,
 }
 
-/// Lets the ends of children be told to this process, should it have been started with SIGCHLD
-/// ignored, as some careless parents do.
-pub(super) fn restore_child_signal() {
-    // SAFETY: the default action replaces whatever was there; no handler of ours exists that could
-    // be lost, and no other thread is there yet.
+/// Restores the default SIGCHLD disposition. If the parent left it ignored, the kernel would reap
+/// children automatically and discard their exit status.
+pub(super) fn reset_sigchld() {
+    // SAFETY: this installs no handler, and no other thread is running.
     #[allow(unsafe_code)]
     let _ = unsafe { nix::sys::signal::signal(NixSignal::SIGCHLD, SigHandler::SigDfl) };
 }
 
-/// Starts COMMAND in a process group of its own and gives its id, which is that of the group too.
+/// Spawns the command in a new process group and returns its pid, which is also the group id.
 ///
-/// To be called on the thread that lives as long as this process: the death signal is sent when the
-/// *thread* ends that started COMMAND.
-pub(super) fn start(start: Start<'_>) -> io::Result<Pid> {
-    // What COMMAND leaves behind becomes our child, so that its end is told to us.
+/// Call this on the main thread: the parent-death signal fires when the spawning thread exits.
+pub(super) fn spawn(options: SpawnOptions<'_>) -> io::Result<Pid> {
+    // Adopt orphaned descendants in order to reap them.
     let _ = set_child_subreaper(getpid().into());
-    let (program, arguments) = start
+    let (program, arguments) = options
         .command
         .split_first()
         .ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
     command
         .args(arguments)
-        .env("FAIRLOCK_KEY", start.key)
-        .env("FAIRLOCK_TOKEN", start.token.to_string())
+        .env("FAIRLOCK_KEY", options.key)
+        .env("FAIRLOCK_TOKEN", options.token.to_string())
         .process_group(0);
     let parent = getpid();
-    let own = getpgrp();
-    let (terminal, guard, signals) = (start.terminal, start.guard, start.blocked);
+    let supervisor = getpgrp();
+    let (terminal, watchdog, signals) = (options.terminal, options.watchdog, options.blocked);
     let prepare = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;
         if getppid() != Some(parent) {
-            // The parent died before the line above: nobody will send that signal.
+            // The parent exited before the parent-death signal was armed.
             return Err(Errno::SRCH.into());
         }
         let group = getpid();
-        if let Some(guard) = &guard {
-            guard.tell(Word::Group { group, own });
+        if let Some(watchdog) = &watchdog {
+            watchdog.send(Instruction::Group { group, supervisor });
         }
-        // The signals of this process are still blocked here, SIGTTOU among them, as it has to be
-        // for a process of the background that moves itself into the foreground.
+        // SIGTTOU is still blocked here, as `tcsetpgrp` requires in a background process.
         if let Some(terminal) = &terminal {
-            terminal.give_to(group);
+            terminal.set_foreground(group);
         }
         signals.thread_set_mask()?;
         Ok(())
     };
-    // SAFETY: between fork and exec `prepare` makes system calls only (prctl, getppid, getpid, write,
-    // sigprocmask, ioctl), on values made before the fork; it allocates nothing and takes no lock.
+    // SAFETY: `prepare` makes only async-signal-safe system calls (prctl, getppid, getpid, write,
+    // sigprocmask, ioctl). It neither allocates nor takes locks.
     #[allow(unsafe_code)]
     unsafe {
         command.pre_exec(prepare);
     }
     let child = command.spawn()?;
-    // The child is waited for by `next_change` alone.
+    // `next_change` reaps the child.
     i32::try_from(child.id())
         .ok()
         .and_then(Pid::from_raw)
@@ -93,21 +89,20 @@ pub(super) fn send(group: Pid, signal: Signal) -> rustix::io::Result<()> {
     kill_process_group(group, signal)
 }
 
-/// Whether a process group has no member any more. One that may not be signalled is there.
+/// Whether the group has no members. EPERM means that it still has one.
 pub(super) fn is_empty(group: Pid) -> bool {
     test_kill_process_group(group) == Err(Errno::SRCH)
 }
 
-/// What a child has done.
+/// A state change of a child process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Change {
-    Ended(Ended),
+    Exited(Exited),
     Stopped(i32),
     Continued,
 }
 
-/// The next thing that a child of this process has done, or one that it has inherited; `None` if
-/// nothing is new.
+/// Returns the next state change of any child, without blocking.
 pub(super) fn next_change() -> Option<(Pid, Change)> {
     loop {
         let options = WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED;
@@ -117,9 +112,9 @@ pub(super) fn next_change() -> Option<(Pid, Change)> {
             Err(_) => return None,
         };
         let change = if let Some(code) = status.exit_status() {
-            Change::Ended(Ended::Exit(u8::try_from(code & 0xFF).unwrap_or(u8::MAX)))
+            Change::Exited(Exited::Exit(u8::try_from(code & 0xFF).unwrap_or(u8::MAX)))
         } else if let Some(signal) = status.terminating_signal() {
-            Change::Ended(Ended::Signal(signal))
+            Change::Exited(Exited::Signal(signal))
         } else if let Some(signal) = status.stopping_signal() {
             Change::Stopped(signal)
         } else {

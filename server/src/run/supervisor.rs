@@ -1,32 +1,30 @@
-//! Carries events to the [`plan`](super::plan) of `run` and does what it says: the one place where
-//! the client, COMMAND's process group, the guard and the terminal meet.
+//! Drives the [state machine](super::state) of `run`, connecting it to the client, the process
+//! group, the watchdog and the terminal.
 
 use super::clock::now;
 use super::group::{self, Change};
-use super::guard::{Guard, Word};
-use super::plan::{Action, Event, Lost, Plan, Released, Time, Wishes};
+use super::state::{Action, Event, Lost, Policy, Released, StateMachine, Time};
 use super::terminal::Terminal;
+use super::watchdog::{Instruction, Watchdog};
 use crate::arguments::{OnLost, Run};
 use crate::connect;
-use crate::exit::{self, Failure, tell};
+use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
 use crate::text;
 use fairlock::{Client, Error, ErrorKind, Lock, LostReason, Pending};
-use nix::sys::signal::{SigSet, Signal as Name};
+use nix::sys::signal::{SigSet, Signal as NixSignal};
 use rustix::process::{Pid, Signal, getpgid, getpgrp};
 use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-/// How often this process looks around while COMMAND runs: the clock of `poll` stands still while
-/// the machine sleeps.
-const LOOK_AROUND: Duration = Duration::from_secs(1);
+/// Bounds the delay after a system suspend, which `poll` timeouts do not count.
+const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether the group has become empty: a member whose parent is not this
-/// process ends without a word to us.
-const LOOK_AT_GROUP: Duration = Duration::from_millis(50);
+/// The group must be polled, because only direct children raise SIGCHLD.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the client's thread tells.
+/// A notification from the client's background thread.
 pub(super) enum Message {
     Acquired(Result<Option<Lock>, Error>),
     Lost(LostReason),
@@ -34,24 +32,23 @@ pub(super) enum Message {
 }
 
 pub(super) struct Supervisor {
-    plan: Plan,
+    state: StateMachine,
     arguments: Run,
     inbox: Inbox<Message>,
     client: Client,
     pending: Option<Pending>,
-    /// When people are told that it waits.
-    tell_of_wait_at: Option<Time>,
+    wait_notice_at: Option<Time>,
     lock: Option<Lock>,
-    /// When the lease ends, as last confirmed.
-    lease_end: Time,
-    /// When the guard sends SIGTERM unless it is told another time before.
-    guard_acts_at: Option<Time>,
-    told_lost: bool,
-    /// The process group of COMMAND, which is also the id of COMMAND.
+    /// When the last confirmed lease expires.
+    lease_expiry: Time,
+    /// When the watchdog will send SIGTERM unless it receives a new deadline.
+    watchdog_deadline: Option<Time>,
+    loss_reported: bool,
+    /// The command's pid and process group id.
     group: Option<Pid>,
-    guard: Guard,
+    watchdog: Watchdog,
     terminal: Option<Terminal>,
-    /// The signals that were blocked when this process began.
+    /// The signal mask inherited at startup.
     blocked: SigSet,
 }
 
@@ -60,12 +57,12 @@ impl Supervisor {
         arguments: Run,
         inbox: Inbox<Message>,
         client: Client,
-        guard: Guard,
+        watchdog: Watchdog,
         blocked: SigSet,
     ) -> Supervisor {
         Supervisor {
-            plan: Plan::new(Wishes {
-                lease: arguments.want.lease,
+            state: StateMachine::new(Policy {
+                lease: arguments.acquire.lease,
                 stop_on_lost: arguments.on_lost == OnLost::Stop,
                 timeout_code: arguments.timeout_code,
                 lost_code: arguments.lost_code,
@@ -74,82 +71,79 @@ impl Supervisor {
             inbox,
             client,
             pending: None,
-            tell_of_wait_at: None,
+            wait_notice_at: None,
             lock: None,
-            lease_end: Time(0),
-            guard_acts_at: None,
-            told_lost: false,
+            lease_expiry: Time(0),
+            watchdog_deadline: None,
+            loss_reported: false,
             group: None,
-            guard,
+            watchdog,
             terminal: Terminal::open(),
             blocked,
         }
     }
 
-    /// From the acquire to the exit code.
+    /// Runs the event loop and returns the exit code.
     pub(super) fn supervise(&mut self) -> io::Result<u8> {
         self.acquire();
         loop {
-            let received = self.inbox.next(self.sleep())?;
-            let mut events = VecDeque::from_iter(self.overslept());
+            let received = self.inbox.next(self.poll_timeout())?;
+            let mut events = VecDeque::from_iter(self.missed_deadline());
             events.extend(self.events(received));
             events.push_back(Event::Tick);
             while let Some(event) = events.pop_front() {
-                for action in self.plan.handle(now(), event) {
+                for action in self.state.handle(now(), event) {
                     if let Action::Exit(code) = action {
                         return Ok(code);
                     }
                     events.extend(self.perform(action));
                 }
-                if self.plan.is_draining() && self.group.is_none_or(group::is_empty) {
+                if self.state.is_draining() && self.group.is_none_or(group::is_empty) {
                     events.push_back(Event::GroupEmpty);
                 }
             }
-            self.inform_guard();
-            self.tell_of_wait();
+            self.update_watchdog();
+            self.report_wait();
         }
     }
 
-    /// Nothing of COMMAND is left.
-    pub(super) fn end(self) {
-        self.take_terminal_back();
-        self.guard.end();
+    pub(super) fn finish(self) {
+        self.reclaim_terminal();
+        self.watchdog.stop();
     }
 
     fn acquire(&mut self) {
         let done = self.inbox.sender();
-        let pending = self.arguments.want.submit(
+        let pending = self.arguments.acquire.submit(
             &self.client,
             self.arguments.key.bytes(),
             self.arguments.keep_alive(),
             move |result| done.send(Message::Acquired(result)),
         );
         self.pending = Some(pending);
-        self.tell_of_wait_at = connect::quiet_wait().map(|time| now().plus(time));
+        self.wait_notice_at = connect::wait_notice_delay().map(|time| now().plus(time));
     }
 
-    fn tell_of_wait(&mut self) {
-        let is_due = self.tell_of_wait_at.take_if(|time| *time <= now());
+    fn report_wait(&mut self) {
+        let is_due = self.wait_notice_at.take_if(|time| *time <= now());
         if is_due.is_some() && self.pending.is_some() {
-            connect::tell_of_wait(&self.client, self.arguments.key.bytes());
+            connect::report_wait(&self.client, self.arguments.key.bytes());
         }
     }
 
-    /// How long nothing has to be done unless something happens.
-    fn sleep(&self) -> Option<Duration> {
+    fn poll_timeout(&self) -> Option<Duration> {
         if self.group.is_none() {
-            return self.tell_of_wait_at.map(|time| now().until(time));
+            return self.wait_notice_at.map(|time| now().until(time));
         }
-        let look_around = if self.plan.is_draining() {
-            LOOK_AT_GROUP
+        let interval = if self.state.is_draining() {
+            DRAIN_POLL_INTERVAL
         } else {
-            (self.arguments.want.lease / 24).min(LOOK_AROUND)
+            (self.arguments.acquire.lease / 24).min(MAX_POLL_TIMEOUT)
         };
-        let wake = self.plan.wake_at().map(|time| now().until(time));
-        Some(wake.map_or(look_around, |wake| wake.min(look_around)))
+        let wake = self.state.wake_at().map(|time| now().until(time));
+        Some(wake.map_or(interval, |wake| wake.min(interval)))
     }
 
-    /// What has come in, as events of the plan.
     fn events(&mut self, received: Option<Received<Message>>) -> Vec<Event> {
         match received {
             None => Vec::new(),
@@ -163,17 +157,16 @@ impl Supervisor {
     }
 
     fn signal(&mut self, number: i32, sender: Option<u32>) -> Vec<Event> {
-        match Name::try_from(number) {
-            Ok(Name::SIGCHLD) => self.changes_of_children(),
-            Ok(Name::SIGTTOU | Name::SIGTTIN) => Vec::new(),
-            // A command that signals everybody (`kill 0` in a script that changed its group) means
-            // others; passed on, it would hear its own words.
-            _ if self.is_of_command(sender) => Vec::new(),
+        match NixSignal::try_from(number) {
+            Ok(NixSignal::SIGCHLD) => self.reap_children(),
+            Ok(NixSignal::SIGTTOU | NixSignal::SIGTTIN) => Vec::new(),
+            // Do not send the command's own signals back to it.
+            _ if self.is_from_command(sender) => Vec::new(),
             _ => vec![Event::Signal(number)],
         }
     }
 
-    fn is_of_command(&self, sender: Option<u32>) -> bool {
+    fn is_from_command(&self, sender: Option<u32>) -> bool {
         let sender = sender
             .and_then(|id| i32::try_from(id).ok())
             .and_then(Pid::from_raw);
@@ -183,25 +176,27 @@ impl Supervisor {
         }
     }
 
-    fn changes_of_children(&mut self) -> Vec<Event> {
+    fn reap_children(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         while let Some((pid, change)) = group::next_change() {
             if Some(pid) != self.group {
                 continue;
             }
             match change {
-                Change::Ended(ended) => events.push(Event::Ended(ended)),
+                Change::Exited(status) => events.push(Event::Exited(status)),
                 Change::Stopped(signal) => {
-                    let for_terminal =
-                        matches!(Name::try_from(signal), Ok(Name::SIGTTIN | Name::SIGTTOU));
+                    let for_terminal = matches!(
+                        NixSignal::try_from(signal),
+                        Ok(NixSignal::SIGTTIN | NixSignal::SIGTTOU)
+                    );
                     let has_terminal = self
                         .terminal
                         .as_ref()
-                        .is_some_and(|terminal| terminal.belongs_to(pid));
+                        .is_some_and(|terminal| terminal.is_foreground(pid));
                     if for_terminal && has_terminal {
-                        // It asked for the terminal in the moment before it got it.
+                        // The command accessed the terminal just before it entered the foreground.
                         let _ = group::send(pid, Signal::CONT);
-                    } else if for_terminal || signal == Name::SIGTSTP as i32 {
+                    } else if for_terminal || signal == NixSignal::SIGTSTP as i32 {
                         events.push(Event::Stopped);
                     }
                 }
@@ -216,48 +211,47 @@ impl Supervisor {
         let key = text::key(self.arguments.key.bytes());
         match result {
             Ok(Some(lock)) => {
-                self.lease_end = now().plus(lock.remaining());
+                self.lease_expiry = now().plus(lock.remaining());
                 let lost = self.inbox.sender();
                 lock.on_lost(move |reason| lost.send(Message::Lost(reason)));
                 self.lock = Some(lock);
                 Event::Granted
             }
             Ok(None) => {
-                tell(format_args!("somebody else holds {key}"));
-                Event::NotHad {
-                    code: exit::NOT_HAD,
+                report(format_args!("lock {key} is already held"));
+                Event::NotAcquired {
+                    code: exit::NOT_ACQUIRED,
                 }
             }
             Err(error) => {
                 if matches!(error.kind(), ErrorKind::Cancelled) {
-                    // Until the server knows that nobody waits any more, for at most a second.
+                    // Waits up to one second for the cancellation to reach the server.
                     let _ = self.client.close().call();
-                    return Event::NotHad { code: exit::FAILED };
+                    return Event::NotAcquired { code: exit::FAILED };
                 }
                 let failure = Failure::from(error);
-                tell(&failure.message);
-                Event::NotHad { code: failure.code }
+                report(&failure.message);
+                Event::NotAcquired { code: failure.code }
             }
         }
     }
 
     fn lost(&mut self, reason: LostReason) -> Event {
-        self.tell_lost(describe(reason));
+        self.report_loss(describe(reason));
         Event::Lost(match reason {
-            LostReason::Expired | LostReason::Unconfirmed => Lost::Until(self.lease_end),
+            LostReason::Expired | LostReason::Unconfirmed => Lost::ExpiresAt(self.lease_expiry),
             _ => Lost::Taken,
         })
     }
 
-    /// Says once how the lock was lost.
-    fn tell_lost(&mut self, how: &str) {
-        if !std::mem::replace(&mut self.told_lost, true) {
+    fn report_loss(&mut self, reason: &str) {
+        if !std::mem::replace(&mut self.loss_reported, true) {
             let key = text::key(self.arguments.key.bytes());
-            tell(format_args!("the lock {key} is lost: {how}"));
+            report(format_args!("lost lock {key}: {reason}"));
         }
     }
 
-    /// Does what the plan says; what comes of it at once are further events.
+    /// Performs an action and returns the resulting event, if there is one immediately.
     fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
             Action::Cancel => {
@@ -269,16 +263,16 @@ impl Supervisor {
             Action::Send(number) => self.send(number),
             Action::Terminate => {
                 self.signal_group(Signal::TERM);
-                // One that is stopped hears nothing before it is awake.
+                // A stopped process cannot handle SIGTERM.
                 self.signal_group(Signal::CONT);
             }
             Action::Kill => self.signal_group(Signal::KILL),
             Action::Suspend => return self.suspend(),
-            Action::TellDraining => tell(
-                "COMMAND has ended, but not all that it started in its process group: the lock is held until that has ended too",
-            ),
-            Action::TellIgnored => {
-                tell("COMMAND goes on without the lock, as --on-lost ignore says")
+            Action::ReportDraining => {
+                report("command exited; holding the lock until its background processes exit")
+            }
+            Action::ReportLossIgnored => {
+                report("command continues without the lock (--on-lost ignore)")
             }
             Action::Release => self.release(),
             Action::Exit(_) => {}
@@ -295,14 +289,14 @@ impl Supervisor {
             .as_ref()
             .filter(|terminal| terminal.is_ours())
             .and_then(|terminal| terminal.try_clone().ok());
-        // The guard keeps the time from the first moment on.
-        self.inform_guard();
-        let started = group::start(group::Start {
+        // Arm the watchdog before the command starts.
+        self.update_watchdog();
+        let started = group::spawn(group::SpawnOptions {
             command: &self.arguments.command,
             key: self.arguments.key.os_str(),
             token,
             terminal,
-            guard: self.guard.line().ok(),
+            watchdog: self.watchdog.pipe().ok(),
             blocked: self.blocked,
         });
         match started {
@@ -313,7 +307,7 @@ impl Supervisor {
             Err(error) => {
                 let command = self.arguments.command.first();
                 let name = command.map_or_else(String::new, |name| name.display().to_string());
-                tell(format_args!("cannot run {name}: {error}"));
+                report(format_args!("cannot run {name}: {error}"));
                 Event::NotStarted {
                     code: match error.kind() {
                         io::ErrorKind::NotFound => exit::NOT_FOUND,
@@ -324,7 +318,6 @@ impl Supervisor {
         }
     }
 
-    /// Passes a signal on.
     fn send(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else {
             return;
@@ -332,8 +325,8 @@ impl Supervisor {
         if signal == Signal::CONT
             && let (Some(terminal), Some(group)) = (&self.terminal, self.group)
         {
-            // A shell that says `fg` has put us into the foreground, and means COMMAND.
-            terminal.hand_over(getpgrp(), group);
+            // `fg` gave the terminal to `run`; pass it on to the command.
+            terminal.transfer(getpgrp(), group);
         }
         self.signal_group(signal);
     }
@@ -342,41 +335,41 @@ impl Supervisor {
         let Some(group) = self.group else { return };
         match group::send(group, signal) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => {}
-            Err(error) => tell(format_args!(
-                "cannot send a signal to COMMAND: {}",
+            Err(error) => report(format_args!(
+                "cannot signal the command: {}",
                 io::Error::from(error)
             )),
         }
     }
 
-    /// Stops this process's group as Ctrl+Z has stopped COMMAND, and goes on when it is continued. In
-    /// a group that no shell looks after the kernel does not stop anybody, and all goes on at once.
+    /// Stops the process group of `run` and returns when it is continued. Returns immediately in an
+    /// orphaned process group, where the kernel discards SIGTSTP.
     fn suspend(&mut self) -> Option<Event> {
-        self.take_terminal_back();
-        let stop: SigSet = [Name::SIGTSTP].into_iter().collect();
+        self.reclaim_terminal();
+        let stop: SigSet = [NixSignal::SIGTSTP].into_iter().collect();
         let _ = group::send(getpgrp(), Signal::TSTP);
         let _ = stop.thread_unblock();
-        // Stopped here.
+        // The process stops here until SIGCONT.
         let _ = stop.thread_block();
         let group = self.group?;
         if let Some(terminal) = &self.terminal {
-            terminal.hand_over(getpgrp(), group);
+            terminal.transfer(getpgrp(), group);
         }
-        // Looked at before COMMAND wakes up: it must not write once more.
-        let overslept = self.overslept();
-        if overslept.is_none() {
+        // The command must not resume if the lease expired in the meantime.
+        let missed_deadline = self.missed_deadline();
+        if missed_deadline.is_none() {
             self.signal_group(Signal::CONT);
         }
-        overslept
+        missed_deadline
     }
 
-    /// Whether this process stood still for so long that the guard has acted in its place. Whatever
-    /// the client says now, COMMAND has been told to end.
-    fn overslept(&mut self) -> Option<Event> {
-        self.guard_acts_at.take_if(|time| *time <= now())?;
+    /// Reports a loss if the watchdog's deadline has passed. The watchdog has then signalled the
+    /// command, even if the client still considers the lock held.
+    fn missed_deadline(&mut self) -> Option<Event> {
+        self.watchdog_deadline.take_if(|time| *time <= now())?;
         self.group?;
-        self.tell_lost("this process stood still for too long to renew it");
-        Some(Event::Lost(Lost::Until(self.lease_end)))
+        self.report_loss("this process was paused for too long to renew the lease");
+        Some(Event::Lost(Lost::ExpiresAt(self.lease_expiry)))
     }
 
     fn release(&mut self) {
@@ -390,47 +383,47 @@ impl Supervisor {
         }
     }
 
-    /// Tells the guard until when the lease has been confirmed.
-    fn inform_guard(&mut self) {
+    /// Sends the current deadlines to the watchdog.
+    fn update_watchdog(&mut self) {
         if self.arguments.on_lost == OnLost::Ignore {
             return;
         }
         let Some(lock) = &self.lock else { return };
-        if let Some(kill_at) = self.plan.kill_at() {
-            self.guard_acts_at = None;
-            self.guard.tell(Word::Deadlines {
+        if let Some(kill_at) = self.state.kill_at() {
+            self.watchdog_deadline = None;
+            self.watchdog.send(Instruction::Deadlines {
                 term: None,
                 kill: Some(kill_at),
             });
             return;
         }
-        let end = now().plus(lock.remaining());
-        if end > self.lease_end || self.group.is_none() {
-            self.lease_end = self.lease_end.max(end);
-            let (term, kill) = self.plan.wishes().deadlines(self.lease_end);
-            // A little later than this process itself, so that COMMAND hears SIGTERM once.
-            let term = term.plus(self.arguments.want.lease / 64);
-            self.guard_acts_at = Some(term);
-            self.guard.tell(Word::Deadlines {
+        let expiry = now().plus(lock.remaining());
+        if expiry > self.lease_expiry || self.group.is_none() {
+            self.lease_expiry = self.lease_expiry.max(expiry);
+            let (term, kill) = self.state.policy().deadlines(self.lease_expiry);
+            // The watchdog fires slightly after `run`, so the command receives only one SIGTERM.
+            let term = term.plus(self.arguments.acquire.lease / 64);
+            self.watchdog_deadline = Some(term);
+            self.watchdog.send(Instruction::Deadlines {
                 term: Some(term),
                 kill: Some(kill),
             });
         }
     }
 
-    fn take_terminal_back(&self) {
+    fn reclaim_terminal(&self) {
         if let (Some(terminal), Some(group)) = (&self.terminal, self.group) {
-            terminal.hand_over(group, getpgrp());
+            terminal.transfer(group, getpgrp());
         }
     }
 }
 
 fn released(result: Result<bool, Error>) -> Released {
     match result {
-        Ok(true) => Released::Yes,
-        Ok(false) => Released::LostBefore,
+        Ok(true) => Released::Confirmed,
+        Ok(false) => Released::AlreadyLost,
         Err(error) => {
-            tell(format_args!("{error}"));
+            report(format_args!("{error}"));
             Released::Unconfirmed
         }
     }
@@ -438,9 +431,9 @@ fn released(result: Result<bool, Error>) -> Released {
 
 fn describe(reason: LostReason) -> &'static str {
     match reason {
-        LostReason::Expired => "its lease is over",
-        LostReason::Taken => "the server says that it is not held any more",
-        LostReason::Unconfirmed => "no server has confirmed its renewal in time",
+        LostReason::Expired => "the lease expired",
+        LostReason::Taken => "the server reports that it is no longer held",
+        LostReason::Unconfirmed => "the lease could not be renewed in time",
         LostReason::Closed => "the client was closed",
     }
 }

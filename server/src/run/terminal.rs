@@ -1,17 +1,15 @@
-//! The controlling terminal, as far as `run` has to do with it: whose process group is in the
-//! foreground, and so gets Ctrl+C and may read. Never touches the modes of the terminal.
+//! Manages the foreground process group of the controlling terminal.
 
 use rustix::process::{Pid, getpgrp};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use std::fs::{File, OpenOptions};
 use std::io;
 
-/// The controlling terminal of this process.
 #[derive(Debug)]
 pub(super) struct Terminal(File);
 
 impl Terminal {
-    /// Opens it; there is none in a service or a cron job.
+    /// Returns `None` if there is no controlling terminal, as in a service or cron job.
     pub(super) fn open() -> Option<Terminal> {
         let tty = OpenOptions::new().read(true).write(true).open("/dev/tty");
         tty.ok().map(Terminal)
@@ -21,26 +19,24 @@ impl Terminal {
         self.0.try_clone().map(Terminal)
     }
 
-    /// Whether `group` is in the foreground.
-    pub(super) fn belongs_to(&self, group: Pid) -> bool {
+    pub(super) fn is_foreground(&self, group: Pid) -> bool {
         tcgetpgrp(&self.0) == Ok(group)
     }
 
     /// Whether this process's own group is in the foreground.
     pub(super) fn is_ours(&self) -> bool {
-        self.belongs_to(getpgrp())
+        self.is_foreground(getpgrp())
     }
 
-    /// Puts `group` into the foreground. SIGTTOU has to be blocked. A terminal that is gone by now
-    /// belongs to nobody, which is no failure of ours.
-    pub(super) fn give_to(&self, group: Pid) {
+    /// SIGTTOU must be blocked. Errors are ignored because the terminal may have hung up.
+    pub(super) fn set_foreground(&self, group: Pid) {
         let _ = tcsetpgrp(&self.0, group);
     }
 
-    /// Puts `to` into the foreground, if it is `from` that stands there.
-    pub(super) fn hand_over(&self, from: Pid, to: Pid) {
-        if self.belongs_to(from) {
-            self.give_to(to);
+    /// Moves `to` to the foreground if `from` is currently there.
+    pub(super) fn transfer(&self, from: Pid, to: Pid) {
+        if self.is_foreground(from) {
+            self.set_foreground(to);
         }
     }
 }

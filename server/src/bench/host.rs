@@ -1,36 +1,35 @@
-//! What else the machine does while a load runs, and how much memory the server has: whatever the kernel
-//! tells of processes, where there is such a kernel. Nothing in here fails; what cannot be read is not known.
+//! Reads the server's memory use and the host's CPU load from procfs. Unavailable values are
+//! `None`.
 
 use std::fs;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-/// The kernel counts processor time in hundredths of a second.
+/// The unit of CPU time in procfs (`USER_HZ`).
 const TICK: Duration = Duration::from_millis(10);
 
-/// More than this share of a core used by others, taken away by the host, or between the parts of a run
-/// spoils its figures.
-const OTHERS: f64 = 0.15;
-const STOLEN: f64 = 0.02;
-const SPREAD: f64 = 0.2;
+// Thresholds above which a result is flagged as unreliable. See `Noise` for the units.
+const MAX_OTHER_CPU: f64 = 0.15;
+const MAX_STEAL: f64 = 0.02;
+const MAX_SPREAD: f64 = 0.2;
 
-/// The process of a server on this machine.
+/// A server process on this host.
 #[derive(Clone, Copy)]
 pub(super) struct Process(u32);
 
 impl Process {
-    /// The one that listens on `address`, if that is here and may be looked at.
+    /// Finds the process that listens on a loopback `address`.
     pub(super) fn listening_on(address: &str) -> Option<Process> {
         let mut addresses = address.to_socket_addrs().ok()?;
         let inode = addresses.find_map(listener)?;
-        let wanted = format!("socket:[{inode}]");
+        let target = format!("socket:[{inode}]");
         let processes = fs::read_dir("/proc").ok()?.filter_map(Result::ok);
         let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        ids.find(|id: &u32| has_descriptor(*id, &wanted))
+        ids.find(|id: &u32| has_descriptor(*id, &target))
             .map(Process)
     }
 
-    /// Bytes of memory that it has now.
+    /// Resident set size, in bytes.
     pub(super) fn memory(self) -> Option<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.0)).ok()?;
         let line = status
@@ -40,20 +39,20 @@ impl Process {
         Some(kibibytes * 1024)
     }
 
-    fn processor_time(self) -> Option<u64> {
-        processor_time(&self.0.to_string())
+    fn cpu_ticks(self) -> Option<u64> {
+        cpu_ticks(&self.0.to_string())
     }
 }
 
 /// The inode of the socket that listens on an address.
 fn listener(address: SocketAddr) -> Option<u64> {
-    const LISTENS: &str = "0A";
+    const TCP_LISTEN: &str = "0A";
     let port = format!(":{:04X}", address.port());
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = fs::read_to_string(table).unwrap_or_default();
         let inode = text.lines().find_map(|line| {
             let mut fields = line.split_ascii_whitespace();
-            let listens = fields.nth(1)?.ends_with(&port) && fields.nth(1)? == LISTENS;
+            let listens = fields.nth(1)?.ends_with(&port) && fields.nth(1)? == TCP_LISTEN;
             // The inode is the tenth field.
             listens.then(|| fields.nth(5)?.parse().ok()).flatten()
         });
@@ -64,18 +63,17 @@ fn listener(address: SocketAddr) -> Option<u64> {
     None
 }
 
-fn has_descriptor(process: u32, wanted: &str) -> bool {
+fn has_descriptor(process: u32, target: &str) -> bool {
     let Ok(descriptors) = fs::read_dir(format!("/proc/{process}/fd")) else {
         return false;
     };
     let mut links = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-    links.any(|link| link.to_str() == Some(wanted))
+    links.any(|link| link.to_str() == Some(target))
 }
 
-/// Ticks that a process has used.
-fn processor_time(process: &str) -> Option<u64> {
+fn cpu_ticks(process: &str) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name before the last bracket may hold anything.
+    // Skip the command name, which may contain spaces and parentheses.
     let fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let times: Vec<u64> = fields
         .skip(11)
@@ -85,8 +83,8 @@ fn processor_time(process: &str) -> Option<u64> {
     (times.len() == 2).then(|| times.iter().sum())
 }
 
-/// What the whole machine has used and lost to its host.
-fn machine_time() -> Option<(u64, u64)> {
+/// Returns the host's busy and steal time.
+fn host_cpu_ticks() -> Option<(u64, u64)> {
     let stat = fs::read_to_string("/proc/stat").ok()?;
     let fields = stat
         .lines()
@@ -98,55 +96,57 @@ fn machine_time() -> Option<(u64, u64)> {
     Some((used, *ticks.get(7)?))
 }
 
-/// A look at the machine from the beginning of a load to its end.
-pub(super) struct Watch {
+/// Measures interference during one workload.
+pub(super) struct NoiseMonitor {
     server: Option<Process>,
-    begun: Instant,
+    start: Instant,
     counters: Option<Counters>,
-    /// Pairs at each look.
+    /// Samples of elapsed time and completed pairs.
     progress: Vec<(Duration, u64)>,
 }
 
 #[derive(Clone, Copy)]
 struct Counters {
-    machine: u64,
-    stolen: u64,
+    total: u64,
+    steal: u64,
     ours: u64,
 }
 
-/// What spoils figures; shares of one core, and of the median rate.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Noise {
-    pub(super) others: Option<f64>,
-    pub(super) stolen: Option<f64>,
+    /// CPU used by other processes, in cores.
+    pub(super) other_cpu: Option<f64>,
+    /// CPU taken by the hypervisor, in cores.
+    pub(super) steal: Option<f64>,
+    /// Throughput variation; see [`spread`].
     pub(super) spread: Option<f64>,
 }
 
-impl Watch {
-    pub(super) fn new(server: Option<Process>) -> Watch {
-        Watch {
+impl NoiseMonitor {
+    pub(super) fn new(server: Option<Process>) -> NoiseMonitor {
+        NoiseMonitor {
             server,
-            begun: Instant::now(),
+            start: Instant::now(),
             counters: Counters::read(server),
             progress: Vec::new(),
         }
     }
 
-    pub(super) fn note(&mut self, passed: Duration, pairs: u64) {
-        self.progress.push((passed, pairs));
+    pub(super) fn sample(&mut self, elapsed: Duration, pairs: u64) {
+        self.progress.push((elapsed, pairs));
     }
 
-    pub(super) fn end(self) -> Noise {
-        let ticks = (self.begun.elapsed().as_secs_f64() / TICK.as_secs_f64()).max(1.0);
+    pub(super) fn finish(self) -> Noise {
+        let ticks = (self.start.elapsed().as_secs_f64() / TICK.as_secs_f64()).max(1.0);
         let both = self.counters.zip(Counters::read(self.server));
-        let share = |of: fn(Counters) -> u64| {
-            both.map(|(before, after)| of(after).saturating_sub(of(before)) as f64 / ticks)
+        let share = |field: fn(Counters) -> u64| {
+            both.map(|(before, after)| field(after).saturating_sub(field(before)) as f64 / ticks)
         };
-        let others = |counters: Counters| counters.machine.saturating_sub(counters.ours);
+        let other_cpu = |counters: Counters| counters.total.saturating_sub(counters.ours);
         Noise {
-            // Without knowing what the server uses, nothing can be said of the others.
-            others: self.server.and(share(others)),
-            stolen: share(|counters| counters.stolen),
+            // Meaningful only if the server's own CPU time can be subtracted.
+            other_cpu: self.server.and(share(other_cpu)),
+            steal: share(|counters| counters.steal),
             spread: spread(&self.progress),
         }
     }
@@ -154,49 +154,49 @@ impl Watch {
 
 impl Counters {
     fn read(server: Option<Process>) -> Option<Counters> {
-        let (machine, stolen) = machine_time()?;
-        let server = server.and_then(Process::processor_time).unwrap_or(0);
+        let (total, steal) = host_cpu_ticks()?;
+        let server = server.and_then(Process::cpu_ticks).unwrap_or(0);
         Some(Counters {
-            machine,
-            stolen,
-            ours: processor_time("self")? + server,
+            total,
+            steal,
+            ours: cpu_ticks("self")? + server,
         })
     }
 }
 
 impl Noise {
-    /// Why the figures are not to be trusted, in words.
+    /// Describes each exceeded threshold.
     pub(super) fn reasons(&self) -> Vec<String> {
-        let too_much = |share: Option<f64>, limit: f64| share.filter(|share| *share > limit);
-        let percent = |share: f64| format!("{:.0} %", share * 100.0);
+        let above = |share: Option<f64>, limit: f64| share.filter(|share| *share > limit);
+        let percent = |share: f64| format!("{:.0}%", share * 100.0);
         let mut reasons = Vec::new();
-        if let Some(others) = too_much(self.others, OTHERS) {
+        if let Some(other_cpu) = above(self.other_cpu, MAX_OTHER_CPU) {
             reasons.push(format!(
                 "other processes used {} of a core",
-                percent(others)
+                percent(other_cpu)
             ));
         }
-        if let Some(stolen) = too_much(self.stolen, STOLEN) {
-            reasons.push(format!("the host took away {} of a core", percent(stolen)));
+        if let Some(steal) = above(self.steal, MAX_STEAL) {
+            reasons.push(format!("CPU steal was {} of a core", percent(steal)));
         }
-        if let Some(spread) = too_much(self.spread, SPREAD) {
-            reasons.push(format!("its parts differ by {}", percent(spread)));
+        if let Some(spread) = above(self.spread, MAX_SPREAD) {
+            reasons.push(format!("throughput varied by {}", percent(spread)));
         }
         reasons
     }
 }
 
-/// How far the rates of the fifths of a run lie apart, as a part of the one in the middle.
+/// Splits a run into five parts and returns `(max - min) / median` of their throughput.
 fn spread(progress: &[(Duration, u64)]) -> Option<f64> {
     const PARTS: usize = 5;
-    let each = progress.len() / PARTS;
-    if each < 2 {
+    let part_len = progress.len() / PARTS;
+    if part_len < 2 {
         return None;
     }
     let mut rates: Vec<f64> = (0..PARTS)
         .map(|part| {
-            let (begin, before) = progress[part * each];
-            let (end, after) = progress[(part + 1) * each - 1];
+            let (begin, before) = progress[part * part_len];
+            let (end, after) = progress[(part + 1) * part_len - 1];
             (after - before) as f64 / (end - begin).as_secs_f64().max(1e-9)
         })
         .collect();
@@ -210,10 +210,10 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn a_server_on_this_machine_is_found_by_its_address() {
+    fn finds_local_server_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("it is bound").to_string();
-        let process = Process::listening_on(&address).expect("it is this process");
+        let address = listener.local_addr().expect("local address").to_string();
+        let process = Process::listening_on(&address).expect("find listener");
         assert_eq!(process.0, std::process::id());
         assert!(process.memory().is_some_and(|bytes| bytes > 100_000));
         drop(listener);
@@ -221,20 +221,20 @@ mod tests {
     }
 
     #[test]
-    fn a_run_whose_parts_are_alike_is_trusted_and_one_that_stood_still_is_not() {
-        let even: Vec<_> = (0..50)
+    fn spread_detects_stalls() {
+        let steady: Vec<_> = (0..50)
             .map(|step| (Duration::from_millis(100 * step), 1000 * step))
             .collect();
-        let mut watch = Watch::new(None);
-        watch.progress.clone_from(&even);
+        let mut monitor = NoiseMonitor::new(None);
+        monitor.progress.clone_from(&steady);
         let noise = Noise {
-            stolen: None,
-            ..watch.end()
+            steal: None,
+            ..monitor.finish()
         };
         assert_eq!(noise.reasons(), Vec::<String>::new());
-        let stood = even
+        let stalled = steady
             .iter()
             .map(|(time, pairs)| (*time, (*pairs).min(25_000)));
-        assert!(spread(&stood.collect::<Vec<_>>()).is_some_and(|spread| spread > 0.9));
+        assert!(spread(&stalled.collect::<Vec<_>>()).is_some_and(|spread| spread > 0.9));
     }
 }

@@ -1,15 +1,14 @@
-//! `fairlock inspect`, `waiters` and `locks`: who holds what and who waits for it.
+//! The read-only commands `inspect`, `waiters` and `locks`.
 
-use super::json::{self, Inspection, InspectionRest, Queue};
+use super::json::{self, Inspection, KeyDetails, Queue};
 use crate::arguments::{KeyQuery, Locks};
 use crate::exit::{self, Failure};
 use crate::text::{self, Table};
-use crate::values::show_seconds;
+use crate::values::format_seconds;
 use fairlock::protocol::limits;
 use fairlock::{Client, DEFAULT_ROWS, HeldLock, KeyState};
 use std::io::{self, BufWriter, Write};
 
-/// Shows who holds a key.
 pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let key = arguments.key.bytes();
@@ -19,21 +18,21 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
         let inspection = match &state {
             KeyState::Free { waiters } => Inspection {
                 state: "free",
-                rest: InspectionRest::Free {
+                details: KeyDetails::Free {
                     key: key.into(),
                     waiters: *waiters,
                 },
             },
             KeyState::Held(lock) => Inspection {
                 state: "held",
-                rest: InspectionRest::Held(lock.into()),
+                details: KeyDetails::Held(lock.into()),
             },
         };
         json::print(&mut out, &inspection)?;
         return Ok(exit::OK);
     }
     if matches!(state, KeyState::Free { waiters: 0 }) {
-        tell_of_spelling(&client, key);
+        suggest_decoded_key(&client, key);
     }
     let key = text::key(key);
     match state {
@@ -41,47 +40,44 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
         KeyState::Free { waiters } => {
             writeln!(
                 out,
-                "{key} is free, kept for a moment for one of {waiters} waiting"
+                "{key} is free but reserved for a reconnecting waiter ({waiters} waiting)"
             )?;
         }
         KeyState::Held(lock) => {
             writeln!(out, "{key} is held")?;
             writeln!(out, "token    {}", lock.token)?;
-            writeln!(out, "left     {} s", show_seconds(lock.remaining))?;
-            writeln!(out, "waiting  {}", lock.waiters)?;
+            writeln!(out, "expires  in {} s", format_seconds(lock.remaining))?;
+            writeln!(out, "waiters  {}", lock.waiters)?;
             writeln!(
                 out,
                 "holder   {} at {}",
                 text::name(lock.name.as_deref()),
-                text::safe(lock.address.as_bytes())
+                text::escape(lock.address.as_bytes())
             )?;
         }
     }
     Ok(exit::OK)
 }
 
-/// Says so where a key that nobody holds is how one that is held is spelled on the wire: whoever has it from the log, the
-/// admin page or a table meant that one.
-pub(super) fn tell_of_spelling(client: &Client, key: &[u8]) {
-    let Some(meant) = text::unescape(key) else {
+/// Prints a hint if `key` is the percent-encoded form of a held key, as copied from a log.
+pub(super) fn suggest_decoded_key(client: &Client, key: &[u8]) {
+    let Some(decoded) = text::unescape(key) else {
         return;
     };
-    // Who may not look there is told nothing.
-    let Ok(KeyState::Held(_)) = client.inspect(&meant).call() else {
+    let Ok(KeyState::Held(_)) = client.inspect(&decoded).call() else {
         return;
     };
-    let typed = match text::key(&meant) {
-        shown if shown.as_bytes() != key => Some(shown),
-        _ => text::key_in_bash(&meant),
+    let argument = match text::key(&decoded) {
+        quoted if quoted.as_bytes() != key => Some(quoted),
+        _ => text::ansi_c_quote(&decoded),
     };
     let key = text::key(key);
-    exit::tell(match typed {
-        Some(typed) => format!("{key} is also how the held key {typed} is spelled"),
-        None => format!("{key} is also how a held key is spelled that no argument can name"),
+    exit::report(match argument {
+        Some(argument) => format!("{key} looks percent-encoded; did you mean {argument}?"),
+        None => format!("{key} encodes a held key containing NUL, which cannot be an argument"),
     });
 }
 
-/// Shows who waits for a key.
 pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let key = arguments.key.bytes();
@@ -95,18 +91,18 @@ pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
         };
         json::print(&mut out, &queue)?;
     } else {
-        let mut table = Table::new([">PLACE", ">WAITED", "ADDRESS", "NAME"]);
+        let mut table = Table::new([">POSITION", ">WAITED", "ADDRESS", "NAME"]);
         for waiter in &queue.first {
             table.push([
                 waiter.position.to_string(),
                 format!("{:.1} s", waiter.waited.as_secs_f64()),
-                text::safe(waiter.address.as_bytes()),
+                text::escape(waiter.address.as_bytes()),
                 text::name(waiter.name.as_deref()),
             ]);
         }
         if queue.first.is_empty() {
-            tell_of_spelling(&client, key);
-            writeln!(out, "nobody waits for {}", text::key(key))?;
+            suggest_decoded_key(&client, key);
+            writeln!(out, "no waiters for {}", text::key(key))?;
         } else {
             table.write(&mut out)?;
         }
@@ -119,7 +115,7 @@ pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Lists the held keys, page by page, so that a million of them take no more memory than a thousand.
+/// Streams the held locks page by page, in constant memory.
 pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let prefix = arguments
@@ -131,7 +127,12 @@ pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
         Printer::Json { rows: 0 }
     } else {
         Printer::Table(Table::new([
-            ">TOKEN", ">LEFT", ">WAITING", "ADDRESS", "NAME", "KEY",
+            ">TOKEN",
+            ">REMAINING",
+            ">WAITERS",
+            "ADDRESS",
+            "NAME",
+            "KEY",
         ]))
     };
     let mut after: Option<Vec<u8>> = None;
@@ -141,7 +142,7 @@ pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
             .locks(prefix, after.as_deref(), DEFAULT_ROWS)
             .call()?;
         if first {
-            // Not before the server has answered, so that a failure leaves no half of an output.
+            // Deferred until the first reply, so that a connection error prints no partial JSON.
             printer.begin(&mut out)?;
             first = false;
         }
@@ -183,7 +184,7 @@ impl Printer {
                 lock.token.to_string(),
                 format!("{:.1} s", lock.remaining.as_secs_f64()),
                 lock.waiters.to_string(),
-                text::safe(lock.address.as_bytes()),
+                text::escape(lock.address.as_bytes()),
                 text::name(lock.name.as_deref()),
                 text::key(&lock.key),
             ]),

@@ -1,11 +1,17 @@
-//! What `run` does next: the state machine alone. Events and the time come in, actions go out; no
-//! process, signal, clock or socket is touched here, so every order of events can be tried in a test.
+//! The sans-I/O state machine of `run`: events and the current time in, actions out.
+//!
+//! ```text
+//! Waiting -> Starting -> Running -> Draining -> Releasing -> Done
+//!    |          `-------- spawn failed ----------^  ^         ^
+//!    |-- signal -> Cancelling -- granted anyway ----'         |
+//!    `------------------`------- not acquired ----------------'
+//! ```
 
 use crate::exit;
 use nix::libc::{SIGCONT, SIGTSTP, SIGWINCH};
 use std::time::Duration;
 
-/// Microseconds of a clock that runs while the machine sleeps.
+/// Microseconds since boot, including system suspend.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Time(pub(super) u64);
 
@@ -18,7 +24,7 @@ impl Time {
         Time(self.0.saturating_sub(micros(time)))
     }
 
-    /// How long it is until `later`; nothing if that has passed.
+    /// The time until `later`, or zero if it has passed.
     pub(super) fn until(self, later: Time) -> Duration {
         Duration::from_micros(later.0.saturating_sub(self.0))
     }
@@ -28,21 +34,20 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// A signal by its number.
 pub(super) type Signal = i32;
 
-/// How a process ended.
+/// How a process terminated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Ended {
+pub(super) enum Exited {
     Exit(u8),
     Signal(Signal),
 }
 
-impl Ended {
+impl Exited {
     fn code(self) -> u8 {
         match self {
-            Ended::Exit(code) => code,
-            Ended::Signal(number) => exit::code_of_signal(number),
+            Exited::Exit(code) => code,
+            Exited::Signal(number) => exit::signal_code(number),
         }
     }
 }
@@ -50,160 +55,158 @@ impl Ended {
 /// How the lock was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Lost {
-    /// Nobody else can have it before this time.
-    Until(Time),
-    /// Somebody else may have it already.
+    /// The lease was not renewed and expires at this time.
+    ExpiresAt(Time),
+    /// Another client may already hold the lock.
     Taken,
 }
 
-/// What came of the release.
+/// The outcome of the release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Released {
-    /// The server has freed the lock.
-    Yes,
-    /// The lock had been lost before.
-    LostBefore,
-    /// No answer: the lease will free it.
+    Confirmed,
+    AlreadyLost,
+    /// The server did not reply, so the lock may stay held until it expires.
     Unconfirmed,
 }
 
-/// What has happened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Event {
-    /// The lock was had.
     Granted,
-    /// The lock was not had; the exit code says why.
-    NotHad { code: u8 },
-    /// COMMAND runs.
+    /// The acquire failed with this exit code.
+    NotAcquired {
+        code: u8,
+    },
     Started,
-    /// COMMAND could not be started; the exit code says why.
-    NotStarted { code: u8 },
-    /// Somebody wants this process to end, to stop, or to tell COMMAND something.
+    /// Spawning the command failed with this exit code.
+    NotStarted {
+        code: u8,
+    },
+    /// `run` received a signal.
     Signal(Signal),
-    /// COMMAND has been stopped by the terminal.
+    /// Job control stopped the command.
     Stopped,
-    /// COMMAND has ended.
-    Ended(Ended),
-    /// Nothing is left of the process group of COMMAND.
+    /// The command exited. Its process group may still have members.
+    Exited(Exited),
     GroupEmpty,
-    /// The lock is not held any more, or will not be in a moment.
+    /// The lock is lost or about to expire.
     Lost(Lost),
-    /// The release has ended.
     Released(Released),
-    /// A time that was asked for may have come.
+    /// The time returned by [`StateMachine::wake_at`] may have passed.
     Tick,
 }
 
-/// What is to be done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Action {
-    /// Give up waiting for the lock, on the server too.
+    /// Cancel the pending acquire.
     Cancel,
-    /// Start COMMAND.
+    /// Spawn the command.
     Start,
-    /// Send the signal to the process group of COMMAND.
+    /// Forward a signal to the process group.
     Send(Signal),
-    /// The lock is lost: SIGTERM to the group, and awake it so that it can hear.
+    /// Send SIGTERM and SIGCONT to the group.
     Terminate,
-    /// The time is over: SIGKILL to the group.
+    /// Send SIGKILL to the group.
     Kill,
-    /// Stop with this process's own group, as the terminal asks; once continued, continue COMMAND.
+    /// Stop `run` itself, and resume the command when `run` is continued.
     Suspend,
-    /// Say that the lock is held for what COMMAND has left behind.
-    TellDraining,
-    /// Say that the lock is lost and COMMAND left alone.
-    TellIgnored,
-    /// Release the lock.
+    /// Report that background processes are delaying the release.
+    ReportDraining,
+    /// Report that the command continues without the lock.
+    ReportLossIgnored,
     Release,
-    /// End with this code.
     Exit(u8),
 }
 
-/// What the user has asked for.
+/// The command-line options that affect the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Wishes {
+pub(super) struct Policy {
     pub(super) lease: Duration,
     pub(super) stop_on_lost: bool,
     pub(super) timeout_code: u8,
     pub(super) lost_code: u8,
 }
 
-impl Wishes {
-    /// When the group gets SIGTERM and SIGKILL if the lease ends at `end` and is not renewed.
-    pub(super) fn deadlines(&self, end: Time) -> (Time, Time) {
-        (end.minus(self.lease / 8), end.minus(self.lease / 16))
+impl Policy {
+    /// When to send SIGTERM and SIGKILL for a lease that expires at `expiry`.
+    pub(super) fn deadlines(&self, expiry: Time) -> (Time, Time) {
+        (expiry.minus(self.lease / 8), expiry.minus(self.lease / 16))
     }
 }
 
-/// After a lock was taken away COMMAND has a sixteenth of the lease to end, and never more than this:
-/// somebody else may be at work already.
-const TAKEN_GRACE: Duration = Duration::from_secs(5);
+/// Caps the time between SIGTERM and SIGKILL when another client may already hold the lock.
+const MAX_KILL_GRACE: Duration = Duration::from_secs(5);
 
-/// How long what COMMAND left behind may go on without a word about it.
-const QUIET_DRAIN: Duration = Duration::from_secs(1);
+const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// How long after a SIGKILL the next one follows, for a member that was just being born.
-const KILL_AGAIN: Duration = Duration::from_millis(50);
+/// SIGKILL is repeated to catch processes that were being forked.
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Waiting,
-    Cancelling { code: u8 },
+    Cancelling {
+        code: u8,
+    },
     Starting,
     Running,
-    Draining { ended: Ended, tell_at: Option<Time> },
-    Releasing { code: u8, command_ran: bool },
+    Draining {
+        status: Exited,
+        notice_at: Option<Time>,
+    },
+    Releasing {
+        code: u8,
+        command_ran: bool,
+    },
     Done,
 }
 
-/// Where `run` is.
 #[derive(Debug)]
-pub(super) struct Plan {
-    wishes: Wishes,
+pub(super) struct StateMachine {
+    policy: Policy,
     phase: Phase,
     lost: Option<Lost>,
     kill_at: Option<Time>,
 }
 
-impl Plan {
-    pub(super) fn new(wishes: Wishes) -> Plan {
-        Plan {
-            wishes,
+impl StateMachine {
+    pub(super) fn new(policy: Policy) -> StateMachine {
+        StateMachine {
+            policy,
             phase: Phase::Waiting,
             lost: None,
             kill_at: None,
         }
     }
 
-    /// What the user has asked for.
-    pub(super) fn wishes(&self) -> &Wishes {
-        &self.wishes
+    pub(super) fn policy(&self) -> &Policy {
+        &self.policy
     }
 
-    /// Whether COMMAND has ended and its group may still have members.
+    /// Whether the command has exited and `run` is waiting for the rest of its group.
     pub(super) fn is_draining(&self) -> bool {
         matches!(self.phase, Phase::Draining { .. })
     }
 
-    /// When the group is killed, if the lock is lost.
+    /// When to send SIGKILL, once the lock is lost.
     pub(super) fn kill_at(&self) -> Option<Time> {
         self.kill_at
     }
 
-    /// When the next [`Event::Tick`] is wanted.
+    /// When the next [`Event::Tick`] is due.
     pub(super) fn wake_at(&self) -> Option<Time> {
-        let tell_at = match self.phase {
-            Phase::Draining { tell_at, .. } => tell_at,
+        let notice_at = match self.phase {
+            Phase::Draining { notice_at, .. } => notice_at,
             _ => None,
         };
-        [self.kill_at, tell_at].into_iter().flatten().min()
+        [self.kill_at, notice_at].into_iter().flatten().min()
     }
 
-    /// Takes an event and says what to do, in this order.
+    /// Handles an event and returns the actions to perform, in order.
     pub(super) fn handle(&mut self, now: Time, event: Event) -> Vec<Action> {
         match event {
             Event::Granted => self.granted(),
-            Event::NotHad { code } => self.not_had(code),
+            Event::NotAcquired { code } => self.not_acquired(code),
             Event::Started => {
                 self.phase = Phase::Running;
                 self.lost
@@ -213,15 +216,15 @@ impl Plan {
             Event::Signal(signal) => self.signal(signal),
             Event::Stopped if self.has_group() => vec![Action::Suspend],
             Event::Stopped => Vec::new(),
-            Event::Ended(ended) => {
+            Event::Exited(status) => {
                 self.phase = Phase::Draining {
-                    ended,
-                    tell_at: Some(now.plus(QUIET_DRAIN)),
+                    status,
+                    notice_at: Some(now.plus(DRAIN_NOTICE_DELAY)),
                 };
                 Vec::new()
             }
             Event::GroupEmpty => match self.phase {
-                Phase::Draining { ended, .. } => self.release(ended.code(), true),
+                Phase::Draining { status, .. } => self.release(status.code(), true),
                 _ => Vec::new(),
             },
             Event::Lost(lost) => self.lost(now, lost),
@@ -240,17 +243,17 @@ impl Plan {
                 self.phase = Phase::Starting;
                 vec![Action::Start]
             }
-            // The grant was under way when the wait was cancelled.
+            // The grant raced with the cancellation.
             Phase::Cancelling { code } => self.release(code, false),
             _ => Vec::new(),
         }
     }
 
-    fn not_had(&mut self, code: u8) -> Vec<Action> {
+    fn not_acquired(&mut self, code: u8) -> Vec<Action> {
         let code = match self.phase {
             Phase::Cancelling { code } => code,
-            _ if code == exit::NOT_HAD => self.wishes.timeout_code,
-            _ if code == exit::LOST => self.wishes.lost_code,
+            _ if code == exit::NOT_ACQUIRED => self.policy.timeout_code,
+            _ if code == exit::LOST => self.policy.lost_code,
             _ => code,
         };
         self.done(code)
@@ -263,11 +266,11 @@ impl Plan {
             _ if matches!(signal, SIGWINCH | SIGCONT) => Vec::new(),
             Phase::Waiting => {
                 self.phase = Phase::Cancelling {
-                    code: exit::code_of_signal(signal),
+                    code: exit::signal_code(signal),
                 };
                 vec![Action::Cancel]
             }
-            // Whoever says it again does not want to wait for an answer of the server.
+            // Exit without waiting for the server's reply.
             Phase::Cancelling { code } | Phase::Releasing { code, .. } => self.done(code),
             _ => Vec::new(),
         }
@@ -275,7 +278,7 @@ impl Plan {
 
     fn lost(&mut self, now: Time, lost: Lost) -> Vec<Action> {
         if matches!(self.phase, Phase::Releasing { .. } | Phase::Done) {
-            // COMMAND had ended in time; only the release is late.
+            // The command finished in time; only the release is late.
             return Vec::new();
         }
         let first = self.lost.is_none();
@@ -288,16 +291,16 @@ impl Plan {
     }
 
     fn stop_group(&mut self, now: Time, lost: Lost) -> Vec<Action> {
-        if !self.wishes.stop_on_lost {
-            return vec![Action::TellIgnored];
+        if !self.policy.stop_on_lost {
+            return vec![Action::ReportLossIgnored];
         }
         let kill_at = match lost {
-            Lost::Until(end) => self.wishes.deadlines(end).1,
-            Lost::Taken => now.plus((self.wishes.lease / 16).min(TAKEN_GRACE)),
+            Lost::ExpiresAt(expiry) => self.policy.deadlines(expiry).1,
+            Lost::Taken => now.plus((self.policy.lease / 16).min(MAX_KILL_GRACE)),
         };
         self.kill_at = Some(kill_at);
         if kill_at <= now {
-            // This process stood still for too long: somebody else may have the lock.
+            // `run` was paused past the deadline, so there is no time for SIGTERM.
             self.tick(now)
         } else {
             vec![Action::Terminate]
@@ -306,14 +309,14 @@ impl Plan {
 
     fn tick(&mut self, now: Time) -> Vec<Action> {
         let mut actions = Vec::new();
-        if let Phase::Draining { tell_at, .. } = &mut self.phase
-            && tell_at.is_some_and(|time| time <= now)
+        if let Phase::Draining { notice_at, .. } = &mut self.phase
+            && notice_at.is_some_and(|time| time <= now)
         {
-            *tell_at = None;
-            actions.push(Action::TellDraining);
+            *notice_at = None;
+            actions.push(Action::ReportDraining);
         }
         if self.has_group() && self.kill_at.is_some_and(|time| time <= now) {
-            self.kill_at = Some(now.plus(KILL_AGAIN));
+            self.kill_at = Some(now.plus(KILL_RETRY_INTERVAL));
             actions.push(Action::Kill);
         }
         actions
@@ -329,9 +332,9 @@ impl Plan {
         let Phase::Releasing { code, command_ran } = self.phase else {
             return Vec::new();
         };
-        let lost = self.lost.is_some() || released == Released::LostBefore;
-        if command_ran && lost && self.wishes.stop_on_lost {
-            self.done(self.wishes.lost_code)
+        let lost = self.lost.is_some() || released == Released::AlreadyLost;
+        if command_ran && lost && self.policy.stop_on_lost {
+            self.done(self.policy.lost_code)
         } else {
             self.done(code)
         }

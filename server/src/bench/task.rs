@@ -1,0 +1,310 @@
+//! The load generator: one task per connection, all on one thread.
+
+use super::connection::{Connection, Response, unexpected_reply};
+use super::host::Process;
+use super::report::Stats;
+use super::workload::{Kind, Workload};
+use crate::exit::Failure;
+use fairlock::protocol::{Key, Millis, Token, Wait};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::sync::Barrier;
+
+/// For locks that are released immediately.
+const PAIR_LEASE: Millis = Millis(30_000);
+/// For locks that must outlast the workload.
+const LONG_LEASE: Millis = Millis(600_000);
+/// For locks that are left to expire.
+const SHORT_LEASE: Millis = Millis(3000);
+
+/// State shared by the tasks of one workload.
+pub(super) struct Shared {
+    pub(super) stats: RefCell<Stats>,
+    /// When the latest reply arrived on any connection.
+    pub(super) last_reply: Cell<Instant>,
+    workload: Workload,
+    server: Option<Process>,
+    initial_memory: Option<u64>,
+    start: Cell<Instant>,
+    stopped: Cell<bool>,
+    /// When the contended key was last released.
+    last_release: Cell<Option<Instant>>,
+    /// Separates the phases of a fixed-size workload.
+    barrier: Barrier,
+}
+
+impl Shared {
+    pub(super) fn new(workload: Workload, server: Option<Process>) -> Shared {
+        Shared {
+            stats: RefCell::new(Stats::new()),
+            last_reply: Cell::new(Instant::now()),
+            workload,
+            server,
+            initial_memory: server.and_then(Process::memory),
+            start: Cell::new(Instant::now()),
+            stopped: Cell::new(false),
+            last_release: Cell::new(None),
+            barrier: Barrier::new(workload.connections as usize),
+        }
+    }
+
+    /// Ends the measurement. The tasks then release their locks and return.
+    pub(super) fn stop(&self) {
+        if !self.stopped.replace(true) {
+            self.stats.borrow_mut().time = self.start.get().elapsed();
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.stopped.get()
+    }
+
+    fn count_pair(&self) {
+        self.stats.borrow_mut().pairs += u64::from(self.is_running());
+    }
+
+    fn record_latency(&self, latency: Duration) {
+        self.stats.borrow_mut().record(latency);
+    }
+
+    /// Records a grant of the contended key, which the caller releases immediately.
+    fn record_handover(&self, now: Instant) {
+        if let Some(released) = self.last_release.replace(Some(now)) {
+            self.record_latency(now - released);
+        }
+    }
+
+    fn record_memory(&self, entries: u64) {
+        let memory = self
+            .initial_memory
+            .zip(self.server.and_then(Process::memory));
+        self.stats.borrow_mut().bytes_per_entry = memory
+            .map(|(before, after)| after.saturating_sub(before) as f64 / entries.max(1) as f64);
+    }
+}
+
+/// One slot of a connection's pipeline, which acquires and releases a key in a loop.
+struct Worker {
+    key: Key,
+    sent_at: Instant,
+    grants: u64,
+}
+
+/// Generates one connection's share of a workload.
+pub(super) struct Task {
+    pub(super) index: usize,
+    pub(super) connection: Connection,
+    pub(super) shared: Rc<Shared>,
+}
+
+impl Task {
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        match self.shared.workload.kind {
+            Kind::Uncontended | Kind::HotKey => self.pairs().await,
+            Kind::Held => self.held().await,
+            Kind::Queue => self.queue().await,
+            Kind::Expiry => self.expiry().await,
+        }
+    }
+
+    /// Acquires and releases until the measurement ends.
+    async fn pairs(&mut self) -> Result<(), Failure> {
+        let contended = self.shared.workload.kind == Kind::HotKey;
+        let mut workers = Vec::new();
+        for id in 0..self.depth() {
+            let key = if contended {
+                bench_key("hot")
+            } else {
+                self.key(id)
+            };
+            self.connection.acquire(id, &key, PAIR_LEASE, Wait::Forever);
+            workers.push(Worker {
+                key,
+                sent_at: Instant::now(),
+                grants: 0,
+            });
+        }
+        let mut in_flight = workers.len();
+        while in_flight > 0 {
+            let (response, now) = self.recv().await?;
+            let (Response::Granted { id, .. } | Response::Released { id }) = response else {
+                return Err(unexpected_reply());
+            };
+            let worker = workers.get_mut(id).ok_or_else(unexpected_reply)?;
+            if !contended {
+                self.shared.record_latency(now - worker.sent_at);
+                worker.sent_at = now;
+            }
+            // A contending worker rejoins the queue together with its release, to keep its turn.
+            let acquire_again = if let Response::Granted { token, .. } = response {
+                if contended {
+                    self.shared.record_handover(now);
+                    worker.grants += u64::from(self.shared.is_running());
+                }
+                self.connection.release(id, &worker.key, token);
+                contended
+            } else {
+                self.shared.count_pair();
+                in_flight -= 1;
+                !contended
+            };
+            if acquire_again && self.shared.is_running() {
+                self.connection
+                    .acquire(id, &worker.key, PAIR_LEASE, Wait::Forever);
+                in_flight += 1;
+            }
+        }
+        if contended {
+            let grants = workers.iter().map(|worker| worker.grants);
+            self.shared.stats.borrow_mut().grants.extend(grants);
+        }
+        Ok(())
+    }
+
+    /// Acquires many keys, measures the server's memory, and releases them.
+    async fn held(&mut self) -> Result<(), Failure> {
+        let count = self.share_of(self.shared.workload.count);
+        let mut locks = Vec::new();
+        let mut sent = 0;
+        loop {
+            while sent < count.min(locks.len() + self.depth()) && self.shared.is_running() {
+                self.connection
+                    .acquire(sent, &self.key(sent), LONG_LEASE, Wait::No);
+                sent += 1;
+            }
+            if locks.len() == sent {
+                break;
+            }
+            let (Response::Granted { id, token }, _) = self.recv().await? else {
+                return Err(unexpected_reply());
+            };
+            locks.push((id, token));
+            self.shared.count_pair();
+        }
+        if self.shared.barrier.wait().await.is_leader() {
+            self.shared.stop();
+            let held = self.shared.stats.borrow().pairs;
+            self.shared.record_memory(held);
+        }
+        self.release_all(&locks).await
+    }
+
+    /// Queues many requests behind one holder, measures the server's memory, and drains the queue.
+    async fn queue(&mut self) -> Result<(), Failure> {
+        let key = bench_key("hot");
+        let waiters = self.shared.workload.count;
+        let mut remaining = self.share_of(waiters + 1);
+        for id in 0..remaining {
+            self.connection.acquire(id, &key, LONG_LEASE, Wait::Forever);
+        }
+        // The pong confirms that the server has queued all preceding requests.
+        self.connection.ping();
+        let mut holder = None;
+        while let (Response::Granted { id, token }, _) = self.recv().await? {
+            holder = Some((id, token));
+        }
+        self.shared.barrier.wait().await;
+        if let Some((id, token)) = holder {
+            self.shared.record_memory(waiters.into());
+            self.shared.start.set(Instant::now());
+            self.shared.record_handover(Instant::now());
+            self.connection.release(id, &key, token);
+        }
+        while remaining > 0 {
+            match self.recv().await? {
+                (Response::Granted { id, token }, now) => {
+                    self.shared.record_handover(now);
+                    self.shared.count_pair();
+                    self.connection.release(id, &key, token);
+                }
+                (Response::Released { .. }, _) => remaining -= 1,
+                (Response::Pong, _) => return Err(unexpected_reply()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets many leases expire and measures how late each key's waiter is granted the lock.
+    async fn expiry(&mut self) -> Result<(), Failure> {
+        let count = self.share_of(self.shared.workload.count);
+        let mut expires_at = vec![None; count];
+        let mut locks = Vec::new();
+        let (mut sent, mut granted) = (0, 0);
+        loop {
+            while sent < count.min(granted + self.depth()) && self.shared.is_running() {
+                // Holders use ids below `count`, and waiters the rest.
+                let key = self.key(sent);
+                self.connection.acquire(sent, &key, SHORT_LEASE, Wait::No);
+                self.connection
+                    .acquire(count + sent, &key, LONG_LEASE, Wait::Forever);
+                sent += 1;
+            }
+            if locks.len() == sent {
+                break;
+            }
+            let (Response::Granted { id, token }, now) = self.recv().await? else {
+                return Err(unexpected_reply());
+            };
+            if let Some(id) = id.checked_sub(count) {
+                let expiry = expires_at
+                    .get(id)
+                    .copied()
+                    .flatten()
+                    .ok_or_else(unexpected_reply)?;
+                // The lease started before its grant arrived, so it can appear to expire early.
+                self.shared
+                    .record_latency(now.saturating_duration_since(expiry));
+                self.shared.count_pair();
+                locks.push((id, token));
+            } else {
+                expires_at[id] = Some(now + SHORT_LEASE.duration());
+                granted += 1;
+            }
+        }
+        self.shared.barrier.wait().await;
+        self.shared.stop();
+        self.release_all(&locks).await
+    }
+
+    async fn release_all(&mut self, locks: &[(usize, Token)]) -> Result<(), Failure> {
+        for batch in locks.chunks(self.depth()) {
+            for &(id, token) in batch {
+                self.connection.release(id, &self.key(id), token);
+            }
+            for _ in batch {
+                self.recv().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the next reply and its arrival time.
+    async fn recv(&mut self) -> Result<(Response, Instant), Failure> {
+        let response = self.connection.recv().await?;
+        let now = Instant::now();
+        self.shared.last_reply.set(now);
+        Ok((response, now))
+    }
+
+    fn depth(&self) -> usize {
+        self.shared.workload.depth as usize
+    }
+
+    /// This task's part of `total` items, distributed round-robin.
+    fn share_of(&self, total: u32) -> usize {
+        (self.index..total as usize)
+            .step_by(self.shared.workload.connections as usize)
+            .len()
+    }
+
+    /// A key that no other task uses.
+    fn key(&self, id: usize) -> Key {
+        bench_key(&format!("{}:{id}", self.index))
+    }
+}
+
+fn bench_key(suffix: &str) -> Key {
+    let name = format!("bench:{}:{suffix}", std::process::id());
+    Key::encode(name.as_bytes()).expect("valid key")
+}

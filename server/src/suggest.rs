@@ -1,0 +1,61 @@
+//! "Did you mean" suggestions for configuration keys and environment variables.
+//!
+//! Unknown `FAIRLOCK_*` variables are not errors, because container platforms inject their own.
+
+use fairlock::node::Settings;
+
+const CLIENT_VARIABLES: [&str; 8] = [
+    "servers",
+    "secret",
+    "secret_file",
+    "ca_file",
+    "cert_file",
+    "key_file",
+    "server_name",
+    "tls",
+];
+
+/// The configuration file, and the variables that `run` passes to its command.
+const OTHER_VARIABLES: [&str; 3] = ["config", "key", "token"];
+
+/// Returns the setting whose name is closest to `input`, if any is close.
+pub(crate) fn nearest(input: &str) -> Option<&'static str> {
+    closest_match(input, Settings::ALL.iter().map(|setting| setting.name))
+}
+
+/// Returns `(variable, suggestion)` for each variable that resembles a server setting.
+pub(crate) fn server_env_typos() -> Vec<(String, String)> {
+    env_typos(nearest)
+}
+
+/// Returns `(variable, suggestion)` for each variable that resembles a client option.
+pub(crate) fn client_env_typos() -> Vec<(String, String)> {
+    env_typos(|input| closest_match(input, CLIENT_VARIABLES.into_iter()))
+}
+
+fn env_typos(nearest: impl Fn(&str) -> Option<&'static str>) -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, _)| name.into_string().ok())
+        .filter_map(|name| {
+            let setting = name.strip_prefix("FAIRLOCK_")?.to_lowercase();
+            let suggestion = nearest(&setting).filter(|_| !is_known(&setting))?;
+            Some((name, format!("FAIRLOCK_{}", suggestion.to_uppercase())))
+        })
+        .collect()
+}
+
+/// Accepts both server and client variables, since the two often share an environment.
+fn is_known(setting: &str) -> bool {
+    Settings::ALL.iter().any(|known| known.name == setting)
+        || CLIENT_VARIABLES.contains(&setting)
+        || OTHER_VARIABLES.contains(&setting)
+}
+
+fn closest_match(input: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+    let input = input.replace('-', "_").to_lowercase();
+    names
+        .map(|name| (strsim::levenshtein(&input, name), name))
+        .min()
+        .filter(|(distance, name)| distance * 3 <= name.len())
+        .map(|(_, name)| name)
+}
