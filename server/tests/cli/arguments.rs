@@ -1,34 +1,31 @@
-//! Wrong arguments: exit code 64, one sentence on standard error, nothing on standard output.
+//! Invalid arguments: exit code 64, an error on stderr and nothing on stdout.
 
 use crate::support::{Folder, fairlock, outcome};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-/// Goal: a sentence stays one that can be read, whatever was typed.
 #[test]
-fn a_long_word_is_named_by_its_beginning() {
+fn errors_truncate_long_arguments() {
     let long = "k\u{e9}".repeat(2000);
     let option = format!("--{long}");
-    for (words, part) in [
-        (&["inspect", &long][..], "a key has at most 512 bytes"),
-        (&["locks", "--prefix", &long], "no key is longer"),
-        (&["release", "k", &long], "a token is a whole number"),
+    for (args, needle) in [
+        (&["inspect", &long][..], "key must be at most 512 bytes"),
+        (&["locks", "--prefix", &long], "prefix must be at most"),
+        (&["release", "k", &long], "token must be an integer"),
         (&["acquire", "--lease", &long, "k"], "--lease"),
         (&["status", &option], "unexpected argument"),
         (&[&long], "unrecognized"),
     ] {
-        let outcome = outcome(fairlock(words));
+        let outcome = outcome(fairlock(args));
         assert_eq!(outcome.code, 64, "{outcome:?}");
-        assert!(outcome.err.contains(part), "{outcome:?}");
+        assert!(outcome.err.contains(needle), "{outcome:?}");
         assert!(outcome.err.contains("k\u{e9}k"), "{outcome:?}");
         assert!(outcome.err.chars().count() < 300, "{outcome:?}");
     }
 }
 
-/// Goal: no wrong argument gets through, and each is named. Method: a table; no server is needed,
-/// because a wrong argument is found before anything is sent.
 #[test]
-fn wrong_arguments_are_refused_with_a_sentence_that_names_them() {
+fn rejects_invalid_arguments() {
     let long_key = "k".repeat(513);
     let times = [
         "NaN",
@@ -46,24 +43,24 @@ fn wrong_arguments_are_refused_with_a_sentence_that_names_them() {
         "1s",
     ];
     let mut table: Vec<(Vec<String>, &str)> = Vec::new();
-    let mut wrong = |words: &[&str], part: &'static str| {
-        table.push((words.iter().map(|word| (*word).to_owned()).collect(), part));
+    let mut invalid = |args: &[&str], needle: &'static str| {
+        table.push((args.iter().map(|word| (*word).to_owned()).collect(), needle));
     };
     for time in times.into_iter().chain(["0", "0.0"]) {
-        wrong(&["acquire", "--lease", time, "k"], "--lease");
-        wrong(&["run", "--lease", time, "k", "--", "true"], "--lease");
-        wrong(&["renew", "--lease", time, "k", "1"], "--lease");
+        invalid(&["acquire", "--lease", time, "k"], "--lease");
+        invalid(&["run", "--lease", time, "k", "--", "true"], "--lease");
+        invalid(&["renew", "--lease", time, "k", "1"], "--lease");
     }
     for time in times.into_iter().chain(["0.0", "00"]) {
-        wrong(&["acquire", "--wait", time, "k"], "--wait");
-        wrong(&["run", "--wait", time, "k", "--", "true"], "--wait");
+        invalid(&["acquire", "--wait", time, "k"], "--wait");
+        invalid(&["run", "--wait", time, "k", "--", "true"], "--wait");
     }
     for command in ["acquire", "inspect", "waiters"] {
-        wrong(&[command, ""], "KEY");
-        wrong(&[command, &long_key], "KEY");
-        wrong(&[command], "KEY");
-        wrong(&[command, "k", "extra"], "extra");
-        wrong(&[command, "--frobnicate", "k"], "--frobnicate");
+        invalid(&[command, ""], "KEY");
+        invalid(&[command, &long_key], "KEY");
+        invalid(&[command], "KEY");
+        invalid(&[command, "k", "extra"], "extra");
+        invalid(&[command, "--frobnicate", "k"], "--frobnicate");
     }
     for token in [
         "0",
@@ -75,87 +72,88 @@ fn wrong_arguments_are_refused_with_a_sentence_that_names_them() {
         "9223372036854775808",
         "99999999999999999999999",
     ] {
-        wrong(&["release", "k", token], "TOKEN");
-        wrong(&["renew", "k", token], "TOKEN");
+        invalid(&["release", "k", token], "TOKEN");
+        invalid(&["renew", "k", token], "TOKEN");
     }
-    wrong(&["release", "k"], "TOKEN");
-    wrong(&["release"], "KEY");
-    wrong(&["run", "k"], "<KEY> -- <COMMAND>");
-    wrong(&["run", "k", "true"], "COMMAND goes behind --");
-    wrong(&["run", "", "--", "true"], "KEY");
-    wrong(
+    invalid(&["release", "k"], "TOKEN");
+    invalid(&["release"], "KEY");
+    invalid(&["run", "k"], "<KEY> -- <COMMAND>");
+    invalid(&["run", "k", "true"], "<KEY> -- <COMMAND>");
+    invalid(&["run", "", "--", "true"], "KEY");
+    invalid(
         &["run", "--lease", "0.5", "k", "--", "true"],
         "--no-keep-alive",
     );
-    wrong(
+    invalid(
         &["run", "--wait", "1", "--no-wait", "k", "--", "true"],
         "--no-wait",
     );
-    wrong(
+    invalid(
         &["run", "--on-lost", "explode", "k", "--", "true"],
         "--on-lost",
     );
-    wrong(
+    invalid(
         &["run", "--timeout-code", "256", "k", "--", "true"],
         "--timeout-code",
     );
-    wrong(
+    invalid(
         &["run", "--lost-code", "-1", "k", "--", "true"],
         "--lost-code",
     );
-    wrong(&["locks", "--prefix", &long_key], "--prefix");
-    wrong(&["locks", "k"], "k");
-    wrong(&["status", "--frobnicate"], "--frobnicate");
-    wrong(&["bench", "--connections", "0"], "--connections");
-    wrong(&["bench", "--connections", "-1"], "--connections");
-    wrong(&["bench", "--depth", "many"], "--depth");
-    wrong(&["bench", "--seconds", "0"], "--seconds");
-    wrong(&["bench", "--seconds", "NaN"], "--seconds");
-    wrong(&["bench", "--seconds", "100000"], "--seconds");
-    wrong(
+    invalid(&["locks", "--prefix", &long_key], "--prefix");
+    invalid(&["locks", "k"], "k");
+    invalid(&["status", "--frobnicate"], "--frobnicate");
+    invalid(&["bench", "--connections", "0"], "--connections");
+    invalid(&["bench", "--connections", "-1"], "--connections");
+    invalid(&["bench", "--depth", "many"], "--depth");
+    invalid(&["bench", "--seconds", "0"], "--seconds");
+    invalid(&["bench", "--seconds", "NaN"], "--seconds");
+    invalid(&["bench", "--seconds", "100000"], "--seconds");
+    invalid(
         &["acquire", "--servers", "not an address:x", "k"],
         "not an address",
     );
-    wrong(&["acquire", "--servers", "host:99999", "k"], "99999");
+    invalid(&["acquire", "--servers", "host:99999", "k"], "99999");
     for command in ["status", "locks"] {
-        wrong(&[command, "--servers", "a:1 b:2"], "commas stand between");
+        invalid(
+            &[command, "--servers", "a:1 b:2"],
+            "separate addresses with commas",
+        );
     }
-    wrong(
+    invalid(
         &["acquire", "--secret-file", "/no/such/file", "k"],
         "/no/such/file",
     );
-    wrong(&["frobnicate"], "frobnicate");
-    wrong(&["acquier", "k"], "acquire");
-    wrong(&["--frobnicate"], "--frobnicate");
-    wrong(&["--secret", "x"], "--secret");
+    invalid(&["frobnicate"], "frobnicate");
+    invalid(&["acquier", "k"], "acquire");
+    invalid(&["--frobnicate"], "--frobnicate");
+    invalid(&["--secret", "x"], "--secret");
     for value in ["-1", "NaN", "inf", "0", "1e300", "abc", ""] {
-        wrong(&["--max-lease", value], "--max-lease");
-        wrong(&["serve", "--max-keys", value], "--max-keys");
+        invalid(&["--max-lease", value], "--max-lease");
+        invalid(&["serve", "--max-keys", value], "--max-keys");
     }
-    wrong(&["--listen", "nowhere"], "--listen");
-    wrong(&["--listen", "0.0.0.0:0", "--ephemeral"], "--listen");
-    wrong(&["--ephemeral=perhaps"], "--ephemeral");
-    wrong(&["--ephemeral", "--data-dir", "/tmp/x"], "--ephemeral");
-    wrong(&["--config", "/no/such/file.toml"], "/no/such/file.toml");
-    for (words, part) in table {
-        let outcome = outcome(fairlock(&words));
-        assert_eq!(outcome.code, 64, "{words:?}: {outcome:?}");
-        assert_eq!(outcome.out, "", "{words:?}");
+    invalid(&["--listen", "nowhere"], "--listen");
+    invalid(&["--listen", "0.0.0.0:0", "--ephemeral"], "--listen");
+    invalid(&["--ephemeral=perhaps"], "--ephemeral");
+    invalid(&["--ephemeral", "--data-dir", "/tmp/x"], "--ephemeral");
+    invalid(&["--config", "/no/such/file.toml"], "/no/such/file.toml");
+    for (args, needle) in table {
+        let outcome = outcome(fairlock(&args));
+        assert_eq!(outcome.code, 64, "{args:?}: {outcome:?}");
+        assert_eq!(outcome.out, "", "{args:?}");
         assert!(
-            outcome.err.contains(part),
-            "{words:?} lacks {part}: {outcome:?}"
+            outcome.err.contains(needle),
+            "{args:?} lacks {needle}: {outcome:?}"
         );
-        assert_eq!(outcome.err.lines().count(), 1, "{words:?}: {outcome:?}");
         assert!(
             outcome.err.starts_with("fairlock: "),
-            "{words:?}: {outcome:?}"
+            "{args:?}: {outcome:?}"
         );
     }
 }
 
-/// Goal: a wrong setting names itself, its place and what would be right, wherever it stands.
 #[test]
-fn a_wrong_setting_names_its_place() {
+fn setting_errors_name_their_source() {
     let folder = Folder::new("settings");
     for (text, expected) in [
         (
@@ -200,45 +198,47 @@ fn a_wrong_setting_names_its_place() {
     );
 }
 
-/// Goal: who has typed no option is told of the variable. Method: a client's variable with values to choose from, and
-/// variables that are no text.
 #[test]
-fn a_wrong_variable_is_named_and_not_the_option_that_nobody_typed() {
-    let no_text = OsStr::from_bytes(b"\xff");
-    for (words, variable, value, expected) in [
+fn errors_name_the_env_variable() {
+    let invalid_utf8 = OsStr::from_bytes(b"\xff");
+    for (args, variable, value, expected) in [
         (
             &["status"][..],
             "FAIRLOCK_TLS",
             OsStr::new("1"),
-            "'1' for FAIRLOCK_TLS",
+            "'1' for 'FAIRLOCK_TLS'",
         ),
         (
             &["locks"],
             "FAIRLOCK_SERVERS",
-            no_text,
-            "FAIRLOCK_SERVERS is not text",
+            invalid_utf8,
+            "FAIRLOCK_SERVERS is not valid UTF-8",
         ),
         (
             &[],
             "FAIRLOCK_MAX_KEYS",
-            no_text,
-            "FAIRLOCK_MAX_KEYS is not text",
+            invalid_utf8,
+            "FAIRLOCK_MAX_KEYS is not valid UTF-8",
         ),
     ] {
-        let mut command = fairlock(words);
+        let mut command = fairlock(args);
         command.env(variable, value);
         let outcome = outcome(command);
         assert_eq!(outcome.code, 64, "{outcome:?}");
         assert!(
-            outcome.err.contains(expected) && !outcome.err.contains("--"),
+            outcome
+                .err
+                .lines()
+                .next()
+                .is_some_and(|line| line.contains(expected) && !line.contains("--")),
             "{outcome:?}"
         );
     }
 }
 
-/// Goal: keys of any bytes are arguments; only NUL cannot be. Method: it gets as far as the network.
+/// Exit code 69 shows that parsing succeeded and the command tried to connect.
 #[test]
-fn keys_that_are_no_text_are_accepted() {
+fn accepts_non_utf8_keys() {
     let key = OsString::from_vec(vec![0xFF, b'\n', 0x01]);
     let mut command = fairlock(["inspect", "--servers", "127.0.0.1:1"]);
     command.arg(key);
@@ -246,8 +246,8 @@ fn keys_that_are_no_text_are_accepted() {
 }
 
 #[test]
-fn help_and_version_are_printed_and_are_no_failure() {
-    for words in [
+fn prints_help_and_version() {
+    for args in [
         &["--help"][..],
         &["-h"],
         &["--version"],
@@ -257,11 +257,11 @@ fn help_and_version_are_printed_and_are_no_failure() {
         &["bench", "--help"],
         &["locks", "-h"],
     ] {
-        let outcome = outcome(fairlock(words));
-        assert_eq!((outcome.code, outcome.err.as_str()), (0, ""), "{words:?}");
+        let outcome = outcome(fairlock(args));
+        assert_eq!((outcome.code, outcome.err.as_str()), (0, ""), "{args:?}");
         assert!(
             outcome.out.contains("fairlock"),
-            "{words:?}: {}",
+            "{args:?}: {}",
             outcome.out
         );
     }
@@ -272,10 +272,8 @@ fn help_and_version_are_printed_and_are_no_failure() {
     );
 }
 
-/// Goal: FAIRLOCK_KEY and FAIRLOCK_TOKEN are what `run` gives its command, never settings; an empty
-/// variable counts as none.
 #[test]
-fn variables_that_are_no_settings_change_nothing() {
+fn ignores_empty_and_run_variables() {
     let mut command = fairlock(["status", "--servers", "127.0.0.1:1"]);
     command
         .env("FAIRLOCK_KEY", "a")

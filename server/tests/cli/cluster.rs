@@ -1,12 +1,11 @@
-//! Three servers as one: what an operator types and what he is told, from a list that is wrong to a
-//! node that is killed.
+//! Cluster configuration, status, failover and rolling restarts.
 
 use crate::support::{Folder, Running, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::net::TcpListener;
 
-/// Servers of one list, each with a data dir.
+/// A three-node cluster with persistent data directories.
 struct Cluster {
     addresses: Vec<String>,
     nodes: Vec<Option<Running>>,
@@ -15,9 +14,9 @@ struct Cluster {
 
 impl Cluster {
     fn start(name: &str) -> Cluster {
-        // Free a moment ago; all at once, so that they differ.
+        // Bind all three at once to get distinct free ports.
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-        let address = |listener: &TcpListener| listener.local_addr().expect("it is bound");
+        let address = |listener: &TcpListener| listener.local_addr().expect("local address");
         let mut cluster = Cluster {
             addresses: listeners
                 .iter()
@@ -28,9 +27,9 @@ impl Cluster {
         };
         drop(listeners);
         for index in 0..3 {
-            cluster.bring_up(index);
+            cluster.start_node(index);
         }
-        cluster.settle(0);
+        cluster.wait_until_synced(0);
         cluster
     }
 
@@ -38,21 +37,21 @@ impl Cluster {
         self.addresses.join(",")
     }
 
-    fn bring_up(&mut self, index: usize) {
+    fn start_node(&mut self, index: usize) {
         let node = &self.addresses[index];
         let data = self.folder.file(&index.to_string());
-        let words = ["--peers", &self.list(), "--node", node, "--data-dir", &data];
-        let mut process = Running::start(fairlock(words));
+        let args = ["--peers", &self.list(), "--node", node, "--data-dir", &data];
+        let mut process = Running::start(fairlock(args));
         assert_eq!(process.line(), format!("listening on {node}"));
         self.nodes[index] = Some(process);
     }
 
     fn node(&mut self, index: usize) -> &mut Running {
-        self.nodes[index].as_mut().expect("it runs")
+        self.nodes[index].as_mut().expect("running node")
     }
 
-    /// What `fairlock status` says when it is given the address of one node alone.
-    fn seen_by(&self, index: usize) -> Vec<Value> {
+    /// Runs `fairlock status` with only this node's address.
+    fn status_via(&self, index: usize) -> Vec<Value> {
         let servers = &self.addresses[index];
         let status = outcome(fairlock(["status", "--json", "--servers", servers]));
         assert_eq!(status.code, 0, "{status:?}");
@@ -60,28 +59,28 @@ impl Cluster {
         status["nodes"].as_array().expect("a list").clone()
     }
 
-    /// Waits until one node is active and all others that run have a copy.
-    fn settle(&self, active: usize) {
-        eventually("the cluster has settled", || {
-            let nodes = self.seen_by(active);
-            let copies = nodes[active]["standbys"].as_array().map_or(0, Vec::len);
-            nodes[active]["role"] == "active" && copies + 1 == self.nodes.iter().flatten().count()
+    /// Waits until node `active` is active and all other running nodes are synchronized.
+    fn wait_until_synced(&self, active: usize) {
+        eventually("the standbys are synchronized", || {
+            let nodes = self.status_via(active);
+            let standbys = nodes[active]["standbys"].as_array().map_or(0, Vec::len);
+            nodes[active]["role"] == "active" && standbys + 1 == self.nodes.iter().flatten().count()
         });
     }
 
-    fn does(&self, words: &[&str]) -> String {
-        let mut command = fairlock(words);
+    fn does(&self, args: &[&str]) -> String {
+        let mut command = fairlock(args);
         command.env("FAIRLOCK_SERVERS", self.list());
         let outcome = outcome(command);
-        assert_eq!(outcome.code, 0, "{words:?}: {outcome:?}");
+        assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
         outcome.out.trim_end().to_owned()
     }
 }
 
 #[test]
-fn a_list_that_cannot_be_used_is_refused_with_one_line_that_says_which_and_why() {
+fn rejects_invalid_peer_lists() {
     let many: Vec<String> = (1..=17).map(|port| format!("a:{port}")).collect();
-    for (words, expected) in [
+    for (args, expected) in [
         (
             "--peers a:1,b:2 --node c:3",
             "--node is `c:3`: must be one of `peers` (a:1,b:2)",
@@ -110,7 +109,7 @@ fn a_list_that_cannot_be_used_is_refused_with_one_line_that_says_which_and_why()
         ),
     ] {
         let mut command = fairlock(["serve", "--ephemeral"]);
-        command.args(words.split(' '));
+        command.args(args.split(' '));
         let outcome = outcome(command);
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
@@ -118,18 +117,16 @@ fn a_list_that_cannot_be_used_is_refused_with_one_line_that_says_which_and_why()
             "{outcome:?}"
         );
         assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");
-        assert!(outcome.err.contains(expected), "{words}: {outcome:?}");
+        assert!(outcome.err.contains(expected), "{args}: {outcome:?}");
     }
 }
 
-/// Goal: who knows one node sees all of them, through the end of one. Method: the status by way of the
-/// last node, and the log of each change of role.
 #[test]
-fn status_finds_all_nodes_from_one_and_the_log_says_why_roles_change() {
+fn status_and_logs_show_failover() {
     let mut cluster = Cluster::start("found");
     let [first, second, third] = [0, 1, 2].map(|index| cluster.addresses[index].clone());
     let token = cluster.does(&["acquire", "--lease", "600", "k"]);
-    let nodes = cluster.seen_by(2);
+    let nodes = cluster.status_via(2);
     let servers: Vec<&Value> = nodes.iter().map(|node| &node["server"]).collect();
     assert_eq!(servers, [&first, &second, &third]);
     let roles: Vec<&Value> = nodes.iter().map(|node| &node["role"]).collect();
@@ -143,8 +140,8 @@ fn status_finds_all_nodes_from_one_and_the_log_says_why_roles_change() {
 
     cluster.node(0).signal(Signal::KILL);
     cluster.nodes[0] = None;
-    cluster.settle(1);
-    let nodes = cluster.seen_by(2);
+    cluster.wait_until_synced(1);
+    let nodes = cluster.status_via(2);
     let down = serde_json::json!({"server": first, "error": "connection refused"});
     assert_eq!(nodes[0], down);
     assert_eq!(
@@ -172,50 +169,47 @@ fn status_finds_all_nodes_from_one_and_the_log_says_why_roles_change() {
     cluster.does(&["release", "k", &token]);
 }
 
-/// Goal: an upgrade without a gap. Method: every node is stopped in order and started again while a
-/// lock is held and a command waits for it.
 #[test]
-fn all_nodes_restarted_one_after_the_other_lose_no_lock_and_no_place_in_line() {
+fn rolling_restart_keeps_locks_and_queue() {
     let mut cluster = Cluster::start("upgrade");
     let held = cluster.does(&["acquire", "--lease", "600", "k"]);
     let mut waiting = fairlock(["acquire", "--lease", "600", "k"]);
     waiting.env("FAIRLOCK_SERVERS", cluster.list());
     let mut waiting = Running::start(waiting);
-    let waits = |cluster: &Cluster, active: usize| {
-        eventually("it waits in line", || {
-            let node = &cluster.seen_by(active)[active];
+    let wait_for_waiter = |cluster: &Cluster, active: usize| {
+        eventually("the request is queued", || {
+            let node = &cluster.status_via(active)[active];
             (&node["role"], &node["waiting"]) == (&"active".into(), &1.into())
         });
     };
-    waits(&cluster, 0);
+    wait_for_waiter(&cluster, 0);
     for index in [2, 1, 0] {
         cluster.node(index).signal(Signal::TERM);
-        let ended = cluster.nodes[index].take().expect("it ran").end();
+        let ended = cluster.nodes[index].take().expect("running node").end();
         assert_eq!(ended.code, 0, "{ended:?}");
         let gone = ended.err.contains("shutdown requested");
         assert!(gone, "{ended:?}");
         if index == 0 {
             let to = format!("to=leaving active={:?}", cluster.addresses[1]);
             assert!(ended.err.contains(&to), "{ended:?}");
-            waits(&cluster, 1);
+            wait_for_waiter(&cluster, 1);
         }
-        cluster.bring_up(index);
-        cluster.settle(0);
+        cluster.start_node(index);
+        cluster.wait_until_synced(0);
     }
-    waits(&cluster, 0);
+    wait_for_waiter(&cluster, 0);
     assert!(!waiting.has_ended());
     cluster.does(&["release", "k", &held]);
     let next: u64 = waiting.line().parse().expect("a token");
     assert!(next > held.parse().expect("a token"));
 }
 
-/// Goal: a frozen node holds up no look at the others.
 #[test]
-fn status_names_a_frozen_node_and_goes_on() {
+fn status_reports_paused_node() {
     let mut cluster = Cluster::start("frozen");
     let last = cluster.addresses[2].clone();
     cluster.node(2).signal(Signal::STOP);
-    let nodes = cluster.seen_by(0);
+    let nodes = cluster.status_via(0);
     cluster.node(2).signal(Signal::CONT);
     assert_eq!(nodes[0]["role"], "active");
     assert_eq!(nodes[2]["server"], last.as_str());
@@ -227,26 +221,24 @@ fn status_names_a_frozen_node_and_goes_on() {
     );
 }
 
-/// Goal: where nodes cannot hear each other, the log says why. Method: in place of the other node there is somebody who takes
-/// connections and ends them, or keeps them and says nothing.
+/// The fake peer accepts connections, then either closes them or never replies.
 #[test]
-fn the_log_says_why_nothing_is_heard_of_another_node() {
-    for (keeps, said) in [(false, "closed during handshake"), (true, "timed out")] {
+fn logs_peer_handshake_failures() {
+    for (stays_open, expected) in [(false, "closed during handshake"), (true, "timed out")] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let other = listener.local_addr().expect("it is bound");
+        let other = listener.local_addr().expect("local address");
         std::thread::spawn(move || {
-            let mut kept = Vec::new();
+            let mut connections = Vec::new();
             for connection in listener.incoming() {
-                kept.extend(connection.ok().filter(|_| keeps));
+                connections.extend(connection.ok().filter(|_| stays_open));
             }
         });
-        // Free a moment ago.
         let free = TcpListener::bind("127.0.0.1:0").and_then(|own| own.local_addr());
         let own = free.expect("a free port").to_string();
         let list = format!("{own},{other}");
-        let words = ["--peers", &list, "--node", &own, "--ephemeral"];
-        let mut process = Running::start(fairlock(words));
-        let line = process.error_with(said);
+        let args = ["--peers", &list, "--node", &own, "--ephemeral"];
+        let mut process = Running::start(fairlock(args));
+        let line = process.error_with(expected);
         assert!(
             line.contains(&format!("cannot connect to peer peer={other}")),
             "{line}"

@@ -1,4 +1,4 @@
-//! The client commands, each with what it prints and every exit code that it has.
+//! The output and exit codes of the client commands.
 
 use crate::support::{Folder, Running, Server, eventually, fairlock, outcome};
 use rustix::process::Signal;
@@ -10,9 +10,8 @@ fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error} in {text}"))
 }
 
-/// Goal: the way of a script: take, keep, give back; each token is worth something once.
 #[test]
-fn acquire_keep_and_release() {
+fn acquire_renew_release() {
     let server = Server::start();
     let token = server.takes("order:42");
     assert!(
@@ -21,14 +20,16 @@ fn acquire_keep_and_release() {
     );
     assert_eq!(server.state("order:42"), (true, 0));
 
-    let kept = server.does(&["renew", "--lease", "100", "order:42", &token]);
+    let renewed = server.does(&["renew", "--lease", "100", "order:42", &token]);
     assert_eq!(
-        (kept.code, kept.out.as_str(), kept.err.as_str()),
+        (renewed.code, renewed.out.as_str(), renewed.err.as_str()),
         (0, "", "")
     );
     let state = json(&server.does(&["inspect", "--json", "order:42"]).out);
     assert!(
-        state["remaining"].as_f64().is_some_and(|left| left > 90.0),
+        state["remaining"]
+            .as_f64()
+            .is_some_and(|remaining| remaining > 90.0),
         "{state}"
     );
     assert_eq!(state["token"], Value::String(token.clone()));
@@ -51,31 +52,30 @@ fn acquire_keep_and_release() {
 }
 
 #[test]
-fn a_lock_that_is_held_is_not_had() {
+fn acquire_fails_on_held_lock() {
     let server = Server::start();
     server.takes("k");
-    for words in [
+    for args in [
         &["acquire", "--no-wait", "k"][..],
         &["acquire", "--wait", "0.05", "k"],
     ] {
-        let outcome = server.does(words);
+        let outcome = server.does(args);
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
             (75, ""),
-            "{words:?}: {outcome:?}"
+            "{args:?}: {outcome:?}"
         );
-        assert_eq!(outcome.err.lines().count(), 1, "{words:?}: {outcome:?}");
+        assert_eq!(outcome.err.lines().count(), 1, "{args:?}: {outcome:?}");
     }
     assert_eq!(server.state("k"), (true, 0));
 }
 
-/// Goal: an acquire that waits gets the lock when it is released, with a higher token.
 #[test]
-fn a_waiting_acquire_is_next() {
+fn waiter_acquires_after_release() {
     let server = Server::start();
     let first = server.takes("k");
     let waiting = Running::start(server.fairlock(["acquire", "k"]));
-    eventually("it waits", || server.state("k") == (true, 1));
+    eventually("the request is queued", || server.state("k") == (true, 1));
     assert_eq!(server.does(&["release", "k", &first]).code, 0);
     let outcome = waiting.end();
     assert_eq!(outcome.code, 0, "{outcome:?}");
@@ -84,28 +84,26 @@ fn a_waiting_acquire_is_next() {
     assert!(tokens[1] > tokens[0]);
 }
 
-/// Goal: Ctrl+C leaves nothing in the queue.
 #[test]
-fn signals_end_a_waiting_acquire_and_cancel_it_on_the_server() {
+fn signal_cancels_acquire() {
     let server = Server::start();
     server.takes("k");
     for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143), (Signal::HUP, 129)] {
         let waiting = Running::start(server.fairlock(["acquire", "k"]));
-        eventually("it waits", || server.state("k") == (true, 1));
+        eventually("the request is queued", || server.state("k") == (true, 1));
         waiting.signal(signal);
         assert_eq!(waiting.end().code, code);
         assert_eq!(server.state("k"), (true, 0));
     }
 }
 
-/// Goal: a token that nobody can read leaves no lock behind.
 #[test]
-fn a_token_that_cannot_be_printed_is_released() {
+fn acquire_releases_on_output_error() {
     let server = Server::start();
     let full = std::fs::OpenOptions::new()
         .write(true)
         .open("/dev/full")
-        .expect("Linux has it");
+        .expect("open /dev/full");
     let mut command = server.fairlock(["acquire", "k"]);
     command.stdout(full);
     let outcome = outcome(command);
@@ -114,7 +112,7 @@ fn a_token_that_cannot_be_printed_is_released() {
 }
 
 #[test]
-fn inspect_speaks_to_people_and_to_programs() {
+fn inspect_prints_text_and_json() {
     let server = Server::start();
     assert_eq!(server.does(&["inspect", "k"]).out, "k is free\n");
     assert_eq!(
@@ -144,20 +142,22 @@ fn inspect_speaks_to_people_and_to_programs() {
 #[test]
 fn waiters_are_listed_in_order() {
     let server = Server::start();
-    assert_eq!(server.does(&["waiters", "k"]).out, "nobody waits for k\n");
+    assert_eq!(server.does(&["waiters", "k"]).out, "no waiters for k\n");
     server.takes("k");
     let mut waiting = Vec::new();
     for count in 1..=3 {
         waiting.push(Running::start(server.fairlock(["acquire", "k"])));
-        eventually("it waits", || server.state("k") == (true, count));
+        eventually("the request is queued", || {
+            server.state("k") == (true, count)
+        });
     }
     let queue = json(&server.does(&["waiters", "--json", "k"]).out);
     assert_eq!(queue["count"], 3);
     assert_eq!(queue["key"], "k");
-    for (place, process) in (1..).zip(&waiting) {
-        let row = &queue["waiters"][place - 1];
+    for (position, process) in (1..).zip(&waiting) {
+        let row = &queue["waiters"][position - 1];
         let id = format!(":{}", process.pid().as_raw_nonzero());
-        assert_eq!(row["position"], place);
+        assert_eq!(row["position"], position);
         assert!(
             row["name"].as_str().is_some_and(|name| name.ends_with(&id)),
             "{row}"
@@ -167,9 +167,8 @@ fn waiters_are_listed_in_order() {
     assert_eq!(table.lines().count(), 4, "{table}");
 }
 
-/// Goal: keys of any bytes stay on their line in the table, and are exact in JSON.
 #[test]
-fn locks_are_listed_whatever_their_keys_are() {
+fn locks_escapes_binary_keys() {
     let server = Server::start();
     assert_eq!(
         server
@@ -215,14 +214,13 @@ fn locks_are_listed_whatever_their_keys_are() {
     );
 }
 
-/// Goal: whoever has a key as the wire spells it, and looks at nothing, hears which one is meant.
 #[test]
-fn a_free_key_that_is_the_spelling_of_a_held_one_is_told() {
+fn suggests_decoded_key() {
     let server = Server::start();
     server.takes("key with spaces");
     server.takes("line\nend");
     server.takes("100%");
-    for (arguments, code, meant) in [
+    for (arguments, code, suggestion) in [
         (
             &["inspect", "key%20with%20spaces"][..],
             0,
@@ -237,10 +235,10 @@ fn a_free_key_that_is_the_spelling_of_a_held_one_is_told() {
         (&["inspect", "line%0Aend"], 0, "$'line\\012end'"),
         (&["inspect", "100%25"], 0, "100%"),
     ] {
-        let said = server.does(arguments);
-        assert_eq!(said.code, code, "{said:?}");
-        let told = format!("is also how the held key {meant} is spelled\n");
-        assert!(said.err.contains(&told), "{said:?}");
+        let output = server.does(arguments);
+        assert_eq!(output.code, code, "{output:?}");
+        let warnings = format!("looks percent-encoded; did you mean {suggestion}?\n");
+        assert!(output.err.contains(&warnings), "{output:?}");
     }
     for silent in ["key%20without", "100%", "key with spaces"] {
         assert_eq!(server.does(&["inspect", silent]).err, "", "{silent}");
@@ -249,23 +247,22 @@ fn a_free_key_that_is_the_spelling_of_a_held_one_is_told() {
     assert!(held.starts_with("'key with spaces' is held\n"), "{held}");
 }
 
-/// Goal: a list that is longer than a page has every key once.
 #[test]
-fn a_long_list_comes_page_by_page() {
+fn locks_paginates() {
     let server = Server::start();
     let client = fairlock::Client::new(server.address.as_str()).expect("an address");
     let (sender, granted) = std::sync::mpsc::channel();
     for number in 0..2500 {
         let sender = sender.clone();
         client.acquire(format!("key-{number}")).submit(move |lock| {
-            sender.send(lock).expect("the test waits");
+            sender.send(lock).expect("send result");
         });
     }
     let locks: Vec<_> = granted
         .iter()
         .take(2500)
         .collect::<Result<_, _>>()
-        .expect("all are free");
+        .expect("acquire");
     let list = json(&server.does(&["locks", "--json"]).out);
     let keys: std::collections::BTreeSet<&str> = list["locks"]
         .as_array()
@@ -279,7 +276,7 @@ fn a_long_list_comes_page_by_page() {
 }
 
 #[test]
-fn status_names_each_server_and_one_that_is_down() {
+fn status_shows_down_nodes() {
     let server = Server::start();
     server.takes("k");
     let status = json(&server.does(&["status", "--json"]).out);
@@ -300,31 +297,31 @@ fn status_names_each_server_and_one_that_is_down() {
 }
 
 #[test]
-fn status_names_every_server_where_none_answers() {
-    let said = outcome(fairlock(["status", "--servers", "127.0.0.1:1,127.0.0.1:2"]));
-    assert_eq!(said.code, 69, "{said:?}");
+fn status_lists_all_errors() {
+    let output = outcome(fairlock(["status", "--servers", "127.0.0.1:1,127.0.0.1:2"]));
+    assert_eq!(output.code, 69, "{output:?}");
     for server in ["127.0.0.1:1: ", "127.0.0.1:2: "] {
-        assert_eq!(said.err.matches(server).count(), 1, "{said:?}");
+        assert_eq!(output.err.matches(server).count(), 1, "{output:?}");
     }
 }
 
 #[test]
-fn status_warns_of_nodes_that_are_active_at_once() {
+fn status_warns_about_split_brain() {
     let (one, other) = (Server::start(), Server::start());
     let both = format!("{},{}", one.address, other.address);
     for more in [&[][..], &["--json"]] {
-        let said = outcome(fairlock([&["status", "--servers", &both], more].concat()));
-        assert_eq!(said.code, 1, "{said:?}");
-        assert!(said.out.contains(&one.address), "{said:?}");
-        let begin = "fairlock: more than one node is active: ";
-        assert!(said.err.starts_with(begin), "{said:?}");
+        let output = outcome(fairlock([&["status", "--servers", &both], more].concat()));
+        assert_eq!(output.code, 1, "{output:?}");
+        assert!(output.out.contains(&one.address), "{output:?}");
+        let begin = "fairlock: split brain: multiple active nodes";
+        assert!(output.err.starts_with(begin), "{output:?}");
     }
     let alone = outcome(fairlock(["status", "--servers", &one.address]));
     assert_eq!((alone.code, alone.err.as_str()), (0, ""), "{alone:?}");
 }
 
 #[test]
-fn status_watches_until_it_is_ended() {
+fn status_watches_until_interrupted() {
     let server = Server::start();
     let mut watching = Running::start(server.fairlock(["status", "--json", "--watch"]));
     for _ in 0..2 {
@@ -335,8 +332,8 @@ fn status_watches_until_it_is_ended() {
 }
 
 #[test]
-fn without_a_server_every_command_says_so() {
-    for words in [
+fn unreachable_server_exits_69() {
+    for args in [
         &["acquire", "k"][..],
         &["inspect", "k"],
         &["waiters", "k"],
@@ -347,21 +344,20 @@ fn without_a_server_every_command_says_so() {
         &["bench"],
         &["run", "k", "--", "true"],
     ] {
-        let mut command = fairlock(words);
+        let mut command = fairlock(args);
         command.env("FAIRLOCK_SERVERS", "127.0.0.1:1");
         let outcome = outcome(command);
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
             (69, ""),
-            "{words:?}: {outcome:?}"
+            "{args:?}: {outcome:?}"
         );
-        assert_eq!(outcome.err.lines().count(), 1, "{words:?}: {outcome:?}");
+        assert_eq!(outcome.err.lines().count(), 1, "{args:?}: {outcome:?}");
     }
 }
 
-/// Goal: who forgets a letter of a variable hears of it, and does not wonder which server that was.
 #[test]
-fn a_misspelled_variable_of_a_client_is_told_and_those_of_a_server_are_not() {
+fn warns_about_client_env_typos() {
     let server = Server::start();
     let mut command = server.fairlock(["inspect", "k"]);
     command
@@ -370,29 +366,28 @@ fn a_misspelled_variable_of_a_client_is_told_and_those_of_a_server_are_not() {
         .env("FAIRLOCK_SECRET_FILES", "x");
     let outcome = outcome(command);
     assert_eq!(outcome.code, 0, "{outcome:?}");
-    let told: Vec<&str> = outcome.err.lines().collect();
-    assert_eq!(told.len(), 2, "{outcome:?}");
+    let warnings: Vec<&str> = outcome.err.lines().collect();
+    assert_eq!(warnings.len(), 2, "{outcome:?}");
     assert!(
-        outcome.err.contains(
-            "the variable FAIRLOCK_SERVER is not read; perhaps FAIRLOCK_SERVERS is meant"
-        ),
+        outcome
+            .err
+            .contains("ignoring unknown variable FAIRLOCK_SERVER; did you mean FAIRLOCK_SERVERS?"),
         "{outcome:?}"
     );
 }
 
-/// Goal: who does not know the secret is refused; all three ways to say it work, and none is shown.
 #[test]
-fn a_server_with_a_secret_refuses_those_who_do_not_know_it() {
+fn authenticates_with_shared_secret() {
     let folder = Folder::new("secret");
     let right = folder.write("right", "open sesame\n");
     let wrong = folder.write("wrong", "open barley\n");
     let server = Server::start_with(&[], &[("FAIRLOCK_SECRET", "open sesame")]);
-    let with = |environment: &[(&str, &str)], words: &[&str]| {
-        let mut command = server.fairlock(words);
+    let with = |environment: &[(&str, &str)], args: &[&str]| {
+        let mut command = server.fairlock(args);
         command.envs(environment.iter().copied());
         outcome(command)
     };
-    for words in [
+    for args in [
         &["acquire", "--no-wait", "k"][..],
         &["inspect", "k"],
         &["locks"],
@@ -405,13 +400,13 @@ fn a_server_with_a_secret_refuses_those_who_do_not_know_it() {
             &[("FAIRLOCK_SECRET", "open barley")],
             &[("FAIRLOCK_SECRET_FILE", &wrong)],
         ] {
-            let outcome = with(environment, words);
+            let outcome = with(environment, args);
             assert_eq!(
                 (outcome.code, outcome.out.as_str()),
                 (77, ""),
-                "{words:?}: {outcome:?}"
+                "{args:?}: {outcome:?}"
             );
-            assert!(!outcome.err.contains("barley"), "{words:?}: {outcome:?}");
+            assert!(!outcome.err.contains("barley"), "{args:?}: {outcome:?}");
         }
     }
     for environment in [
@@ -431,13 +426,12 @@ fn a_server_with_a_secret_refuses_those_who_do_not_know_it() {
     );
     assert_eq!(
         argument.code, 0,
-        "an argument beats the environment: {argument:?}"
+        "the flag must override the environment: {argument:?}"
     );
 }
 
-/// Goal: `fairlock locks | head -1` ends without a word.
 #[test]
-fn output_that_nobody_reads_is_no_failure() {
+fn broken_pipe_is_not_an_error() {
     let server = Server::start();
     server.takes("k");
     let mut command = server.fairlock(["locks"]);

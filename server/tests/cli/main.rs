@@ -1,18 +1,18 @@
-//! The `fairlock` binary as a user meets it: every subcommand, every exit code, and `run` in all its
-//! cases. Everything goes through the real binary; a test waits for events and never for luck.
+//! End-to-end tests of the `fairlock` binary.
 
 mod admin;
 mod arguments;
-mod bad_input;
 mod bench_and_demo;
 mod cluster;
 mod commands;
+mod guide;
 mod job_control;
 mod run;
 mod run_lost;
 mod secrets;
 mod security_guide;
 mod serve;
+mod startup_errors;
 mod support;
 mod tls;
 mod users;
@@ -20,7 +20,7 @@ mod users;
 #[allow(
     dead_code,
     unreachable_pub,
-    reason = "the tests of the core use more of it"
+    reason = "shared with the core crate's tests"
 )]
 #[path = "../../../core/tests/tls/certificates.rs"]
 mod certificates;

@@ -1,93 +1,94 @@
-//! `fairlock run` when the lock is lost while COMMAND runs: COMMAND has to be gone before anybody else
-//! can have the lock, whatever stands still — the server, COMMAND, or `fairlock run` itself.
+//! `fairlock run` stops its command when the lock is lost, even if the server, the command or `run`
+//! itself is paused.
 
 use crate::support::{Folder, Running, Server, eventually, pid, runs};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
-/// A command that tells what it is and when it is told to end, and ends then.
-const OBEDIENT: &str = "trap 'echo told; exit 0' TERM; echo $$; while :; do sleep 0.01; done";
+// Both scripts print their pid first.
+const HANDLES_SIGTERM: &str =
+    "trap 'echo terminated; exit 0' TERM; echo $$; while :; do sleep 0.01; done";
 
-/// One that does not listen.
-const STUBBORN: &str = "trap '' TERM; echo $$; while :; do sleep 0.01; done";
+const IGNORES_SIGTERM: &str = "trap '' TERM; echo $$; while :; do sleep 0.01; done";
 
 fn start(server: &Server, options: &[&str], script: &str) -> (Running, rustix::process::Pid) {
     let mut command = server.fairlock(["run"]);
     command.args(options).args(["k", "--", "sh", "-c", script]);
-    let mut running = Running::start(command);
-    let leader = pid(running.line().parse().expect("the id of the command"));
-    (running, leader)
+    let mut process = Running::start(command);
+    let leader = pid(process.line().parse().expect("pid"));
+    (process, leader)
 }
 
 fn token(server: &Server) -> String {
     let outcome = server.does(&["inspect", "--json", "k"]);
     let state: serde_json::Value = serde_json::from_str(&outcome.out).expect("JSON");
-    state["token"].as_str().expect("it is held").to_owned()
+    state["token"].as_str().expect("held lock").to_owned()
 }
 
-/// Goal: a lock that an operator frees stops the command, and the exit code tells it.
 #[test]
-fn a_lock_that_is_taken_away_stops_the_command() {
+fn forced_release_stops_command() {
     let server = Server::start();
     for (options, code) in [
         (&["--lease", "3"][..], 74),
         (&["--lease", "3", "--lost-code", "7"], 7),
     ] {
-        let (running, leader) = start(&server, options, OBEDIENT);
+        let (process, leader) = start(&server, options, HANDLES_SIGTERM);
         assert_eq!(server.does(&["release", "k", &token(&server)]).code, 0);
-        let outcome = running.end();
+        let outcome = process.end();
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
-            (code, "told\n"),
+            (code, "terminated\n"),
             "{outcome:?}"
         );
-        assert!(outcome.err.contains("is lost"), "{outcome:?}");
+        assert!(outcome.err.contains("lost lock k"), "{outcome:?}");
         assert!(!runs(leader));
     }
 }
 
 #[test]
-fn a_command_that_does_not_listen_is_killed() {
+fn escalates_to_sigkill() {
     let server = Server::start();
-    let (running, leader) = start(&server, &["--lease", "3"], STUBBORN);
+    let (process, leader) = start(&server, &["--lease", "3"], IGNORES_SIGTERM);
     assert_eq!(server.does(&["release", "k", &token(&server)]).code, 0);
-    let outcome = running.end();
+    let outcome = process.end();
     assert_eq!(outcome.code, 74, "{outcome:?}");
     assert!(!runs(leader));
 }
 
-/// Goal: with `--on-lost ignore` the command goes on, and its own code counts.
 #[test]
-fn a_lost_lock_can_be_ignored() {
+fn on_lost_ignore_keeps_running() {
     let folder = Folder::new("ignore");
     let gate = folder.file("gate");
     let server = Server::start();
     let script = format!("echo $$; while ! [ -e {gate} ]; do sleep 0.01; done; exit 5");
-    let (mut running, leader) = start(&server, &["--lease", "1", "--on-lost", "ignore"], &script);
+    let (mut process, leader) = start(&server, &["--lease", "1", "--on-lost", "ignore"], &script);
     assert_eq!(server.does(&["release", "k", &token(&server)]).code, 0);
-    running.error_with("goes on without the lock");
-    // Longer than the lease: neither this process nor the guard may end it.
+    process.error_with("continues without the lock");
+    // Outlast the lease to check that the watchdog does not fire either.
     std::thread::sleep(Duration::from_millis(1500));
     assert!(runs(leader));
     folder.write("gate", "");
-    assert_eq!(running.end().code, 5);
+    assert_eq!(process.end().code, 5);
 }
 
-/// Goal: without keep-alive the command has the lease and no longer.
 #[test]
-fn without_keep_alive_the_command_has_to_be_done_within_the_lease() {
+fn lease_is_a_limit_without_keep_alive() {
     let server = Server::start();
-    let begun = Instant::now();
-    let (running, leader) = start(&server, &["--lease", "1", "--no-keep-alive"], OBEDIENT);
-    let outcome = running.end();
+    let started = Instant::now();
+    let (process, leader) = start(
+        &server,
+        &["--lease", "1", "--no-keep-alive"],
+        HANDLES_SIGTERM,
+    );
+    let outcome = process.end();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
-        (74, "told\n"),
+        (74, "terminated\n"),
         "{outcome:?}"
     );
     assert!(
-        begun.elapsed() > Duration::from_millis(800),
-        "not before an eighth is left"
+        started.elapsed() > Duration::from_millis(800),
+        "stopped before the last eighth of the lease"
     );
     assert!(!runs(leader));
     let done = server.does(&[
@@ -102,50 +103,47 @@ fn without_keep_alive_the_command_has_to_be_done_within_the_lease() {
     assert_eq!(done.code, 0, "{done:?}");
 }
 
-/// Goal: a frozen server hands the lock to the next one as soon as it wakes; by then the command has
-/// to be gone. Method: the server stands still; the command has to end although nobody answers.
 #[test]
-fn a_frozen_server_stops_the_command_before_the_lease_ends() {
+fn paused_server_stops_command_in_time() {
     let server = Server::start();
-    for script in [OBEDIENT, STUBBORN] {
-        let (running, leader) = start(&server, &["--lease", "2"], script);
+    for script in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
+        let (process, leader) = start(&server, &["--lease", "2"], script);
         server.signal(Signal::STOP);
-        let frozen = Instant::now();
-        eventually("the command has ended", || !runs(leader));
-        let passed = frozen.elapsed();
+        let paused = Instant::now();
+        eventually("the command exits", || !runs(leader));
+        let elapsed = paused.elapsed();
         server.signal(Signal::CONT);
-        let outcome = running.end();
+        let outcome = process.end();
         assert_eq!(outcome.code, 74, "{outcome:?}");
-        // The lease began before the server froze, so it cannot end later than this.
+        // The lease was last renewed before the pause, so it expires within two seconds of it.
         assert!(
-            passed < Duration::from_secs(2),
-            "the command lived for {passed:?}"
+            elapsed < Duration::from_secs(2),
+            "the command lived for {elapsed:?}"
         );
         eventually("the lock is free", || server.state("k") == (false, 0));
     }
 }
 
-/// Goal: a frozen server keeps nobody waiting for longer than the wait, and Ctrl+C ends it before.
 #[test]
-fn waiting_for_a_frozen_server_has_an_end() {
+fn wait_on_paused_server_is_bounded() {
     let server = Server::start();
     server.signal(Signal::STOP);
-    let begun = Instant::now();
+    let started = Instant::now();
     let outcome = server.does(&["run", "--wait", "0.5", "k", "--", "echo", "it ran"]);
     assert!(matches!(outcome.code, 69 | 75), "{outcome:?}");
     assert_eq!(outcome.out, "");
     assert!(
-        begun.elapsed() < Duration::from_secs(10),
+        started.elapsed() < Duration::from_secs(10),
         "{:?}",
-        begun.elapsed()
+        started.elapsed()
     );
     server.signal(Signal::CONT);
 
     server.takes("k");
     let waiting = Running::start(server.fairlock(["run", "k", "--", "echo", "it ran"]));
-    eventually("it waits", || server.state("k") == (true, 1));
+    eventually("the request is queued", || server.state("k") == (true, 1));
     server.signal(Signal::STOP);
-    let begun = Instant::now();
+    let started = Instant::now();
     waiting.signal(Signal::INT);
     let outcome = waiting.end();
     server.signal(Signal::CONT);
@@ -155,72 +153,68 @@ fn waiting_for_a_frozen_server_has_an_end() {
         "{outcome:?}"
     );
     assert!(
-        begun.elapsed() < Duration::from_secs(10),
+        started.elapsed() < Duration::from_secs(10),
         "{:?}",
-        begun.elapsed()
+        started.elapsed()
     );
-    eventually("nobody waits", || server.state("k") == (true, 0));
+    eventually("the queue is empty", || server.state("k") == (true, 0));
 }
 
-/// Goal: a `run` that is stopped renews nothing, so the guard has to end the command in time.
 #[test]
-fn a_stopped_run_stops_the_command_before_the_lease_ends() {
+fn watchdog_covers_paused_run() {
     let server = Server::start();
-    for script in [OBEDIENT, STUBBORN] {
-        let (running, leader) = start(&server, &["--lease", "2"], script);
-        running.signal(Signal::STOP);
+    for script in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
+        let (process, leader) = start(&server, &["--lease", "2"], script);
+        process.signal(Signal::STOP);
         let stopped = Instant::now();
-        eventually("the command has ended", || !runs(leader));
-        let passed = stopped.elapsed();
-        running.signal(Signal::CONT);
-        let outcome = running.end();
+        eventually("the command exits", || !runs(leader));
+        let elapsed = stopped.elapsed();
+        process.signal(Signal::CONT);
+        let outcome = process.end();
         assert_eq!(outcome.code, 74, "{outcome:?}");
         assert!(
-            passed < Duration::from_secs(2),
-            "the command lived for {passed:?}"
+            elapsed < Duration::from_secs(2),
+            "the command lived for {elapsed:?}"
         );
     }
 }
 
-/// Goal: a `run` that is stopped for a moment renews in time, and nobody notices.
 #[test]
-fn a_run_that_is_stopped_for_a_moment_goes_on() {
+fn survives_short_pause() {
     let folder = Folder::new("moment");
     let gate = folder.file("gate");
     let server = Server::start();
     let script = format!("echo $$; while ! [ -e {gate} ]; do sleep 0.01; done; exit 5");
-    let (running, leader) = start(&server, &["--lease", "20"], &script);
-    running.signal(Signal::STOP);
+    let (process, leader) = start(&server, &["--lease", "20"], &script);
+    process.signal(Signal::STOP);
     std::thread::sleep(Duration::from_millis(200));
-    running.signal(Signal::CONT);
+    process.signal(Signal::CONT);
     assert!(runs(leader));
     folder.write("gate", "");
-    let outcome = running.end();
+    let outcome = process.end();
     assert_eq!((outcome.code, outcome.err.as_str()), (5, ""), "{outcome:?}");
 }
 
-/// Goal: a command that was stopped still hears that the lock is lost.
 #[test]
-fn a_stopped_command_is_awakened_to_hear_that_the_lock_is_lost() {
+fn stopped_command_receives_sigterm() {
     let server = Server::start();
-    let (running, leader) = start(&server, &["--lease", "3"], OBEDIENT);
-    rustix::process::kill_process(leader, Signal::STOP).expect("it is there");
+    let (process, leader) = start(&server, &["--lease", "3"], HANDLES_SIGTERM);
+    rustix::process::kill_process(leader, Signal::STOP).expect("send signal");
     assert_eq!(server.does(&["release", "k", &token(&server)]).code, 0);
-    let outcome = running.end();
+    let outcome = process.end();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
-        (74, "told\n"),
+        (74, "terminated\n"),
         "{outcome:?}"
     );
 }
 
-/// Goal: a server that is gone for good: the command is ended, and `run` does not hang on the release.
 #[test]
-fn a_server_that_is_gone_ends_the_command_too() {
+fn server_crash_stops_command() {
     let server = Server::start();
-    let (running, leader) = start(&server, &["--lease", "2"], OBEDIENT);
+    let (process, leader) = start(&server, &["--lease", "2"], HANDLES_SIGTERM);
     drop(server);
-    let outcome = running.end();
+    let outcome = process.end();
     assert_eq!(outcome.code, 74, "{outcome:?}");
     assert!(!runs(leader));
 }

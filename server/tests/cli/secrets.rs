@@ -1,5 +1,4 @@
-//! Secrets stay secret: nothing that the server or a client command prints, logs, answers or shows to other processes holds
-//! one of them, whether it was right or wrong.
+//! No secret, valid or not, may appear in output, logs, replies or the process list.
 
 use crate::support::{Folder, LIMIT, Running, eventually, fairlock, outcome};
 use rustix::process::Signal;
@@ -7,32 +6,30 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-/// Stands in every secret of this test and nowhere else.
+/// Part of every secret in these tests.
 const NEEDLE: &str = "needle";
 
-/// What was shown, by whom.
+/// Collected output, labelled with its source.
 #[derive(Default)]
-struct Shown(Vec<(String, String)>);
+struct Transcript(Vec<(String, String)>);
 
-impl Shown {
-    fn add(&mut self, by: &str, text: impl Into<String>) {
-        self.0.push((by.to_owned(), text.into()));
+impl Transcript {
+    fn add(&mut self, source: &str, text: impl Into<String>) {
+        self.0.push((source.to_owned(), text.into()));
     }
 
-    fn run(&mut self, by: &str, command: Command) -> i32 {
+    fn run(&mut self, source: &str, command: Command) -> i32 {
         let outcome = outcome(command);
-        self.add(by, outcome.out + &outcome.err);
+        self.add(source, outcome.out + &outcome.err);
         outcome.code
     }
 }
 
-/// One line to the server, and all that it answers.
-fn answer(address: &str, line: &str) -> String {
-    let mut socket = TcpStream::connect(address).expect("it listens");
-    socket
-        .set_read_timeout(Some(LIMIT))
-        .expect("it has this option");
-    writeln!(socket, "{line}\nP").expect("it reads");
+/// Sends one line and returns all replies to it.
+fn request(address: &str, line: &str) -> String {
+    let mut socket = TcpStream::connect(address).expect("connect");
+    socket.set_read_timeout(Some(LIMIT)).expect("set timeout");
+    writeln!(socket, "{line}\nP").expect("write");
     let mut lines = BufReader::new(socket).lines();
     let mut text = String::new();
     while let Some(Ok(line)) = lines.next() {
@@ -45,16 +42,58 @@ fn answer(address: &str, line: &str) -> String {
 }
 
 #[test]
-fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
+fn address_passwords_are_redacted() {
+    for address in [
+        "user:needle@127.0.0.1:1",
+        "fairlock://user:needle@127.0.0.1:1,127.0.0.1:2",
+        "user:needle,needle needle@needle@127.0.0.1:1",
+        "127.0.0.1:1?password=needle",
+        "127.0.0.1:1?password=needle@needle",
+    ] {
+        let inline = format!("--servers={address}");
+        let misspelled = format!("--servers:{address}");
+        let cases: &[&[&str]] = &[
+            &["status", "--servers", address],
+            &["bench", &inline],
+            &["run", &inline, "k", "--", "true"],
+            &["locks", "--server-name", address],
+            &["status", address],
+            &["acquire", &misspelled, "k"],
+            &["acquire", "--lease", address, "k"],
+            &[&inline, "status"],
+            &[address],
+        ];
+        for args in cases {
+            let output = outcome(fairlock(*args));
+            assert!(!format!("{output:?}").contains(NEEDLE), "{output:?}");
+            assert_eq!(output.code, 64, "{output:?}");
+        }
+        for (args, code) in [
+            ("status --json", 64),
+            ("bench", 64),
+            ("locks --help", 0),
+            ("man", 0),
+        ] {
+            let mut command = fairlock(args.split(' '));
+            command.env("FAIRLOCK_SERVERS", address);
+            let output = outcome(command);
+            assert!(!format!("{output:?}").contains(NEEDLE), "{output:?}");
+            assert_eq!(output.code, code, "{output:?}");
+        }
+    }
+}
+
+#[test]
+fn secrets_are_never_printed() {
     let folder = Folder::new("hidden");
-    let mut shown = Shown::default();
+    let mut transcript = Transcript::default();
     let mut hash = fairlock(["hash-secret"]);
     hash.stdin(Stdio::piped());
     let mut process = Running::start(hash);
     process.input("needle-hashed");
     process.close_input();
     let hash = process.end().out;
-    shown.add("hash-secret", hash.as_str());
+    transcript.add("hash-secret", hash.as_str());
     let users = |secret: &str| {
         format!(
             "[[user]]\nname = \"plain\"\nsecret = \"{secret}\"\nkey_prefixes = [\"k\"]\n\
@@ -66,7 +105,7 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
     let config = folder.write("fairlock.toml", "secret = \"needle-server\"\n");
     let port = || {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        listener.local_addr().expect("it is bound").to_string()
+        listener.local_addr().expect("local address").to_string()
     };
     let (one, two) = (port(), port());
     let list = format!("{one},{two}");
@@ -91,14 +130,14 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
         command
             .args(["--node", node])
             .env("FAIRLOCK_SECRE", "needle-misspelled")
-            .stderr(std::fs::File::create(log).expect("the folder can be written"));
+            .stderr(std::fs::File::create(log).expect("write file"));
         Running::start(command)
     };
-    let log = |index: usize| std::fs::read_to_string(&logs[index]).expect("it is text");
+    let log = |index: usize| std::fs::read_to_string(&logs[index]).expect("read log");
     let mut server = start(&one, &logs[0]);
-    shown.add("server", server.line());
+    transcript.add("server", server.line());
     let mut standby = start(&two, &logs[1]);
-    shown.add("server", standby.line());
+    transcript.add("server", standby.line());
 
     let client = |secret: &str, arguments: &[&str]| {
         let mut command = fairlock(arguments);
@@ -121,7 +160,11 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
         ("needle", &["status"], 77),
     ] {
         let command = client(secret, arguments);
-        assert_eq!(shown.run("client", command), code, "{secret} {arguments:?}");
+        assert_eq!(
+            transcript.run("client", command),
+            code,
+            "{secret} {arguments:?}"
+        );
     }
     for line in [
         "H 1 auth=needle-wrong",
@@ -139,9 +182,9 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
         &format!("J 2 node={two} list={list} public={two} secret=plain:needle-plain"),
         &format!("J 2 node={two} list={list} public={two} secret=needle-server"),
     ] {
-        let reply = answer(&one, line);
+        let reply = request(&one, line);
         assert!(reply.starts_with('E'), "{line}: {reply}");
-        shown.add("reply", reply);
+        transcript.add("reply", reply);
     }
     let broken = [
         &users("needle-plain")[10..],
@@ -151,27 +194,27 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
     for (index, text) in broken.into_iter().enumerate() {
         folder.write("users.toml", text);
         server.signal(Signal::HUP);
-        eventually("the broken file is told", || {
+        eventually("the reload error is logged", || {
             log(0).matches("users reload failed").count() > index
         });
     }
     for process in [&server, &standby] {
-        let of = format!("/proc/{}", process.pid().as_raw_nonzero());
-        let arguments = std::fs::read(format!("{of}/cmdline")).expect("it lives");
-        shown.add("process list", String::from_utf8_lossy(&arguments));
+        let proc_dir = format!("/proc/{}", process.pid().as_raw_nonzero());
+        let arguments = std::fs::read(format!("{proc_dir}/cmdline")).expect("read cmdline");
+        transcript.add("process list", String::from_utf8_lossy(&arguments));
     }
     for process in [server, standby] {
         process.signal(Signal::TERM);
         let end = process.end();
         assert_eq!(end.code, 0, "{end:?}");
-        shown.add("server", end.out);
+        transcript.add("server", end.out);
     }
     for index in [0, 1] {
-        assert!(log(index).contains("FAIRLOCK_SECRE "), "{}", log(index));
-        shown.add("log", log(index));
+        assert!(log(index).contains("FAIRLOCK_SECRE;"), "{}", log(index));
+        transcript.add("log", log(index));
     }
 
-    // What cannot be used is named, and not shown.
+    // Configuration errors must not quote the secret either.
     let long = format!("secret = \"needle{}\"\n", "x".repeat(600));
     let both = "secret = \"needle\"\nsecret_file = \"/none\"\n";
     for text in [
@@ -182,17 +225,17 @@ fn no_secret_is_shown_by_anything_that_the_server_and_its_commands_print() {
         "secret = \"needle",
     ] {
         let config = folder.write("broken.toml", text);
-        let code = shown.run("config", fairlock(["--config", &config, "--ephemeral"]));
+        let code = transcript.run("config", fairlock(["--config", &config, "--ephemeral"]));
         assert_eq!(code, 64, "{text}");
     }
     let mut help = fairlock(["serve", "--help"]);
     help.env("FAIRLOCK_SECRET", "needle")
         .env("FAIRLOCK_CLUSTER_SECRET", "needle");
-    assert_eq!(shown.run("help", help), 0);
-    for (by, text) in &shown.0 {
+    assert_eq!(transcript.run("help", help), 0);
+    for (source, text) in &transcript.0 {
         let found = text.lines().find(|line| line.contains(NEEDLE));
-        assert_eq!(found, None, "shown by: {by}");
+        assert_eq!(found, None, "shown by: {source}");
     }
-    let all: usize = shown.0.iter().map(|(_, text)| text.len()).sum();
-    assert!(all > 5000, "something was shown: {all}");
+    let total: usize = transcript.0.iter().map(|(_, text)| text.len()).sum();
+    assert!(total > 5000, "only {total} bytes of output were checked");
 }

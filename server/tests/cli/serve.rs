@@ -1,13 +1,12 @@
-//! The server as a process: what it prints, how it stops, and how it refuses to start.
+//! Startup, configuration and shutdown of `fairlock serve`.
 
 use crate::support::{Folder, LIMIT, Running, Server, fairlock, outcome};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Goal: scripts can rely on the first line; people get a line to try. Method: run that line.
 #[test]
-fn the_first_line_says_where_it_listens_and_the_second_what_to_try() {
+fn prints_address_and_working_example() {
     let mut server = Running::start(fairlock([
         "serve",
         "--listen",
@@ -15,9 +14,7 @@ fn the_first_line_says_where_it_listens_and_the_second_what_to_try() {
         "--ephemeral",
     ]));
     let address = server.line();
-    let address = address
-        .strip_prefix("listening on ")
-        .expect("the stable line");
+    let address = address.strip_prefix("listening on ").expect("address line");
     assert!(
         address.starts_with("127.0.0.1:") && !address.ends_with(":0"),
         "{address}"
@@ -25,7 +22,7 @@ fn the_first_line_says_where_it_listens_and_the_second_what_to_try() {
     let hint = server.line();
     let command = hint
         .strip_prefix("try it: fairlock ")
-        .expect("the line to try");
+        .expect("example command");
     let script = format!("{} {command}", env!("CARGO_BIN_EXE_fairlock"));
     let tried = outcome(crate::support::clean("sh", ["-c", &script]));
     assert_eq!(
@@ -38,7 +35,7 @@ fn the_first_line_says_where_it_listens_and_the_second_what_to_try() {
 }
 
 #[test]
-fn sigint_and_sigterm_stop_it_in_good_order() {
+fn signals_shut_down_gracefully() {
     for signal in [Signal::INT, Signal::TERM] {
         let server = Server::start().process();
         server.signal(signal);
@@ -47,33 +44,32 @@ fn sigint_and_sigterm_stop_it_in_good_order() {
     }
 }
 
-/// Goal: who says it twice does not want to wait. Method: a client that stays makes the orderly stop
-/// take a second; on a machine that is too busy for that it is tried again.
+/// An open connection prolongs the graceful shutdown. On a busy host it may still finish before the
+/// second signal, so the test retries.
 #[test]
-fn a_second_signal_stops_it_at_once() {
+fn second_signal_exits_immediately() {
     for _ in 0..10 {
         let server = Server::start_with(&["--drain-timeout", "60"], &[]);
-        let mut client = TcpStream::connect(&server.address).expect("it listens");
-        client.write_all(b"H 1\n").expect("it reads");
-        let mut answer = [0; 3];
-        client.read_exact(&mut answer).expect("it answers");
+        let mut client = TcpStream::connect(&server.address).expect("connect");
+        client.write_all(b"H 1\n").expect("write");
+        let mut reply = [0; 3];
+        client.read_exact(&mut reply).expect("read reply");
         let mut process = server.process();
         process.signal(Signal::TERM);
         process.error_with("leaving");
         process.signal(Signal::INT);
         let outcome = process.end();
         if outcome.code == 130 {
-            assert!(outcome.err.contains("at once"), "{outcome:?}");
+            assert!(outcome.err.contains("exiting immediately"), "{outcome:?}");
             return;
         }
         assert_eq!(outcome.code, 0, "{outcome:?}");
     }
-    panic!("every orderly stop was over before the second signal");
+    panic!("the shutdown always finished before the second signal");
 }
 
-/// Goal: a script that reads one line and closes the pipe does not stop the server.
 #[test]
-fn nobody_has_to_read_what_it_prints() {
+fn shuts_down_with_held_lock() {
     let server = Server::start();
     let key = server.takes("a");
     assert!(!key.is_empty());
@@ -81,34 +77,33 @@ fn nobody_has_to_read_what_it_prints() {
     assert_eq!(server.process().end().code, 0);
 }
 
-/// Goal: a log that nobody can read any more keeps nobody from being served. Method: the reader of standard error goes away, and
-/// then a client brings about a line.
+/// The implausible `seen` value makes the server write a log line.
 #[test]
-fn a_log_that_cannot_be_written_stops_nobody() {
+fn survives_closed_stderr() {
     let arguments = ["--listen", "127.0.0.1:0", "--ephemeral"];
     let mut command = fairlock(arguments);
     let (reader, writer) = std::io::pipe().expect("a pipe");
     command.stderr(writer);
     let mut process = Running::start(command);
     let line = process.line();
-    let address = line.strip_prefix("listening on ").expect("the stable line");
+    let address = line.strip_prefix("listening on ").expect("address line");
     drop(reader);
-    let asks = |line: &[u8]| {
-        let mut client = TcpStream::connect(address).expect("it listens");
-        client.set_read_timeout(Some(LIMIT)).expect("a limit");
-        client.write_all(line).expect("it reads");
-        let mut answer = [0; 1];
-        client.read_exact(&mut answer).expect("it answers");
-        answer
+    let request = |line: &[u8]| {
+        let mut client = TcpStream::connect(address).expect("connect");
+        client.set_read_timeout(Some(LIMIT)).expect("set timeout");
+        client.write_all(line).expect("write");
+        let mut reply = [0; 1];
+        client.read_exact(&mut reply).expect("read reply");
+        reply
     };
-    assert_eq!(asks(b"H 1 seen=9223372036854775807\n"), *b"H");
-    assert_eq!(asks(b"A a 1000 -\n"), *b"A");
+    assert_eq!(request(b"H 1 seen=9223372036854775807\n"), *b"H");
+    assert_eq!(request(b"A a 1000 -\n"), *b"A");
     process.signal(Signal::TERM);
     assert_eq!(process.end().code, 0);
 }
 
 #[test]
-fn an_address_in_use_is_named() {
+fn reports_address_in_use() {
     let first = Server::start();
     let outcome = outcome(fairlock(["--ephemeral", "--listen", &first.address]));
     assert_eq!(outcome.code, 1, "{outcome:?}");
@@ -120,7 +115,7 @@ fn an_address_in_use_is_named() {
 }
 
 #[test]
-fn a_data_dir_in_use_is_named_and_tokens_rise_over_a_restart() {
+fn data_dir_is_exclusive_and_persistent() {
     let folder = Folder::new("data");
     let data = folder.file("data");
     let start = || {
@@ -128,7 +123,7 @@ fn a_data_dir_in_use_is_named_and_tokens_rise_over_a_restart() {
         let line = server.line();
         let address = line
             .strip_prefix("listening on ")
-            .expect("the stable line")
+            .expect("address line")
             .to_owned();
         (server, address)
     };
@@ -149,7 +144,7 @@ fn a_data_dir_in_use_is_named_and_tokens_rise_over_a_restart() {
 }
 
 #[test]
-fn without_arguments_its_data_goes_to_the_state_folder_of_the_user() {
+fn data_dir_defaults_to_xdg_state() {
     let folder = Folder::new("state");
     let mut command = fairlock(["--listen", "127.0.0.1:0"]);
     command
@@ -163,16 +158,14 @@ fn without_arguments_its_data_goes_to_the_state_folder_of_the_user() {
     assert_eq!(server.end().code, 0);
 }
 
-/// Goal: a setting that needs a data dir has the one that is taken where nobody names one. Method: with an argument, and with
-/// a file under a service manager; a node that keeps nothing is refused all the same.
 #[test]
-fn a_setting_that_needs_a_data_dir_has_the_default_one() {
+fn journal_sync_uses_default_data_dir() {
     let folder = Folder::new("default-dir");
     let file = folder.write("f.toml", "journal_sync = \"batch\"\n");
     let state = folder.file("service");
     let by_argument = ["--journal-sync", "batch"];
     let by_file = ["--config", &file];
-    for (more, name, value, data) in [
+    for (extra_args, name, value, data) in [
         (
             by_argument,
             "XDG_STATE_HOME",
@@ -183,7 +176,7 @@ fn a_setting_that_needs_a_data_dir_has_the_default_one() {
     ] {
         let mut command = fairlock(["--listen", "127.0.0.1:0"]);
         command
-            .args(more)
+            .args(extra_args)
             .env_remove("STATE_DIRECTORY")
             .env(name, value)
             .env("HOME", "/nonexistent");
@@ -198,24 +191,24 @@ fn a_setting_that_needs_a_data_dir_has_the_default_one() {
     assert!(refused.err.contains("requires `data_dir`"), "{refused:?}");
 }
 
-/// Goal: a service manager tries again, as it does not where the exit code says that a setting is wrong.
+/// Service managers restart the server after exit code 1, but not after 64.
 #[test]
-fn a_name_that_is_not_known_yet_is_no_wrong_setting() {
-    for place in ["--listen", "--admin"] {
+fn dns_failure_is_not_a_usage_error() {
+    for flag in ["--listen", "--admin"] {
         let outcome = outcome(fairlock([
             "--ephemeral",
             "--insecure",
-            place,
+            flag,
             "no-such-host.invalid:7420",
         ]));
         assert_eq!(outcome.code, 1, "{outcome:?}");
-        let begin = "fairlock: cannot resolve no-such-host.invalid:7420";
-        assert!(outcome.err.starts_with(begin), "{outcome:?}");
+        let prefix = "fairlock: cannot resolve no-such-host.invalid:7420";
+        assert!(outcome.err.starts_with(prefix), "{outcome:?}");
     }
 }
 
 #[test]
-fn an_empty_secret_is_refused_and_does_not_open_the_server() {
+fn rejects_empty_secret() {
     for name in [
         "FAIRLOCK_SECRET",
         "FAIRLOCK_CLUSTER_SECRET",
@@ -235,7 +228,7 @@ fn an_empty_secret_is_refused_and_does_not_open_the_server() {
 }
 
 #[test]
-fn what_the_settings_file_says_in_vain_is_in_the_log() {
+fn logs_overridden_settings() {
     let folder = Folder::new("overruled");
     let file = folder.write("f.toml", "max_keys = 5\nlisten = \"127.0.0.1:1\"\n");
     let mut command = fairlock(["--config", &file, "--ephemeral"]);
@@ -248,14 +241,13 @@ fn what_the_settings_file_says_in_vain_is_in_the_log() {
     );
 }
 
-/// Goal: a server cannot move the cursor of who asks it. Method: one that refuses in colours.
 #[test]
-fn what_a_server_says_does_nothing_to_a_terminal() {
+fn escapes_server_error_text() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("it is bound").to_string();
+    let address = listener.local_addr().expect("local address").to_string();
     std::thread::spawn(move || {
         for socket in listener.incoming() {
-            let mut socket = socket.expect("it calls");
+            let mut socket = socket.expect("accept");
             let _ = socket.write_all(b"E H - auth go \x1b[31maway \xe2\x80\xae!\n");
             let _ = socket.read(&mut [0; 256]);
         }
@@ -273,7 +265,7 @@ fn what_a_server_says_does_nothing_to_a_terminal() {
 }
 
 #[test]
-fn a_data_dir_that_cannot_be_written_is_named() {
+fn reports_unwritable_data_dir() {
     let folder = Folder::new("unwritable");
     let file = folder.write("file", "");
     let outcome = outcome(fairlock([
@@ -286,9 +278,8 @@ fn a_data_dir_that_cannot_be_written_is_named() {
     assert!(outcome.err.contains(&file), "{outcome:?}");
 }
 
-/// Goal: all three places of a setting work, and the stronger one wins.
 #[test]
-fn settings_come_from_file_environment_and_arguments() {
+fn flags_override_env_and_file() {
     let folder = Folder::new("places");
     let file = folder.write(
         "fairlock.toml",
@@ -299,7 +290,7 @@ fn settings_come_from_file_environment_and_arguments() {
         command.args(arguments).envs(environment.iter().copied());
         let mut server = Running::start(command);
         let line = server.line();
-        let address = line.strip_prefix("listening on ").expect("the stable line");
+        let address = line.strip_prefix("listening on ").expect("address line");
         outcome(fairlock([
             "acquire",
             "--servers",
@@ -324,14 +315,17 @@ fn settings_come_from_file_environment_and_arguments() {
 }
 
 #[test]
-fn a_misspelled_variable_is_told_and_those_of_platforms_are_not() {
+fn warns_about_server_env_typos() {
     let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
     command
         .env("FAIRLOCK_MAX_KEY", "5")
         .env("FAIRLOCK_PORT_7420_TCP", "tcp://10.0.0.1:7420");
     let mut server = Running::start(command);
-    let warning = server.error_with("FAIRLOCK_MAX_KEY ");
-    assert!(warning.contains("perhaps FAIRLOCK_MAX_KEYS"), "{warning}");
+    let warning = server.error_with("FAIRLOCK_MAX_KEY;");
+    assert!(
+        warning.contains("did you mean FAIRLOCK_MAX_KEYS"),
+        "{warning}"
+    );
     server.signal(Signal::TERM);
     let rest = server.end();
     assert!(!rest.err.contains("FAIRLOCK_PORT"), "{rest:?}");

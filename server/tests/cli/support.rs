@@ -1,4 +1,4 @@
-//! A server to test against, and ways to run the binary with a limit on everything.
+//! Helpers for running the binary. Every wait has a timeout.
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::ffi::OsStr;
@@ -8,15 +8,14 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// How long anything may take on a busy machine before a test gives up.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-/// The binary, without what the environment says about fairlock.
+/// A command that runs the binary under test.
 pub(crate) fn fairlock<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Command {
     clean(env!("CARGO_BIN_EXE_fairlock"), arguments)
 }
 
-/// Another program, started as the binary is.
+/// A command with piped output and no `FAIRLOCK_*` variables.
 pub(crate) fn clean<S: AsRef<OsStr>>(
     program: &str,
     arguments: impl IntoIterator<Item = S>,
@@ -35,7 +34,7 @@ pub(crate) fn clean<S: AsRef<OsStr>>(
     command
 }
 
-/// A server in a process of its own.
+/// An ephemeral server process on a free port.
 pub(crate) struct Server {
     process: Running,
     pub(crate) address: String,
@@ -58,7 +57,7 @@ impl Server {
         Server { process, address }
     }
 
-    /// The binary as a client of this server.
+    /// A client command that connects to this server.
     pub(crate) fn fairlock<S: AsRef<OsStr>>(
         &self,
         arguments: impl IntoIterator<Item = S>,
@@ -68,19 +67,19 @@ impl Server {
         command
     }
 
-    /// Runs a client command to its end.
+    /// Runs a client command to completion.
     pub(crate) fn does(&self, arguments: &[&str]) -> Outcome {
         outcome(self.fairlock(arguments))
     }
 
-    /// Takes a lock and gives its token.
+    /// Acquires a lock and returns its token.
     pub(crate) fn takes(&self, key: &str) -> String {
         let outcome = self.does(&["acquire", key]);
         assert_eq!(outcome.code, 0, "{outcome:?}");
         outcome.out.trim_end().to_owned()
     }
 
-    /// Whether `key` is held, and how many wait for it.
+    /// Returns whether `key` is held, and its number of waiters.
     pub(crate) fn state(&self, key: &str) -> (bool, u64) {
         let outcome = self.does(&["inspect", "--json", key]);
         assert_eq!(outcome.code, 0, "{outcome:?}");
@@ -98,21 +97,20 @@ impl Server {
     }
 }
 
-/// What a command left behind.
 #[derive(Debug)]
 pub(crate) struct Outcome {
-    /// The exit code, or minus the signal.
+    /// The exit code, or the negated signal number.
     pub(crate) code: i32,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(crate) fn outcome(command: Command) -> Outcome {
     Running::start(command).end()
 }
 
-/// A started process, killed if the test forgets it.
+/// A child process that is killed on drop.
 pub(crate) struct Running {
     child: Child,
     lines: Option<mpsc::Receiver<String>>,
@@ -121,7 +119,7 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) fn start(mut command: Command) -> Running {
-        let mut child = command.spawn().expect("the program is there");
+        let mut child = command.spawn().expect("spawn");
         let lines = child.stdout.take().map(lines_of);
         let errors = child.stderr.take().map(lines_of);
         Running {
@@ -136,28 +134,28 @@ impl Running {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).expect("the process is there");
+        kill_process(self.pid(), signal).expect("send signal");
     }
 
     /// The next line of standard output.
     pub(crate) fn line(&mut self) -> String {
-        let lines = self.lines.as_ref().expect("the output is read");
+        let lines = self.lines.as_ref().expect("piped stdout");
         match lines.recv_timeout(LIMIT) {
             Ok(line) => line,
             Err(error) => panic!("no line: {error}; standard error: {}", self.errors()),
         }
     }
 
-    /// Waits for a line of standard error that contains `part`.
-    pub(crate) fn error_with(&mut self, part: &str) -> String {
-        let errors = self.errors.as_ref().expect("standard error is read");
+    /// Returns the next line of stderr that contains `needle`.
+    pub(crate) fn error_with(&mut self, needle: &str) -> String {
+        let errors = self.errors.as_ref().expect("piped stderr");
         let end = Instant::now() + LIMIT;
         let mut seen = String::new();
         loop {
             match errors.recv_timeout(end.saturating_duration_since(Instant::now())) {
-                Ok(line) if line.contains(part) => return line,
+                Ok(line) if line.contains(needle) => return line,
                 Ok(line) => seen = seen + &line + "\n",
-                Err(_) => panic!("no line with {part:?} on standard error, but: {seen}"),
+                Err(_) => panic!("{needle:?} not found in stderr: {seen}"),
             }
         }
     }
@@ -171,16 +169,16 @@ impl Running {
     }
 
     pub(crate) fn input(&mut self, text: &str) {
-        let input = self.child.stdin.as_mut().expect("the input is a pipe");
-        input.write_all(text.as_bytes()).expect("it reads");
-        input.flush().expect("it reads");
+        let input = self.child.stdin.as_mut().expect("piped stdin");
+        input.write_all(text.as_bytes()).expect("write");
+        input.flush().expect("write");
     }
 
     pub(crate) fn close_input(&mut self) {
         drop(self.child.stdin.take());
     }
 
-    /// Waits for the end and gives what was not read before.
+    /// Waits for the process to exit and returns its unread output.
     pub(crate) fn end(mut self) -> Outcome {
         let status = self.status();
         let rest = |lines: Option<mpsc::Receiver<String>>| {
@@ -203,32 +201,27 @@ impl Running {
         }
     }
 
-    /// Waits for the end.
     pub(crate) fn status(&mut self) -> ExitStatus {
         let end = Instant::now() + LIMIT;
         loop {
-            if let Some(status) = self.child.try_wait().expect("it can be waited for") {
+            if let Some(status) = self.child.try_wait().expect("poll child") {
                 return status;
             }
             if Instant::now() > end {
                 let _ = self.child.kill();
-                panic!("a process did not end; standard error: {}", self.errors());
+                panic!("timed out waiting for exit; stderr: {}", self.errors());
             }
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 
     pub(crate) fn has_ended(&mut self) -> bool {
-        self.child
-            .try_wait()
-            .expect("it can be waited for")
-            .is_some()
+        self.child.try_wait().expect("poll child").is_some()
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // One that is stopped could not hear anything weaker.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -256,21 +249,19 @@ fn lines_of(stream: impl Read + Send + 'static) -> mpsc::Receiver<String> {
 
 fn code(status: ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;
-    status.code().unwrap_or_else(|| {
-        -status
-            .signal()
-            .expect("it has ended in one of the two ways")
-    })
+    status
+        .code()
+        .unwrap_or_else(|| -status.signal().expect("exit code or signal"))
 }
 
 pub(crate) fn pid(number: u32) -> Pid {
     i32::try_from(number)
         .ok()
         .and_then(Pid::from_raw)
-        .expect("the id of a process")
+        .expect("pid")
 }
 
-/// Whether a process runs: it is there and no zombie that nobody has waited for.
+/// Whether the process exists and is not a zombie.
 pub(crate) fn runs(process: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero()));
     let state = stat.ok().and_then(|stat| {
@@ -280,22 +271,25 @@ pub(crate) fn runs(process: Pid) -> bool {
     test_kill_process(process).is_ok() && state == Some(false)
 }
 
-/// Waits until something is so.
-pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+/// Polls until `condition` holds.
+pub(crate) fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + LIMIT;
-    while !is_so() {
-        assert!(Instant::now() < end, "it never came to pass: {what}");
+    while !condition() {
+        assert!(
+            Instant::now() < end,
+            "timed out waiting until {description}"
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// A folder of its own for a test, removed at its end.
+/// A temporary directory that is removed on drop.
 pub(crate) struct Folder(PathBuf);
 
 impl Folder {
     pub(crate) fn new(name: &str) -> Folder {
         let path = std::env::temp_dir().join(format!("fairlock-cli-{}-{name}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("the folder for temporary files can be written");
+        std::fs::create_dir_all(&path).expect("create directory");
         Folder(path)
     }
 
@@ -303,19 +297,15 @@ impl Folder {
         &self.0
     }
 
-    /// The path of a file in it, as an argument.
+    /// The path of a file in this directory.
     pub(crate) fn file(&self, name: &str) -> String {
-        self.0
-            .join(name)
-            .to_str()
-            .expect("the path is text")
-            .to_owned()
+        self.0.join(name).to_str().expect("UTF-8 path").to_owned()
     }
 
-    /// Writes a file and gives its path.
+    /// Writes a file and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> String {
         let path = self.file(name);
-        std::fs::write(&path, text).expect("the folder can be written");
+        std::fs::write(&path, text).expect("write file");
         path
     }
 }

@@ -1,27 +1,26 @@
-//! TLS through the real binary: settings, client commands, the environment, SIGHUP.
+//! TLS options and certificate reloading.
 
 use crate::certificates;
 use crate::support::{Folder, Server, eventually, outcome};
 use rustix::process::Signal;
 use std::path::Path;
 
-fn folder(name: &str) -> Folder {
+fn certificate_dir(name: &str) -> Folder {
     let folder = Folder::new(name);
     certificates::write_all(|name| Path::new(&folder.file(name)).to_owned());
     folder
 }
 
-fn start(folder: &Folder, more: &[&str]) -> Server {
+fn start(folder: &Folder, extra_args: &[&str]) -> Server {
     let [certificate, key] = ["server.pem", "server.key"].map(|name| folder.file(name));
     let mut arguments = vec!["--tls-cert", &certificate, "--tls-key", &key];
-    arguments.extend(more);
+    arguments.extend(extra_args);
     Server::start_with(&arguments, &[])
 }
 
-/// Goal: where a certificate is wrong, nobody is sent to look for the server.
 #[test]
-fn advice_to_look_for_the_server_does_not_follow_an_error_of_tls() {
-    let folder = folder("tls-advice");
+fn tls_error_has_no_connectivity_hint() {
+    let folder = certificate_dir("tls-advice");
     let server = start(&folder, &[]);
     let other = folder.file("other-ca.pem");
     let refused = server.does(&["locks", "--ca-file", &other]);
@@ -33,8 +32,8 @@ fn advice_to_look_for_the_server_does_not_follow_an_error_of_tls() {
 }
 
 #[test]
-fn client_commands_take_the_files_as_arguments_and_from_the_environment() {
-    let folder = folder("tls-commands");
+fn reads_tls_flags_and_env() {
+    let folder = certificate_dir("tls-commands");
     let clients = folder.file("ca.pem");
     let server = start(&folder, &["--tls-client-ca", &clients]);
     let [ca, certificate, key] =
@@ -78,8 +77,8 @@ fn client_commands_take_the_files_as_arguments_and_from_the_environment() {
 }
 
 #[test]
-fn sighup_reads_the_certificates_again_and_ends_nothing() {
-    let folder = folder("tls-sighup");
+fn sighup_reloads_certificates() {
+    let folder = certificate_dir("tls-sighup");
     let server = start(&folder, &[]);
     let status = |ca: &str| server.does(&["status", "--ca-file", &folder.file(ca)]).code;
     assert_eq!(status("ca.pem"), 0);
@@ -88,7 +87,9 @@ fn sighup_reads_the_certificates_again_and_ends_nothing() {
         std::fs::copy(folder.file(&from), folder.file(&to)).expect("copied");
     }
     server.signal(Signal::HUP);
-    eventually("the new certificate", || status("other-ca.pem") == 0);
+    eventually("the new certificate is used", || {
+        status("other-ca.pem") == 0
+    });
     let mut process = server.process();
     process.error_with("reloaded TLS certificates");
     std::fs::write(folder.file("server.pem"), "nonsense").expect("written");
@@ -104,7 +105,7 @@ fn sighup_reads_the_certificates_again_and_ends_nothing() {
 }
 
 #[test]
-fn a_server_without_tls_goes_on_after_sighup() {
+fn sighup_without_tls_is_harmless() {
     let server = Server::start();
     server.signal(Signal::HUP);
     assert_eq!(server.does(&["status"]).code, 0);

@@ -12,9 +12,9 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-fn user(name: &str, secret: &str, keys: &str, rights: &str) -> String {
+fn user(name: &str, secret: &str, keys: &str, permissions: &str) -> String {
     format!(
-        "[[user]]\nname = \"{name}\"\n{secret}\nkey_prefixes = [{keys}]\npermissions = [{rights}]\n"
+        "[[user]]\nname = \"{name}\"\n{secret}\nkey_prefixes = [{keys}]\npermissions = [{permissions}]\n"
     )
 }
 
@@ -27,7 +27,7 @@ fn hash(secret: &str) -> Outcome {
     process.end()
 }
 
-/// A client command as a user.
+/// Runs a client command with the given credentials.
 fn as_user(server: &Server, secret: &str, arguments: &[&str]) -> Outcome {
     let mut command = server.fairlock(arguments);
     command.env("FAIRLOCK_SECRET", secret);
@@ -68,17 +68,17 @@ fn documented_users_file_works() {
             );
         }
     }
-    let taken = as_user(&server, billing, &["acquire", "order:42"]);
-    let token = taken.out.trim();
+    let acquired = as_user(&server, billing, &["acquire", "order:42"]);
+    let token = acquired.out.trim();
     let other = as_user(&server, billing, &["renew", "order:42", token]);
     assert_eq!(other.code, 0, "another client of the same user: {other:?}");
-    let freed = as_user(&server, on_call, &["release", "order:42", token]);
-    assert_eq!(freed.code, 0, "{freed:?}");
+    let released = as_user(&server, on_call, &["release", "order:42", token]);
+    assert_eq!(released.code, 0, "{released:?}");
     assert_eq!(server.does(&["status"]).code, 77, "without a secret");
 }
 
 #[test]
-fn beyond_loopback_users_are_protection_enough() {
+fn users_file_allows_public_listener() {
     let folder = Folder::new("users-beyond");
     let file = folder.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
     let mut command = fairlock(["--listen", "0.0.0.0:0", "--ephemeral"]);
@@ -95,7 +95,7 @@ fn beyond_loopback_users_are_protection_enough() {
 }
 
 #[test]
-fn sighup_reads_the_users_again() {
+fn sighup_reloads_users() {
     let folder = Folder::new("users-hup");
     let all = "\"lock\", \"inspect\"";
     let file = folder.write("users.toml", &user("a", "secret = \"x\"", "\"\"", all));
@@ -105,7 +105,7 @@ fn sighup_reads_the_users_again() {
     assert_eq!(hashed.code, 0, "{hashed:?}");
     folder.write("users.toml", &user("a", hashed.out.trim(), "\"\"", all));
     server.signal(Signal::HUP);
-    eventually("the new secret", || {
+    eventually("the new secret is accepted", || {
         as_user(&server, "a:y", &["inspect", "k"]).code == 0
     });
     assert_eq!(as_user(&server, "a:x", &["inspect", "k"]).code, 77);
@@ -129,11 +129,11 @@ fn sighup_reads_the_users_again() {
 fn client(server: &Server, secret: &str) -> Client {
     let client = Client::builder().servers(&server.address).secret(secret);
     let client = client.build().expect("options");
-    client.connected().call().expect("it is let in");
+    client.connected().call().expect("authenticate");
     client
 }
 
-fn is_denied<T: std::fmt::Debug>(what: &str, result: Result<T, Error>) {
+fn assert_denied<T: std::fmt::Debug>(what: &str, result: Result<T, Error>) {
     let error = result.expect_err(what);
     let denied = ErrorKind::Refused {
         code: "denied".into(),
@@ -141,9 +141,8 @@ fn is_denied<T: std::fmt::Debug>(what: &str, result: Result<T, Error>) {
     assert_eq!(error.kind(), &denied, "{what}: {error}");
 }
 
-/// Method: every operation that only looks, as a user that may only lock and as one that may look at some keys.
 #[test]
-fn who_may_not_look_is_denied_whatever_it_asks_and_goes_on() {
+fn queries_require_permission() {
     let folder = Folder::new("users-look");
     let text = user("locks", "secret = \"x\"", "\"\"", "\"lock\"")
         + &user("looks", "secret = \"y\"", "\"a:\"", "\"inspect\"")
@@ -151,100 +150,101 @@ fn who_may_not_look_is_denied_whatever_it_asks_and_goes_on() {
     let file = folder.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
     let locks = client(&server, "locks:x");
-    let lock = locks.acquire("a:k").call().expect("it may");
-    let (looks, lists) = (client(&server, "looks:y"), client(&server, "lists:z"));
+    let lock = locks.acquire("a:k").call().expect("permitted");
+    let (inspector, lister) = (client(&server, "looks:y"), client(&server, "lists:z"));
     for (name, client, key) in [
         ("locks", &locks, "a:k"),
-        ("looks", &looks, "b:k"),
-        ("lists", &lists, "a:k"),
+        ("looks", &inspector, "b:k"),
+        ("lists", &lister, "a:k"),
     ] {
-        is_denied(name, client.inspect(key).call());
-        is_denied(name, client.waiters(key, 10).call());
+        assert_denied(name, client.inspect(key).call());
+        assert_denied(name, client.waiters(key, 10).call());
     }
-    for client in [&locks, &looks] {
-        is_denied("locks", client.locks("", None, 10).call());
+    for client in [&locks, &inspector] {
+        assert_denied("locks", client.locks("", None, 10).call());
     }
-    is_denied(
+    assert_denied(
         "acquire",
-        looks.acquire("a:k").call().map(|lock| lock.token()),
+        inspector.acquire("a:k").call().map(|lock| lock.token()),
     );
-    assert_eq!(looks.waiters("a:k", 10).call().expect("it may").count, 0);
-    assert!(looks.inspect("a:k").call().is_ok());
     assert_eq!(
-        lists
+        inspector
+            .waiters("a:k", 10)
+            .call()
+            .expect("permitted")
+            .count,
+        0
+    );
+    assert!(inspector.inspect("a:k").call().is_ok());
+    assert_eq!(
+        lister
             .locks("", None, 10)
             .call()
-            .expect("it may")
+            .expect("permitted")
             .locks
             .len(),
         1
     );
-    assert!(lock.release().call().expect("an answer"));
+    assert!(lock.release().call().expect("release"));
 }
 
-/// Goal: a client with one address whose user may do other things from now on loses nothing but what it may not do any more.
-/// Method: two requests that wait, of which one may go on, and a lock with keep-alive.
 #[test]
-fn a_change_of_rights_denies_what_waits_for_lost_keys_and_leaves_the_rest_alone() {
+fn reload_cancels_only_denied_waiters() {
     let folder = Folder::new("users-rights");
     let root = user("root", "secret = \"x\"", "\"\"", "\"lock\", \"inspect\"");
     let a = |keys: &str| user("a", "secret = \"y\"", keys, "\"lock\"") + &root;
     let file = folder.write("users.toml", &a("\"old:\", \"both:\""));
     let server = Server::start_with(&["--users-file", &file], &[]);
     let root = client(&server, "root:x");
-    let held = ["old:k", "both:k"].map(|key| root.acquire(key).call().expect("it may"));
+    let held = ["old:k", "both:k"].map(|key| root.acquire(key).call().expect("permitted"));
     let a_client = client(&server, "a:y");
-    let kept = a_client
+    let renewed = a_client
         .acquire("both:kept")
         .lease(Duration::from_secs(5))
         .keep_alive();
-    let kept = kept.call().expect("it may");
+    let renewed = renewed.call().expect("permitted");
     let waiting = ["old:k", "both:k"].map(|key| {
         let client = a_client.clone();
         std::thread::spawn(move || client.acquire(key).call())
     });
-    eventually("both wait", || {
+    eventually("both requests are queued", || {
         ["old:k", "both:k"]
             .iter()
-            .all(|key| root.waiters(key, 1).call().expect("it may").count == 1)
+            .all(|key| root.waiters(key, 1).call().expect("permitted").count == 1)
     });
     folder.write("users.toml", &a("\"both:\", \"new:\""));
     server.signal(Signal::HUP);
-    let [lost, goes_on] = waiting;
-    is_denied(
-        "a lost key",
+    let [lost, allowed] = waiting;
+    assert_denied(
+        "revoked prefix",
         lost.join().expect("no panic").map(|lock| lock.token()),
     );
-    assert!(!goes_on.is_finished());
+    assert!(!allowed.is_finished());
     let [_, both] = held;
-    assert!(both.release().call().expect("an answer"));
-    let lock = goes_on
-        .join()
-        .expect("no panic")
-        .expect("its place was kept");
-    assert!(lock.release().call().expect("an answer"));
+    assert!(both.release().call().expect("release"));
+    let lock = allowed.join().expect("no panic").expect("still queued");
+    assert!(lock.release().call().expect("release"));
     assert!(
         a_client
             .acquire("new:k")
             .call()
-            .expect("it may by now")
+            .expect("permitted after reload")
             .release()
             .call()
-            .expect("an answer")
+            .expect("release")
     );
-    is_denied(
-        "a lost key",
+    assert_denied(
+        "revoked prefix",
         a_client.try_acquire("old:other").call().map(|_| ()),
     );
-    kept.keep().call().expect("it is held");
-    assert!(kept.is_held());
+    renewed.keep().call().expect("held lock");
+    assert!(renewed.is_held());
     let mut process = server.process();
     process.error_with("connections_updated=");
 }
 
-/// Goal: who is not in the file any more, or not with this secret, is told so.
 #[test]
-fn a_user_that_is_gone_loses_its_connection_and_hears_why() {
+fn revoked_user_is_disconnected() {
     let folder = Folder::new("users-gone");
     let root = user("root", "secret = \"x\"", "\"\"", "\"lock\", \"inspect\"");
     let text = user("a", "secret = \"y\"", "\"\"", "\"lock\"")
@@ -253,13 +253,13 @@ fn a_user_that_is_gone_loses_its_connection_and_hears_why() {
     let file = folder.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
     let root_client = client(&server, "root:x");
-    let held = root_client.acquire("k").call().expect("it may");
+    let held = root_client.acquire("k").call().expect("permitted");
     let waiting = ["a:y", "b:v"].map(|secret| {
         let client = client(&server, secret);
         std::thread::spawn(move || client.acquire("k").call().map(|lock| lock.token()))
     });
-    eventually("both wait", || {
-        root_client.waiters("k", 1).call().expect("it may").count == 2
+    eventually("both requests are queued", || {
+        root_client.waiters("k", 1).call().expect("permitted").count == 2
     });
     folder.write(
         "users.toml",
@@ -267,18 +267,17 @@ fn a_user_that_is_gone_loses_its_connection_and_hears_why() {
     );
     server.signal(Signal::HUP);
     for waiting in waiting {
-        let error = waiting.join().expect("no panic").expect_err("it is gone");
+        let error = waiting.join().expect("no panic").expect_err("revoked");
         let auth = ErrorKind::Refused {
             code: "auth".into(),
         };
         assert_eq!(error.kind(), &auth, "{error}");
     }
-    assert!(held.release().call().expect("an answer"));
+    assert!(held.release().call().expect("release"));
 }
 
-/// Goal: an operator who is careless hears of it. Method: the same files with other modes.
 #[test]
-fn a_file_with_secrets_that_everybody_may_read_is_told() {
+fn warns_about_world_readable_secrets() {
     use std::os::unix::fs::PermissionsExt;
     let folder = Folder::new("users-mode");
     let users = folder.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
@@ -286,7 +285,7 @@ fn a_file_with_secrets_that_everybody_may_read_is_told() {
     let start = |mode: u32| {
         for file in [&users, &secret] {
             let permissions = std::fs::Permissions::from_mode(mode);
-            std::fs::set_permissions(file, permissions).expect("it is ours");
+            std::fs::set_permissions(file, permissions).expect("chmod");
         }
         let arguments = ["--users-file", &users, "--secret-file", &secret];
         let process = Server::start_with(&arguments, &[]).process();
@@ -304,9 +303,8 @@ fn a_file_with_secrets_that_everybody_may_read_is_told() {
     assert!(!start(0o640).contains("mode="));
 }
 
-/// Goal: a pattern of another program, which would fit nothing, is told. Method: one user with it and one without.
 #[test]
-fn a_star_in_the_keys_of_a_user_is_told_to_be_an_ordinary_character() {
+fn warns_about_wildcard_prefix() {
     let folder = Folder::new("users-star");
     let text = user("starry", "secret = \"x\"", "\"order:*\"", "")
         + &user("plain", "secret = \"y\"", "\"order:\"", "");
@@ -322,7 +320,7 @@ fn a_star_in_the_keys_of_a_user_is_told_to_be_an_ordinary_character() {
 }
 
 #[test]
-fn hash_secret_takes_one_secret_from_a_pipe() {
+fn hash_secret_reads_stdin() {
     for (input, secret) in [
         ("sesame\n", "sesame"),
         ("a b\r\n", "a b"),
@@ -349,9 +347,8 @@ fn hash_secret_takes_one_secret_from_a_pipe() {
     assert_eq!(outcome(fairlock(["hash-secret", "sesame"])).code, 64);
 }
 
-/// Goal: what is typed is not shown, and can be corrected. Method: a terminal whose other end is read.
 #[test]
-fn hash_secret_asks_twice_on_a_terminal_and_shows_nothing() {
+fn hash_secret_prompts_without_echo() {
     for (first, second, code) in [
         ("sesamx\x7fe\n", "wrong\x15sesame\n", 0),
         ("sesame\n", "sesamE\n", 64),
@@ -364,18 +361,18 @@ fn hash_secret_asks_twice_on_a_terminal_and_shows_nothing() {
         let process = Running::start(command);
         let mut master = File::from(terminal.master);
         let mut seen = String::new();
-        for (prompt, typed) in [("secret: ", first), ("the same again: ", second)] {
+        for (prompt, typed) in [("Password: ", first), ("Confirm password: ", second)] {
             if typed.is_empty() {
                 continue;
             }
             let begin = Instant::now();
             while !seen.ends_with(prompt) {
                 let mut bytes = [0; 256];
-                let count = master.read(&mut bytes).expect("it writes");
+                let count = master.read(&mut bytes).expect("read prompt");
                 seen.push_str(&String::from_utf8_lossy(&bytes[..count]));
                 assert!(begin.elapsed() < LIMIT, "{seen}");
             }
-            master.write_all(typed.as_bytes()).expect("it reads");
+            master.write_all(typed.as_bytes()).expect("write");
         }
         let outcome = process.end();
         assert_eq!(outcome.code, code, "{outcome:?} {seen}");
@@ -384,7 +381,7 @@ fn hash_secret_asks_twice_on_a_terminal_and_shows_nothing() {
             code == 0
         );
         let mut rest = [0; 1024];
-        let count = master.read(&mut rest).expect("it has written");
+        let count = master.read(&mut rest).expect("read output");
         seen.push_str(&String::from_utf8_lossy(&rest[..count]));
         assert!(!seen.to_lowercase().contains("ses"), "{seen}");
     }

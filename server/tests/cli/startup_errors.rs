@@ -1,26 +1,30 @@
-//! What a server is given and cannot use: it does not start, and says which file or setting, which line and why.
+//! Invalid configuration: the server does not start, and reports the file, line and reason.
 
 use crate::certificates;
 use crate::support::{Folder, Server, fairlock, outcome};
 use std::path::Path;
 
-/// What a server is started with, its exit code, and what has to stand in the one sentence that it ends with.
+/// Server arguments, with the expected exit code and fragments of the error message.
 struct Case {
     arguments: Vec<String>,
     code: i32,
-    words: Vec<String>,
+    expected: Vec<String>,
 }
 
-fn case<const A: usize, const W: usize>(code: i32, arguments: [&str; A], words: [&str; W]) -> Case {
+fn case<const A: usize, const W: usize>(
+    code: i32,
+    arguments: [&str; A],
+    expected: [&str; W],
+) -> Case {
     Case {
         arguments: arguments.map(str::to_owned).into(),
         code,
-        words: words.map(str::to_owned).into(),
+        expected: expected.map(str::to_owned).into(),
     }
 }
 
 #[test]
-fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behind() {
+fn invalid_config_fails_without_creating_data() {
     let folder = Folder::new("bad-input");
     certificates::write_all(|name| Path::new(&folder.file(name)).to_owned());
     let file = |name: &str| folder.file(name);
@@ -39,7 +43,7 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
     let not_text = file("not-text.toml");
     std::fs::write(&not_text, [0xFF, 0xFE]).expect("written");
     let missing = file("missing");
-    let a_folder = folder.path().to_str().expect("text").to_owned();
+    let directory = folder.path().to_str().expect("text").to_owned();
 
     let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"\"]\n";
     let b = good.replace("\"a\"", "\"b\"");
@@ -108,12 +112,8 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         case(64, ["--config", &twice], [&twice, "line 2", "duplicate"]),
         case(64, ["--config", &not_text], [&not_text, "UTF-8"]),
         case(64, ["--config", &missing], [&missing, "No such file"]),
-        case(64, ["--config", &a_folder], [&a_folder, "directory"]),
-        case(
-            64,
-            ["--max-leese", "5"],
-            ["--max-leese", "perhaps --max-lease"],
-        ),
+        case(64, ["--config", &directory], [&directory, "directory"]),
+        case(64, ["--max-leese", "5"], ["--max-leese", "'--max-lease'"]),
         case(64, ["--max-keys", "many"], ["--max-keys", "an integer"]),
         case(
             64,
@@ -134,8 +134,8 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         ),
         case(
             1,
-            ["--users-file", &a_folder],
-            ["users file", &a_folder, "directory"],
+            ["--users-file", &directory],
+            ["users file", &directory, "directory"],
         ),
         case(
             1,
@@ -212,21 +212,24 @@ fn a_server_that_cannot_start_says_file_line_and_reason_and_leaves_nothing_behin
         ),
     ];
     for case in cases {
-        let gives = |name: &str| case.arguments.iter().any(|argument| argument == name);
+        let has_flag = |name: &str| case.arguments.iter().any(|argument| argument == name);
         let mut command = fairlock(["serve"]);
         let data = folder.file("data");
-        if !gives("--listen") && !gives("--node") {
+        if !has_flag("--listen") && !has_flag("--node") {
             command.args(["--listen", "127.0.0.1:0"]);
         }
         command.args(["--data-dir", &data]).args(&case.arguments);
         let outcome = outcome(command);
         assert_eq!(outcome.code, case.code, "{:?}: {outcome:?}", case.arguments);
         assert_eq!(outcome.out, "", "{outcome:?}");
-        let last = outcome.err.lines().last().unwrap_or_default();
-        for words in &case.words {
+        let (_, message) = outcome
+            .err
+            .rsplit_once("fairlock: ")
+            .expect("error message");
+        for expected in &case.expected {
             assert!(
-                last.contains(words),
-                "{:?} lacks {words:?}: {outcome:?}",
+                message.contains(expected),
+                "{:?} lacks {expected:?}: {outcome:?}",
                 case.arguments
             );
         }
