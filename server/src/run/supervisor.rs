@@ -151,6 +151,9 @@ impl Supervisor {
             Some(Received::Message(Message::Acquired(result))) => vec![self.acquired(result)],
             Some(Received::Message(Message::Lost(reason))) => vec![self.lost(reason)],
             Some(Received::Message(Message::Released(result))) => {
+                if matches!(result, Ok(false)) {
+                    self.report_loss(describe(LostReason::Taken));
+                }
                 vec![Event::Released(released(result))]
             }
         }

@@ -218,3 +218,15 @@ fn server_crash_stops_command() {
     assert_eq!(outcome.code, 74, "{outcome:?}");
     assert!(!runs(leader));
 }
+
+#[test]
+fn reports_loss_detected_at_release() {
+    let server = Server::start();
+    let script = format!(
+        "{} release k $FAIRLOCK_TOKEN",
+        env!("CARGO_BIN_EXE_fairlock")
+    );
+    let outcome = server.does(&["run", "k", "--", "sh", "-c", &script]);
+    assert_eq!(outcome.code, 74, "{outcome:?}");
+    assert!(outcome.err.contains("lost lock k"), "{outcome:?}");
+}
