@@ -1,6 +1,6 @@
 //! Invalid arguments: exit code 64, an error on stderr and nothing on stdout.
 
-use crate::support::{Folder, fairlock, outcome};
+use crate::support::{TempDir, fairlock, outcome};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
@@ -154,7 +154,7 @@ fn rejects_invalid_arguments() {
 
 #[test]
 fn setting_errors_name_their_source() {
-    let folder = Folder::new("settings");
+    let dir = TempDir::new("settings");
     for (text, expected) in [
         (
             "# first\nlisen = \"x\"\n",
@@ -179,7 +179,7 @@ fn setting_errors_name_their_source() {
         ("listen = \n", "line 1: "),
         ("[nodes]\nlisten = \"x\"", "line 1: unknown setting nodes"),
     ] {
-        let file = folder.write("wrong.toml", text);
+        let file = dir.write("wrong.toml", text);
         let outcome = outcome(fairlock(["--config", &file]));
         assert_eq!(outcome.code, 64, "{text}: {outcome:?}");
         assert!(

@@ -1,13 +1,13 @@
 //! `fairlock bench` and `fairlock demo`.
 
-use crate::support::{Running, Server, fairlock, outcome};
+use crate::support::{Process, Server, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 
 #[test]
 fn bench_runs_all_workloads_and_cleans_up() {
     let server = Server::start();
-    let outcome = server.does(&["bench", "--seconds", "0.2", "--count", "2000", "--json"]);
+    let outcome = server.run(&["bench", "--seconds", "0.2", "--count", "2000", "--json"]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
     let workloads = report["workloads"].as_array().expect("workloads");
@@ -55,14 +55,14 @@ fn bench_runs_all_workloads_and_cleans_up() {
     );
     let sizes: Vec<_> = workloads[4..].iter().map(|row| &row["pairs"]).collect();
     assert_eq!(sizes, [2000, 2000, 2000]);
-    let list: Value = serde_json::from_str(&server.does(&["locks", "--json"]).out).expect("JSON");
+    let list: Value = serde_json::from_str(&server.run(&["locks", "--json"]).out).expect("JSON");
     assert_eq!(list["count"], 0);
 }
 
 #[test]
 fn bench_measures_memory() {
     let server = Server::start();
-    let outcome = server.does(&[
+    let outcome = server.run(&[
         "bench",
         "--workload",
         "held,queue",
@@ -88,7 +88,7 @@ fn bench_warns_about_cpu_noise() {
                 std::hint::spin_loop();
             }
         });
-        let outcome = server.does(&["bench", "--workload", "single", "--seconds", "1"]);
+        let outcome = server.run(&["bench", "--workload", "single", "--seconds", "1"]);
         busy.store(false, std::sync::atomic::Ordering::Relaxed);
         outcome
     });
@@ -104,7 +104,7 @@ fn bench_warns_about_cpu_noise() {
 #[test]
 fn bench_runs_custom_workload() {
     let server = Server::start();
-    let outcome = server.does(&[
+    let outcome = server.run(&[
         "bench",
         "--seconds",
         "0.2",
@@ -123,14 +123,14 @@ fn bench_runs_custom_workload() {
 #[test]
 fn interrupted_bench_prints_results() {
     let server = Server::start();
-    let bench = Running::start(server.fairlock(["bench", "--seconds", "1000", "--json"]));
+    let bench = Process::start(server.fairlock(["bench", "--seconds", "1000", "--json"]));
     crate::support::eventually("the benchmark is running", || {
         let status: Value =
-            serde_json::from_str(&server.does(&["status", "--json"]).out).expect("JSON");
+            serde_json::from_str(&server.run(&["status", "--json"]).out).expect("JSON");
         status["nodes"][0]["held"] == 1
     });
     bench.signal(Signal::INT);
-    let outcome = bench.end();
+    let outcome = bench.wait();
     assert_eq!(outcome.code, 130, "{outcome:?}");
     let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
     assert_eq!(report["interrupted"], true);
@@ -141,7 +141,7 @@ fn interrupted_bench_prints_results() {
 fn bench_times_out_on_paused_server() {
     let server = Server::start();
     server.signal(Signal::STOP);
-    let outcome = server.does(&["bench", "--seconds", "0.2"]);
+    let outcome = server.run(&["bench", "--seconds", "0.2"]);
     server.signal(Signal::CONT);
     assert_eq!(outcome.code, 69, "{outcome:?}");
 }

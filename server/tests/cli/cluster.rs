@@ -1,6 +1,6 @@
 //! Cluster configuration, status, failover and rolling restarts.
 
-use crate::support::{Folder, Running, eventually, fairlock, outcome};
+use crate::support::{Process, TempDir, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::net::TcpListener;
@@ -8,8 +8,8 @@ use std::net::TcpListener;
 /// A three-node cluster with persistent data directories.
 struct Cluster {
     addresses: Vec<String>,
-    nodes: Vec<Option<Running>>,
-    folder: Folder,
+    nodes: Vec<Option<Process>>,
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -23,7 +23,7 @@ impl Cluster {
                 .map(|one| address(one).to_string())
                 .collect(),
             nodes: [(); 3].map(|()| None).into(),
-            folder: Folder::new(name),
+            dir: TempDir::new(name),
         };
         drop(listeners);
         for index in 0..3 {
@@ -39,14 +39,14 @@ impl Cluster {
 
     fn start_node(&mut self, index: usize) {
         let node = &self.addresses[index];
-        let data = self.folder.file(&index.to_string());
+        let data = self.dir.file(&index.to_string());
         let args = ["--peers", &self.list(), "--node", node, "--data-dir", &data];
-        let mut process = Running::start(fairlock(args));
+        let mut process = Process::start(fairlock(args));
         assert_eq!(process.line(), format!("listening on {node}"));
         self.nodes[index] = Some(process);
     }
 
-    fn node(&mut self, index: usize) -> &mut Running {
+    fn node(&mut self, index: usize) -> &mut Process {
         self.nodes[index].as_mut().expect("running node")
     }
 
@@ -68,7 +68,7 @@ impl Cluster {
         });
     }
 
-    fn does(&self, args: &[&str]) -> String {
+    fn run(&self, args: &[&str]) -> String {
         let mut command = fairlock(args);
         command.env("FAIRLOCK_SERVERS", self.list());
         let outcome = outcome(command);
@@ -125,7 +125,7 @@ fn rejects_invalid_peer_lists() {
 fn status_and_logs_show_failover() {
     let mut cluster = Cluster::start("found");
     let [first, second, third] = [0, 1, 2].map(|index| cluster.addresses[index].clone());
-    let token = cluster.does(&["acquire", "--lease", "600", "k"]);
+    let token = cluster.run(&["acquire", "--lease", "600", "k"]);
     let nodes = cluster.status_via(2);
     let servers: Vec<&Value> = nodes.iter().map(|node| &node["server"]).collect();
     assert_eq!(servers, [&first, &second, &third]);
@@ -134,9 +134,9 @@ fn status_and_logs_show_failover() {
     assert_eq!(nodes[0]["term"], nodes[2]["term"], "{nodes:?}");
     cluster
         .node(0)
-        .error_with("role changed from=starting to=active term=");
+        .wait_for_stderr("role changed from=starting to=active term=");
     let follows = format!("from=starting to=standby active={first:?}");
-    cluster.node(2).error_with(&follows);
+    cluster.node(2).wait_for_stderr(&follows);
 
     cluster.node(0).signal(Signal::KILL);
     cluster.nodes[0] = None;
@@ -149,13 +149,15 @@ fn status_and_logs_show_failover() {
         (&"active".into(), &1.into())
     );
     for message in ["peer connection lost", "failover, this node is now active"] {
-        let line = cluster.node(1).error_with(&format!("WARN {message}"));
+        let line = cluster.node(1).wait_for_stderr(&format!("WARN {message}"));
         assert!(line.contains(" peer=") || line.contains(" term="), "{line}");
     }
-    let line = cluster.node(1).error_with("from=standby to=active term=");
+    let line = cluster
+        .node(1)
+        .wait_for_stderr("from=standby to=active term=");
     assert!(line.ends_with("reason=\"active node failed\""), "{line}");
     let follows = format!("from=standby to=standby active={second:?}");
-    cluster.node(2).error_with(&follows);
+    cluster.node(2).wait_for_stderr(&follows);
     let table = outcome(fairlock(["status", "--servers", &third]));
     let rows: Vec<Vec<&str>> = table
         .out
@@ -166,16 +168,16 @@ fn status_and_logs_show_failover() {
     assert!(table.out.contains("-  connection refused\n"), "{table:?}");
     assert_eq!(rows[2][..2], [&*second, "active"], "{table:?}");
     assert_eq!(rows[2].last(), Some(&&*third), "{table:?}");
-    cluster.does(&["release", "k", &token]);
+    cluster.run(&["release", "k", &token]);
 }
 
 #[test]
 fn rolling_restart_keeps_locks_and_queue() {
     let mut cluster = Cluster::start("upgrade");
-    let held = cluster.does(&["acquire", "--lease", "600", "k"]);
+    let held = cluster.run(&["acquire", "--lease", "600", "k"]);
     let mut waiting = fairlock(["acquire", "--lease", "600", "k"]);
     waiting.env("FAIRLOCK_SERVERS", cluster.list());
-    let mut waiting = Running::start(waiting);
+    let mut waiting = Process::start(waiting);
     let wait_for_waiter = |cluster: &Cluster, active: usize| {
         eventually("the request is queued", || {
             let node = &cluster.status_via(active)[active];
@@ -185,7 +187,7 @@ fn rolling_restart_keeps_locks_and_queue() {
     wait_for_waiter(&cluster, 0);
     for index in [2, 1, 0] {
         cluster.node(index).signal(Signal::TERM);
-        let ended = cluster.nodes[index].take().expect("running node").end();
+        let ended = cluster.nodes[index].take().expect("running node").wait();
         assert_eq!(ended.code, 0, "{ended:?}");
         let gone = ended.err.contains("shutdown requested");
         assert!(gone, "{ended:?}");
@@ -198,8 +200,8 @@ fn rolling_restart_keeps_locks_and_queue() {
         cluster.wait_until_synced(0);
     }
     wait_for_waiter(&cluster, 0);
-    assert!(!waiting.has_ended());
-    cluster.does(&["release", "k", &held]);
+    assert!(!waiting.has_exited());
+    cluster.run(&["release", "k", &held]);
     let next: u64 = waiting.line().parse().expect("a token");
     assert!(next > held.parse().expect("a token"));
 }
@@ -237,8 +239,8 @@ fn logs_peer_handshake_failures() {
         let own = free.expect("a free port").to_string();
         let list = format!("{own},{other}");
         let args = ["--peers", &list, "--node", &own, "--ephemeral"];
-        let mut process = Running::start(fairlock(args));
-        let line = process.error_with(expected);
+        let mut process = Process::start(fairlock(args));
+        let line = process.wait_for_stderr(expected);
         assert!(
             line.contains(&format!("cannot connect to peer peer={other}")),
             "{line}"

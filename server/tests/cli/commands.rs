@@ -1,6 +1,6 @@
 //! The output and exit codes of the client commands.
 
-use crate::support::{Folder, Running, Server, eventually, fairlock, outcome};
+use crate::support::{Process, Server, TempDir, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::ffi::OsStr;
@@ -13,19 +13,19 @@ fn json(text: &str) -> Value {
 #[test]
 fn acquire_renew_release() {
     let server = Server::start();
-    let token = server.takes("order:42");
+    let token = server.acquire("order:42");
     assert!(
         token.parse::<u64>().is_ok_and(|token| token > 1 << 53),
         "{token}"
     );
     assert_eq!(server.state("order:42"), (true, 0));
 
-    let renewed = server.does(&["renew", "--lease", "100", "order:42", &token]);
+    let renewed = server.run(&["renew", "--lease", "100", "order:42", &token]);
     assert_eq!(
         (renewed.code, renewed.out.as_str(), renewed.err.as_str()),
         (0, "", "")
     );
-    let state = json(&server.does(&["inspect", "--json", "order:42"]).out);
+    let state = json(&server.run(&["inspect", "--json", "order:42"]).out);
     assert!(
         state["remaining"]
             .as_f64()
@@ -34,7 +34,7 @@ fn acquire_renew_release() {
     );
     assert_eq!(state["token"], Value::String(token.clone()));
 
-    let released = server.does(&["release", "order:42", &token]);
+    let released = server.run(&["release", "order:42", &token]);
     assert_eq!(
         (released.code, released.out.as_str(), released.err.as_str()),
         (0, "", "")
@@ -42,7 +42,7 @@ fn acquire_renew_release() {
     assert_eq!(server.state("order:42"), (false, 0));
 
     for command in ["release", "renew"] {
-        let stale = server.does(&[command, "order:42", &token]);
+        let stale = server.run(&[command, "order:42", &token]);
         assert_eq!(stale.code, 74, "{stale:?}");
         assert!(
             stale.err.contains(&token) && stale.err.contains("order:42"),
@@ -54,12 +54,12 @@ fn acquire_renew_release() {
 #[test]
 fn acquire_fails_on_held_lock() {
     let server = Server::start();
-    server.takes("k");
+    server.acquire("k");
     for args in [
         &["acquire", "--no-wait", "k"][..],
         &["acquire", "--wait", "0.05", "k"],
     ] {
-        let outcome = server.does(args);
+        let outcome = server.run(args);
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
             (75, ""),
@@ -73,11 +73,11 @@ fn acquire_fails_on_held_lock() {
 #[test]
 fn waiter_acquires_after_release() {
     let server = Server::start();
-    let first = server.takes("k");
-    let waiting = Running::start(server.fairlock(["acquire", "k"]));
+    let first = server.acquire("k");
+    let waiting = Process::start(server.fairlock(["acquire", "k"]));
     eventually("the request is queued", || server.state("k") == (true, 1));
-    assert_eq!(server.does(&["release", "k", &first]).code, 0);
-    let outcome = waiting.end();
+    assert_eq!(server.run(&["release", "k", &first]).code, 0);
+    let outcome = waiting.wait();
     assert_eq!(outcome.code, 0, "{outcome:?}");
     let tokens = [first.as_str(), outcome.out.trim_end()]
         .map(|token| token.parse::<u64>().expect("a token"));
@@ -87,12 +87,12 @@ fn waiter_acquires_after_release() {
 #[test]
 fn signal_cancels_acquire() {
     let server = Server::start();
-    server.takes("k");
+    server.acquire("k");
     for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143), (Signal::HUP, 129)] {
-        let waiting = Running::start(server.fairlock(["acquire", "k"]));
+        let waiting = Process::start(server.fairlock(["acquire", "k"]));
         eventually("the request is queued", || server.state("k") == (true, 1));
         waiting.signal(signal);
-        assert_eq!(waiting.end().code, code);
+        assert_eq!(waiting.wait().code, code);
         assert_eq!(server.state("k"), (true, 0));
     }
 }
@@ -114,18 +114,18 @@ fn acquire_releases_on_output_error() {
 #[test]
 fn inspect_prints_text_and_json() {
     let server = Server::start();
-    assert_eq!(server.does(&["inspect", "k"]).out, "k is free\n");
+    assert_eq!(server.run(&["inspect", "k"]).out, "k is free\n");
     assert_eq!(
-        json(&server.does(&["inspect", "--json", "k"]).out),
+        json(&server.run(&["inspect", "--json", "k"]).out),
         serde_json::json!({"state": "free", "key": "k", "waiters": 0})
     );
-    let token = server.takes("k");
-    let text = server.does(&["inspect", "k"]).out;
+    let token = server.acquire("k");
+    let text = server.run(&["inspect", "k"]).out;
     assert!(
         text.starts_with("k is held\n") && text.contains(&token),
         "{text}"
     );
-    let state = json(&server.does(&["inspect", "--json", "k"]).out);
+    let state = json(&server.run(&["inspect", "--json", "k"]).out);
     for field in [
         "state",
         "key",
@@ -142,16 +142,16 @@ fn inspect_prints_text_and_json() {
 #[test]
 fn waiters_are_listed_in_order() {
     let server = Server::start();
-    assert_eq!(server.does(&["waiters", "k"]).out, "no waiters for k\n");
-    server.takes("k");
+    assert_eq!(server.run(&["waiters", "k"]).out, "no waiters for k\n");
+    server.acquire("k");
     let mut waiting = Vec::new();
     for count in 1..=3 {
-        waiting.push(Running::start(server.fairlock(["acquire", "k"])));
+        waiting.push(Process::start(server.fairlock(["acquire", "k"])));
         eventually("the request is queued", || {
             server.state("k") == (true, count)
         });
     }
-    let queue = json(&server.does(&["waiters", "--json", "k"]).out);
+    let queue = json(&server.run(&["waiters", "--json", "k"]).out);
     assert_eq!(queue["count"], 3);
     assert_eq!(queue["key"], "k");
     for (position, process) in (1..).zip(&waiting) {
@@ -163,7 +163,7 @@ fn waiters_are_listed_in_order() {
             "{row}"
         );
     }
-    let table = server.does(&["waiters", "k"]).out;
+    let table = server.run(&["waiters", "k"]).out;
     assert_eq!(table.lines().count(), 4, "{table}");
 }
 
@@ -172,7 +172,7 @@ fn locks_escapes_binary_keys() {
     let server = Server::start();
     assert_eq!(
         server
-            .does(&["locks", "--json"])
+            .run(&["locks", "--json"])
             .out
             .split_whitespace()
             .collect::<String>(),
@@ -189,7 +189,7 @@ fn locks_escapes_binary_keys() {
         command.arg(OsStr::from_bytes(key));
         assert_eq!(outcome(command).code, 0);
     }
-    let list = json(&server.does(&["locks", "--json"]).out);
+    let list = json(&server.run(&["locks", "--json"]).out);
     assert_eq!(list["count"], 5);
     let rows = list["locks"].as_array().expect("rows");
     let has = |field: &str, value: &str| rows.iter().any(|row| row[field] == value);
@@ -199,7 +199,7 @@ fn locks_escapes_binary_keys() {
     assert!(has("key_hex", "612fff"));
     assert!(rows.iter().all(|row| row["token"].is_string()));
 
-    let table = server.does(&["locks", "--prefix", "a/"]).out;
+    let table = server.run(&["locks", "--prefix", "a/"]).out;
     assert_eq!(table.lines().count(), 5, "{table}");
     for shown in ["a/plain", "'a/with blank'", "a/%1B[31m%0A", "a/%FF"] {
         assert!(
@@ -209,7 +209,7 @@ fn locks_escapes_binary_keys() {
     }
     assert!(!table.contains('\u{1b}'));
     assert_eq!(
-        json(&server.does(&["locks", "--json", "--prefix", "-"]).out)["count"],
+        json(&server.run(&["locks", "--json", "--prefix", "-"]).out)["count"],
         0
     );
 }
@@ -217,9 +217,9 @@ fn locks_escapes_binary_keys() {
 #[test]
 fn suggests_decoded_key() {
     let server = Server::start();
-    server.takes("key with spaces");
-    server.takes("line\nend");
-    server.takes("100%");
+    server.acquire("key with spaces");
+    server.acquire("line\nend");
+    server.acquire("100%");
     for (arguments, code, suggestion) in [
         (
             &["inspect", "key%20with%20spaces"][..],
@@ -235,15 +235,15 @@ fn suggests_decoded_key() {
         (&["inspect", "line%0Aend"], 0, "$'line\\012end'"),
         (&["inspect", "100%25"], 0, "100%"),
     ] {
-        let output = server.does(arguments);
+        let output = server.run(arguments);
         assert_eq!(output.code, code, "{output:?}");
         let warnings = format!("looks percent-encoded; did you mean {suggestion}?\n");
         assert!(output.err.contains(&warnings), "{output:?}");
     }
     for silent in ["key%20without", "100%", "key with spaces"] {
-        assert_eq!(server.does(&["inspect", silent]).err, "", "{silent}");
+        assert_eq!(server.run(&["inspect", silent]).err, "", "{silent}");
     }
-    let held = server.does(&["inspect", "key with spaces"]).out;
+    let held = server.run(&["inspect", "key with spaces"]).out;
     assert!(held.starts_with("'key with spaces' is held\n"), "{held}");
 }
 
@@ -263,7 +263,7 @@ fn locks_paginates() {
         .take(2500)
         .collect::<Result<_, _>>()
         .expect("acquire");
-    let list = json(&server.does(&["locks", "--json"]).out);
+    let list = json(&server.run(&["locks", "--json"]).out);
     let keys: std::collections::BTreeSet<&str> = list["locks"]
         .as_array()
         .expect("rows")
@@ -271,15 +271,15 @@ fn locks_paginates() {
         .filter_map(|row| row["key"].as_str())
         .collect();
     assert_eq!((list["count"].as_u64(), keys.len()), (Some(2500), 2500));
-    assert_eq!(server.does(&["locks"]).out.lines().count(), 2501);
+    assert_eq!(server.run(&["locks"]).out.lines().count(), 2501);
     drop(locks);
 }
 
 #[test]
 fn status_shows_down_nodes() {
     let server = Server::start();
-    server.takes("k");
-    let status = json(&server.does(&["status", "--json"]).out);
+    server.acquire("k");
+    let status = json(&server.run(&["status", "--json"]).out);
     let node = &status["nodes"][0];
     assert_eq!(
         (&node["role"], &node["held"]),
@@ -323,12 +323,12 @@ fn status_warns_about_split_brain() {
 #[test]
 fn status_watches_until_interrupted() {
     let server = Server::start();
-    let mut watching = Running::start(server.fairlock(["status", "--json", "--watch"]));
+    let mut watching = Process::start(server.fairlock(["status", "--json", "--watch"]));
     for _ in 0..2 {
         assert_eq!(json(&watching.line())["nodes"][0]["role"], "active");
     }
     watching.signal(Signal::INT);
-    assert_eq!(watching.end().code, -2);
+    assert_eq!(watching.wait().code, -2);
 }
 
 #[test]
@@ -378,9 +378,9 @@ fn warns_about_client_env_typos() {
 
 #[test]
 fn authenticates_with_shared_secret() {
-    let folder = Folder::new("secret");
-    let right = folder.write("right", "open sesame\n");
-    let wrong = folder.write("wrong", "open barley\n");
+    let dir = TempDir::new("secret");
+    let right = dir.write("right", "open sesame\n");
+    let wrong = dir.write("wrong", "open barley\n");
     let server = Server::start_with(&[], &[("FAIRLOCK_SECRET", "open sesame")]);
     let with = |environment: &[(&str, &str)], args: &[&str]| {
         let mut command = server.fairlock(args);
@@ -433,7 +433,7 @@ fn authenticates_with_shared_secret() {
 #[test]
 fn broken_pipe_is_not_an_error() {
     let server = Server::start();
-    server.takes("k");
+    server.acquire("k");
     let mut command = server.fairlock(["locks"]);
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);

@@ -1,6 +1,6 @@
 //! Runs the examples in `docs/cli.md`.
 
-use crate::support::{Folder, Server, clean, fairlock, outcome};
+use crate::support::{Server, TempDir, clean_command, fairlock, outcome};
 use std::path::Path;
 
 const GUIDE: &str = include_str!("../../../docs/cli.md");
@@ -11,13 +11,13 @@ fn examples_run() {
     let binary = Path::new(env!("CARGO_BIN_EXE_fairlock"));
     let bin_dir = binary.parent().expect("parent directory").display();
     let path = format!("{bin_dir}:{}", std::env::var("PATH").expect("PATH"));
-    let dir = Folder::new("guide");
+    let dir = TempDir::new("guide");
     let blocks: Vec<_> = GUIDE.split("```sh\n").skip(1).collect();
     assert!(!blocks.is_empty());
     for block in blocks {
         let (script, _) = block.split_once("```").expect("closing fence");
         let server = Server::start();
-        let mut command = clean("bash", ["-euo", "pipefail", "-c", script]);
+        let mut command = clean_command("bash", ["-euo", "pipefail", "-c", script]);
         command
             .current_dir(dir.path())
             .env("PATH", &path)

@@ -1,16 +1,16 @@
 //! Job control of `fairlock run`, tested with an interactive bash on a pseudo-terminal.
 
-use crate::support::{LIMIT, Running, Server, clean, eventually};
+use crate::support::{Process, Server, TIMEOUT, clean_command, eventually};
 use std::process::Stdio;
 use std::time::Instant;
 
 struct Shell {
-    process: Running,
+    process: Process,
 }
 
 impl Shell {
     fn start(server: &Server) -> Shell {
-        let mut command = clean(
+        let mut command = clean_command(
             "script",
             ["-qec", "bash --norc --noprofile -i", "/dev/null"],
         );
@@ -20,7 +20,7 @@ impl Shell {
             .env("PS1", "")
             .env("TERM", "dumb");
         let mut shell = Shell {
-            process: Running::start(command),
+            process: Process::start(command),
         };
         shell.send("set +o emacs; stty -echo; echo shell-$((1+1))\n");
         shell.expect_line("shell-2");
@@ -41,7 +41,7 @@ impl Shell {
 
     /// Returns the next line that contains one of `needles`.
     fn expect_any(&mut self, needles: &[&str]) -> String {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let line = self.process.line();
             if needles.iter().any(|needle| line.contains(needle)) {
@@ -70,7 +70,7 @@ fn ctrl_c_reaches_command_once() {
 #[test]
 fn ctrl_c_cancels_wait() {
     let server = Server::start();
-    server.takes("k");
+    server.acquire("k");
     let mut shell = Shell::start(&server);
     shell.send("f run k -- echo it ran; echo code-$?\n");
     eventually("the request is queued", || server.state("k") == (true, 1));
@@ -82,7 +82,7 @@ fn ctrl_c_cancels_wait() {
 #[test]
 fn long_wait_reports_holder() {
     let server = Server::start();
-    server.takes("two words");
+    server.acquire("two words");
     for command in ["run 'two words' -- true", "acquire 'two words'"] {
         let mut shell = Shell::start(&server);
         shell.send(&format!("f {command}; echo code-$?\n"));
@@ -131,7 +131,7 @@ fn suspends_and_resumes_command() {
 #[test]
 fn suspends_and_resumes_wait() {
     let server = Server::start();
-    let token = server.takes("k");
+    let token = server.acquire("k");
     let mut shell = Shell::start(&server);
     shell.send("f run k -- echo it-ran\n");
     eventually("the request is queued", || server.state("k") == (true, 1));
@@ -140,7 +140,7 @@ fn suspends_and_resumes_wait() {
     shell.send("fg\n");
     shell.expect_line("fairlock");
     eventually("the request is queued", || server.state("k") == (true, 1));
-    assert_eq!(server.does(&["release", "k", &token]).code, 0);
+    assert_eq!(server.run(&["release", "k", &token]).code, 0);
     shell.expect_line("it-ran");
 }
 

@@ -1,6 +1,6 @@
 //! `fairlock run`: environment, signals, release and exit codes. See `run_lost` for lock loss.
 
-use crate::support::{Folder, Running, Server, clean, eventually, outcome, pid, runs};
+use crate::support::{Process, Server, TempDir, clean_command, eventually, is_alive, outcome, pid};
 use rustix::process::{Pid, Signal};
 use std::process::Stdio;
 
@@ -23,7 +23,7 @@ fn propagates_exit_code_and_releases() {
         ("kill -TERM $$", 143),
         ("kill -KILL $$", 137),
     ] {
-        let outcome = server.does(&script(text));
+        let outcome = server.run(&script(text));
         assert_eq!((outcome.code, outcome.err.as_str()), (code, ""), "{text}");
         assert_eq!(server.state("k"), (false, 0), "{text}");
     }
@@ -35,7 +35,7 @@ fn exports_key_and_token() {
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let text =
         format!("echo $FAIRLOCK_KEY $FAIRLOCK_TOKEN; {binary} inspect --json \"$FAIRLOCK_KEY\"");
-    let outcome = server.does(&["run", "a key", "--", "sh", "-c", &text]);
+    let outcome = server.run(&["run", "a key", "--", "sh", "-c", &text]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
     let mut lines = outcome.out.lines();
     let token = lines
@@ -55,17 +55,17 @@ fn command_inherits_stdin() {
     let server = Server::start();
     let mut command = server.fairlock(["run", "k", "--", "cat"]);
     command.stdin(Stdio::piped());
-    let mut process = Running::start(command);
+    let mut process = Process::start(command);
     process.input("through\n");
     process.close_input();
-    let outcome = process.end();
+    let outcome = process.wait();
     assert_eq!((outcome.code, outcome.out.as_str()), (0, "through\n"));
 }
 
 #[test]
 fn spawn_failure_releases_lock() {
-    let folder = Folder::new("not-executable");
-    let file = folder.write("file", "no program");
+    let dir = TempDir::new("not-executable");
+    let file = dir.write("file", "no program");
     let server = Server::start();
     for (command, code) in [
         ("/no/such/command", 127),
@@ -73,7 +73,7 @@ fn spawn_failure_releases_lock() {
         (file.as_str(), 126),
         ("/", 126),
     ] {
-        let outcome = server.does(&["run", "k", "--", command]);
+        let outcome = server.run(&["run", "k", "--", command]);
         assert_eq!(outcome.code, code, "{outcome:?}");
         assert!(outcome.err.contains(command), "{outcome:?}");
         assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");
@@ -84,14 +84,14 @@ fn spawn_failure_releases_lock() {
 #[test]
 fn timeout_code_is_configurable() {
     let server = Server::start();
-    server.takes("k");
+    server.acquire("k");
     for (option, value) in [("--no-wait", None), ("--wait", Some("0.05"))] {
         for (code, custom) in [(75, None), (3, Some("3")), (0, Some("0"))] {
             let mut args = vec!["run", option];
             args.extend(value);
             args.extend(custom.iter().flat_map(|custom| ["--timeout-code", custom]));
             args.extend(["k", "--", "echo", "it ran"]);
-            let outcome = server.does(&args);
+            let outcome = server.run(&args);
             assert_eq!(
                 (outcome.code, outcome.out.as_str()),
                 (code, ""),
@@ -105,21 +105,21 @@ fn timeout_code_is_configurable() {
 
 #[test]
 fn commands_run_in_fifo_order() {
-    let folder = Folder::new("order");
-    let log = folder.file("log");
+    let dir = TempDir::new("order");
+    let log = dir.file("log");
     let server = Server::start();
-    let held = server.takes("k");
+    let held = server.acquire("k");
     let mut waiting = Vec::new();
     for number in 1..=5 {
         let text = format!("echo begin {number} >>{log}; echo end {number} >>{log}");
-        waiting.push(Running::start(server.fairlock(script(&text))));
+        waiting.push(Process::start(server.fairlock(script(&text))));
         eventually("the request is queued", || {
             server.state("k") == (true, number)
         });
     }
-    assert_eq!(server.does(&["release", "k", &held]).code, 0);
+    assert_eq!(server.run(&["release", "k", &held]).code, 0);
     for process in waiting {
-        assert_eq!(process.end().code, 0);
+        assert_eq!(process.wait().code, 0);
     }
     let expected: String = (1..=5)
         .map(|number| format!("begin {number}\nend {number}\n"))
@@ -142,10 +142,10 @@ fn forwards_signals() {
         let text = format!(
             "trap 'echo got {name}; exit 9' {name}; echo ready; while :; do sleep 0.01; done"
         );
-        let mut process = Running::start(server.fairlock(script(&text)));
+        let mut process = Process::start(server.fairlock(script(&text)));
         assert_eq!(process.line(), "ready");
         process.signal(signal);
-        let outcome = process.end();
+        let outcome = process.wait();
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
             (9, format!("got {name}\n").as_str()),
@@ -159,10 +159,10 @@ fn forwards_signals() {
 fn signals_reach_process_group() {
     let server = Server::start();
     let text = "trap 'wait; echo outer; exit 4' TERM; sh -c 'trap \"echo inner; exit\" TERM; echo ready; while :; do sleep 0.01; done' & wait";
-    let mut process = Running::start(server.fairlock(script(text)));
+    let mut process = Process::start(server.fairlock(script(text)));
     assert_eq!(process.line(), "ready");
     process.signal(Signal::TERM);
-    let outcome = process.end();
+    let outcome = process.wait();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
         (4, "inner\nouter\n"),
@@ -172,25 +172,25 @@ fn signals_reach_process_group() {
 
 #[test]
 fn ignored_signal_keeps_lock() {
-    let folder = Folder::new("ignores");
-    let gate = folder.file("gate");
+    let dir = TempDir::new("ignores");
+    let gate = dir.file("gate");
     let server = Server::start();
     let text =
         format!("trap '' TERM; echo ready; while ! [ -e {gate} ]; do sleep 0.01; done; exit 6");
-    let mut process = Running::start(server.fairlock(script(&text)));
+    let mut process = Process::start(server.fairlock(script(&text)));
     assert_eq!(process.line(), "ready");
     process.signal(Signal::TERM);
     process.signal(Signal::TERM);
     assert_eq!(server.state("k"), (true, 0));
-    assert!(!process.has_ended());
-    folder.write("gate", "");
-    assert_eq!(process.end().code, 6);
+    assert!(!process.has_exited());
+    dir.write("gate", "");
+    assert_eq!(process.wait().code, 6);
 }
 
 #[test]
 fn signal_cancels_wait() {
     let server = Server::start();
-    let token = server.takes("k");
+    let token = server.acquire("k");
     for (signal, code) in [
         (Signal::INT, 130),
         (Signal::TERM, 143),
@@ -198,11 +198,11 @@ fn signal_cancels_wait() {
         (Signal::QUIT, 131),
         (Signal::USR1, 138),
     ] {
-        let process = Running::start(server.fairlock(script("echo it ran")));
+        let process = Process::start(server.fairlock(script("echo it ran")));
         eventually("the request is queued", || server.state("k") == (true, 1));
         process.signal(Signal::WINCH);
         process.signal(signal);
-        let outcome = process.end();
+        let outcome = process.wait();
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
             (code, ""),
@@ -210,41 +210,41 @@ fn signal_cancels_wait() {
         );
         assert_eq!(server.state("k"), (true, 0));
     }
-    assert_eq!(server.does(&["release", "k", &token]).code, 0);
+    assert_eq!(server.run(&["release", "k", &token]).code, 0);
 }
 
 #[test]
 fn background_process_delays_release() {
-    let folder = Folder::new("left-behind");
-    let gate = folder.file("gate");
+    let dir = TempDir::new("left-behind");
+    let gate = dir.file("gate");
     let server = Server::start();
     let text =
         format!("(while ! [ -e {gate} ]; do sleep 0.01; done) >/dev/null 2>&1 & echo $$; exit 5");
-    let mut process = Running::start(server.fairlock(script(&text)));
+    let mut process = Process::start(server.fairlock(script(&text)));
     let leader = pid_of(&process.line());
-    eventually("the group leader exits", || !runs(leader));
-    let note = process.error_with("command exited");
+    eventually("the group leader exits", || !is_alive(leader));
+    let note = process.wait_for_stderr("command exited");
     assert!(note.contains("holding the lock"), "{note}");
     assert_eq!(server.state("k"), (true, 0));
-    folder.write("gate", "");
-    assert_eq!(process.end().code, 5);
+    dir.write("gate", "");
+    assert_eq!(process.wait().code, 5);
     assert_eq!(server.state("k"), (false, 0));
 }
 
 #[test]
 fn does_not_wait_for_new_session() {
-    let folder = Folder::new("session");
-    let gate = folder.file("gate");
+    let dir = TempDir::new("session");
+    let gate = dir.file("gate");
     let server = Server::start();
     let text = format!(
         "setsid sh -c 'while ! [ -e {gate} ]; do sleep 0.01; done; echo free > {gate}.done' >/dev/null 2>&1 </dev/null & sleep 0.2; exit 0"
     );
-    let outcome = server.does(&script(&text));
+    let outcome = server.run(&script(&text));
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""));
     assert_eq!(server.state("k"), (false, 0));
-    folder.write("gate", "");
+    dir.write("gate", "");
     eventually("the detached process finishes", || {
-        folder.path().join("gate.done").exists()
+        dir.path().join("gate.done").exists()
     });
 }
 
@@ -252,20 +252,20 @@ fn does_not_wait_for_new_session() {
 fn sigkill_kills_process_group() {
     let server = Server::start();
     let text = "sh -c 'echo $$; while :; do sleep 0.01; done' & echo $$; wait";
-    let mut process = Running::start(server.fairlock(script(text)));
+    let mut process = Process::start(server.fairlock(script(text)));
     let members = [pid_of(&process.line()), pid_of(&process.line())];
-    assert!(members.iter().all(|member| runs(*member)));
+    assert!(members.iter().all(|member| is_alive(*member)));
     process.signal(Signal::KILL);
-    assert_eq!(process.end().code, -9);
+    assert_eq!(process.wait().code, -9);
     eventually("the group exits", || {
-        !members.iter().any(|member| runs(*member))
+        !members.iter().any(|member| is_alive(*member))
     });
 }
 
 #[test]
 fn survives_watchdog_exit() {
     let server = Server::start();
-    let mut process = Running::start(server.fairlock(script("echo $$ $PPID; exec sleep 1000")));
+    let mut process = Process::start(server.fairlock(script("echo $$ $PPID; exec sleep 1000")));
     let line = process.line();
     let command = pid_of(line.split(' ').next().expect("two ids"));
     let watchdog = children(process.pid())
@@ -273,11 +273,11 @@ fn survives_watchdog_exit() {
         .find(|child| *child != command)
         .expect("watchdog process");
     rustix::process::kill_process(watchdog, Signal::KILL).expect("send signal");
-    eventually("the watchdog exits", || !runs(watchdog));
+    eventually("the watchdog exits", || !is_alive(watchdog));
     assert_eq!(server.state("k"), (true, 0));
-    assert!(runs(command));
+    assert!(is_alive(command));
     process.signal(Signal::KILL);
-    eventually("the command exits", || !runs(command));
+    eventually("the command exits", || !is_alive(command));
 }
 
 fn children(parent: Pid) -> Vec<Pid> {
@@ -290,7 +290,7 @@ fn children(parent: Pid) -> Vec<Pid> {
 #[test]
 fn renews_lease() {
     let server = Server::start();
-    let token = server.does(&[
+    let token = server.run(&[
         "run",
         "--lease",
         "1",
@@ -309,7 +309,7 @@ fn ignored_signals_stay_ignored() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let text = format!("trap '' HUP; exec {binary} run k -- sh -c 'kill -HUP $$; echo alive'");
-    let mut command = clean("sh", ["-c", &text]);
+    let mut command = clean_command("sh", ["-c", &text]);
     command.env("FAIRLOCK_SERVERS", &server.address);
     let outcome = outcome(command);
     assert_eq!(
@@ -323,7 +323,7 @@ fn ignored_signals_stay_ignored() {
 fn works_with_sigchld_ignored() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
-    let mut command = clean(
+    let mut command = clean_command(
         "bash",
         [
             "-c",
@@ -339,7 +339,7 @@ fn works_with_sigchld_ignored() {
 fn watchdog_does_not_hold_stdout() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
-    let mut command = clean(
+    let mut command = clean_command(
         "sh",
         ["-c", &format!("echo \"<$({binary} run k -- echo inner)>\"")],
     );
@@ -354,7 +354,7 @@ fn locks_can_be_nested() {
     let text = format!(
         "echo $FAIRLOCK_KEY; {binary} run inner -- sh -c 'echo $FAIRLOCK_KEY; exit 4'; echo $? $FAIRLOCK_KEY"
     );
-    let outcome = server.does(&["run", "outer", "--", "sh", "-c", &text]);
+    let outcome = server.run(&["run", "outer", "--", "sh", "-c", &text]);
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
         (0, "outer\ninner\n4 outer\n"),
@@ -368,7 +368,7 @@ fn detects_self_deadlock() {
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let inside = |inner: &str| {
         let text = format!("{binary} {inner}; echo $?");
-        server.does(&["run", "k", "--", "sh", "-c", &text])
+        server.run(&["run", "k", "--", "sh", "-c", &text])
     };
     for inner in ["run k -- true", "acquire k"] {
         let refused = inside(inner);
@@ -394,6 +394,6 @@ fn detects_self_deadlock() {
 #[test]
 fn rejects_lease_above_server_limit() {
     let server = Server::start_with(&["--max-lease", "5"], &[]);
-    let outcome = server.does(&["run", "--lease", "6", "k", "--", "true"]);
+    let outcome = server.run(&["run", "--lease", "6", "k", "--", "true"]);
     assert_eq!(outcome.code, 64, "{outcome:?}");
 }

@@ -1,7 +1,7 @@
 //! `fairlock run` stops its command when the lock is lost, even if the server, the command or `run`
 //! itself is paused.
 
-use crate::support::{Folder, Running, Server, eventually, pid, runs};
+use crate::support::{Process, Server, TempDir, eventually, is_alive, pid};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
@@ -11,16 +11,16 @@ const HANDLES_SIGTERM: &str =
 
 const IGNORES_SIGTERM: &str = "trap '' TERM; echo $$; while :; do sleep 0.01; done";
 
-fn start(server: &Server, options: &[&str], script: &str) -> (Running, rustix::process::Pid) {
+fn start(server: &Server, options: &[&str], script: &str) -> (Process, rustix::process::Pid) {
     let mut command = server.fairlock(["run"]);
     command.args(options).args(["k", "--", "sh", "-c", script]);
-    let mut process = Running::start(command);
+    let mut process = Process::start(command);
     let leader = pid(process.line().parse().expect("pid"));
     (process, leader)
 }
 
 fn token(server: &Server) -> String {
-    let outcome = server.does(&["inspect", "--json", "k"]);
+    let outcome = server.run(&["inspect", "--json", "k"]);
     let state: serde_json::Value = serde_json::from_str(&outcome.out).expect("JSON");
     state["token"].as_str().expect("held lock").to_owned()
 }
@@ -33,15 +33,15 @@ fn forced_release_stops_command() {
         (&["--lease", "3", "--lost-code", "7"], 7),
     ] {
         let (process, leader) = start(&server, options, HANDLES_SIGTERM);
-        assert_eq!(server.does(&["release", "k", &token(&server)]).code, 0);
-        let outcome = process.end();
+        assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+        let outcome = process.wait();
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
             (code, "terminated\n"),
             "{outcome:?}"
         );
         assert!(outcome.err.contains("lost lock k"), "{outcome:?}");
-        assert!(!runs(leader));
+        assert!(!is_alive(leader));
     }
 }
 
@@ -49,26 +49,26 @@ fn forced_release_stops_command() {
 fn escalates_to_sigkill() {
     let server = Server::start();
     let (process, leader) = start(&server, &["--lease", "3"], IGNORES_SIGTERM);
-    assert_eq!(server.does(&["release", "k", &token(&server)]).code, 0);
-    let outcome = process.end();
+    assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+    let outcome = process.wait();
     assert_eq!(outcome.code, 74, "{outcome:?}");
-    assert!(!runs(leader));
+    assert!(!is_alive(leader));
 }
 
 #[test]
 fn on_lost_ignore_keeps_running() {
-    let folder = Folder::new("ignore");
-    let gate = folder.file("gate");
+    let dir = TempDir::new("ignore");
+    let gate = dir.file("gate");
     let server = Server::start();
     let script = format!("echo $$; while ! [ -e {gate} ]; do sleep 0.01; done; exit 5");
     let (mut process, leader) = start(&server, &["--lease", "1", "--on-lost", "ignore"], &script);
-    assert_eq!(server.does(&["release", "k", &token(&server)]).code, 0);
-    process.error_with("continues without the lock");
+    assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+    process.wait_for_stderr("continues without the lock");
     // Outlast the lease to check that the watchdog does not fire either.
     std::thread::sleep(Duration::from_millis(1500));
-    assert!(runs(leader));
-    folder.write("gate", "");
-    assert_eq!(process.end().code, 5);
+    assert!(is_alive(leader));
+    dir.write("gate", "");
+    assert_eq!(process.wait().code, 5);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn lease_is_a_limit_without_keep_alive() {
         &["--lease", "1", "--no-keep-alive"],
         HANDLES_SIGTERM,
     );
-    let outcome = process.end();
+    let outcome = process.wait();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
         (74, "terminated\n"),
@@ -90,8 +90,8 @@ fn lease_is_a_limit_without_keep_alive() {
         started.elapsed() > Duration::from_millis(800),
         "stopped before the last eighth of the lease"
     );
-    assert!(!runs(leader));
-    let done = server.does(&[
+    assert!(!is_alive(leader));
+    let done = server.run(&[
         "run",
         "--lease",
         "0.9",
@@ -110,10 +110,10 @@ fn paused_server_stops_command_in_time() {
         let (process, leader) = start(&server, &["--lease", "2"], script);
         server.signal(Signal::STOP);
         let paused = Instant::now();
-        eventually("the command exits", || !runs(leader));
+        eventually("the command exits", || !is_alive(leader));
         let elapsed = paused.elapsed();
         server.signal(Signal::CONT);
-        let outcome = process.end();
+        let outcome = process.wait();
         assert_eq!(outcome.code, 74, "{outcome:?}");
         // The lease was last renewed before the pause, so it expires within two seconds of it.
         assert!(
@@ -129,7 +129,7 @@ fn wait_on_paused_server_is_bounded() {
     let server = Server::start();
     server.signal(Signal::STOP);
     let started = Instant::now();
-    let outcome = server.does(&["run", "--wait", "0.5", "k", "--", "echo", "it ran"]);
+    let outcome = server.run(&["run", "--wait", "0.5", "k", "--", "echo", "it ran"]);
     assert!(matches!(outcome.code, 69 | 75), "{outcome:?}");
     assert_eq!(outcome.out, "");
     assert!(
@@ -139,13 +139,13 @@ fn wait_on_paused_server_is_bounded() {
     );
     server.signal(Signal::CONT);
 
-    server.takes("k");
-    let waiting = Running::start(server.fairlock(["run", "k", "--", "echo", "it ran"]));
+    server.acquire("k");
+    let waiting = Process::start(server.fairlock(["run", "k", "--", "echo", "it ran"]));
     eventually("the request is queued", || server.state("k") == (true, 1));
     server.signal(Signal::STOP);
     let started = Instant::now();
     waiting.signal(Signal::INT);
-    let outcome = waiting.end();
+    let outcome = waiting.wait();
     server.signal(Signal::CONT);
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
@@ -167,10 +167,10 @@ fn watchdog_covers_paused_run() {
         let (process, leader) = start(&server, &["--lease", "2"], script);
         process.signal(Signal::STOP);
         let stopped = Instant::now();
-        eventually("the command exits", || !runs(leader));
+        eventually("the command exits", || !is_alive(leader));
         let elapsed = stopped.elapsed();
         process.signal(Signal::CONT);
-        let outcome = process.end();
+        let outcome = process.wait();
         assert_eq!(outcome.code, 74, "{outcome:?}");
         assert!(
             elapsed < Duration::from_secs(2),
@@ -181,17 +181,17 @@ fn watchdog_covers_paused_run() {
 
 #[test]
 fn survives_short_pause() {
-    let folder = Folder::new("moment");
-    let gate = folder.file("gate");
+    let dir = TempDir::new("moment");
+    let gate = dir.file("gate");
     let server = Server::start();
     let script = format!("echo $$; while ! [ -e {gate} ]; do sleep 0.01; done; exit 5");
     let (process, leader) = start(&server, &["--lease", "20"], &script);
     process.signal(Signal::STOP);
     std::thread::sleep(Duration::from_millis(200));
     process.signal(Signal::CONT);
-    assert!(runs(leader));
-    folder.write("gate", "");
-    let outcome = process.end();
+    assert!(is_alive(leader));
+    dir.write("gate", "");
+    let outcome = process.wait();
     assert_eq!((outcome.code, outcome.err.as_str()), (5, ""), "{outcome:?}");
 }
 
@@ -200,8 +200,8 @@ fn stopped_command_receives_sigterm() {
     let server = Server::start();
     let (process, leader) = start(&server, &["--lease", "3"], HANDLES_SIGTERM);
     rustix::process::kill_process(leader, Signal::STOP).expect("send signal");
-    assert_eq!(server.does(&["release", "k", &token(&server)]).code, 0);
-    let outcome = process.end();
+    assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+    let outcome = process.wait();
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
         (74, "terminated\n"),
@@ -214,9 +214,9 @@ fn server_crash_stops_command() {
     let server = Server::start();
     let (process, leader) = start(&server, &["--lease", "2"], HANDLES_SIGTERM);
     drop(server);
-    let outcome = process.end();
+    let outcome = process.wait();
     assert_eq!(outcome.code, 74, "{outcome:?}");
-    assert!(!runs(leader));
+    assert!(!is_alive(leader));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn reports_loss_detected_at_release() {
         "{} release k $FAIRLOCK_TOKEN",
         env!("CARGO_BIN_EXE_fairlock")
     );
-    let outcome = server.does(&["run", "k", "--", "sh", "-c", &script]);
+    let outcome = server.run(&["run", "k", "--", "sh", "-c", &script]);
     assert_eq!(outcome.code, 74, "{outcome:?}");
     assert!(outcome.err.contains("lost lock k"), "{outcome:?}");
 }

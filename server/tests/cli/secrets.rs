@@ -1,6 +1,6 @@
 //! No secret, valid or not, may appear in output, logs, replies or the process list.
 
-use crate::support::{Folder, LIMIT, Running, eventually, fairlock, outcome};
+use crate::support::{Process, TIMEOUT, TempDir, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -28,7 +28,7 @@ impl Transcript {
 /// Sends one line and returns all replies to it.
 fn request(address: &str, line: &str) -> String {
     let mut socket = TcpStream::connect(address).expect("connect");
-    socket.set_read_timeout(Some(LIMIT)).expect("set timeout");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
     writeln!(socket, "{line}\nP").expect("write");
     let mut lines = BufReader::new(socket).lines();
     let mut text = String::new();
@@ -85,14 +85,14 @@ fn address_passwords_are_redacted() {
 
 #[test]
 fn secrets_are_never_printed() {
-    let folder = Folder::new("hidden");
+    let dir = TempDir::new("hidden");
     let mut transcript = Transcript::default();
     let mut hash = fairlock(["hash-secret"]);
     hash.stdin(Stdio::piped());
-    let mut process = Running::start(hash);
+    let mut process = Process::start(hash);
     process.input("needle-hashed");
     process.close_input();
-    let hash = process.end().out;
+    let hash = process.wait().out;
     transcript.add("hash-secret", hash.as_str());
     let users = |secret: &str| {
         format!(
@@ -100,9 +100,9 @@ fn secrets_are_never_printed() {
              [[user]]\nname = \"hashed\"\n{hash}key_prefixes = [\"\"]\npermissions = [\"inspect\"]\n"
         )
     };
-    let users_file = folder.write("users.toml", &users("needle-plain"));
-    let peers_secret = folder.write("cluster", "needle-cluster\n");
-    let config = folder.write("fairlock.toml", "secret = \"needle-server\"\n");
+    let users_file = dir.write("users.toml", &users("needle-plain"));
+    let peers_secret = dir.write("cluster", "needle-cluster\n");
+    let config = dir.write("fairlock.toml", "secret = \"needle-server\"\n");
     let port = || {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         listener.local_addr().expect("local address").to_string()
@@ -124,14 +124,14 @@ fn secrets_are_never_printed() {
         "--log-level",
         "info",
     ];
-    let logs = [folder.file("log-1"), folder.file("log-2")];
+    let logs = [dir.file("log-1"), dir.file("log-2")];
     let start = |node: &str, log: &str| {
         let mut command = fairlock(arguments);
         command
             .args(["--node", node])
             .env("FAIRLOCK_SECRE", "needle-misspelled")
             .stderr(std::fs::File::create(log).expect("write file"));
-        Running::start(command)
+        Process::start(command)
     };
     let log = |index: usize| std::fs::read_to_string(&logs[index]).expect("read log");
     let mut server = start(&one, &logs[0]);
@@ -192,7 +192,7 @@ fn secrets_are_never_printed() {
         "[[user]]\nnonsense = \"needle\"\n",
     ];
     for (index, text) in broken.into_iter().enumerate() {
-        folder.write("users.toml", text);
+        dir.write("users.toml", text);
         server.signal(Signal::HUP);
         eventually("the reload error is logged", || {
             log(0).matches("users reload failed").count() > index
@@ -205,7 +205,7 @@ fn secrets_are_never_printed() {
     }
     for process in [server, standby] {
         process.signal(Signal::TERM);
-        let end = process.end();
+        let end = process.wait();
         assert_eq!(end.code, 0, "{end:?}");
         transcript.add("server", end.out);
     }
@@ -224,7 +224,7 @@ fn secrets_are_never_printed() {
         "cluster_secret = [\"needle\"]\n",
         "secret = \"needle",
     ] {
-        let config = folder.write("broken.toml", text);
+        let config = dir.write("broken.toml", text);
         let code = transcript.run("config", fairlock(["--config", &config, "--ephemeral"]));
         assert_eq!(code, 64, "{text}");
     }

@@ -1,6 +1,6 @@
 //! Runs the examples in `docs/security.md`.
 
-use crate::support::{Folder, clean, outcome};
+use crate::support::{TempDir, clean_command, outcome};
 use std::net::TcpListener;
 use std::path::Path;
 
@@ -28,7 +28,7 @@ fn free_port_prefix() -> String {
 
 #[test]
 fn examples_run() {
-    let dir = Folder::new("security-guide");
+    let dir = TempDir::new("security-guide");
     dir.write(
         "users.toml",
         code_blocks("Users and permissions", "toml")[0],
@@ -64,7 +64,7 @@ fn examples_run() {
             {setup}
             until {ready} && {client} do ((SECONDS < 30)); sleep 0.1; done"#
         );
-        let mut command = clean("bash", ["-ec", &script.replace("127.0.0.1:742", &ports)]);
+        let mut command = clean_command("bash", ["-ec", &script.replace("127.0.0.1:742", &ports)]);
         command
             .current_dir(dir.path())
             .env("BIN_DIR", bin_dir)

@@ -1,13 +1,13 @@
 //! Startup, configuration and shutdown of `fairlock serve`.
 
-use crate::support::{Folder, LIMIT, Running, Server, fairlock, outcome};
+use crate::support::{Process, Server, TIMEOUT, TempDir, fairlock, outcome};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 #[test]
 fn prints_address_and_working_example() {
-    let mut server = Running::start(fairlock([
+    let mut server = Process::start(fairlock([
         "serve",
         "--listen",
         "127.0.0.1:0",
@@ -24,14 +24,14 @@ fn prints_address_and_working_example() {
         .strip_prefix("try it: fairlock ")
         .expect("example command");
     let script = format!("{} {command}", env!("CARGO_BIN_EXE_fairlock"));
-    let tried = outcome(crate::support::clean("sh", ["-c", &script]));
+    let tried = outcome(crate::support::clean_command("sh", ["-c", &script]));
     assert_eq!(
         (tried.code, tried.out.as_str()),
         (0, "I hold the lock\n"),
         "{tried:?}"
     );
     server.signal(Signal::TERM);
-    assert_eq!(server.end().code, 0);
+    assert_eq!(server.wait().code, 0);
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn signals_shut_down_gracefully() {
     for signal in [Signal::INT, Signal::TERM] {
         let server = Server::start().process();
         server.signal(signal);
-        let outcome = server.end();
+        let outcome = server.wait();
         assert_eq!(outcome.code, 0, "{outcome:?}");
     }
 }
@@ -56,9 +56,9 @@ fn second_signal_exits_immediately() {
         client.read_exact(&mut reply).expect("read reply");
         let mut process = server.process();
         process.signal(Signal::TERM);
-        process.error_with("leaving");
+        process.wait_for_stderr("leaving");
         process.signal(Signal::INT);
-        let outcome = process.end();
+        let outcome = process.wait();
         if outcome.code == 130 {
             assert!(outcome.err.contains("exiting immediately"), "{outcome:?}");
             return;
@@ -71,10 +71,10 @@ fn second_signal_exits_immediately() {
 #[test]
 fn shuts_down_with_held_lock() {
     let server = Server::start();
-    let key = server.takes("a");
+    let key = server.acquire("a");
     assert!(!key.is_empty());
     server.signal(Signal::TERM);
-    assert_eq!(server.process().end().code, 0);
+    assert_eq!(server.process().wait().code, 0);
 }
 
 /// The implausible `seen` value makes the server write a log line.
@@ -84,13 +84,13 @@ fn survives_closed_stderr() {
     let mut command = fairlock(arguments);
     let (reader, writer) = std::io::pipe().expect("a pipe");
     command.stderr(writer);
-    let mut process = Running::start(command);
+    let mut process = Process::start(command);
     let line = process.line();
     let address = line.strip_prefix("listening on ").expect("address line");
     drop(reader);
     let request = |line: &[u8]| {
         let mut client = TcpStream::connect(address).expect("connect");
-        client.set_read_timeout(Some(LIMIT)).expect("set timeout");
+        client.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
         client.write_all(line).expect("write");
         let mut reply = [0; 1];
         client.read_exact(&mut reply).expect("read reply");
@@ -99,7 +99,7 @@ fn survives_closed_stderr() {
     assert_eq!(request(b"H 1 seen=9223372036854775807\n"), *b"H");
     assert_eq!(request(b"A a 1000 -\n"), *b"A");
     process.signal(Signal::TERM);
-    assert_eq!(process.end().code, 0);
+    assert_eq!(process.wait().code, 0);
 }
 
 #[test]
@@ -116,10 +116,10 @@ fn reports_address_in_use() {
 
 #[test]
 fn data_dir_is_exclusive_and_persistent() {
-    let folder = Folder::new("data");
-    let data = folder.file("data");
+    let dir = TempDir::new("data");
+    let data = dir.file("data");
     let start = || {
-        let mut server = Running::start(fairlock(["--listen", "127.0.0.1:0", "--data-dir", &data]));
+        let mut server = Process::start(fairlock(["--listen", "127.0.0.1:0", "--data-dir", &data]));
         let line = server.line();
         let address = line
             .strip_prefix("listening on ")
@@ -145,32 +145,32 @@ fn data_dir_is_exclusive_and_persistent() {
 
 #[test]
 fn data_dir_defaults_to_xdg_state() {
-    let folder = Folder::new("state");
+    let dir = TempDir::new("state");
     let mut command = fairlock(["--listen", "127.0.0.1:0"]);
     command
         .env_remove("STATE_DIRECTORY")
-        .env("XDG_STATE_HOME", folder.path())
+        .env("XDG_STATE_HOME", dir.path())
         .env("HOME", "/nonexistent");
-    let mut server = Running::start(command);
+    let mut server = Process::start(command);
     assert!(server.line().starts_with("listening on "));
-    assert!(folder.path().join("fairlock").is_dir());
+    assert!(dir.path().join("fairlock").is_dir());
     server.signal(Signal::TERM);
-    assert_eq!(server.end().code, 0);
+    assert_eq!(server.wait().code, 0);
 }
 
 #[test]
 fn journal_sync_uses_default_data_dir() {
-    let folder = Folder::new("default-dir");
-    let file = folder.write("f.toml", "journal_sync = \"batch\"\n");
-    let state = folder.file("service");
+    let dir = TempDir::new("default-dir");
+    let file = dir.write("f.toml", "journal_sync = \"batch\"\n");
+    let state = dir.file("service");
     let by_argument = ["--journal-sync", "batch"];
     let by_file = ["--config", &file];
     for (extra_args, name, value, data) in [
         (
             by_argument,
             "XDG_STATE_HOME",
-            folder.file(""),
-            folder.file("fairlock"),
+            dir.file(""),
+            dir.file("fairlock"),
         ),
         (by_file, "STATE_DIRECTORY", state.clone(), state),
     ] {
@@ -180,11 +180,11 @@ fn journal_sync_uses_default_data_dir() {
             .env_remove("STATE_DIRECTORY")
             .env(name, value)
             .env("HOME", "/nonexistent");
-        let mut server = Running::start(command);
+        let mut server = Process::start(command);
         assert!(server.line().starts_with("listening on "));
         assert!(std::path::Path::new(&data).is_dir());
         server.signal(Signal::TERM);
-        assert_eq!(server.end().code, 0);
+        assert_eq!(server.wait().code, 0);
     }
     let refused = outcome(fairlock(["--ephemeral", "--journal-sync", "batch"]));
     assert_eq!(refused.code, 64, "{refused:?}");
@@ -229,12 +229,12 @@ fn rejects_empty_secret() {
 
 #[test]
 fn logs_overridden_settings() {
-    let folder = Folder::new("overruled");
-    let file = folder.write("f.toml", "max_keys = 5\nlisten = \"127.0.0.1:1\"\n");
+    let dir = TempDir::new("overruled");
+    let file = dir.write("f.toml", "max_keys = 5\nlisten = \"127.0.0.1:1\"\n");
     let mut command = fairlock(["--config", &file, "--ephemeral"]);
     command.env("FAIRLOCK_LISTEN", "127.0.0.1:0");
-    let mut server = Running::start(command);
-    let line = server.error_with(" overrides ");
+    let mut server = Process::start(command);
+    let line = server.wait_for_stderr(" overrides ");
     assert!(
         line.ends_with(&format!("FAIRLOCK_LISTEN overrides {file}, line 2: listen")),
         "{line}"
@@ -266,8 +266,8 @@ fn escapes_server_error_text() {
 
 #[test]
 fn reports_unwritable_data_dir() {
-    let folder = Folder::new("unwritable");
-    let file = folder.write("file", "");
+    let dir = TempDir::new("unwritable");
+    let file = dir.write("file", "");
     let outcome = outcome(fairlock([
         "--listen",
         "127.0.0.1:0",
@@ -280,15 +280,15 @@ fn reports_unwritable_data_dir() {
 
 #[test]
 fn flags_override_env_and_file() {
-    let folder = Folder::new("places");
-    let file = folder.write(
+    let dir = TempDir::new("places");
+    let file = dir.write(
         "fairlock.toml",
         "listen = \"127.0.0.1:0\"\nephemeral = true\nmax_lease = 5\n",
     );
     let lease_of = |environment: &[(&str, &str)], arguments: &[&str], lease: &str| {
         let mut command = fairlock(["--config", &file]);
         command.args(arguments).envs(environment.iter().copied());
-        let mut server = Running::start(command);
+        let mut server = Process::start(command);
         let line = server.line();
         let address = line.strip_prefix("listening on ").expect("address line");
         outcome(fairlock([
@@ -320,13 +320,13 @@ fn warns_about_server_env_typos() {
     command
         .env("FAIRLOCK_MAX_KEY", "5")
         .env("FAIRLOCK_PORT_7420_TCP", "tcp://10.0.0.1:7420");
-    let mut server = Running::start(command);
-    let warning = server.error_with("FAIRLOCK_MAX_KEY;");
+    let mut server = Process::start(command);
+    let warning = server.wait_for_stderr("FAIRLOCK_MAX_KEY;");
     assert!(
         warning.contains("did you mean FAIRLOCK_MAX_KEYS"),
         "{warning}"
     );
     server.signal(Signal::TERM);
-    let rest = server.end();
+    let rest = server.wait();
     assert!(!rest.err.contains("FAIRLOCK_PORT"), "{rest:?}");
 }

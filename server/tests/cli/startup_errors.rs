@@ -1,7 +1,7 @@
 //! Invalid configuration: the server does not start, and reports the file, line and reason.
 
 use crate::certificates;
-use crate::support::{Folder, Server, fairlock, outcome};
+use crate::support::{Server, TempDir, fairlock, outcome};
 use std::path::Path;
 
 /// Server arguments, with the expected exit code and fragments of the error message.
@@ -25,16 +25,16 @@ fn case<const A: usize, const W: usize>(
 
 #[test]
 fn invalid_config_fails_without_creating_data() {
-    let folder = Folder::new("bad-input");
-    certificates::write_all(|name| Path::new(&folder.file(name)).to_owned());
-    let file = |name: &str| folder.file(name);
+    let dir = TempDir::new("bad-input");
+    certificates::write_all(|name| Path::new(&dir.file(name)).to_owned());
+    let file = |name: &str| dir.file(name);
     let [server, server_key, client_key] = ["server.pem", "server.key", "client.key"].map(file);
     let [expired, expired_key] = ["expired.pem", "expired.key"].map(file);
-    let broken = folder.write(
+    let broken = dir.write(
         "broken.pem",
         "-----BEGIN CERTIFICATE-----\nnonsense!\n-----END CERTIFICATE-----\n",
     );
-    let config = |name: &str, text: &str| folder.write(name, text);
+    let config = |name: &str, text: &str| dir.write(name, text);
     let unknown = config("unknown.toml", "max_lease = 5\n\nmax_leese = 5\n");
     let wrong_type = config("type.toml", "max_lease = 5\nmax_keys = \"many\"\n");
     let no_toml = config("none.toml", "max_lease = 5\nmax_keys =\n");
@@ -43,11 +43,11 @@ fn invalid_config_fails_without_creating_data() {
     let not_text = file("not-text.toml");
     std::fs::write(&not_text, [0xFF, 0xFE]).expect("written");
     let missing = file("missing");
-    let directory = folder.path().to_str().expect("text").to_owned();
+    let directory = dir.path().to_str().expect("text").to_owned();
 
     let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"\"]\n";
     let b = good.replace("\"a\"", "\"b\"");
-    let users = |name: &str, text: &str| folder.write(name, text);
+    let users = |name: &str, text: &str| dir.write(name, text);
     let users_toml = users("users-toml", "[[user]]\nname = \"a\nsecret = \"sesame\"\n");
     let users_unquoted = users(
         "users-unquoted",
@@ -63,8 +63,8 @@ fn invalid_config_fails_without_creating_data() {
     );
     let users_empty = users("users-empty", "# nobody\n");
     let users_good = users("users-good", good);
-    let secret_empty = folder.write("secret-empty", "\n");
-    let secret_long = folder.write("secret-long", &"x".repeat(513));
+    let secret_empty = dir.write("secret-empty", "\n");
+    let secret_long = dir.write("secret-long", &"x".repeat(513));
 
     let running = Server::start();
     let cases = [
@@ -214,7 +214,7 @@ fn invalid_config_fails_without_creating_data() {
     for case in cases {
         let has_flag = |name: &str| case.arguments.iter().any(|argument| argument == name);
         let mut command = fairlock(["serve"]);
-        let data = folder.file("data");
+        let data = dir.file("data");
         if !has_flag("--listen") && !has_flag("--node") {
             command.args(["--listen", "127.0.0.1:0"]);
         }

@@ -8,15 +8,15 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A command that runs the binary under test.
 pub(crate) fn fairlock<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Command {
-    clean(env!("CARGO_BIN_EXE_fairlock"), arguments)
+    clean_command(env!("CARGO_BIN_EXE_fairlock"), arguments)
 }
 
 /// A command with piped output and no `FAIRLOCK_*` variables.
-pub(crate) fn clean<S: AsRef<OsStr>>(
+pub(crate) fn clean_command<S: AsRef<OsStr>>(
     program: &str,
     arguments: impl IntoIterator<Item = S>,
 ) -> Command {
@@ -36,7 +36,7 @@ pub(crate) fn clean<S: AsRef<OsStr>>(
 
 /// An ephemeral server process on a free port.
 pub(crate) struct Server {
-    process: Running,
+    process: Process,
     pub(crate) address: String,
 }
 
@@ -48,7 +48,7 @@ impl Server {
     pub(crate) fn start_with(arguments: &[&str], environment: &[(&str, &str)]) -> Server {
         let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
         command.args(arguments).envs(environment.iter().copied());
-        let mut process = Running::start(command);
+        let mut process = Process::start(command);
         let line = process.line();
         let address = line
             .strip_prefix("listening on ")
@@ -68,20 +68,20 @@ impl Server {
     }
 
     /// Runs a client command to completion.
-    pub(crate) fn does(&self, arguments: &[&str]) -> Outcome {
+    pub(crate) fn run(&self, arguments: &[&str]) -> Outcome {
         outcome(self.fairlock(arguments))
     }
 
     /// Acquires a lock and returns its token.
-    pub(crate) fn takes(&self, key: &str) -> String {
-        let outcome = self.does(&["acquire", key]);
+    pub(crate) fn acquire(&self, key: &str) -> String {
+        let outcome = self.run(&["acquire", key]);
         assert_eq!(outcome.code, 0, "{outcome:?}");
         outcome.out.trim_end().to_owned()
     }
 
     /// Returns whether `key` is held, and its number of waiters.
     pub(crate) fn state(&self, key: &str) -> (bool, u64) {
-        let outcome = self.does(&["inspect", "--json", key]);
+        let outcome = self.run(&["inspect", "--json", key]);
         assert_eq!(outcome.code, 0, "{outcome:?}");
         let state: serde_json::Value = serde_json::from_str(&outcome.out).expect("JSON");
         let waiters = state["waiters"].as_u64().expect("a number of waiters");
@@ -92,7 +92,7 @@ impl Server {
         self.process.signal(signal);
     }
 
-    pub(crate) fn process(self) -> Running {
+    pub(crate) fn process(self) -> Process {
         self.process
     }
 }
@@ -107,22 +107,22 @@ pub(crate) struct Outcome {
 
 /// Runs a command to completion.
 pub(crate) fn outcome(command: Command) -> Outcome {
-    Running::start(command).end()
+    Process::start(command).wait()
 }
 
 /// A child process that is killed on drop.
-pub(crate) struct Running {
+pub(crate) struct Process {
     child: Child,
     lines: Option<mpsc::Receiver<String>>,
     errors: Option<mpsc::Receiver<String>>,
 }
 
-impl Running {
-    pub(crate) fn start(mut command: Command) -> Running {
+impl Process {
+    pub(crate) fn start(mut command: Command) -> Process {
         let mut child = command.spawn().expect("spawn");
         let lines = child.stdout.take().map(lines_of);
         let errors = child.stderr.take().map(lines_of);
-        Running {
+        Process {
             child,
             lines,
             errors,
@@ -140,16 +140,16 @@ impl Running {
     /// The next line of standard output.
     pub(crate) fn line(&mut self) -> String {
         let lines = self.lines.as_ref().expect("piped stdout");
-        match lines.recv_timeout(LIMIT) {
+        match lines.recv_timeout(TIMEOUT) {
             Ok(line) => line,
             Err(error) => panic!("no line: {error}; standard error: {}", self.errors()),
         }
     }
 
     /// Returns the next line of stderr that contains `needle`.
-    pub(crate) fn error_with(&mut self, needle: &str) -> String {
+    pub(crate) fn wait_for_stderr(&mut self, needle: &str) -> String {
         let errors = self.errors.as_ref().expect("piped stderr");
-        let end = Instant::now() + LIMIT;
+        let end = Instant::now() + TIMEOUT;
         let mut seen = String::new();
         loop {
             match errors.recv_timeout(end.saturating_duration_since(Instant::now())) {
@@ -179,11 +179,11 @@ impl Running {
     }
 
     /// Waits for the process to exit and returns its unread output.
-    pub(crate) fn end(mut self) -> Outcome {
+    pub(crate) fn wait(mut self) -> Outcome {
         let status = self.status();
         let rest = |lines: Option<mpsc::Receiver<String>>| {
             let mut text = String::new();
-            let end = Instant::now() + LIMIT;
+            let end = Instant::now() + TIMEOUT;
             if let Some(lines) = lines {
                 while let Ok(line) =
                     lines.recv_timeout(end.saturating_duration_since(Instant::now()))
@@ -202,7 +202,7 @@ impl Running {
     }
 
     pub(crate) fn status(&mut self) -> ExitStatus {
-        let end = Instant::now() + LIMIT;
+        let end = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("poll child") {
                 return status;
@@ -215,12 +215,12 @@ impl Running {
         }
     }
 
-    pub(crate) fn has_ended(&mut self) -> bool {
+    pub(crate) fn has_exited(&mut self) -> bool {
         self.child.try_wait().expect("poll child").is_some()
     }
 }
 
-impl Drop for Running {
+impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -262,7 +262,7 @@ pub(crate) fn pid(number: u32) -> Pid {
 }
 
 /// Whether the process exists and is not a zombie.
-pub(crate) fn runs(process: Pid) -> bool {
+pub(crate) fn is_alive(process: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero()));
     let state = stat.ok().and_then(|stat| {
         stat.rsplit_once(") ")
@@ -273,7 +273,7 @@ pub(crate) fn runs(process: Pid) -> bool {
 
 /// Polls until `condition` holds.
 pub(crate) fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + LIMIT;
+    let end = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(
             Instant::now() < end,
@@ -284,13 +284,13 @@ pub(crate) fn eventually(description: &str, mut condition: impl FnMut() -> bool)
 }
 
 /// A temporary directory that is removed on drop.
-pub(crate) struct Folder(PathBuf);
+pub(crate) struct TempDir(PathBuf);
 
-impl Folder {
-    pub(crate) fn new(name: &str) -> Folder {
+impl TempDir {
+    pub(crate) fn new(name: &str) -> TempDir {
         let path = std::env::temp_dir().join(format!("fairlock-cli-{}-{name}", std::process::id()));
         std::fs::create_dir_all(&path).expect("create directory");
-        Folder(path)
+        TempDir(path)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -310,7 +310,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }

@@ -1,18 +1,18 @@
 //! TLS options and certificate reloading.
 
 use crate::certificates;
-use crate::support::{Folder, Server, eventually, outcome};
+use crate::support::{Server, TempDir, eventually, outcome};
 use rustix::process::Signal;
 use std::path::Path;
 
-fn certificate_dir(name: &str) -> Folder {
-    let folder = Folder::new(name);
-    certificates::write_all(|name| Path::new(&folder.file(name)).to_owned());
-    folder
+fn certificate_dir(name: &str) -> TempDir {
+    let dir = TempDir::new(name);
+    certificates::write_all(|name| Path::new(&dir.file(name)).to_owned());
+    dir
 }
 
-fn start(folder: &Folder, extra_args: &[&str]) -> Server {
-    let [certificate, key] = ["server.pem", "server.key"].map(|name| folder.file(name));
+fn start(dir: &TempDir, extra_args: &[&str]) -> Server {
+    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
     let mut arguments = vec!["--tls-cert", &certificate, "--tls-key", &key];
     arguments.extend(extra_args);
     Server::start_with(&arguments, &[])
@@ -20,10 +20,10 @@ fn start(folder: &Folder, extra_args: &[&str]) -> Server {
 
 #[test]
 fn tls_error_has_no_connectivity_hint() {
-    let folder = certificate_dir("tls-advice");
-    let server = start(&folder, &[]);
-    let other = folder.file("other-ca.pem");
-    let refused = server.does(&["locks", "--ca-file", &other]);
+    let dir = certificate_dir("tls-advice");
+    let server = start(&dir, &[]);
+    let other = dir.file("other-ca.pem");
+    let refused = server.run(&["locks", "--ca-file", &other]);
     assert_eq!(refused.code, 69, "{refused:?}");
     assert!(
         refused.err.contains("certificate") && !refused.err.contains("is a server running there"),
@@ -33,11 +33,10 @@ fn tls_error_has_no_connectivity_hint() {
 
 #[test]
 fn reads_tls_flags_and_env() {
-    let folder = certificate_dir("tls-commands");
-    let clients = folder.file("ca.pem");
-    let server = start(&folder, &["--tls-client-ca", &clients]);
-    let [ca, certificate, key] =
-        ["ca.pem", "client.pem", "client.key"].map(|name| folder.file(name));
+    let dir = certificate_dir("tls-commands");
+    let clients = dir.file("ca.pem");
+    let server = start(&dir, &["--tls-client-ca", &clients]);
+    let [ca, certificate, key] = ["ca.pem", "client.pem", "client.key"].map(|name| dir.file(name));
     let arguments = [
         "--ca-file",
         &ca,
@@ -49,11 +48,11 @@ fn reads_tls_flags_and_env() {
     let mut run = vec!["run"];
     run.extend(arguments);
     run.extend(["k", "--", "echo", "held"]);
-    let held = server.does(&run);
+    let held = server.run(&run);
     assert_eq!((held.code, held.out.as_str()), (0, "held\n"), "{held:?}");
     let mut bench = vec!["bench", "--seconds", "0.2", "--connections", "2", "--json"];
     bench.extend(arguments);
-    assert_eq!(server.does(&bench).code, 0);
+    assert_eq!(server.run(&bench).code, 0);
 
     let mut status = server.fairlock(["status"]);
     status.env("FAIRLOCK_CA_FILE", &ca);
@@ -62,51 +61,51 @@ fn reads_tls_flags_and_env() {
     let status = outcome(status);
     assert_eq!(status.code, 0, "{status:?}");
 
-    let without = server.does(&["status", "--ca-file", &ca]);
+    let without = server.run(&["status", "--ca-file", &ca]);
     assert_eq!(without.code, 69, "{without:?}");
     assert!(
         without.err.contains("wants a certificate of this client"),
         "{without:?}"
     );
-    let plain = server.does(&["status"]);
+    let plain = server.run(&["status"]);
     assert_eq!(plain.code, 77, "{plain:?}");
     assert!(plain.err.contains("this port speaks TLS"), "{plain:?}");
-    let wrong = server.does(&["status", "--ca-file", "/no/such.pem"]);
+    let wrong = server.run(&["status", "--ca-file", "/no/such.pem"]);
     assert_eq!(wrong.code, 64, "{wrong:?}");
     assert!(wrong.err.contains("/no/such.pem"), "{wrong:?}");
 }
 
 #[test]
 fn sighup_reloads_certificates() {
-    let folder = certificate_dir("tls-sighup");
-    let server = start(&folder, &[]);
-    let status = |ca: &str| server.does(&["status", "--ca-file", &folder.file(ca)]).code;
+    let dir = certificate_dir("tls-sighup");
+    let server = start(&dir, &[]);
+    let status = |ca: &str| server.run(&["status", "--ca-file", &dir.file(ca)]).code;
     assert_eq!(status("ca.pem"), 0);
     for end in ["pem", "key"] {
         let (from, to) = (format!("stranger.{end}"), format!("server.{end}"));
-        std::fs::copy(folder.file(&from), folder.file(&to)).expect("copied");
+        std::fs::copy(dir.file(&from), dir.file(&to)).expect("copied");
     }
     server.signal(Signal::HUP);
     eventually("the new certificate is used", || {
         status("other-ca.pem") == 0
     });
     let mut process = server.process();
-    process.error_with("reloaded TLS certificates");
-    std::fs::write(folder.file("server.pem"), "nonsense").expect("written");
+    process.wait_for_stderr("reloaded TLS certificates");
+    std::fs::write(dir.file("server.pem"), "nonsense").expect("written");
     process.signal(Signal::HUP);
-    let line = process.error_with("TLS reload failed");
+    let line = process.wait_for_stderr("TLS reload failed");
     assert!(
         line.contains("server.pem: there is no certificate in it"),
         "{line}"
     );
     assert!(line.contains("keeping the previous certificates"), "{line}");
     process.signal(Signal::TERM);
-    assert_eq!(process.end().code, 0);
+    assert_eq!(process.wait().code, 0);
 }
 
 #[test]
 fn sighup_without_tls_is_harmless() {
     let server = Server::start();
     server.signal(Signal::HUP);
-    assert_eq!(server.does(&["status"]).code, 0);
+    assert_eq!(server.run(&["status"]).code, 0);
 }

@@ -2,7 +2,7 @@
 
 use crate::security_guide::code_blocks;
 use crate::support::{
-    Folder, LIMIT, Outcome, Running, Server, clean, eventually, fairlock, outcome,
+    Outcome, Process, Server, TIMEOUT, TempDir, clean_command, eventually, fairlock, outcome,
 };
 use fairlock::{Client, Error, ErrorKind};
 use nix::pty::openpty;
@@ -21,10 +21,10 @@ fn user(name: &str, secret: &str, keys: &str, permissions: &str) -> String {
 fn hash(secret: &str) -> Outcome {
     let mut command = fairlock(["hash-secret"]);
     command.stdin(Stdio::piped());
-    let mut process = Running::start(command);
+    let mut process = Process::start(command);
     process.input(secret);
     process.close_input();
-    process.end()
+    process.wait()
 }
 
 /// Runs a client command with the given credentials.
@@ -36,8 +36,8 @@ fn as_user(server: &Server, secret: &str, arguments: &[&str]) -> Outcome {
 
 #[test]
 fn documented_users_file_works() {
-    let folder = Folder::new("users-guide");
-    let file = folder.write(
+    let dir = TempDir::new("users-guide");
+    let file = dir.write(
         "users.toml",
         code_blocks("Users and permissions", "toml")[0],
     );
@@ -74,13 +74,13 @@ fn documented_users_file_works() {
     assert_eq!(other.code, 0, "another client of the same user: {other:?}");
     let released = as_user(&server, on_call, &["release", "order:42", token]);
     assert_eq!(released.code, 0, "{released:?}");
-    assert_eq!(server.does(&["status"]).code, 77, "without a secret");
+    assert_eq!(server.run(&["status"]).code, 77, "without a secret");
 }
 
 #[test]
 fn users_file_allows_public_listener() {
-    let folder = Folder::new("users-beyond");
-    let file = folder.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
+    let dir = TempDir::new("users-beyond");
+    let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
     let mut command = fairlock(["--listen", "0.0.0.0:0", "--ephemeral"]);
     assert_eq!(outcome(command).code, 64);
     command = fairlock([
@@ -90,31 +90,31 @@ fn users_file_allows_public_listener() {
         "--users-file",
         &file,
     ]);
-    let mut server = Running::start(command);
+    let mut server = Process::start(command);
     assert!(server.line().starts_with("listening on 0.0.0.0:"));
 }
 
 #[test]
 fn sighup_reloads_users() {
-    let folder = Folder::new("users-hup");
+    let dir = TempDir::new("users-hup");
     let all = "\"lock\", \"inspect\"";
-    let file = folder.write("users.toml", &user("a", "secret = \"x\"", "\"\"", all));
+    let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", all));
     let server = Server::start_with(&["--users-file", &file], &[]);
     assert_eq!(as_user(&server, "a:x", &["inspect", "k"]).code, 0);
     let hashed = hash("y\n");
     assert_eq!(hashed.code, 0, "{hashed:?}");
-    folder.write("users.toml", &user("a", hashed.out.trim(), "\"\"", all));
+    dir.write("users.toml", &user("a", hashed.out.trim(), "\"\"", all));
     server.signal(Signal::HUP);
     eventually("the new secret is accepted", || {
         as_user(&server, "a:y", &["inspect", "k"]).code == 0
     });
     assert_eq!(as_user(&server, "a:x", &["inspect", "k"]).code, 77);
-    folder.write("users.toml", "\n[[user]]\nnam = \"a\"\n");
+    dir.write("users.toml", "\n[[user]]\nnam = \"a\"\n");
     server.signal(Signal::HUP);
     let address = server.address.clone();
     let mut process = server.process();
-    process.error_with("reloaded users users=1");
-    let line = process.error_with("users reload failed");
+    process.wait_for_stderr("reloaded users users=1");
+    let line = process.wait_for_stderr("users reload failed");
     assert!(
         line.contains(&format!("users file {file}, line 3: unknown field `nam`")),
         "{line}"
@@ -143,11 +143,11 @@ fn assert_denied<T: std::fmt::Debug>(what: &str, result: Result<T, Error>) {
 
 #[test]
 fn queries_require_permission() {
-    let folder = Folder::new("users-look");
+    let dir = TempDir::new("users-look");
     let text = user("locks", "secret = \"x\"", "\"\"", "\"lock\"")
         + &user("looks", "secret = \"y\"", "\"a:\"", "\"inspect\"")
         + &user("lists", "secret = \"z\"", "\"a:\"", "\"list\"");
-    let file = folder.write("users.toml", &text);
+    let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
     let locks = client(&server, "locks:x");
     let lock = locks.acquire("a:k").call().expect("permitted");
@@ -190,10 +190,10 @@ fn queries_require_permission() {
 
 #[test]
 fn reload_cancels_only_denied_waiters() {
-    let folder = Folder::new("users-rights");
+    let dir = TempDir::new("users-rights");
     let root = user("root", "secret = \"x\"", "\"\"", "\"lock\", \"inspect\"");
     let a = |keys: &str| user("a", "secret = \"y\"", keys, "\"lock\"") + &root;
-    let file = folder.write("users.toml", &a("\"old:\", \"both:\""));
+    let file = dir.write("users.toml", &a("\"old:\", \"both:\""));
     let server = Server::start_with(&["--users-file", &file], &[]);
     let root = client(&server, "root:x");
     let held = ["old:k", "both:k"].map(|key| root.acquire(key).call().expect("permitted"));
@@ -212,7 +212,7 @@ fn reload_cancels_only_denied_waiters() {
             .iter()
             .all(|key| root.waiters(key, 1).call().expect("permitted").count == 1)
     });
-    folder.write("users.toml", &a("\"both:\", \"new:\""));
+    dir.write("users.toml", &a("\"both:\", \"new:\""));
     server.signal(Signal::HUP);
     let [lost, allowed] = waiting;
     assert_denied(
@@ -240,17 +240,17 @@ fn reload_cancels_only_denied_waiters() {
     renewed.keep().call().expect("held lock");
     assert!(renewed.is_held());
     let mut process = server.process();
-    process.error_with("connections_updated=");
+    process.wait_for_stderr("connections_updated=");
 }
 
 #[test]
 fn revoked_user_is_disconnected() {
-    let folder = Folder::new("users-gone");
+    let dir = TempDir::new("users-gone");
     let root = user("root", "secret = \"x\"", "\"\"", "\"lock\", \"inspect\"");
     let text = user("a", "secret = \"y\"", "\"\"", "\"lock\"")
         + &user("b", "secret = \"v\"", "\"\"", "\"lock\"")
         + &root;
-    let file = folder.write("users.toml", &text);
+    let file = dir.write("users.toml", &text);
     let server = Server::start_with(&["--users-file", &file], &[]);
     let root_client = client(&server, "root:x");
     let held = root_client.acquire("k").call().expect("permitted");
@@ -261,7 +261,7 @@ fn revoked_user_is_disconnected() {
     eventually("both requests are queued", || {
         root_client.waiters("k", 1).call().expect("permitted").count == 2
     });
-    folder.write(
+    dir.write(
         "users.toml",
         &(user("b", "secret = \"z\"", "\"\"", "\"lock\"") + &root),
     );
@@ -279,9 +279,9 @@ fn revoked_user_is_disconnected() {
 #[test]
 fn warns_about_world_readable_secrets() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = Folder::new("users-mode");
-    let users = folder.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
-    let secret = folder.write("secret", "y\n");
+    let dir = TempDir::new("users-mode");
+    let users = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
+    let secret = dir.write("secret", "y\n");
     let start = |mode: u32| {
         for file in [&users, &secret] {
             let permissions = std::fs::Permissions::from_mode(mode);
@@ -290,7 +290,7 @@ fn warns_about_world_readable_secrets() {
         let arguments = ["--users-file", &users, "--secret-file", &secret];
         let process = Server::start_with(&arguments, &[]).process();
         process.signal(Signal::TERM);
-        process.end().err
+        process.wait().err
     };
     let log = start(0o644);
     for file in [&users, &secret] {
@@ -305,13 +305,13 @@ fn warns_about_world_readable_secrets() {
 
 #[test]
 fn warns_about_wildcard_prefix() {
-    let folder = Folder::new("users-star");
+    let dir = TempDir::new("users-star");
     let text = user("starry", "secret = \"x\"", "\"order:*\"", "")
         + &user("plain", "secret = \"y\"", "\"order:\"", "");
-    let users = folder.write("users.toml", &text);
+    let users = dir.write("users.toml", &text);
     let process = Server::start_with(&["--users-file", &users], &[]).process();
     process.signal(Signal::TERM);
-    let log = process.end().err;
+    let log = process.wait().err;
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("`*`")).collect();
     assert!(
         matches!(lines[..], [line] if line.contains("WARN") && line.contains("user=\"starry\"") && line.contains("order:*")),
@@ -356,9 +356,9 @@ fn hash_secret_prompts_without_echo() {
     ] {
         let terminal = openpty(None, None).expect("a terminal");
         let copy = || terminal.slave.try_clone().expect("a descriptor");
-        let mut command = clean(env!("CARGO_BIN_EXE_fairlock"), ["hash-secret"]);
+        let mut command = clean_command(env!("CARGO_BIN_EXE_fairlock"), ["hash-secret"]);
         command.stdin(copy()).stderr(copy());
-        let process = Running::start(command);
+        let process = Process::start(command);
         let mut master = File::from(terminal.master);
         let mut seen = String::new();
         for (prompt, typed) in [("Password: ", first), ("Confirm password: ", second)] {
@@ -370,11 +370,11 @@ fn hash_secret_prompts_without_echo() {
                 let mut bytes = [0; 256];
                 let count = master.read(&mut bytes).expect("read prompt");
                 seen.push_str(&String::from_utf8_lossy(&bytes[..count]));
-                assert!(begin.elapsed() < LIMIT, "{seen}");
+                assert!(begin.elapsed() < TIMEOUT, "{seen}");
             }
             master.write_all(typed.as_bytes()).expect("write");
         }
-        let outcome = process.end();
+        let outcome = process.wait();
         assert_eq!(outcome.code, code, "{outcome:?} {seen}");
         assert_eq!(
             outcome.out.starts_with("secret_hash = \"$argon2id$"),

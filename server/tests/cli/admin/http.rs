@@ -1,6 +1,6 @@
 //! A minimal HTTP client that can send malformed requests. One request per connection.
 
-use crate::support::LIMIT;
+use crate::support::TIMEOUT;
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -33,7 +33,7 @@ impl Response {
 
 pub(super) fn connect(address: &str) -> TcpStream {
     let socket = TcpStream::connect(address).expect("connect");
-    socket.set_read_timeout(Some(LIMIT)).expect("set timeout");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
     socket
 }
 

@@ -3,7 +3,7 @@
 use super::AdminServer;
 use super::http::connect;
 use crate::certificates;
-use crate::support::{Folder, LIMIT, eventually};
+use crate::support::{TIMEOUT, TempDir, eventually};
 use fairlock::{Client, Error};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -170,17 +170,17 @@ fn wait_for_close(mut socket: TcpStream) {
     }
 }
 
-fn with_tls(folder: &Folder, more: &[&str]) -> AdminServer {
-    certificates::write_all(|name| Path::new(&folder.file(name)).to_owned());
-    let [certificate, key] = ["server.pem", "server.key"].map(|name| folder.file(name));
+fn with_tls(dir: &TempDir, more: &[&str]) -> AdminServer {
+    certificates::write_all(|name| Path::new(&dir.file(name)).to_owned());
+    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
     let tls = ["--tls-cert", &certificate, "--tls-key", &key];
     AdminServer::start(&[&["--admin", "127.0.0.1:0"], &tls[..], more].concat(), &[])
 }
 
 #[test]
 fn handshake_limit_evicts_oldest() {
-    let folder = Folder::new("limit-handshake");
-    let server = with_tls(&folder, &["--max-handshakes", "1"]);
+    let dir = TempDir::new("limit-handshake");
+    let server = with_tls(&dir, &["--max-handshakes", "1"]);
     let begin = Instant::now();
     let first = stalled(&server);
     assert_eq!(server.reached(), []);
@@ -208,12 +208,12 @@ fn handshake_limit_evicts_oldest() {
 /// otherwise evict the second handshake.
 #[test]
 fn stalled_handshakes_do_not_block_clients() {
-    let folder = Folder::new("limit-stalled");
-    let server = with_tls(&folder, &["--max-handshakes", "10"]);
+    let dir = TempDir::new("limit-stalled");
+    let server = with_tls(&dir, &["--max-handshakes", "10"]);
     let client = || {
         let client = Client::builder()
             .servers(&server.address)
-            .ca_file(folder.file("ca.pem"));
+            .ca_file(dir.file("ca.pem"));
         let client = client.build().expect("options");
         client.connected().call().map(|()| client)
     };
@@ -246,7 +246,7 @@ fn stalled_handshakes_do_not_block_clients() {
     let many = sockets.len() as f64;
     sockets.into_iter().for_each(wait_for_close);
     println!("all had ended after {:?} more", begin.elapsed());
-    assert!(begin.elapsed() < LIMIT / 2);
+    assert!(begin.elapsed() < TIMEOUT / 2);
     let scrape = server.scrape();
     let dropped = |reason: &str| {
         scrape.value(&format!(

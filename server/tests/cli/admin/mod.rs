@@ -6,7 +6,7 @@ mod http;
 mod limits;
 mod rules;
 
-use crate::support::{Folder, Running, Server, eventually, fairlock, outcome};
+use crate::support::{Process, Server, TempDir, eventually, fairlock, outcome};
 use exposition::Scrape;
 use fairlock::protocol::Key;
 use http::{Response, connect, exchange, get, read_response, request};
@@ -17,7 +17,7 @@ use std::net::{TcpListener, TcpStream};
 
 /// A server with an admin page.
 struct AdminServer {
-    process: Running,
+    process: Process,
     address: String,
     admin: String,
 }
@@ -26,10 +26,10 @@ impl AdminServer {
     fn start(arguments: &[&str], environment: &[(&str, &str)]) -> AdminServer {
         let mut command = fairlock(["--listen", "127.0.0.1:0", "--ephemeral"]);
         command.args(arguments).envs(environment.iter().copied());
-        AdminServer::from_process(Running::start(command))
+        AdminServer::from_process(Process::start(command))
     }
 
-    fn from_process(mut process: Running) -> AdminServer {
+    fn from_process(mut process: Process) -> AdminServer {
         let mut line = |begin: &str| {
             let line = process.line();
             let rest = line.strip_prefix(begin);
@@ -183,7 +183,7 @@ fn rejects_port_shared_with_listen() {
     let mut command = fairlock(["serve", "--ephemeral"]);
     command.args(both);
     assert_eq!(
-        AdminServer::from_process(Running::start(command)).admin,
+        AdminServer::from_process(Process::start(command)).admin,
         other
     );
 }
@@ -212,8 +212,8 @@ fn public_address_requires_secret() {
     let missing = words(&["--admin-secret-file", "/nowhere/secret"]);
     assert_eq!(missing.code, 1, "{missing:?}");
     assert!(missing.err.contains("/nowhere/secret"), "{missing:?}");
-    let folder = Folder::new("admin-secret");
-    let file = folder.write("secret", "open sesame\n");
+    let dir = TempDir::new("admin-secret");
+    let file = dir.write("secret", "open sesame\n");
     let server = AdminServer::start(&["--admin", "0.0.0.0:0", "--admin-secret-file", &file], &[]);
     let port = server.admin.rsplit(':').next().expect("a port");
     let address = format!("127.0.0.1:{port}");
@@ -466,7 +466,7 @@ fn probes_in_cluster() {
             "127.0.0.1:0",
         ]);
         command.args(more);
-        AdminServer::from_process(Running::start(command))
+        AdminServer::from_process(Process::start(command))
     };
     let own = free();
     let starting = node(
