@@ -360,7 +360,7 @@ fn limits_are_refused_by_name_and_hold_exactly() {
     };
     let mut met = Vec::new();
     let mut refused = |reply: String, start: &str, limit: Limit| {
-        let name = format!("{} is reached", limit.as_str());
+        let name = format!("{} reached", limit.as_str());
         assert!(
             reply.starts_with(start) && reply.ends_with(&name),
             "{reply}"
