@@ -1,0 +1,240 @@
+//! Reads the server's memory use and the host's CPU load from procfs. Unavailable values are
+//! `None`.
+
+use std::fs;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+/// The unit of CPU time in procfs (`USER_HZ`).
+const TICK: Duration = Duration::from_millis(10);
+
+// Thresholds above which a result is flagged as unreliable. See `Noise` for the units.
+const MAX_OTHER_CPU: f64 = 0.15;
+const MAX_STEAL: f64 = 0.02;
+const MAX_SPREAD: f64 = 0.2;
+
+/// A server process on this host.
+#[derive(Clone, Copy)]
+pub(super) struct Process(u32);
+
+impl Process {
+    /// Finds the process that listens on a loopback `address`.
+    pub(super) fn listening_on(address: &str) -> Option<Process> {
+        let mut addresses = address.to_socket_addrs().ok()?;
+        let inode = addresses.find_map(listener)?;
+        let target = format!("socket:[{inode}]");
+        let processes = fs::read_dir("/proc").ok()?.filter_map(Result::ok);
+        let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        ids.find(|id: &u32| has_descriptor(*id, &target))
+            .map(Process)
+    }
+
+    /// Resident set size, in bytes.
+    pub(super) fn memory(self) -> Option<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.0)).ok()?;
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmRSS:"))?;
+        let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+        Some(kibibytes * 1024)
+    }
+
+    fn cpu_ticks(self) -> Option<u64> {
+        cpu_ticks(&self.0.to_string())
+    }
+}
+
+/// The inode of the socket that listens on an address.
+fn listener(address: SocketAddr) -> Option<u64> {
+    const TCP_LISTEN: &str = "0A";
+    let port = format!(":{:04X}", address.port());
+    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
+        let text = fs::read_to_string(table).unwrap_or_default();
+        let inode = text.lines().find_map(|line| {
+            let mut fields = line.split_ascii_whitespace();
+            let listens = fields.nth(1)?.ends_with(&port) && fields.nth(1)? == TCP_LISTEN;
+            // The inode is the tenth field.
+            listens.then(|| fields.nth(5)?.parse().ok()).flatten()
+        });
+        if inode.is_some() && address.ip().is_loopback() {
+            return inode;
+        }
+    }
+    None
+}
+
+fn has_descriptor(process: u32, target: &str) -> bool {
+    let Ok(descriptors) = fs::read_dir(format!("/proc/{process}/fd")) else {
+        return false;
+    };
+    let mut links = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+    links.any(|link| link.to_str() == Some(target))
+}
+
+fn cpu_ticks(process: &str) -> Option<u64> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // Skip the command name, which may contain spaces and parentheses.
+    let fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
+    let times: Vec<u64> = fields
+        .skip(11)
+        .take(2)
+        .filter_map(|field| field.parse().ok())
+        .collect();
+    (times.len() == 2).then(|| times.iter().sum())
+}
+
+/// Returns the host's busy and steal time.
+fn host_cpu_ticks() -> Option<(u64, u64)> {
+    let stat = fs::read_to_string("/proc/stat").ok()?;
+    let fields = stat
+        .lines()
+        .next()?
+        .strip_prefix("cpu ")?
+        .split_ascii_whitespace();
+    let ticks: Vec<u64> = fields.map(|field| field.parse().unwrap_or(0)).collect();
+    let used = ticks.first()? + ticks.get(1)? + ticks.get(2)?;
+    Some((used, *ticks.get(7)?))
+}
+
+/// Measures interference during one workload.
+pub(super) struct NoiseMonitor {
+    server: Option<Process>,
+    start: Instant,
+    counters: Option<Counters>,
+    /// Samples of elapsed time and completed pairs.
+    progress: Vec<(Duration, u64)>,
+}
+
+#[derive(Clone, Copy)]
+struct Counters {
+    total: u64,
+    steal: u64,
+    ours: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Noise {
+    /// CPU used by other processes, in cores.
+    pub(super) other_cpu: Option<f64>,
+    /// CPU taken by the hypervisor, in cores.
+    pub(super) steal: Option<f64>,
+    /// Throughput variation; see [`spread`].
+    pub(super) spread: Option<f64>,
+}
+
+impl NoiseMonitor {
+    pub(super) fn new(server: Option<Process>) -> NoiseMonitor {
+        NoiseMonitor {
+            server,
+            start: Instant::now(),
+            counters: Counters::read(server),
+            progress: Vec::new(),
+        }
+    }
+
+    pub(super) fn sample(&mut self, elapsed: Duration, pairs: u64) {
+        self.progress.push((elapsed, pairs));
+    }
+
+    pub(super) fn finish(self) -> Noise {
+        let ticks = (self.start.elapsed().as_secs_f64() / TICK.as_secs_f64()).max(1.0);
+        let both = self.counters.zip(Counters::read(self.server));
+        let share = |field: fn(Counters) -> u64| {
+            both.map(|(before, after)| field(after).saturating_sub(field(before)) as f64 / ticks)
+        };
+        let other_cpu = |counters: Counters| counters.total.saturating_sub(counters.ours);
+        Noise {
+            // Meaningful only if the server's own CPU time can be subtracted.
+            other_cpu: self.server.and(share(other_cpu)),
+            steal: share(|counters| counters.steal),
+            spread: spread(&self.progress),
+        }
+    }
+}
+
+impl Counters {
+    fn read(server: Option<Process>) -> Option<Counters> {
+        let (total, steal) = host_cpu_ticks()?;
+        let server = server.and_then(Process::cpu_ticks).unwrap_or(0);
+        Some(Counters {
+            total,
+            steal,
+            ours: cpu_ticks("self")? + server,
+        })
+    }
+}
+
+impl Noise {
+    /// Describes each exceeded threshold.
+    pub(super) fn reasons(&self) -> Vec<String> {
+        let above = |share: Option<f64>, limit: f64| share.filter(|share| *share > limit);
+        let percent = |share: f64| format!("{:.0}%", share * 100.0);
+        let mut reasons = Vec::new();
+        if let Some(other_cpu) = above(self.other_cpu, MAX_OTHER_CPU) {
+            reasons.push(format!(
+                "other processes used {} of a core",
+                percent(other_cpu)
+            ));
+        }
+        if let Some(steal) = above(self.steal, MAX_STEAL) {
+            reasons.push(format!("CPU steal was {} of a core", percent(steal)));
+        }
+        if let Some(spread) = above(self.spread, MAX_SPREAD) {
+            reasons.push(format!("throughput varied by {}", percent(spread)));
+        }
+        reasons
+    }
+}
+
+/// Splits a run into five parts and returns `(max - min) / median` of their throughput.
+fn spread(progress: &[(Duration, u64)]) -> Option<f64> {
+    const PARTS: usize = 5;
+    let part_len = progress.len() / PARTS;
+    if part_len < 2 {
+        return None;
+    }
+    let mut rates: Vec<f64> = (0..PARTS)
+        .map(|part| {
+            let (begin, before) = progress[part * part_len];
+            let (end, after) = progress[(part + 1) * part_len - 1];
+            (after - before) as f64 / (end - begin).as_secs_f64().max(1e-9)
+        })
+        .collect();
+    rates.sort_by(f64::total_cmp);
+    (rates[PARTS / 2] > 0.0).then(|| (rates[PARTS - 1] - rates[0]) / rates[PARTS / 2])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn finds_local_server_process() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("local address").to_string();
+        let process = Process::listening_on(&address).expect("find listener");
+        assert_eq!(process.0, std::process::id());
+        assert!(process.memory().is_some_and(|bytes| bytes > 100_000));
+        drop(listener);
+        assert!(Process::listening_on(&address).is_none());
+    }
+
+    #[test]
+    fn spread_detects_stalls() {
+        let steady: Vec<_> = (0..50)
+            .map(|step| (Duration::from_millis(100 * step), 1000 * step))
+            .collect();
+        let mut monitor = NoiseMonitor::new(None);
+        monitor.progress.clone_from(&steady);
+        let noise = Noise {
+            steal: None,
+            ..monitor.finish()
+        };
+        assert_eq!(noise.reasons(), Vec::<String>::new());
+        let stalled = steady
+            .iter()
+            .map(|(time, pairs)| (*time, (*pairs).min(25_000)));
+        assert!(spread(&stalled.collect::<Vec<_>>()).is_some_and(|spread| spread > 0.9));
+    }
+}

@@ -1,0 +1,212 @@
+//! The read-only commands `inspect`, `waiters` and `locks`.
+
+use super::json::{self, Inspection, KeyDetails, Queue};
+use crate::arguments::{KeyQuery, Locks};
+use crate::exit::{self, Failure};
+use crate::text::{self, Table};
+use crate::values::format_seconds;
+use fairlock::__internal::Block;
+use fairlock::protocol::limits;
+use fairlock::__internal::DEFAULT_ROWS;
+use fairlock::{Client, HeldLock, KeyState};
+use std::io::{self, BufWriter, Write};
+
+pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
+    let client = arguments.connection.client()?;
+    let key = arguments.key.bytes();
+    let state = client.inspect(key).block()?;
+    let mut out = io::stdout().lock();
+    if arguments.json {
+        let inspection = match &state {
+            KeyState::Free { waiters } => Inspection {
+                state: "free",
+                details: KeyDetails::Free {
+                    key: key.into(),
+                    waiters: *waiters,
+                },
+            },
+            KeyState::Held(lock) => Inspection {
+                state: "held",
+                details: KeyDetails::Held(lock.into()),
+            },
+            other => unreachable!("unhandled key state {other:?}"),
+        };
+        json::print(&mut out, &inspection)?;
+        return Ok(exit::OK);
+    }
+    if matches!(state, KeyState::Free { waiters: 0 }) {
+        suggest_decoded_key(&client, key);
+    }
+    let key = text::key(key);
+    match state {
+        KeyState::Free { waiters: 0 } => writeln!(out, "{key} is free")?,
+        KeyState::Free { waiters } => {
+            writeln!(
+                out,
+                "{key} is free but reserved for a reconnecting waiter ({waiters} waiting)"
+            )?;
+        }
+        KeyState::Held(lock) => {
+            writeln!(out, "{key} is held")?;
+            writeln!(out, "token    {}", lock.token)?;
+            writeln!(out, "expires  in {} s", format_seconds(lock.remaining))?;
+            writeln!(out, "waiters  {}", lock.waiters)?;
+            writeln!(
+                out,
+                "holder   {} at {}",
+                text::name(lock.name.as_deref()),
+                text::escape(lock.address.as_bytes())
+            )?;
+        }
+        other => unreachable!("unhandled key state {other:?}"),
+    }
+    Ok(exit::OK)
+}
+
+/// Prints a hint if `key` is the percent-encoded form of a held key, as copied from a log.
+pub(super) fn suggest_decoded_key(client: &Client, key: &[u8]) {
+    let Some(decoded) = text::unescape(key) else {
+        return;
+    };
+    let Ok(KeyState::Held(_)) = client.inspect(&decoded).block() else {
+        return;
+    };
+    let argument = match text::key(&decoded) {
+        quoted if quoted.as_bytes() != key => Some(quoted),
+        _ => text::ansi_c_quote(&decoded),
+    };
+    let key = text::key(key);
+    exit::report(match argument {
+        Some(argument) => format!("{key} looks percent-encoded; did you mean {argument}?"),
+        None => format!("{key} encodes a held key containing NUL, which cannot be an argument"),
+    });
+}
+
+pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
+    let client = arguments.connection.client()?;
+    let key = arguments.key.bytes();
+    let queue = client.waiters(key, limits::ROWS_MAX).block()?;
+    let mut out = BufWriter::new(io::stdout().lock());
+    if arguments.json {
+        let queue = Queue {
+            key: key.into(),
+            count: queue.count,
+            waiters: queue.first.iter().map(Into::into).collect(),
+        };
+        json::print(&mut out, &queue)?;
+    } else {
+        let mut table = Table::new([">POSITION", ">WAITED", "ADDRESS", "NAME"]);
+        for waiter in &queue.first {
+            table.push([
+                waiter.position.to_string(),
+                format!("{:.1} s", waiter.waited.as_secs_f64()),
+                text::escape(waiter.address.as_bytes()),
+                text::name(waiter.name.as_deref()),
+            ]);
+        }
+        if queue.first.is_empty() {
+            suggest_decoded_key(&client, key);
+            writeln!(out, "no waiters for {}", text::key(key))?;
+        } else {
+            table.write(&mut out)?;
+        }
+        let more = queue.count.saturating_sub(queue.first.len() as u64);
+        if more > 0 {
+            writeln!(out, "and {more} more")?;
+        }
+    }
+    out.flush()?;
+    Ok(exit::OK)
+}
+
+/// Streams the held locks page by page, in constant memory.
+pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
+    let client = arguments.connection.client()?;
+    let prefix = arguments
+        .prefix
+        .as_ref()
+        .map_or(&[][..], |prefix| &prefix.0);
+    let mut out = BufWriter::new(io::stdout().lock());
+    let mut printer = if arguments.json {
+        Printer::Json { rows: 0 }
+    } else {
+        Printer::Table(Table::new([
+            ">TOKEN",
+            ">REMAINING",
+            ">WAITERS",
+            "ADDRESS",
+            "NAME",
+            "KEY",
+        ]))
+    };
+    let mut after: Option<Vec<u8>> = None;
+    let mut first = true;
+    loop {
+        let page = client
+            .locks(prefix, after.as_deref(), DEFAULT_ROWS)
+            .block()?;
+        if first {
+            // Deferred until the first reply, so that a connection error prints no partial JSON.
+            printer.begin(&mut out)?;
+            first = false;
+        }
+        for lock in &page.locks {
+            printer.row(&mut out, lock)?;
+        }
+        printer.page(&mut out)?;
+        match page.next {
+            Some(next) => after = Some(next),
+            None => break,
+        }
+    }
+    printer.end(&mut out)?;
+    out.flush()?;
+    Ok(exit::OK)
+}
+
+enum Printer {
+    Json { rows: u64 },
+    Table(Table<6>),
+}
+
+impl Printer {
+    fn begin(&self, out: &mut impl Write) -> io::Result<()> {
+        match self {
+            Printer::Json { .. } => write!(out, "{{\"locks\":["),
+            Printer::Table(_) => Ok(()),
+        }
+    }
+
+    fn row(&mut self, out: &mut impl Write, lock: &HeldLock) -> io::Result<()> {
+        match self {
+            Printer::Json { rows } => {
+                out.write_all(if *rows == 0 { b"\n" } else { b",\n" })?;
+                *rows += 1;
+                serde_json::to_writer(out, &json::Lock::from(lock))?;
+            }
+            Printer::Table(table) => table.push([
+                lock.token.to_string(),
+                format!("{:.1} s", lock.remaining.as_secs_f64()),
+                lock.waiters.to_string(),
+                text::escape(lock.address.as_bytes()),
+                text::name(lock.name.as_deref()),
+                text::key(&lock.key),
+            ]),
+        }
+        Ok(())
+    }
+
+    fn page(&mut self, out: &mut impl Write) -> io::Result<()> {
+        match self {
+            Printer::Json { .. } => Ok(()),
+            Printer::Table(table) => table.write(out),
+        }
+    }
+
+    fn end(&self, out: &mut impl Write) -> io::Result<()> {
+        match self {
+            Printer::Json { rows } => writeln!(out, "\n],\"count\":{rows}}}"),
+            Printer::Table(_) => Ok(()),
+        }
+    }
+}

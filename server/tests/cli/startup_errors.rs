@@ -1,0 +1,239 @@
+//! Invalid configuration: the server does not start, and reports the file, line and reason.
+
+use crate::certificates;
+use crate::support::{Server, TempDir, fairlock, outcome};
+use std::path::Path;
+
+/// Server arguments, with the expected exit code and fragments of the error message.
+struct Case {
+    arguments: Vec<String>,
+    code: i32,
+    expected: Vec<String>,
+}
+
+fn case<const A: usize, const W: usize>(
+    code: i32,
+    arguments: [&str; A],
+    expected: [&str; W],
+) -> Case {
+    Case {
+        arguments: arguments.map(str::to_owned).into(),
+        code,
+        expected: expected.map(str::to_owned).into(),
+    }
+}
+
+#[test]
+fn invalid_config_fails_without_creating_data() {
+    let dir = TempDir::new("bad-input");
+    certificates::write_all(|name| Path::new(&dir.file(name)).to_owned());
+    let file = |name: &str| dir.file(name);
+    let [server, server_key, client_key] = ["server.pem", "server.key", "client.key"].map(file);
+    let [expired, expired_key] = ["expired.pem", "expired.key"].map(file);
+    let broken = dir.write(
+        "broken.pem",
+        "-----BEGIN CERTIFICATE-----\nnonsense!\n-----END CERTIFICATE-----\n",
+    );
+    let config = |name: &str, text: &str| dir.write(name, text);
+    let unknown = config("unknown.toml", "max_lease = 5\n\nmax_leese = 5\n");
+    let wrong_type = config("type.toml", "max_lease = 5\nmax_keys = \"many\"\n");
+    let no_toml = config("none.toml", "max_lease = 5\nmax_keys =\n");
+    let out_of_range = config("range.toml", "# keys\nmax_keys = 0\n");
+    let twice = config("twice.toml", "max_keys = 5\nmax_keys = 6\n");
+    let not_text = file("not-text.toml");
+    std::fs::write(&not_text, [0xFF, 0xFE]).expect("written");
+    let missing = file("missing");
+    let directory = dir.path().to_str().expect("text").to_owned();
+
+    let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"\"]\n";
+    let b = good.replace("\"a\"", "\"b\"");
+    let users = |name: &str, text: &str| dir.write(name, text);
+    let users_toml = users("users-toml", "[[user]]\nname = \"a\nsecret = \"sesame\"\n");
+    let users_unquoted = users(
+        "users-unquoted",
+        "[[user]]\nname = \"a\"\nsecret = sesame\n",
+    );
+    let users_key = users("users-key", &format!("{good}right = [\"lock\"]\n"));
+    let users_right = users("users-right", &format!("{good}permissions = [\"lok\"]\n"));
+    let users_name = users("users-name", &format!("{good}\n{good}"));
+    let users_secret = users("users-secret", &format!("{good}\n{b}"));
+    let users_hash = users(
+        "users-hash",
+        "[[user]]\nname = \"a\"\nsecret_hash = \"sesame\"\n",
+    );
+    let users_empty = users("users-empty", "# nobody\n");
+    let users_good = users("users-good", good);
+    let secret_empty = dir.write("secret-empty", "\n");
+    let secret_long = dir.write("secret-long", &"x".repeat(513));
+
+    let running = Server::start();
+    let cases = [
+        case(
+            1,
+            ["--tls-cert", &broken, "--tls-key", &server_key],
+            ["TLS file", &broken, "no PEM file"],
+        ),
+        case(
+            1,
+            ["--tls-cert", &server, "--tls-key", &client_key],
+            [&client_key, "does not match", &server],
+        ),
+        case(
+            1,
+            ["--tls-cert", &expired, "--tls-key", &expired_key],
+            [&expired, "it expired"],
+        ),
+        case(
+            1,
+            ["--tls-cert", &missing, "--tls-key", &server_key],
+            [&missing, "No such file"],
+        ),
+        case(64, ["--tls-cert", &server], ["--tls-cert", "tls_key"]),
+        case(
+            64,
+            ["--config", &unknown],
+            [
+                &unknown,
+                "line 3",
+                "unknown setting max_leese; did you mean max_lease?",
+            ],
+        ),
+        case(
+            64,
+            ["--config", &wrong_type],
+            [&wrong_type, "line 2", "an integer, without quotes"],
+        ),
+        case(64, ["--config", &no_toml], [&no_toml, "line 2"]),
+        case(
+            64,
+            ["--config", &out_of_range],
+            [&out_of_range, "line 2", "between 1 and"],
+        ),
+        case(64, ["--config", &twice], [&twice, "line 2", "duplicate"]),
+        case(64, ["--config", &not_text], [&not_text, "UTF-8"]),
+        case(64, ["--config", &missing], [&missing, "No such file"]),
+        case(64, ["--config", &directory], [&directory, "directory"]),
+        case(64, ["--max-leese", "5"], ["--max-leese", "'--max-lease'"]),
+        case(64, ["--max-keys", "many"], ["--max-keys", "an integer"]),
+        case(
+            64,
+            [
+                "--users-file",
+                &users_good,
+                "--peers",
+                "127.0.0.1:1,127.0.0.1:2",
+                "--node",
+                "127.0.0.1:1",
+            ],
+            ["--users-file", "cluster_secret_file"],
+        ),
+        case(
+            1,
+            ["--users-file", &missing],
+            ["users file", &missing, "No such file"],
+        ),
+        case(
+            1,
+            ["--users-file", &directory],
+            ["users file", &directory, "directory"],
+        ),
+        case(
+            1,
+            ["--users-file", &not_text],
+            ["users file", &not_text, "UTF-8"],
+        ),
+        case(1, ["--users-file", &users_toml], [&users_toml, "line 2"]),
+        case(
+            1,
+            ["--users-file", &users_unquoted],
+            [&users_unquoted, "line 3"],
+        ),
+        case(
+            1,
+            ["--users-file", &users_key],
+            [&users_key, "line 5", "unknown field `right`"],
+        ),
+        case(
+            1,
+            ["--users-file", &users_right],
+            [
+                &users_right,
+                "line 5",
+                "unknown permission `lok`",
+                "release_others",
+            ],
+        ),
+        case(
+            1,
+            ["--users-file", &users_name],
+            [&users_name, "line 7", "duplicate user a"],
+        ),
+        case(
+            1,
+            ["--users-file", &users_secret],
+            [&users_secret, "line 8", "user b", "same secret as user a"],
+        ),
+        case(
+            1,
+            ["--users-file", &users_hash],
+            [&users_hash, "line 3", "fairlock hash-secret"],
+        ),
+        case(
+            1,
+            ["--users-file", &users_empty],
+            [&users_empty, "no [[user]]"],
+        ),
+        case(
+            1,
+            ["--secret-file", &secret_empty],
+            ["secret file", &secret_empty, "between 1 and 512"],
+        ),
+        case(
+            1,
+            ["--secret-file", &secret_long],
+            ["secret file", &secret_long, "between 1 and 512"],
+        ),
+        case(
+            1,
+            [
+                "--cluster-secret-file",
+                &missing,
+                "--peers",
+                "127.0.0.1:1,127.0.0.1:2",
+                "--node",
+                "127.0.0.1:1",
+            ],
+            ["secret file", &missing, "No such file"],
+        ),
+        case(
+            1,
+            ["--listen", &running.address],
+            [&running.address, "in use"],
+        ),
+    ];
+    for case in cases {
+        let has_flag = |name: &str| case.arguments.iter().any(|argument| argument == name);
+        let mut command = fairlock(["serve"]);
+        let data = dir.file("data");
+        if !has_flag("--listen") && !has_flag("--node") {
+            command.args(["--listen", "127.0.0.1:0"]);
+        }
+        command.args(["--data-dir", &data]).args(&case.arguments);
+        let outcome = outcome(command);
+        assert_eq!(outcome.code, case.code, "{:?}: {outcome:?}", case.arguments);
+        assert_eq!(outcome.out, "", "{outcome:?}");
+        let (_, message) = outcome
+            .err
+            .rsplit_once("fairlock: ")
+            .expect("error message");
+        for expected in &case.expected {
+            assert!(
+                message.contains(expected),
+                "{:?} lacks {expected:?}: {outcome:?}",
+                case.arguments
+            );
+        }
+        assert!(!outcome.err.contains("sesame"), "{outcome:?}");
+        assert!(!Path::new(&data).exists(), "{:?}", case.arguments);
+    }
+}

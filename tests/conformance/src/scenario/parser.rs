@@ -1,0 +1,404 @@
+//! The parser for `scenarios/*.scenario`.
+
+use super::{Action, CloseMode, Scenario, Selector, Step, Window};
+use crate::pattern::Pattern;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Parses the contents of a scenario file. `file` is used in error messages.
+pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
+    let mut scenarios: Vec<Scenario> = Vec::new();
+    for (index, raw) in text.lines().enumerate() {
+        let line = raw.trim_end();
+        let number = index + 1;
+        let with_context = |text: String| format!("{file}:{number}: {text}");
+        let content = line.trim_start();
+        if content.is_empty() || content.starts_with('#') {
+            continue;
+        }
+        if let Some(name) = content.strip_prefix("== ") {
+            scenarios.push(Scenario {
+                name: name.trim().to_owned(),
+                covers: String::new(),
+                skip: Vec::new(),
+                steps: Vec::new(),
+                estimated_duration: Duration::ZERO,
+            });
+            continue;
+        }
+        let scenario = scenarios
+            .last_mut()
+            .ok_or_else(|| with_context("step before the first `== name`".to_owned()))?;
+        if let Some(covers) = content.strip_prefix("covers ") {
+            covers.trim().clone_into(&mut scenario.covers);
+            continue;
+        }
+        if let Some(skip) = content.strip_prefix("skip ") {
+            // The reason after the colon is required, but only as documentation.
+            let (languages, _) = skip
+                .split_once(':')
+                .ok_or_else(|| with_context("skip needs a reason".to_owned()))?;
+            scenario
+                .skip
+                .extend(languages.split_whitespace().map(str::to_owned));
+            continue;
+        }
+        scenario
+            .steps
+            .push(step(number, content).map_err(with_context)?);
+    }
+    for scenario in &mut scenarios {
+        if scenario.covers.is_empty() {
+            return Err(format!("{file}: {} has no `covers` line", scenario.name));
+        }
+        scenario.estimated_duration = scenario.steps.iter().map(estimated_duration).sum();
+        mark_cancellable(&mut scenario.steps);
+    }
+    Ok(scenarios)
+}
+
+fn estimated_duration(step: &Step) -> Duration {
+    let delay = match step.action {
+        Action::Quiet { time } | Action::Sleep { time } | Action::NoConnect { time, .. } => time,
+        _ => Duration::ZERO,
+    };
+    delay.max(step.when.map_or(Duration::ZERO, |window| window.from))
+}
+
+/// Flags operations that a later step interrupts, because some drivers start them differently.
+fn mark_cancellable(steps: &mut [Step]) {
+    let mut cancelled = BTreeSet::new();
+    let mut closes = false;
+    for step in &*steps {
+        match &step.action {
+            Action::Do { op, verb, .. } if verb == "cancel" => {
+                cancelled.insert(op.clone());
+            }
+            Action::Do { verb, .. } => closes |= verb == "close",
+            _ => {}
+        }
+    }
+    for step in steps {
+        if let Action::Do {
+            op,
+            verb,
+            cancellable,
+            ..
+        } = &mut step.action
+        {
+            *cancellable = cancelled.contains(op) || (closes && verb == "acquire");
+        }
+    }
+}
+
+fn step(line: usize, content: &str) -> Result<Step, String> {
+    let (when, since, rest) = match content.strip_prefix('+') {
+        Some(timed) => {
+            let (time, rest) = timed
+                .split_once(' ')
+                .ok_or("expected a step after the time window")?;
+            let (time, mark) = match time.split_once('@') {
+                Some((time, mark)) => (time, Some(mark.to_owned())),
+                None => (time, None),
+            };
+            (Some(window(time)?), mark, rest.trim_start())
+        }
+        None => (None, None, content),
+    };
+    Ok(Step {
+        line,
+        text: content.to_owned(),
+        when,
+        since,
+        action: action(rest)?,
+    })
+}
+
+fn action(text: &str) -> Result<Action, String> {
+    let (subject, rest) = text.split_once(' ').unwrap_or((text, ""));
+    let words: Vec<String> = rest.split_whitespace().map(str::to_owned).collect();
+    match subject {
+        "node" => {
+            let (name, settings) = words.split_first().ok_or("node needs a name")?;
+            Ok(Action::Node {
+                name: name.clone(),
+                settings: settings
+                    .iter()
+                    .map(|word| word.split_once('=').unwrap_or((word, "")))
+                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                    .collect(),
+            })
+        }
+        "client" => {
+            let (nodes, options) = words.split_first().ok_or("client needs a list of nodes")?;
+            Ok(Action::Open {
+                nodes: nodes.split(',').map(str::to_owned).collect(),
+                options: options
+                    .iter()
+                    .filter(|word| *word != "nowait")
+                    .cloned()
+                    .collect(),
+                wait: !options.iter().any(|word| word == "nowait"),
+            })
+        }
+        "do" => match words.as_slice() {
+            [op, verb, arguments @ ..] => Ok(Action::Do {
+                op: op.clone(),
+                verb: verb.clone(),
+                arguments: arguments.to_vec(),
+                cancellable: false,
+            }),
+            _ => Err("do needs a number and a verb".to_owned()),
+        },
+        "expect" => {
+            let (op, result) = rest.trim().split_once(' ').ok_or("expect needs a result")?;
+            Ok(Action::Expect {
+                op: op.to_owned(),
+                pattern: Pattern::parse(result.trim())?,
+            })
+        }
+        "mark" => Ok(Action::Mark {
+            name: rest.trim().to_owned(),
+        }),
+        "quiet" => Ok(Action::Quiet {
+            time: time(rest.trim())?,
+        }),
+        "sleep" => Ok(Action::Sleep {
+            time: time(rest.trim())?,
+        }),
+        subject if subject.contains('.') || ["*", "last"].contains(&subject) => {
+            connection_action(connection(subject)?, rest)
+        }
+        node => node_action(node, &words),
+    }
+}
+
+fn node_action(node: &str, words: &[String]) -> Result<Action, String> {
+    let node = node.to_owned();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    match words.as_slice() {
+        ["connects"] => Ok(Action::Connects { node }),
+        ["no", "connect", "for", duration] => Ok(Action::NoConnect {
+            node,
+            time: time(duration)?,
+        }),
+        ["accepted", count] => Ok(Action::Accepted {
+            node,
+            count: count.parse().map_err(|_| "accepted needs a number")?,
+        }),
+        _ => Err(format!("unknown step: {node} {}", words.join(" "))),
+    }
+}
+
+fn connection_action(connection: Selector, rest: &str) -> Result<Action, String> {
+    let (verb, argument) = rest.split_once(' ').unwrap_or((rest, ""));
+    match (verb, argument) {
+        ("<" | "<~", line) => Ok(Action::Receive {
+            connection,
+            unordered: verb == "<~",
+            pattern: Pattern::parse(line.trim())?,
+        }),
+        (">", line) => Ok(Action::Send {
+            connection,
+            bytes: format!("{line}\n"),
+            interval: None,
+        }),
+        (">>", line) => Ok(Action::Send {
+            connection,
+            bytes: unescape(line)?,
+            interval: None,
+        }),
+        ("trickle", argument) => {
+            let (interval, line) = argument
+                .split_once(' ')
+                .ok_or("trickle needs an interval and a line")?;
+            Ok(Action::Send {
+                connection,
+                bytes: format!("{line}\n"),
+                interval: Some(time(interval)?),
+            })
+        }
+        ("closed", "by client") => Ok(Action::Disconnected {
+            connection,
+            reset: false,
+        }),
+        ("reset", "by client") => Ok(Action::Disconnected {
+            connection,
+            reset: true,
+        }),
+        ("close", "") => Ok(Action::Disconnect {
+            connection,
+            mode: CloseMode::Close,
+        }),
+        ("reset", "") => Ok(Action::Disconnect {
+            connection,
+            mode: CloseMode::Reset,
+        }),
+        ("half-close", "") => Ok(Action::Disconnect {
+            connection,
+            mode: CloseMode::HalfClose,
+        }),
+        _ => Err(format!("unknown connection step: {rest}")),
+    }
+}
+
+fn connection(text: &str) -> Result<Selector, String> {
+    if text == "*" {
+        return Ok(Selector {
+            node: None,
+            label: None,
+        });
+    }
+    if text == "last" {
+        return Ok(Selector {
+            node: None,
+            label: Some("last".to_owned()),
+        });
+    }
+    let (node, label) = text
+        .split_once('.')
+        .ok_or("expected a connection such as a.x")?;
+    Ok(Selector {
+        node: Some(node.to_owned()),
+        label: (label != "*").then(|| label.to_owned()),
+    })
+}
+
+/// Parses `200ms`, `3s` or a range such as `2.7s..3.3s`.
+fn window(text: &str) -> Result<Window, String> {
+    let (from, to) = text.split_once("..").unwrap_or((text, text));
+    Ok(Window {
+        from: time(from)?,
+        to: time(to)?,
+    })
+}
+
+fn time(text: &str) -> Result<Duration, String> {
+    let (number, unit) = match text.strip_suffix("ms") {
+        Some(number) => (number, 0.001),
+        None => (
+            text.strip_suffix('s')
+                .ok_or_else(|| format!("invalid duration: {text}"))?,
+            1.0,
+        ),
+    };
+    let number: f64 = number
+        .parse()
+        .map_err(|_| format!("invalid duration: {text}"))?;
+    Ok(Duration::from_secs_f64(number * unit))
+}
+
+/// Expands `\r`, `\n`, `\\`, `\xHH` and `\*N;` (N copies of the previous character). Bytes above
+/// 0x7F become private-use characters, which [`bytes`] converts back.
+fn unescape(text: &str) -> Result<String, String> {
+    let mut out = String::new();
+    let mut rest = text.chars();
+    while let Some(character) = rest.next() {
+        if character != '\\' {
+            out.push(character);
+            continue;
+        }
+        match rest.next() {
+            Some('n') => out.push('\n'),
+            Some('r') => out.push('\r'),
+            Some('\\') => out.push('\\'),
+            Some('x') => {
+                let digits: String = rest.by_ref().take(2).collect();
+                let byte = u8::from_str_radix(&digits, 16).map_err(|_| format!("\\x{digits}"))?;
+                let character = if byte < 0x80 {
+                    u32::from(byte)
+                } else {
+                    RAW_BYTE + u32::from(byte)
+                };
+                out.push(char::from_u32(character).expect("no surrogate is in that range"));
+            }
+            Some('*') => {
+                let digits: String = rest.by_ref().take_while(|digit| *digit != ';').collect();
+                let times: usize = digits.parse().map_err(|_| format!("\\*{digits}"))?;
+                let last = out.pop().ok_or("nothing to repeat")?;
+                out.extend(std::iter::repeat_n(last, times));
+            }
+            other => return Err(format!("unknown escape \\{}", other.unwrap_or(' '))),
+        }
+    }
+    Ok(out)
+}
+
+const RAW_BYTE: u32 = 0xF700;
+
+/// Converts the output of [`unescape`] to raw bytes.
+pub(crate) fn bytes(text: &str) -> Vec<u8> {
+    let mut out = Vec::new();
+    for character in text.chars() {
+        match u32::from(character).checked_sub(RAW_BYTE) {
+            Some(byte @ 0x80..=0xFF) => out.push(byte as u8),
+            _ => out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unescapes_raw_bytes() {
+        let text = unescape("é\\xff\\n").expect("valid escapes");
+        assert_eq!(bytes(&text), [0xC3, 0xA9, 0xFF, b'\n']);
+        assert_eq!(unescape("ax\\*3;b").as_deref(), Ok("axxxb"));
+    }
+
+    #[test]
+    fn parses_scenario() {
+        let text = "== release-repeats\ncovers Clients\n# comment\nnode a pings=manual\nclient a nowait lease=2\n\
+                    do 1 acquire k wait=5\na.x < A k 30 4.5..5 #1\n  a.x > A k 100 #1\n\
+                    +200ms expect 1 granted k 100\n+2.7s..3.3s a connects\nquiet 1.5s\ndo 1 cancel\n";
+        let scenarios = parse("f", text).expect("valid scenario");
+        assert_eq!(scenarios.len(), 1);
+        let scenario = &scenarios[0];
+        assert_eq!(
+            (scenario.name.as_str(), scenario.covers.as_str()),
+            ("release-repeats", "Clients")
+        );
+        assert_eq!(scenario.steps.len(), 9);
+        assert!(scenario.interrupts());
+        assert_eq!(
+            scenario.estimated_duration,
+            Duration::from_millis(200 + 2700 + 1500)
+        );
+        assert_eq!(
+            scenario.steps[6].when,
+            Some(Window {
+                from: Duration::from_millis(2700),
+                to: Duration::from_millis(3300)
+            })
+        );
+        assert!(matches!(
+            &scenario.steps[2].action,
+            Action::Do {
+                cancellable: true,
+                ..
+            }
+        ));
+        assert!(matches!(
+            &scenario.steps[4].action,
+            Action::Send { bytes, .. } if bytes == "A k 100 #1\n"
+        ));
+    }
+
+    #[test]
+    fn errors_include_location() {
+        for (text, location) in [
+            ("do 1 acquire k", "f:1: "),
+            ("== a\ncovers Clients\nb jumps", "f:3: "),
+            ("== a\ncovers Clients\na.x ! z", "f:3: "),
+            ("== a\nnode a", "f: a has no `covers` line"),
+            ("== a\ncovers Clients\n+soon quiet 1s", "f:3: "),
+            ("== a\ncovers Clients\na.x >> \\q", "f:3: "),
+        ] {
+            let error = parse("f", text).expect_err(text);
+            assert!(error.starts_with(location), "{error}");
+        }
+    }
+}

@@ -1,0 +1,374 @@
+//! A mock server with one port per node and one reader thread per connection.
+//!
+//! It replies to handshakes, pings and other requests as configured by [`Behaviour`], and forwards
+//! everything else to the executor as an [`Event`].
+
+use socket2::{Domain, Socket, Type};
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// A timestamped observation from the mock server or the driver.
+#[derive(Debug)]
+pub(crate) struct Event {
+    pub(crate) at: Instant,
+    pub(crate) kind: EventKind,
+}
+
+#[derive(Debug)]
+pub(crate) enum EventKind {
+    /// A connection was accepted. `connection` is `None` if it was reset immediately.
+    Connected {
+        node: usize,
+        connection: Option<usize>,
+    },
+    /// A handshake that was answered automatically.
+    Hello { connection: usize, line: String },
+    /// A request for the scenario to handle.
+    Line { connection: usize, line: String },
+    /// The client closed or reset the connection.
+    Disconnected { connection: usize, reset: bool },
+    /// The driver reported a result or a lost lock.
+    Result { op: String, text: String },
+    /// The driver process exited.
+    DriverExited { reason: String },
+}
+
+/// Bound sockets that reserve every port until the process exits. Otherwise a reconnecting client
+/// from a finished run could reach another run's node.
+static PORTS: Mutex<Vec<Socket>> = Mutex::new(Vec::new());
+
+/// How a node handles incoming connections.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ListenerMode {
+    /// Accept them.
+    Open,
+    /// Accept and immediately reset them.
+    Reset,
+    /// Refuse them.
+    Closed,
+}
+
+/// An automatic reply to one type of request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum AutoReply {
+    /// `R key status #7`.
+    Status(String),
+    /// `M R key address #7`.
+    Redirect(String),
+    /// `E R key code #7 text`.
+    Error(String),
+    /// No reply.
+    Ignore,
+}
+
+/// A mock node's configuration.
+#[derive(Clone, Debug)]
+pub(crate) struct Behaviour {
+    pub(crate) listener: ListenerMode,
+    /// The handshake reply, or `None` if the scenario handles the handshake.
+    pub(crate) hello: Option<String>,
+    /// Whether pings are answered automatically.
+    pub(crate) pings: bool,
+    /// Automatic replies by opcode. Matching requests are hidden from the scenario.
+    pub(crate) auto_replies: Vec<(char, AutoReply)>,
+}
+
+/// The nodes and connections of one run.
+#[derive(Debug)]
+pub(crate) struct MockServer {
+    nodes: Vec<Node>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Node {
+    address: SocketAddr,
+    listener: Option<Arc<Socket>>,
+    behaviour: Arc<Mutex<Behaviour>>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    connections: Mutex<Vec<Option<Arc<TcpStream>>>>,
+    events: Sender<Event>,
+    log: Mutex<Vec<String>>,
+    start: Instant,
+}
+
+impl MockServer {
+    /// Creates a server with no nodes.
+    pub(crate) fn new(events: Sender<Event>) -> MockServer {
+        MockServer {
+            nodes: Vec::new(),
+            shared: Arc::new(Shared {
+                connections: Mutex::default(),
+                events,
+                log: Mutex::default(),
+                start: Instant::now(),
+            }),
+        }
+    }
+
+    /// Reserves a port for a new node, which refuses connections until it is configured.
+    pub(crate) fn add_node(&mut self) -> io::Result<SocketAddr> {
+        let guard = reusable_socket()?;
+        guard.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
+        let address = guard
+            .local_addr()?
+            .as_socket()
+            .expect("bound to an IP address");
+        PORTS.lock().expect("mutex poisoned").push(guard);
+        self.nodes.push(Node {
+            address,
+            listener: None,
+            behaviour: Arc::new(Mutex::new(Behaviour {
+                listener: ListenerMode::Closed,
+                hello: None,
+                pings: true,
+                auto_replies: Vec::new(),
+            })),
+        });
+        Ok(address)
+    }
+
+    /// Reconfigures a node, including its existing connections.
+    pub(crate) fn configure(&mut self, node: usize, behaviour: Behaviour) -> io::Result<()> {
+        let open = behaviour.listener != ListenerMode::Closed;
+        let shared = self.shared.clone();
+        let node_number = node;
+        let node = &mut self.nodes[node];
+        *node.behaviour.lock().expect("mutex poisoned") = behaviour;
+        if !open && let Some(listener) = node.listener.take() {
+            // Wake the accept thread. The port stays reserved in `PORTS`.
+            let _ = listener.shutdown(Shutdown::Both);
+        }
+        if open && node.listener.is_none() {
+            let listener = Arc::new(reusable_socket()?);
+            listener.bind(&node.address.into())?;
+            listener.listen(64)?;
+            node.listener = Some(listener.clone());
+            let behaviour = node.behaviour.clone();
+            thread::spawn(move || accept(node_number, &listener, behaviour, &shared));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn send(&self, connection: usize, bytes: &[u8]) {
+        self.shared
+            .log_traffic(connection, ">", &String::from_utf8_lossy(bytes));
+        if let Some(stream) = self.stream(connection) {
+            // The reader thread reports disconnections.
+            let _ = (&*stream).write_all(bytes);
+        }
+    }
+
+    /// Shuts down the write side and continues reading.
+    pub(crate) fn half_close(&self, connection: usize) {
+        self.shared.log_traffic(connection, "half-close", "");
+        if let Some(stream) = self.stream(connection) {
+            let _ = stream.shutdown(Shutdown::Write);
+        }
+    }
+
+    /// Closes the connection gracefully.
+    pub(crate) fn close(&self, connection: usize) {
+        self.shared.log_traffic(connection, "close", "");
+        if let Some(stream) = self.take_stream(connection) {
+            let _ = stream.shutdown(Shutdown::Both);
+        }
+    }
+
+    /// Aborts the connection with a TCP reset.
+    pub(crate) fn reset(&self, connection: usize) {
+        self.shared.log_traffic(connection, "reset", "");
+        if let Some(stream) = self.take_stream(connection) {
+            reset(&stream);
+        }
+    }
+
+    /// Returns the timestamped log.
+    pub(crate) fn log(&self) -> Vec<String> {
+        self.shared.log.lock().expect("mutex poisoned").clone()
+    }
+
+    pub(crate) fn log_line(&self, text: &str) {
+        self.shared.log_line(text);
+    }
+
+    /// Returns the socket unless the server has closed it.
+    fn stream(&self, connection: usize) -> Option<Arc<TcpStream>> {
+        self.shared.streams()[connection].clone()
+    }
+
+    fn take_stream(&self, connection: usize) -> Option<Arc<TcpStream>> {
+        self.shared.streams()[connection].take()
+    }
+}
+
+impl Drop for MockServer {
+    fn drop(&mut self) {
+        for node in &mut self.nodes {
+            if let Some(listener) = node.listener.take() {
+                let _ = listener.shutdown(Shutdown::Both);
+            }
+        }
+        for stream in self.shared.streams().drain(..).flatten() {
+            reset(&stream);
+        }
+    }
+}
+
+impl Shared {
+    fn streams(&self) -> MutexGuard<'_, Vec<Option<Arc<TcpStream>>>> {
+        self.connections.lock().expect("mutex poisoned")
+    }
+
+    fn log_line(&self, text: &str) {
+        let at = self.start.elapsed().as_secs_f64();
+        let line = format!("{at:8.3} {}", text.escape_debug());
+        self.log.lock().expect("mutex poisoned").push(line);
+    }
+
+    fn log_traffic(&self, connection: usize, event: &str, text: &str) {
+        self.log_line(&format!(
+            "({connection}) {event} {}",
+            text.trim_end_matches('\n')
+        ));
+    }
+
+    fn emit(&self, kind: EventKind) {
+        // The receiver is dropped when the run finishes.
+        let _ = self.events.send(Event {
+            at: Instant::now(),
+            kind,
+        });
+    }
+}
+
+fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shared: &Arc<Shared>) {
+    while let Ok((socket, _)) = listener.accept() {
+        let stream = TcpStream::from(socket);
+        if behaviour.lock().expect("mutex poisoned").listener == ListenerMode::Reset {
+            reset(&stream);
+            drop(stream);
+            shared.log_line(&format!("node {node}: connection accepted and reset"));
+            shared.emit(EventKind::Connected {
+                node,
+                connection: None,
+            });
+            continue;
+        }
+        let _ = stream.set_nodelay(true);
+        let stream = Arc::new(stream);
+        let connection = {
+            let mut connections = shared.streams();
+            connections.push(Some(stream.clone()));
+            connections.len() - 1
+        };
+        shared.log_traffic(connection, "accepted by node", &node.to_string());
+        shared.emit(EventKind::Connected {
+            node,
+            connection: Some(connection),
+        });
+        let (behaviour, shared) = (behaviour.clone(), shared.clone());
+        thread::spawn(move || read(connection, &stream, &behaviour, &shared));
+    }
+}
+
+fn read(connection: usize, mut stream: &TcpStream, behaviour: &Mutex<Behaviour>, shared: &Shared) {
+    let mut pending = Vec::new();
+    let mut chunk = [0; 4096];
+    let mut first = true;
+    loop {
+        let length = match stream.read(&mut chunk) {
+            Ok(0) => {
+                shared.log_traffic(connection, "closed by client", "");
+                return shared.emit(EventKind::Disconnected {
+                    connection,
+                    reset: false,
+                });
+            }
+            Ok(length) => length,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(_) => {
+                shared.log_traffic(connection, "reset by client", "");
+                return shared.emit(EventKind::Disconnected {
+                    connection,
+                    reset: true,
+                });
+            }
+        };
+        pending.extend_from_slice(&chunk[..length]);
+        while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
+            let line = String::from_utf8_lossy(&pending[..end]).into_owned();
+            pending.drain(..=end);
+            shared.log_traffic(connection, "<", &line);
+            let automatic = auto_reply(&behaviour.lock().expect("mutex poisoned"), &line, first);
+            match automatic {
+                None => shared.emit(EventKind::Line { connection, line }),
+                Some(reply) => {
+                    let refused = reply.as_ref().is_some_and(|reply| reply.starts_with("E "));
+                    if let Some(reply) = reply {
+                        shared.log_traffic(connection, "> (auto)", &reply);
+                        let _ = stream.write_all(format!("{reply}\n").as_bytes());
+                    }
+                    if first {
+                        shared.emit(EventKind::Hello { connection, line });
+                        if refused {
+                            let _ = stream.shutdown(Shutdown::Both);
+                            return;
+                        }
+                    }
+                }
+            }
+            first = false;
+        }
+    }
+}
+
+/// Returns the automatic reply, `Some(None)` to ignore the request, or `None` to forward it to the
+/// scenario.
+fn auto_reply(behaviour: &Behaviour, line: &str, first: bool) -> Option<Option<String>> {
+    if first && line.starts_with("H ") {
+        return behaviour.hello.clone().map(Some);
+    }
+    if line == "P" || line.starts_with("P ") {
+        return behaviour.pings.then(|| Some(line.to_owned()));
+    }
+    let (_, rule) = behaviour
+        .auto_replies
+        .iter()
+        .find(|(opcode, _)| line.starts_with(*opcode))?;
+    let fields: Vec<&str> = line.split(' ').collect();
+    let (opcode, key) = (fields[0], fields.get(1).unwrap_or(&"-"));
+    let tag = fields
+        .last()
+        .filter(|field| field.starts_with('#'))
+        .unwrap_or(&"");
+    let reply = match rule {
+        AutoReply::Status(status) => format!("{opcode} {key} {status} {tag}"),
+        AutoReply::Redirect(address) => format!("M {opcode} {key} {address} {tag}"),
+        AutoReply::Error(code) => {
+            format!("E {opcode} {key} {code} {tag} rejected by the mock server")
+        }
+        AutoReply::Ignore => return Some(None),
+    };
+    Some(Some(reply.trim_end().to_owned()))
+}
+
+fn reusable_socket() -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    Ok(socket)
+}
+
+/// With a zero linger time, closing sends RST. The shutdown wakes the reader thread, which then
+/// drops the last handle.
+fn reset(stream: &TcpStream) {
+    let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
+    let _ = stream.shutdown(Shutdown::Read);
+}
