@@ -10,6 +10,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod secret;
 pub mod time;
 
 pub mod log;
+pub mod logging;

@@ -1,0 +1,71 @@
+//! Rate limiting for log messages that a client, a peer or a failing disk can trigger repeatedly.
+
+use crate::time::Time;
+use fairlock_protocol::Millis;
+use std::sync::{Mutex, PoisonError};
+
+const BURST: u64 = 3;
+const INTERVAL: Millis = Millis(10_000);
+
+/// A token bucket that allows a burst of three messages, then one every ten seconds.
+#[derive(Debug, Default)]
+pub struct RateLimiter(Mutex<Bucket>);
+
+#[derive(Debug, Default)]
+struct Bucket {
+    full_at: Time,
+    suppressed: u64,
+}
+
+impl RateLimiter {
+    /// Creates a full bucket.
+    pub const fn new() -> Self {
+        Self(Mutex::new(Bucket {
+            full_at: Time(0),
+            suppressed: 0,
+        }))
+    }
+
+    /// If a message is allowed, returns the number suppressed since the previous one.
+    pub fn check(&self, now: Time) -> Option<u64> {
+        let mut bucket = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if bucket.full_at > now.after(Millis(INTERVAL.0 * (BURST - 1))) {
+            bucket.suppressed += 1;
+            return None;
+        }
+        bucket.full_at = bucket.full_at.max(now).after(INTERVAL);
+        Some(std::mem::take(&mut bucket.suppressed))
+    }
+}
+
+/// Logs like `tracing::$level!`, rate-limited per call site. `$now` is a [`Time`].
+///
+/// Pass text from the network as a string field, without `%`, so that the subscriber escapes
+/// control characters.
+#[macro_export]
+macro_rules! log_rate_limited {
+    ($now:expr, $level:ident, $($message:tt)+) => {{
+        static LIMITER: $crate::logging::RateLimiter = $crate::logging::RateLimiter::new();
+        if let Some(count) = LIMITER.check($now) {
+            tracing::$level!(suppressed = (count > 0).then_some(count), $($message)+);
+        }
+    }};
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_suppressed_messages() {
+        let limiter = RateLimiter::new();
+        let at = |millis| limiter.check(Time(86_400_000_000).after(Millis(millis)));
+        assert_eq!([at(0), at(0), at(0)], [Some(0); 3]);
+        assert_eq!([at(0), at(1), at(9_999)], [None; 3]);
+        assert_eq!(at(10_000), Some(3));
+        assert_eq!([at(10_000), at(19_999)], [None; 2]);
+        assert_eq!(at(20_000), Some(2));
+        assert_eq!([at(60_000), at(60_000), at(60_000)], [Some(0); 3]);
+        assert_eq!(at(60_000), None);
+    }
+}
