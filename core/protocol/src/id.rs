@@ -6,6 +6,7 @@ use std::fmt;
 
 /// Correlates a reply with its request: `#number`, or `#number.attempt` for a retry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Tag {
     /// The request number, unique within one client.
     pub number: u64,
@@ -45,6 +46,7 @@ impl Encode for Tag {
 
 /// Identifies a client across its connections: 128 random bits, encoded as 32 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ClientId(pub [u8; 16]);
 
 impl ClientId {

@@ -36,6 +36,8 @@ mod opcode;
 mod reply;
 mod request;
 mod role;
+#[cfg(feature = "serde")]
+mod serde_impls;
 #[cfg(test)]
 mod tests;
 mod time;

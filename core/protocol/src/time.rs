@@ -7,6 +7,7 @@ use std::time::Duration;
 
 /// A duration in milliseconds, encoded as seconds with up to three decimal places.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Millis(pub u64);
 
 impl Millis {

@@ -14,4 +14,7 @@ pub mod secret;
 pub mod time;
 
 pub mod log;
+pub mod record;
+
+pub mod engine;
 pub mod logging;

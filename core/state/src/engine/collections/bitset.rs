@@ -1,0 +1,73 @@
+//! A hierarchical bit set that finds the next member in logarithmic time.
+
+const WORD: usize = u64::BITS as usize;
+
+#[derive(Default)]
+pub(crate) struct BitSet {
+    words: Vec<u64>,
+    /// The indexes of the non-zero words, except for word 0.
+    summary: Option<Box<BitSet>>,
+}
+
+impl BitSet {
+    pub(crate) fn insert(&mut self, member: usize) {
+        let index = member / WORD;
+        if index >= self.words.len() {
+            self.words.resize(index + 1, 0);
+        }
+        if index > 0 && self.words[index] == 0 {
+            self.summary.get_or_insert_default().insert(index);
+        }
+        self.words[index] |= 1 << (member % WORD);
+    }
+
+    pub(crate) fn remove(&mut self, member: usize) {
+        let index = member / WORD;
+        let Some(word) = self.words.get_mut(index) else {
+            return;
+        };
+        *word &= !(1 << (member % WORD));
+        if *word == 0
+            && let Some(summary) = &mut self.summary
+        {
+            summary.remove(index);
+        }
+    }
+
+    /// Returns the lowest member that is at least `from`.
+    pub(crate) fn first_from(&self, from: usize) -> Option<usize> {
+        let mut index = from / WORD;
+        let mut word = self.words.get(index)? & (u64::MAX << (from % WORD));
+        if word == 0 {
+            index = self.summary.as_ref()?.first_from(index + 1)?;
+            word = self.words[index];
+        }
+        Some(index * WORD + word.trailing_zeros() as usize)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn matches_btree_set() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        for range in [3, 70, 5000, 300_000] {
+            let (mut bits, mut model) = (BitSet::default(), BTreeSet::new());
+            for _ in 0..4000 {
+                let member = rng.usize(..range);
+                let next = model.range(member..).next().copied();
+                assert_eq!(bits.first_from(member), next);
+                if rng.bool() {
+                    bits.insert(member);
+                    model.insert(member);
+                } else {
+                    bits.remove(next.unwrap_or(member));
+                    model.remove(&next.unwrap_or(member));
+                }
+            }
+        }
+    }
+}

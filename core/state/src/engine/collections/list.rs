@@ -1,0 +1,90 @@
+//! An intrusive, circular, doubly linked list of slots.
+
+use super::slab::Slot;
+use std::ops::{Index, IndexMut};
+
+/// The neighbours of a value in its list.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Links {
+    next: Slot,
+    previous: Slot,
+}
+
+/// A value that can be in one list at a time.
+pub(crate) trait Linked {
+    fn links(&self) -> Links;
+    fn links_mut(&mut self) -> &mut Links;
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct List {
+    head: Slot,
+    len: u32,
+}
+
+impl List {
+    pub(crate) fn len(self) -> u32 {
+        self.len
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self.len == 0
+    }
+
+    pub(crate) fn first(self) -> Option<Slot> {
+        (self.len > 0).then_some(self.head)
+    }
+
+    pub(crate) fn last(self, values: &impl Index<Slot, Output: Linked>) -> Option<Slot> {
+        Some(values[self.first()?].links().previous)
+    }
+
+    pub(crate) fn push_back(
+        &mut self,
+        values: &mut impl IndexMut<Slot, Output: Linked>,
+        slot: Slot,
+    ) {
+        let previous = self.last(values).unwrap_or(slot);
+        let next = self.first().unwrap_or(slot);
+        *values[slot].links_mut() = Links { next, previous };
+        values[previous].links_mut().next = slot;
+        values[next].links_mut().previous = slot;
+        self.head = next;
+        self.len += 1;
+    }
+
+    pub(crate) fn remove(&mut self, values: &mut impl IndexMut<Slot, Output: Linked>, slot: Slot) {
+        let Links { next, previous } = values[slot].links();
+        values[previous].links_mut().next = next;
+        values[next].links_mut().previous = previous;
+        if self.head == slot {
+            self.head = next;
+        }
+        self.len -= 1;
+    }
+
+    pub(crate) fn iter(
+        self,
+        values: &impl Index<Slot, Output: Linked>,
+    ) -> impl Iterator<Item = Slot> {
+        self.iter_from(values, self.first())
+    }
+
+    /// Iterates from the member `start` to the end of the list.
+    pub(crate) fn iter_from(
+        self,
+        values: &impl Index<Slot, Output: Linked>,
+        start: Option<Slot>,
+    ) -> impl Iterator<Item = Slot> {
+        std::iter::successors(start, move |&slot| {
+            Some(values[slot].links().next).filter(|&next| next != self.head)
+        })
+    }
+
+    pub(crate) fn check_invariants(self, values: &impl Index<Slot, Output: Linked>) {
+        for slot in self.iter(values) {
+            assert_eq!(values[values[slot].links().next].links().previous, slot);
+        }
+        assert_eq!(self.iter(values).count(), self.len as usize);
+    }
+}

@@ -1,0 +1,14 @@
+//! Compact containers for millions of entries.
+//!
+//! Unlike the standard ones, they refer to values by 32-bit slots, never move all entries at once
+//! when they grow, and free memory when they shrink.
+
+mod bitset;
+mod index;
+mod list;
+mod slab;
+
+pub(super) use bitset::BitSet;
+pub(super) use index::{HashIndex, SHARDS, shard_of};
+pub(super) use list::{Linked, Links, List};
+pub(super) use slab::{Slab, Slot, SparseVec};

@@ -1,0 +1,177 @@
+//! Paged storage that is addressed by slot.
+
+use super::bitset::BitSet;
+use std::ops::{Index, IndexMut};
+
+/// The address of a value in a [`Slab`]. Slots are local to a node and are reused.
+pub(crate) type Slot = u32;
+
+const PAGE_LEN: usize = 256;
+
+struct Page<T> {
+    /// Has no storage while `len` is 0.
+    values: Vec<Option<T>>,
+    len: usize,
+}
+
+/// A map from slots to values that frees a page when its last value is removed.
+pub(crate) struct SparseVec<T> {
+    pages: Vec<Page<T>>,
+    /// The storage of the page freed last, so that inserting and removing does not allocate.
+    spare: Vec<Option<T>>,
+    len: usize,
+}
+
+impl<T> Default for SparseVec<T> {
+    fn default() -> Self {
+        Self {
+            pages: Vec::new(),
+            spare: Vec::new(),
+            len: 0,
+        }
+    }
+}
+
+impl<T> SparseVec<T> {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn get(&self, slot: Slot) -> Option<&T> {
+        let page = self.pages.get(slot as usize / PAGE_LEN)?;
+        page.values.get(slot as usize % PAGE_LEN)?.as_ref()
+    }
+
+    /// Fills a vacant slot.
+    pub(crate) fn insert(&mut self, slot: Slot, value: T) {
+        debug_assert!(self.get(slot).is_none());
+        let index = slot as usize / PAGE_LEN;
+        while self.pages.len() <= index {
+            self.pages.push(Page {
+                values: Vec::new(),
+                len: 0,
+            });
+        }
+        let page = &mut self.pages[index];
+        if page.len == 0 {
+            page.values = std::mem::take(&mut self.spare);
+            page.values.resize_with(PAGE_LEN, || None);
+        }
+        page.values[slot as usize % PAGE_LEN] = Some(value);
+        page.len += 1;
+        self.len += 1;
+    }
+
+    /// Vacates an occupied slot.
+    pub(crate) fn remove(&mut self, slot: Slot) -> T {
+        let page = &mut self.pages[slot as usize / PAGE_LEN];
+        let value = page.values[slot as usize % PAGE_LEN].take();
+        page.len -= 1;
+        self.len -= 1;
+        if page.len == 0 {
+            self.spare = std::mem::take(&mut page.values);
+        }
+        value.expect("slot is occupied")
+    }
+}
+
+impl<T> Index<Slot> for SparseVec<T> {
+    type Output = T;
+
+    fn index(&self, slot: Slot) -> &T {
+        self.get(slot).expect("slot is occupied")
+    }
+}
+
+impl<T> IndexMut<Slot> for SparseVec<T> {
+    fn index_mut(&mut self, slot: Slot) -> &mut T {
+        let page = &mut self.pages[slot as usize / PAGE_LEN];
+        let value = page.values[slot as usize % PAGE_LEN].as_mut();
+        value.expect("slot is occupied")
+    }
+}
+
+/// Stores each value in the lowest vacant slot, so that the high pages drain after a peak.
+pub(crate) struct Slab<T> {
+    values: SparseVec<T>,
+    /// The vacant slots below `end`.
+    vacant: BitSet,
+    end: Slot,
+}
+
+impl<T> Default for Slab<T> {
+    fn default() -> Self {
+        Self {
+            values: SparseVec::default(),
+            vacant: BitSet::default(),
+            end: 0,
+        }
+    }
+}
+
+impl<T> Slab<T> {
+    pub(crate) fn len(&self) -> usize {
+        self.values.len()
+    }
+
+    /// Returns an exclusive upper bound of the occupied slots.
+    pub(crate) fn end(&self) -> Slot {
+        self.end
+    }
+
+    pub(crate) fn get(&self, slot: Slot) -> Option<&T> {
+        self.values.get(slot)
+    }
+
+    pub(crate) fn insert(&mut self, value: T) -> Slot {
+        let slot = self
+            .vacant
+            .first_from(0)
+            .map_or(self.end, |slot| slot as Slot);
+        self.vacant.remove(slot as usize);
+        self.end = self.end.max(slot + 1);
+        self.values.insert(slot, value);
+        slot
+    }
+
+    pub(crate) fn remove(&mut self, slot: Slot) -> T {
+        self.vacant.insert(slot as usize);
+        self.values.remove(slot)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &T)> {
+        (0..self.end)
+            .filter_map(|slot| Some((slot, self.get(slot)?)))
+            .take(self.len())
+    }
+}
+
+impl<T> Index<Slot> for Slab<T> {
+    type Output = T;
+
+    fn index(&self, slot: Slot) -> &T {
+        &self.values[slot]
+    }
+}
+
+impl<T> IndexMut<Slot> for Slab<T> {
+    fn index_mut(&mut self, slot: Slot) -> &mut T {
+        &mut self.values[slot]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reuses_lowest_slot() {
+        let mut slab = Slab::default();
+        for value in 0..1000 {
+            assert_eq!(slab.insert(value), value);
+        }
+        assert_eq!([700, 3, 90].map(|slot| slab.remove(slot)), [700, 3, 90]);
+        assert_eq!(slab.iter().count(), 997);
+        assert_eq!([0; 4].map(|value| slab.insert(value)), [3, 90, 700, 1000]);
+    }
+}

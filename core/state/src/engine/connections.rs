@@ -1,0 +1,189 @@
+//! This node's client connections, and the waiters that are attached to them.
+
+use super::collections::{Linked, Links, List, Slab, Slot, SparseVec};
+use crate::record::{Owner, UserId};
+use crate::time::Time;
+use fairlock_protocol::{ClientId, NameRef};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Identifies a client connection.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ConnectionId {
+    /// A dense index, which is reused after the connection closes.
+    pub index: u32,
+    /// Distinguishes connections with the same index.
+    pub generation: u32,
+}
+
+struct Connection {
+    generation: u32,
+    owner: Arc<Owner>,
+    waiters: List,
+    accepts_hello: bool,
+    open: bool,
+}
+
+struct Attachment {
+    connection: ConnectionId,
+    links: Links,
+}
+
+impl Linked for Attachment {
+    fn links(&self) -> Links {
+        self.links
+    }
+
+    fn links_mut(&mut self) -> &mut Links {
+        &mut self.links
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Connections {
+    connections: Slab<Connection>,
+    /// Indexed by the waiter's slot in the lock table.
+    attachments: SparseVec<Attachment>,
+    /// Closed connections whose waiters have yet to be detached, with the end of their grace.
+    closing: VecDeque<(Slot, Time)>,
+    generation: u32,
+}
+
+impl Connections {
+    pub(super) fn open_count(&self) -> usize {
+        self.connections.len() - self.closing.len()
+    }
+
+    pub(super) fn attached_count(&self) -> usize {
+        self.attachments.len()
+    }
+
+    pub(super) fn open(&mut self, address: &str) -> ConnectionId {
+        self.generation = self.generation.wrapping_add(1);
+        let generation = self.generation;
+        let owner = Owner::new(None, None, NameRef::NONE, address);
+        let index = self.connections.insert(Connection {
+            generation,
+            owner: Arc::new(owner.with_serial(generation)),
+            waiters: List::default(),
+            accepts_hello: true,
+            open: true,
+        });
+        ConnectionId { index, generation }
+    }
+
+    pub(super) fn hello(
+        &mut self,
+        id: ConnectionId,
+        client: Option<ClientId>,
+        user: Option<UserId>,
+        name: NameRef<'_>,
+    ) -> bool {
+        let Some(connection) = self.get_mut(id).filter(|open| open.accepts_hello) else {
+            return false;
+        };
+        let owner = Owner::new(client, user, name, connection.owner.address());
+        connection.owner = Arc::new(owner.with_serial(id.generation));
+        connection.accepts_hello = false;
+        true
+    }
+
+    /// Returns the owner for a request on an open connection. A later hello cannot change it.
+    pub(super) fn begin_request(&mut self, id: ConnectionId) -> Option<Arc<Owner>> {
+        let connection = self.get_mut(id)?;
+        connection.accepts_hello = false;
+        Some(connection.owner.clone())
+    }
+
+    /// Closes a connection. Its waiters are then returned by [`Self::pop_orphan`].
+    pub(super) fn close(&mut self, id: ConnectionId, grace_end: Time) -> Option<Arc<Owner>> {
+        let connection = self.get_mut(id)?;
+        connection.open = false;
+        let owner = connection.owner.clone();
+        if connection.waiters.is_empty() {
+            self.connections.remove(id.index);
+        } else {
+            // At the front, so that a small connection does not wait for a large one.
+            self.closing.push_front((id.index, grace_end));
+        }
+        Some(owner)
+    }
+
+    pub(super) fn has_closing(&self) -> bool {
+        !self.closing.is_empty()
+    }
+
+    /// Detaches a waiter of a closed connection, and returns it with the end of its grace.
+    pub(super) fn pop_orphan(&mut self) -> Option<(Slot, Time)> {
+        loop {
+            let &(index, grace_end) = self.closing.front()?;
+            if let Some(waiter) = self.connections[index].waiters.first() {
+                self.detach(waiter);
+                return Some((waiter, grace_end));
+            }
+            self.connections.remove(index);
+            self.closing.pop_front();
+        }
+    }
+
+    /// Moves a waiter to an open connection.
+    pub(super) fn attach(&mut self, waiter: Slot, connection: ConnectionId) {
+        self.detach(waiter);
+        let links = Links::default();
+        self.attachments
+            .insert(waiter, Attachment { connection, links });
+        let waiters = &mut self.connections[connection.index].waiters;
+        waiters.push_back(&mut self.attachments, waiter);
+    }
+
+    pub(super) fn detach(&mut self, waiter: Slot) {
+        if let Some(attachment) = self.attachments.get(waiter) {
+            let waiters = &mut self.connections[attachment.connection.index].waiters;
+            waiters.remove(&mut self.attachments, waiter);
+            self.attachments.remove(waiter);
+        }
+    }
+
+    /// Returns the connection of a waiter, if it has an open one.
+    pub(super) fn of_waiter(&self, waiter: Slot) -> Option<ConnectionId> {
+        let id = self.attachments.get(waiter)?.connection;
+        self.get(id).map(|_| id)
+    }
+
+    pub(super) fn waiter_count(&self, id: ConnectionId) -> u32 {
+        self.get(id).map_or(0, |open| open.waiters.len())
+    }
+
+    pub(super) fn waiters(&self, id: ConnectionId) -> impl Iterator<Item = Slot> {
+        let waiters = self.get(id).map_or(List::default(), |open| open.waiters);
+        waiters.iter(&self.attachments)
+    }
+
+    pub(super) fn all_waiters(&self) -> impl Iterator<Item = Slot> {
+        self.connections
+            .iter()
+            .flat_map(|(_, connection)| connection.waiters.iter(&self.attachments))
+    }
+
+    pub(super) fn check_invariants(&self) {
+        for (index, connection) in self.connections.iter() {
+            let closing = self.closing.iter().any(|&(closed, _)| closed == index);
+            assert_eq!(connection.open, !closing);
+            connection.waiters.check_invariants(&self.attachments);
+            for waiter in connection.waiters.iter(&self.attachments) {
+                assert_eq!(self.attachments[waiter].connection.index, index);
+            }
+        }
+        assert_eq!(self.all_waiters().count(), self.attachments.len());
+    }
+
+    fn get(&self, id: ConnectionId) -> Option<&Connection> {
+        let connection = self.connections.get(id.index)?;
+        (connection.open && connection.generation == id.generation).then_some(connection)
+    }
+
+    fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+        self.get(id)?;
+        Some(&mut self.connections[id.index])
+    }
+}

@@ -1,0 +1,965 @@
+//! The lock rules. Comments cite them by section and number in `docs/semantics.md`.
+//!
+//! [`LockTable`] is the replicated state, and changes only by applying [`Record`]s. [`Engine`] adds
+//! the parts that are local to a node: connections, timers and token allocation. An active engine
+//! decides, applies the resulting records to its table and buffers them for the log. An inactive
+//! engine applies the records of another node.
+//!
+//! ```
+//! use fairlock_protocol::{KeyRef, Millis, Wait};
+//! use fairlock_state::engine::{Engine, EngineConfig, Leases, Term};
+//! use fairlock_state::time::Time;
+//!
+//! let (now, key) = (Time(0), KeyRef::parse(b"job")?);
+//! let mut active = Engine::new(EngineConfig::default(), 1);
+//! let term = Term { number: 1, node: 0, first_counter: 0 };
+//! active.promote(now, term, Leases::Restart, Millis(2000))?;
+//! let connection = active.connect("10.0.0.1:5000");
+//! active.acquire(now, connection, key, Millis(30_000), Wait::No, None);
+//!
+//! let mut standby = Engine::new(EngineConfig::default(), 2);
+//! standby.apply(now, &active.take_records().unwrap())?;
+//! assert!(standby.table().inspect(now, key).is_some());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod collections;
+mod config;
+mod connections;
+mod outcome;
+mod paging;
+mod snapshot;
+mod stats;
+mod table;
+mod tokens;
+mod tombstone;
+mod top_keys;
+mod wheel;
+
+pub use config::EngineConfig;
+pub use connections::ConnectionId;
+pub use outcome::{AcquireResult, Completion, Outcome, RejectReason};
+pub use paging::ListCursor;
+pub use snapshot::{SnapshotCursor, SnapshotLoader};
+pub use stats::{Histogram, Stats};
+pub use table::{GrantId, LockRow, LockTable, QueueCursor, WaiterRow};
+pub use tokens::{Term, TermError, node_of, term_of};
+pub use tombstone::ReleaseTombstone;
+pub use top_keys::TopKeysScan;
+
+use crate::record::{self, Grant, Owner, Record, RecordError, RequestId, UserId, Waiter};
+use crate::time::Time;
+use bytes::Bytes;
+use collections::Slot;
+use connections::Connections;
+use fairlock_protocol::{ClientId, Key, KeyRef, Millis, NameRef, Tag, Token, Wait};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use table::State;
+use tokens::TokenAllocator;
+use wheel::{TimingWheel, tick_of};
+
+// The capacities that the output buffers keep once they are drained.
+const RETAINED_COMPLETIONS: usize = 1024;
+const RETAINED_RECORD_BYTES: usize = 256 << 10;
+
+/// How a promotion treats the existing leases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Leases {
+    /// Every lease starts again, because renewals may have been lost (Clustering 8, Durability 3).
+    Restart,
+    /// Deadlines are kept, as in a handoff (Clustering 9).
+    Exact,
+}
+
+/// Distinguishes a release by a client from a removal by the node.
+#[derive(Clone, Copy)]
+enum EndedBy {
+    Client,
+    Node,
+}
+
+/// The arguments of an acquire.
+struct Acquire<'a> {
+    connection: ConnectionId,
+    owner: Arc<Owner>,
+    key: KeyRef<'a>,
+    lease: Millis,
+    wait: Wait,
+    tag: Option<Tag>,
+}
+
+/// Executes lock requests. See the [module documentation](self).
+pub struct Engine {
+    config: EngineConfig,
+    /// Becomes the table's hash seed if this node writes the first log entry.
+    seed: u64,
+    table: LockTable,
+    connections: Connections,
+    tokens: TokenAllocator,
+    timers: TimingWheel,
+    /// The undelivered grants and when to revoke them.
+    revocations: BTreeMap<Slot, Time>,
+    /// Keys with more waiters to reject because the tokens ran out.
+    stalled: BTreeSet<Key>,
+    paused: bool,
+    records: Vec<u8>,
+    completions: VecDeque<Completion>,
+    counters: Stats,
+    wait_times: Histogram,
+    hold_times: Histogram,
+}
+
+impl Engine {
+    /// Creates an inactive, empty engine. `seed` must be random and unknown to clients.
+    pub fn new(config: EngineConfig, seed: u64) -> Self {
+        Self {
+            config,
+            seed,
+            table: LockTable::default(),
+            connections: Connections::default(),
+            tokens: TokenAllocator::default(),
+            timers: TimingWheel::default(),
+            revocations: BTreeMap::new(),
+            stalled: BTreeSet::new(),
+            paused: false,
+            records: Vec::new(),
+            completions: VecDeque::new(),
+            counters: Stats::default(),
+            wait_times: Histogram::default(),
+            hold_times: Histogram::default(),
+        }
+    }
+
+    /// Returns the replicated state.
+    pub fn table(&self) -> &LockTable {
+        &self.table
+    }
+
+    // Requests.
+
+    /// Grants a free key, or queues the request (Locks 1, 2, 4 and 10).
+    pub fn acquire(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        lease: Millis,
+        wait: Wait,
+        tag: Option<Tag>,
+    ) -> AcquireResult {
+        let Some(owner) = self.connections.begin_request(connection) else {
+            return AcquireResult::StaleRetry;
+        };
+        if !self.is_active() {
+            return AcquireResult::Rejected(RejectReason::TokensExhausted);
+        }
+        let acquire = Acquire {
+            connection,
+            owner,
+            key,
+            lease,
+            wait,
+            tag,
+        };
+        self.execute_acquire(now, acquire)
+            .unwrap_or_else(AcquireResult::Rejected)
+    }
+
+    fn execute_acquire(
+        &mut self,
+        now: Time,
+        acquire: Acquire<'_>,
+    ) -> Result<AcquireResult, RejectReason> {
+        let lock = self.table.find_lock(acquire.key);
+        let id = acquire.owner.request_id(acquire.tag);
+        let attempt = acquire.tag.map_or(0, |tag| tag.attempt);
+        if let Some(id) = id {
+            let existing = lock.and_then(|lock| self.table.find_request(lock, id));
+            let latest = existing.map(|slot| self.table.request(slot).attempt);
+            if Some(attempt) < latest.max(self.table.finished_attempt(id)) {
+                self.counters.stale_retries_dropped += 1;
+                return Ok(AcquireResult::StaleRetry);
+            }
+            if let Some(slot) = existing {
+                return self.retry(now, acquire, slot, attempt);
+            }
+        }
+        match lock {
+            None => self
+                .grant_free_key(now, acquire)
+                .map(AcquireResult::Granted),
+            Some(_) if acquire.wait == Wait::No => {
+                self.remember_attempt(now, id, attempt);
+                Ok(AcquireResult::WouldBlock)
+            }
+            Some(lock) => self
+                .enqueue(now, acquire, lock)
+                .map(|()| AcquireResult::Queued),
+        }
+    }
+
+    fn grant_free_key(&mut self, now: Time, acquire: Acquire<'_>) -> Result<GrantId, RejectReason> {
+        if self.table.locks().len() >= self.config.max_keys as usize {
+            return Err(RejectReason::MaxKeys);
+        }
+        let token = self.allocate_token(now)?;
+        let grant = Grant {
+            key: acquire.key.to_key(),
+            token,
+            owner: acquire.owner,
+            tag: acquire.tag,
+            lease: acquire.lease,
+            remaining: acquire.lease,
+            age: Millis(0),
+        };
+        let slot = self.add_request(now, Record::Granted(grant));
+        self.counters.granted += 1;
+        Ok(GrantId { token, slot })
+    }
+
+    fn enqueue(&mut self, now: Time, acquire: Acquire<'_>, lock: Slot) -> Result<(), RejectReason> {
+        if self.table.locks()[lock].queue.len() >= self.config.max_waiters_per_key {
+            return Err(RejectReason::MaxWaitersPerKey);
+        }
+        if self.table.waiting() >= self.config.max_waiters as usize {
+            return Err(RejectReason::MaxWaiters);
+        }
+        self.check_connection_limit(acquire.connection)?;
+        let waiter = Waiter {
+            key: acquire.key.to_key(),
+            id: self
+                .table
+                .next_waiter_id()
+                .ok_or(RejectReason::MaxWaiters)?,
+            owner: acquire.owner,
+            tag: acquire.tag,
+            lease: acquire.lease,
+            remaining: match acquire.wait {
+                Wait::For(wait) => Some(wait),
+                Wait::No | Wait::Forever => None,
+            },
+            age: Millis(0),
+        };
+        let slot = self.add_request(now, Record::Enqueued(waiter));
+        self.connections.attach(slot, acquire.connection);
+        Ok(())
+    }
+
+    /// Moves an existing request to the connection of its new attempt (Locks 10).
+    fn retry(
+        &mut self,
+        now: Time,
+        acquire: Acquire<'_>,
+        slot: Slot,
+        attempt: u32,
+    ) -> Result<AcquireResult, RejectReason> {
+        let Acquire {
+            connection,
+            owner,
+            lease,
+            ..
+        } = acquire;
+        let key = acquire.key.to_key();
+        match self.table.request(slot).state() {
+            State::Holding(token) => {
+                let grant = GrantId { token, slot };
+                self.commit(
+                    now,
+                    Record::GrantRetried {
+                        key,
+                        token,
+                        owner,
+                        attempt,
+                    },
+                );
+                self.renew_grant(now, grant, lease);
+                Ok(AcquireResult::Granted(grant))
+            }
+            State::Waiting(waiter) => {
+                if self.connections.of_waiter(slot) != Some(connection) {
+                    self.check_connection_limit(connection)?;
+                    self.connections.attach(slot, connection);
+                    self.set_timer(now, slot, Time::NEVER);
+                }
+                self.commit(
+                    now,
+                    Record::WaiterRetried {
+                        key,
+                        waiter,
+                        owner,
+                        attempt,
+                        lease,
+                    },
+                );
+                if self.table.next_in_line(self.table.request(slot).lock) != Some(slot) {
+                    return Ok(AcquireResult::Queued);
+                }
+                // The key was reserved for this waiter (Locks 8).
+                self.grant_to_waiter(now, slot)
+                    .map(AcquireResult::Granted)
+                    .inspect_err(|_| self.finish(now, slot, EndedBy::Node))
+            }
+        }
+    }
+
+    fn check_connection_limit(&self, connection: ConnectionId) -> Result<(), RejectReason> {
+        if self.connections.waiter_count(connection) >= self.config.max_waiting_per_connection {
+            return Err(RejectReason::MaxWaitingPerConnection);
+        }
+        Ok(())
+    }
+
+    /// Releases a grant. Returns false if `token` does not hold `key` (Locks 5 and 6).
+    pub fn release(&mut self, now: Time, key: KeyRef<'_>, token: Token) -> bool {
+        let Some(grant) = self.active_grant(key, token) else {
+            return false;
+        };
+        self.finish(now, grant.slot, EndedBy::Client);
+        true
+    }
+
+    /// Extends a lease to at least `lease` from now. Returns false if `token` does not hold `key`.
+    pub fn renew(&mut self, now: Time, key: KeyRef<'_>, token: Token, lease: Millis) -> bool {
+        let Some(grant) = self.active_grant(key, token) else {
+            return false;
+        };
+        self.renew_grant(now, grant, lease);
+        true
+    }
+
+    /// Restarts the lease of a grant whose reply was delayed. Returns whether it is still held.
+    pub fn restart_lease(&mut self, now: Time, grant: GrantId) -> bool {
+        if !self.table.holds(grant) {
+            return false;
+        }
+        let request = self.table.request(grant.slot);
+        // Most delays are shorter than a tick, and need no record.
+        if self.is_running() && tick_of(now.after(request.lease)) > tick_of(request.deadline) {
+            self.renew_grant(now, grant, request.lease);
+        }
+        true
+    }
+
+    /// Cancels a request, up to the attempt in `tag`. Returns whether it was waiting or holding.
+    pub fn cancel(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        tag: Tag,
+    ) -> bool {
+        let owner = self.connections.begin_request(connection);
+        let id = owner.and_then(|owner| owner.request_id(Some(tag)));
+        let Some(id) = id.filter(|_| self.is_active()) else {
+            return false;
+        };
+        let lock = self.table.find_lock(key);
+        let existing = lock.and_then(|lock| self.table.find_request(lock, id));
+        if let Some(slot) = existing {
+            if tag.attempt < self.table.request(slot).attempt {
+                return false;
+            }
+            self.finish(now, slot, EndedBy::Client);
+        }
+        self.remember_attempt(now, Some(id), tag.attempt);
+        existing.is_some()
+    }
+
+    /// Returns the next reply to a queued acquire. Drain these after every change.
+    pub fn poll_completion(&mut self) -> Option<Completion> {
+        if self.completions.is_empty() {
+            self.completions.shrink_to(RETAINED_COMPLETIONS);
+        }
+        self.completions.pop_front()
+    }
+
+    // Connections.
+
+    /// Registers a connection from `address`, given as `host:port`.
+    pub fn connect(&mut self, address: &str) -> ConnectionId {
+        self.connections.open(address)
+    }
+
+    /// Identifies a connection. Returns false after an earlier hello, acquire or cancel.
+    pub fn hello(
+        &mut self,
+        connection: ConnectionId,
+        client: Option<ClientId>,
+        user: Option<UserId>,
+        name: NameRef<'_>,
+    ) -> bool {
+        self.connections.hello(connection, client, user, name)
+    }
+
+    /// Closes a connection, and returns its owner unless it was already closed.
+    ///
+    /// Its waiters are no longer granted anything (Locks 9). If there are many, most of them are
+    /// detached later, by [`Self::handle_timeout`].
+    pub fn disconnect(&mut self, now: Time, connection: ConnectionId) -> Option<Arc<Owner>> {
+        let grace_end = now.after(self.config.reconnect_grace);
+        let owner = self.connections.close(connection, grace_end)?;
+        if self.is_running() {
+            self.detach_orphans(now, self.config.cleanup_batch_size as usize);
+        }
+        Some(owner)
+    }
+
+    /// Revokes a grant after the reconnect grace, because its reply did not reach `owner`. A retry
+    /// on another connection, or a later renewal, prevents this (Locks 9).
+    pub fn revoke_undelivered(&mut self, now: Time, owner: &Owner, grant: GrantId) {
+        if self.is_active() && self.table.holds(grant) && **self.table.owner(grant.slot) == *owner {
+            let grace_end = now.after(self.config.reconnect_grace);
+            self.revocations.insert(grant.slot, grace_end);
+            self.set_timer(now, grant.slot, grace_end);
+        }
+    }
+
+    /// Fails up to `limit` waiters of a connection, and returns whether it has more.
+    ///
+    /// With [`RejectReason::ShuttingDown`] they stay in the table, so that they can resume their
+    /// positions after the restart (Durability 3).
+    pub fn reject_waiters(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        reason: RejectReason,
+        limit: usize,
+    ) -> bool {
+        let waiters = self.connections.waiters(connection).take(limit).collect();
+        self.reject(now, waiters, reason);
+        self.connections.waiter_count(connection) > 0
+    }
+
+    /// Fails a connection's waiters for keys that are not `allowed` (Authorization 10). Returns the
+    /// number of waiters examined.
+    pub fn deny_waiters(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        allowed: impl Fn(KeyRef<'_>) -> bool,
+    ) -> usize {
+        let examined = self.connections.waiter_count(connection);
+        let waiters = self.connections.waiters(connection);
+        let denied = waiters
+            .filter(|&slot| !allowed(self.table.key(slot).as_ref()))
+            .collect();
+        self.reject(now, denied, RejectReason::Denied);
+        examined as usize
+    }
+
+    fn reject(&mut self, now: Time, waiters: Vec<Slot>, reason: RejectReason) {
+        // Detach all of them first, so that removing one cannot grant the key to another.
+        for &slot in &waiters {
+            self.complete(slot, Outcome::Rejected(reason));
+        }
+        if reason != RejectReason::ShuttingDown {
+            for slot in waiters {
+                self.finish(now, slot, EndedBy::Node);
+            }
+        }
+    }
+
+    /// Processes up to `limit` waiters of closed connections, and returns their number.
+    fn detach_orphans(&mut self, now: Time, limit: usize) -> usize {
+        for count in 0..limit {
+            match self.connections.pop_orphan() {
+                Some((slot, grace_end)) => self.await_retry(now, slot, grace_end),
+                None => return count,
+            }
+        }
+        limit
+    }
+
+    /// Keeps the position of a detached waiter until `grace_end`, if it can be retried (Locks 8).
+    fn await_retry(&mut self, now: Time, slot: Slot, grace_end: Time) {
+        if self.table.request_id(slot).is_some() {
+            self.set_timer(now, slot, grace_end);
+        } else {
+            self.finish(now, slot, EndedBy::Node);
+        }
+    }
+
+    // Timeouts.
+
+    /// Returns when to call [`Self::handle_timeout`]. `Time(0)` means that work was postponed.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        if !self.is_running() {
+            return None;
+        }
+        if self.connections.has_closing() || !self.stalled.is_empty() {
+            return Some(Time(0));
+        }
+        let dedup = self.next_dedup_expiry().map(|(deadline, _)| deadline);
+        self.timers.next_deadline().into_iter().chain(dedup).min()
+    }
+
+    /// Ends the leases, waits and grace periods that have elapsed, doing about `budget` units of
+    /// work. Returns whether more is due. Call it before executing the requests read at `now`.
+    pub fn handle_timeout(&mut self, now: Time, mut budget: usize) -> bool {
+        if !self.is_running() {
+            return false;
+        }
+        // Closed connections get only half of the budget, so that they cannot delay expiry.
+        budget -= self.detach_orphans(now, budget.div_ceil(2));
+        if let Some(key) = self.stalled.pop_first()
+            && let Some(lock) = self.table.find_lock(key.as_ref())
+        {
+            self.serve_queue(now, lock);
+        }
+        while let Some(slot) = self.timers.pop(now, &mut budget) {
+            self.expire(now, slot);
+        }
+        while budget > 0
+            && let Some((deadline, request)) = self.next_dedup_expiry()
+            && deadline <= now
+        {
+            self.commit(now, Record::DedupRemoved { request });
+            budget -= 1;
+        }
+        self.poll_timeout().is_some_and(|deadline| deadline <= now)
+    }
+
+    fn expire(&mut self, now: Time, slot: Slot) {
+        let request = self.table.request(slot);
+        match request.state() {
+            State::Holding(_) if self.revocation_time(slot) < request.deadline => {
+                self.counters.undelivered += 1
+            }
+            State::Holding(_) => self.counters.expired += 1,
+            State::Waiting(_) => {
+                self.counters.timed_out += u64::from(self.connections.of_waiter(slot).is_some());
+                self.complete(slot, Outcome::TimedOut);
+            }
+        }
+        self.finish(now, slot, EndedBy::Node);
+    }
+
+    fn next_dedup_expiry(&self) -> Option<(Time, RequestId)> {
+        let entry = self.table.oldest_dedup_entry()?;
+        Some((
+            entry.inserted.after(self.config.dedup_retention),
+            entry.request,
+        ))
+    }
+
+    fn revocation_time(&self, slot: Slot) -> Time {
+        self.revocations.get(&slot).copied().unwrap_or(Time::NEVER)
+    }
+
+    /// Sets a request's timer to its deadline, or to `grace_end` if that is earlier.
+    fn set_timer(&mut self, now: Time, slot: Slot, grace_end: Time) {
+        let deadline = self.table.request(slot).deadline;
+        self.timers.set(now, slot, deadline.min(grace_end));
+    }
+
+    // Transitions that requests, timeouts and merges share.
+
+    /// Logs and applies a record. This is the only way in which an active engine changes its table.
+    fn commit(&mut self, now: Time, record: Record) -> Option<Slot> {
+        debug_assert!(self.is_active());
+        record.encode(&mut self.records);
+        self.table
+            .apply(now, record)
+            .expect("the record was derived from this table")
+    }
+
+    fn add_request(&mut self, now: Time, record: Record) -> Slot {
+        let slot = self.commit(now, record).expect("the record adds a request");
+        self.set_timer(now, slot, Time::NEVER);
+        slot
+    }
+
+    /// Removes a holder or waiter, and passes the key on if it is free.
+    fn finish(&mut self, now: Time, slot: Slot, by: EndedBy) {
+        let lock = self.table.request(slot).lock;
+        self.remove_request(now, slot, by);
+        self.serve_queue(now, lock);
+    }
+
+    fn remove_request(&mut self, now: Time, slot: Slot, by: EndedBy) {
+        let request = self.table.request(slot);
+        let (id, attempt) = (self.table.request_id(slot), request.attempt);
+        if request.token().is_some() && self.revocations.remove(&slot).is_none() {
+            self.hold_times
+                .record(now.0.saturating_sub(request.since.0));
+        }
+        let key = self.table.key(slot).clone();
+        let record = match (request.state(), by) {
+            (State::Waiting(waiter), _) => Record::Dequeued { key, waiter },
+            (State::Holding(token), EndedBy::Node) => Record::Expired { key, token },
+            (State::Holding(token), EndedBy::Client) => {
+                self.counters.released += 1;
+                Record::Released { key, token }
+            }
+        };
+        self.timers.cancel(slot);
+        self.connections.detach(slot);
+        self.commit(now, record);
+        self.remember_attempt(now, id, attempt);
+    }
+
+    /// Grants a free key to its first waiter, unless that waiter is detached (Locks 3 and 8).
+    fn serve_queue(&mut self, now: Time, lock: Slot) {
+        let mut rejected = 0;
+        while let Some(slot) = self.table.next_in_line(lock)
+            && let Some(connection) = self.connections.of_waiter(slot)
+        {
+            match self.grant_to_waiter(now, slot) {
+                Ok(grant) => self.reply(connection, slot, Outcome::Granted(grant)),
+                Err(_) if rejected >= self.config.cleanup_batch_size.max(1) => {
+                    self.stalled.insert(self.table.key(slot).clone());
+                    return;
+                }
+                Err(reason) => {
+                    self.reply(connection, slot, Outcome::Rejected(reason));
+                    self.remove_request(now, slot, EndedBy::Node);
+                    rejected += 1;
+                }
+            }
+        }
+    }
+
+    fn grant_to_waiter(&mut self, now: Time, slot: Slot) -> Result<GrantId, RejectReason> {
+        let token = self.allocate_token(now)?;
+        let request = self.table.request(slot);
+        let waiter = request.waiter_id().expect("the request is in a queue");
+        self.wait_times
+            .record(now.0.saturating_sub(request.since.0));
+        let key = self.table.key(slot).clone();
+        self.commit(now, Record::HandedOver { key, waiter, token });
+        self.connections.detach(slot);
+        self.set_timer(now, slot, Time::NEVER);
+        self.counters.granted += 1;
+        self.counters.handed_over += 1;
+        Ok(GrantId { token, slot })
+    }
+
+    /// Renews a grant on behalf of a client that knows of it, so it is no longer undelivered.
+    fn renew_grant(&mut self, now: Time, grant: GrantId, lease: Millis) {
+        self.revocations.remove(&grant.slot);
+        self.extend_lease(now, grant, lease, lease);
+    }
+
+    /// Moves a deadline to `remaining` from now, unless that would shorten the lease (Leases 3).
+    fn extend_lease(&mut self, now: Time, grant: GrantId, lease: Millis, remaining: Millis) {
+        let GrantId { token, slot } = grant;
+        if now.after(remaining) >= self.table.request(slot).deadline {
+            let key = self.table.key(slot).clone();
+            self.commit(
+                now,
+                Record::Renewed {
+                    key,
+                    token,
+                    lease,
+                    remaining,
+                },
+            );
+        }
+        self.set_timer(now, slot, self.revocation_time(slot));
+    }
+
+    /// Marks the attempts of a finished request that precede `attempt` as stale.
+    fn remember_attempt(&mut self, now: Time, id: Option<RequestId>, attempt: u32) {
+        let capacity = self.config.max_dedup_entries as usize;
+        let Some(request) = id.filter(|_| attempt > 0 && capacity > 0) else {
+            return;
+        };
+        let previous = self.table.finished_attempt(request);
+        if previous.is_none()
+            && self.table.dedup_len() >= capacity
+            && let Some((_, request)) = self.next_dedup_expiry()
+        {
+            self.commit(now, Record::DedupRemoved { request });
+            self.counters.dedup_evictions += 1;
+        }
+        let attempt = attempt.max(previous.unwrap_or(0));
+        self.commit(
+            now,
+            Record::DedupInserted {
+                request,
+                attempt,
+                age: Millis(0),
+            },
+        );
+    }
+
+    /// Replies to a waiter if it has an open connection, and detaches it.
+    fn complete(&mut self, slot: Slot, outcome: Outcome) {
+        if let Some(connection) = self.connections.of_waiter(slot) {
+            self.reply(connection, slot, outcome);
+        }
+        self.connections.detach(slot);
+    }
+
+    fn reply(&mut self, connection: ConnectionId, slot: Slot, outcome: Outcome) {
+        self.completions.push_back(Completion {
+            connection,
+            key: self.table.key(slot).clone(),
+            tag: self.table.request(slot).tag(),
+            outcome,
+        });
+    }
+
+    fn allocate_token(&mut self, now: Time) -> Result<Token, RejectReason> {
+        let token = self
+            .tokens
+            .allocate(self.highest_term())
+            .ok_or(RejectReason::TokensExhausted)?;
+        let term = term_of(token);
+        if term != self.term() {
+            self.commit(now, Record::TermStarted { term });
+        }
+        Ok(token)
+    }
+
+    fn active_grant(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
+        self.table.grant_id(key, token).filter(|_| self.is_active())
+    }
+
+    // Roles and terms.
+
+    /// Returns whether the engine executes requests. An inactive engine creates no records.
+    pub fn is_active(&self) -> bool {
+        self.tokens.has_term()
+    }
+
+    fn is_running(&self) -> bool {
+        self.is_active() && !self.paused
+    }
+
+    /// Makes the engine active. Waiters keep their positions if they retry within `grace`
+    /// (Clustering 10). Takes time linear in the size of the table.
+    ///
+    /// # Errors
+    /// The term cannot follow [`Self::highest_term`]. Nothing changes in that case.
+    pub fn promote(
+        &mut self,
+        now: Time,
+        term: Term,
+        leases: Leases,
+        grace: Millis,
+    ) -> Result<(), TermError> {
+        self.tokens.start(term, self.highest_term())?;
+        self.paused = false;
+        if self.table.needs_seed() {
+            self.commit(now, Record::Seeded { seed: self.seed });
+        }
+        self.commit(now, Record::TermStarted { term: term.number });
+        if leases == Leases::Restart {
+            self.commit(now, Record::LeasesRestarted);
+        }
+        for slot in 0..self.table.requests().end() {
+            let Some(request) = self.table.requests().get(slot) else {
+                continue;
+            };
+            if request.token().is_some() {
+                self.set_timer(now, slot, self.revocation_time(slot));
+            } else if self.connections.of_waiter(slot).is_none() {
+                self.await_retry(now, slot, now.after(grace));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the engine inactive, and redirects its waiters and the grants not yet polled. The
+    /// table is unchanged, so the node can continue as a standby.
+    pub fn demote(&mut self) {
+        for completion in &mut self.completions {
+            if let Outcome::Granted(_) = completion.outcome {
+                completion.outcome = Outcome::Redirected;
+            }
+        }
+        while self.connections.pop_orphan().is_some() {}
+        for slot in self.connections.all_waiters().collect::<Vec<_>>() {
+            self.complete(slot, Outcome::Redirected);
+        }
+        self.tokens = TokenAllocator::default();
+        self.timers = TimingWheel::default();
+        self.revocations.clear();
+        self.stalled.clear();
+        self.paused = false;
+    }
+
+    /// Postpones timeouts and the cleanup of closed connections. While paused, only requests,
+    /// rejections, merges and new terms create records.
+    pub fn set_paused(&mut self, paused: bool) {
+        self.paused = paused;
+    }
+
+    /// Returns the last term that was started in the log, or 0.
+    pub fn term(&self) -> u32 {
+        self.table.term()
+    }
+
+    /// Returns the term that any new term must exceed.
+    pub fn highest_term(&self) -> u32 {
+        self.table.highest_term()
+    }
+
+    /// Starts a higher term (Fencing tokens 6). Does nothing on an inactive engine.
+    ///
+    /// # Errors
+    /// The term cannot follow [`Self::highest_term`].
+    pub fn advance_term(&mut self, now: Time, term: Term) -> Result<(), TermError> {
+        if self.is_active() {
+            self.tokens.start(term, self.highest_term())?;
+            self.commit(now, Record::TermStarted { term: term.number });
+        }
+        Ok(())
+    }
+
+    /// Returns whether half of the term's tokens are used and no next term is reserved.
+    pub fn needs_next_term(&self) -> bool {
+        self.tokens.needs_next_term()
+    }
+
+    /// Provides a durable term to start when the counter is exhausted (Fencing tokens 3).
+    ///
+    /// # Errors
+    /// The term cannot follow [`Self::highest_term`].
+    pub fn reserve_next_term(&mut self, term: u32) -> Result<(), TermError> {
+        self.tokens.reserve(term, self.highest_term())
+    }
+
+    // Replication.
+
+    /// Returns whether there are records to take.
+    pub fn has_records(&self) -> bool {
+        !self.records.is_empty()
+    }
+
+    /// Returns the size in bytes of the records to take.
+    pub fn records_len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// Takes the records created since the last call, as the payload of a log entry.
+    pub fn take_records(&mut self) -> Option<Bytes> {
+        // An exact copy, because the log retains payloads and accounts only for their length.
+        let payload = self
+            .has_records()
+            .then(|| Bytes::copy_from_slice(&self.records));
+        self.records.clear();
+        self.records.shrink_to(RETAINED_RECORD_BYTES);
+        payload
+    }
+
+    /// Applies the payload of a log entry that was created at local time `created`.
+    ///
+    /// # Errors
+    /// The engine is active, or a record is invalid. The records before it stay applied, so the
+    /// table is usable but matches no log position.
+    pub fn apply(&mut self, created: Time, payload: &[u8]) -> Result<(), RecordError> {
+        if self.is_active() {
+            return Err(RecordError::Inconsistent);
+        }
+        for record in record::decode(payload) {
+            self.table.apply(created, record?)?;
+        }
+        Ok(())
+    }
+
+    /// Demotes the engine and replaces its table. Connections and counters are kept.
+    pub fn install(&mut self, table: LockTable) {
+        self.demote();
+        self.records.clear();
+        self.table = table;
+    }
+
+    /// Adds a grant from the other side of a split brain (Clustering 13).
+    ///
+    /// A key that both sides granted gets two holders. If they granted the same request, only the
+    /// higher token remains. Start a term above [`Self::highest_term`] before granting again.
+    pub fn merge_grant(&mut self, now: Time, foreign: &Grant) {
+        if !self.is_active() {
+            return;
+        }
+        let (key, token) = (foreign.key.as_ref(), foreign.token);
+        let same_token = self.table.grant_id(key, token).map(|grant| grant.slot);
+        let existing = same_token.or_else(|| {
+            let id = foreign.owner.request_id(foreign.tag)?;
+            self.table.find_request(self.table.find_lock(key)?, id)
+        });
+        if let Some(own) = existing.and_then(|slot| self.table.grant_at(slot))
+            && own.token >= token
+        {
+            let lease = self.table.request(own.slot).lease;
+            self.extend_lease(now, own, lease, foreign.remaining);
+            return;
+        }
+        let slot = self.add_request(now, Record::Granted(foreign.clone()));
+        if let Some(superseded) = existing {
+            // If the request is waiting here, its client has not received the foreign grant.
+            self.complete(superseded, Outcome::Granted(GrantId { token, slot }));
+            self.remove_request(now, superseded, EndedBy::Node);
+        }
+    }
+
+    /// Applies a remembered release if its sender was permitted to make it. Returns whether the
+    /// token held the key; if not, the grant may still arrive.
+    pub fn merge_release(&mut self, now: Time, release: &ReleaseTombstone) -> bool {
+        let Some(grant) = self.active_grant(release.key.as_ref(), release.token) else {
+            return false;
+        };
+        if release.permits(self.table.owner(grant.slot)) {
+            self.finish(now, grant.slot, EndedBy::Client);
+        }
+        true
+    }
+
+    // Diagnostics.
+
+    /// Returns the gauges and counters.
+    pub fn stats(&self) -> Stats {
+        Stats {
+            held: self.table.held() as u64,
+            keys: self.table.locks().len() as u64,
+            waiting: self.table.waiting() as u64,
+            detached: (self.table.waiting() - self.connections.attached_count()) as u64,
+            connections: self.connections.open_count() as u64,
+            dedup_entries: self.table.dedup_len() as u64,
+            term: self.term(),
+            ..self.counters
+        }
+    }
+
+    /// Returns how long waiters waited for their grants. Immediate grants are not included.
+    pub fn wait_times(&self) -> &Histogram {
+        &self.wait_times
+    }
+
+    /// Returns how long delivered grants were held.
+    pub fn hold_times(&self) -> &Histogram {
+        &self.hold_times
+    }
+
+    /// Panics if the engine is internally inconsistent. Takes linear time.
+    pub fn check_invariants(&self) {
+        self.table.check_invariants();
+        self.connections.check_invariants();
+        for slot in self.connections.all_waiters() {
+            assert!(self.is_active() && self.table.request(slot).token().is_none());
+        }
+        for (&slot, &time) in &self.revocations {
+            assert!(self.table.request(slot).token().is_some());
+            assert!(self.timers.fires_by(slot, time));
+        }
+        let mut timers = 0;
+        for (slot, request) in self.table.requests().iter().filter(|_| self.is_active()) {
+            let key = self.table.key(slot);
+            assert!(
+                self.timers.fires_by(slot, request.deadline),
+                "{key:?} would expire late"
+            );
+            timers += usize::from(self.timers.is_set(slot));
+            let grantable = self.table.next_in_line(request.lock) == Some(slot)
+                && self.connections.of_waiter(slot).is_some();
+            assert!(
+                !grantable || self.stalled.contains(key),
+                "{key:?} was not handed over"
+            );
+        }
+        assert_eq!(self.timers.len(), timers);
+    }
+}

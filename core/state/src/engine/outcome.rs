@@ -1,0 +1,93 @@
+//! The immediate and the delayed results of an acquire.
+
+use super::connections::ConnectionId;
+use super::table::GrantId;
+use fairlock_protocol::{ErrorCode, Key, Tag};
+
+/// The immediate result of an acquire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AcquireResult {
+    /// The request holds the key (reply `A`).
+    Granted(GrantId),
+    /// The request is waiting. A [`Completion`] follows.
+    Queued,
+    /// The key is not available, and the request does not wait (reply `T`).
+    WouldBlock,
+    /// A later attempt superseded this one, or its connection is closed. There is no reply.
+    StaleRetry,
+    /// The request failed (reply `E`).
+    Rejected(RejectReason),
+}
+
+/// The reply to a queued acquire.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Completion {
+    /// The connection of the latest attempt.
+    pub connection: ConnectionId,
+    /// The requested key.
+    pub key: Key,
+    /// The tag of the latest attempt.
+    pub tag: Option<Tag>,
+    /// The result.
+    pub outcome: Outcome,
+}
+
+/// The result of a queued acquire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// The request holds the key (reply `A`).
+    Granted(GrantId),
+    /// The wait elapsed (reply `T`).
+    TimedOut,
+    /// The request failed (reply `E`).
+    Rejected(RejectReason),
+    /// This node is no longer active (reply `M`).
+    Redirected,
+}
+
+/// The reason why an acquire failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RejectReason {
+    /// `max_keys` is reached.
+    MaxKeys,
+    /// `max_waiters_per_key` is reached.
+    MaxWaitersPerKey,
+    /// `max_waiters` is reached.
+    MaxWaiters,
+    /// `max_waiting_per_connection` is reached.
+    MaxWaitingPerConnection,
+    /// The node has no term with unused tokens.
+    TokensExhausted,
+    /// The node is shutting down.
+    ShuttingDown,
+    /// The user lost the permission to lock the key.
+    Denied,
+}
+
+impl RejectReason {
+    /// Returns the code of the error reply.
+    pub const fn code(self) -> ErrorCode {
+        match self {
+            Self::MaxKeys
+            | Self::MaxWaitersPerKey
+            | Self::MaxWaiters
+            | Self::MaxWaitingPerConnection => ErrorCode::Busy,
+            Self::TokensExhausted => ErrorCode::Internal,
+            Self::ShuttingDown => ErrorCode::Unavailable,
+            Self::Denied => ErrorCode::Denied,
+        }
+    }
+
+    /// Returns the text of the error reply.
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::MaxKeys => "max_keys reached",
+            Self::MaxWaitersPerKey => "max_waiters_per_key reached",
+            Self::MaxWaiters => "max_waiters reached",
+            Self::MaxWaitingPerConnection => "max_waiting_per_connection reached",
+            Self::TokensExhausted => "fencing tokens exhausted for this term",
+            Self::ShuttingDown => "server is shutting down",
+            Self::Denied => "no permission to lock this key",
+        }
+    }
+}

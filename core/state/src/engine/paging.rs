@@ -1,0 +1,87 @@
+//! Paging through the held keys.
+
+use super::collections::SHARDS;
+use super::table::{LockRow, LockTable};
+use crate::time::Time;
+use fairlock_protocol::{Key, KeyRef, Prefix};
+
+/// A call starts no further shard once it has examined this many keys.
+const KEYS_PER_CALL: usize = 1024;
+
+/// A position in the listing of held keys.
+///
+/// Keys are ordered by shard, then by name. The order is the same on every node and across
+/// restarts, so a key that stays held is listed exactly once.
+#[derive(Clone, Debug)]
+pub struct ListCursor {
+    prefix: Box<[u8]>,
+    after: Option<Key>,
+    next_shard: usize,
+    /// The remaining matches of the previous shard, in descending order.
+    buffer: Vec<Key>,
+}
+
+impl ListCursor {
+    /// Starts a listing of the keys with `prefix` that follow `after`.
+    pub fn new(prefix: Prefix<'_>, after: Option<KeyRef<'_>>) -> Self {
+        Self {
+            prefix: prefix.encoded().into(),
+            after: after.map(KeyRef::to_key),
+            next_shard: 0,
+            buffer: Vec::new(),
+        }
+    }
+
+    /// Passes up to `limit` rows to `emit`, and returns whether there may be more.
+    ///
+    /// The work per call is bounded, so a call can return true without emitting a row.
+    pub fn next_rows(
+        &mut self,
+        table: &LockTable,
+        now: Time,
+        mut limit: usize,
+        mut emit: impl FnMut(LockRow<'_>),
+    ) -> bool {
+        let mut examined = 0;
+        loop {
+            while limit > 0
+                && let Some(key) = self.buffer.pop()
+            {
+                if let Some(row) = table.inspect(now, key.as_ref()) {
+                    emit(row);
+                    limit -= 1;
+                }
+                self.after = Some(key);
+            }
+            let more = !self.buffer.is_empty() || self.next_shard < SHARDS;
+            if !more || limit == 0 || examined >= KEYS_PER_CALL {
+                return more;
+            }
+            examined += 1 + self.fill_buffer(table);
+        }
+    }
+
+    /// Frees the buffered keys while the reader is not ready for more rows.
+    pub fn pause(&mut self) {
+        if !std::mem::take(&mut self.buffer).is_empty() {
+            self.next_shard -= 1;
+        }
+    }
+
+    /// Reads the next shard and returns its size.
+    fn fill_buffer(&mut self, table: &LockTable) -> usize {
+        let after = self
+            .after
+            .as_ref()
+            .map(|key| (table.shard_of_key(key.as_ref()), key));
+        let shard = self.next_shard.max(after.map_or(0, |(shard, _)| shard));
+        let keys = table.shard_locks(shard).map(|lock| &lock.key);
+        let size = keys.len();
+        let matches = keys
+            .filter(|&key| Some((shard, key)) > after && key.encoded().starts_with(&self.prefix));
+        self.buffer.extend(matches.cloned());
+        self.buffer.sort_unstable_by(|a, b| b.cmp(a));
+        self.next_shard = shard + 1;
+        size
+    }
+}

@@ -1,0 +1,105 @@
+//! Gauges, counters and histograms.
+
+/// The engine's gauges and counters. Counters exclude changes replicated from other nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Stats {
+    /// Keys that are held.
+    pub held: u64,
+    /// Keys that have a holder or a waiter.
+    pub keys: u64,
+    /// Waiters, including detached ones.
+    pub waiting: u64,
+    /// Waiters without a connection to this node.
+    pub detached: u64,
+    /// Open connections.
+    pub connections: u64,
+    /// Entries in the deduplication cache.
+    pub dedup_entries: u64,
+    /// The current term.
+    pub term: u32,
+    /// Total grants.
+    pub granted: u64,
+    /// Total grants to waiters.
+    pub handed_over: u64,
+    /// Total grants that were released or cancelled.
+    pub released: u64,
+    /// Total leases that expired.
+    pub expired: u64,
+    /// Total grants that were revoked because their reply was not delivered.
+    pub undelivered: u64,
+    /// Total waiters that timed out.
+    pub timed_out: u64,
+    /// Total attempts that arrived after a later attempt.
+    pub stale_retries_dropped: u64,
+    /// Total deduplication entries that were evicted because the cache was full.
+    pub dedup_evictions: u64,
+}
+
+const BUCKETS: usize = u64::BITS as usize;
+
+/// A histogram of durations with power-of-two buckets.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Histogram {
+    counts: [u64; BUCKETS],
+    micros: u64,
+}
+
+impl Default for Histogram {
+    fn default() -> Self {
+        Self {
+            counts: [0; BUCKETS],
+            micros: 0,
+        }
+    }
+}
+
+impl Histogram {
+    /// Records one sample.
+    pub fn record(&mut self, micros: u64) {
+        self.record_many(micros, 1);
+    }
+
+    /// Records `count` equal samples.
+    pub fn record_many(&mut self, micros: u64, count: u64) {
+        self.counts[(micros | 1).ilog2() as usize] += count;
+        self.micros = self.micros.wrapping_add(micros.wrapping_mul(count));
+    }
+
+    /// Returns the number of samples.
+    pub fn count(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    /// Returns the sum of the samples in seconds.
+    pub fn sum(&self) -> f64 {
+        self.micros as f64 / 1e6
+    }
+
+    /// Returns `(n, count)` for each bucket, whose exclusive upper bound is 2ⁿ microseconds.
+    pub fn buckets(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
+        (1..).zip(self.counts.iter().copied())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bucket_bounds() {
+        for (micros, power) in [(0, 1), (1, 1), (2, 2), (3, 2), (4, 3), (u64::MAX, 64)] {
+            let mut histogram = Histogram::default();
+            histogram.record(micros);
+            let used: Vec<_> = histogram.buckets().filter(|bucket| bucket.1 > 0).collect();
+            assert_eq!(used, [(power, 1)], "{micros}");
+        }
+    }
+
+    #[test]
+    fn count_and_sum() {
+        let mut histogram = Histogram::default();
+        histogram.record(500_000);
+        histogram.record_many(250_000, 2);
+        assert_eq!((histogram.count(), histogram.sum()), (3, 1.0));
+    }
+}

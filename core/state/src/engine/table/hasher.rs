@@ -1,0 +1,35 @@
+//! Seeded hashing, so that clients cannot choose values that collide.
+
+use crate::record::RequestId;
+use fairlock_protocol::KeyRef;
+use siphasher::sip::SipHasher13;
+use std::hash::{Hash, Hasher};
+
+#[derive(Clone, Copy)]
+pub(super) struct SeededHasher(pub(super) u64);
+
+impl SeededHasher {
+    /// Hashes a key identically on every platform.
+    pub(super) fn key(self, key: KeyRef<'_>) -> u64 {
+        self.build().hash(key.encoded())
+    }
+
+    /// Hashes a request ID identically on every platform.
+    pub(super) fn request(self, request: RequestId) -> u64 {
+        let mut hasher = self.build();
+        hasher.write(&request.client.0);
+        hasher.write(&request.number.to_le_bytes());
+        hasher.finish()
+    }
+
+    /// Hashes a value for an index whose layout other nodes do not depend on.
+    pub(super) fn local(self, value: impl Hash) -> u64 {
+        let mut hasher = self.build();
+        value.hash(&mut hasher);
+        hasher.finish()
+    }
+
+    fn build(self) -> SipHasher13 {
+        SipHasher13::new_with_keys(self.0, !self.0)
+    }
+}

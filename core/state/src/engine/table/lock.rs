@@ -1,0 +1,105 @@
+//! The entries of the lock table.
+
+use crate::engine::collections::{Linked, Links, List, Slot};
+use crate::record::WaiterId;
+use crate::time::Time;
+use fairlock_protocol::{Key, Millis, Tag, Token};
+
+// A held key costs one of each, an index entry and a timer.
+const _: () = assert!(size_of::<Option<Lock>>() <= 56);
+const _: () = assert!(size_of::<Option<LockRequest>>() <= 64);
+
+/// A key with at least one holder or waiter.
+pub(crate) struct Lock {
+    pub(crate) key: Key,
+    /// Has several members only after a split brain (Clustering 13).
+    pub(crate) holders: List,
+    pub(crate) queue: List,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum State {
+    Waiting(WaiterId),
+    Holding(Token),
+}
+
+/// An acquire that is waiting or holding. Its state and tag are flattened to avoid padding.
+#[derive(Default)]
+pub(crate) struct LockRequest {
+    pub(crate) lock: Slot,
+    pub(super) owner: Slot,
+    pub(crate) lease: Millis,
+    /// The start of the wait, or the time of the grant.
+    pub(crate) since: Time,
+    /// The end of the wait or of the lease.
+    pub(crate) deadline: Time,
+    pub(crate) attempt: u32,
+    number: u64,
+    tagged: bool,
+    token_or_waiter: u64,
+    holding: bool,
+    links: Links,
+}
+
+impl LockRequest {
+    pub(super) fn new(
+        state: State,
+        tag: Option<Tag>,
+        lease: Millis,
+        since: Time,
+        deadline: Time,
+    ) -> Self {
+        let Tag { number, attempt } = tag.unwrap_or(Tag::first(0));
+        let tagged = tag.is_some();
+        let mut request = Self {
+            lease,
+            since,
+            deadline,
+            attempt,
+            number,
+            tagged,
+            ..Self::default()
+        };
+        request.set_state(state);
+        request
+    }
+
+    pub(crate) fn tag(&self) -> Option<Tag> {
+        self.tagged.then_some(Tag {
+            number: self.number,
+            attempt: self.attempt,
+        })
+    }
+
+    pub(crate) fn token(&self) -> Option<Token> {
+        Token::new(self.token_or_waiter).filter(|_| self.holding)
+    }
+
+    pub(crate) fn waiter_id(&self) -> Option<WaiterId> {
+        (!self.holding).then_some(WaiterId(self.token_or_waiter))
+    }
+
+    pub(crate) fn state(&self) -> State {
+        match self.token() {
+            Some(token) => State::Holding(token),
+            None => State::Waiting(WaiterId(self.token_or_waiter)),
+        }
+    }
+
+    pub(super) fn set_state(&mut self, state: State) {
+        (self.holding, self.token_or_waiter) = match state {
+            State::Waiting(id) => (false, id.0),
+            State::Holding(token) => (true, token.get()),
+        };
+    }
+}
+
+impl Linked for LockRequest {
+    fn links(&self) -> Links {
+        self.links
+    }
+
+    fn links_mut(&mut self) -> &mut Links {
+        &mut self.links
+    }
+}

@@ -1,0 +1,673 @@
+//! The lock table: all replicated state.
+
+mod dedup;
+mod hasher;
+mod lock;
+mod owners;
+mod rows;
+
+pub(super) use lock::{Lock, LockRequest, State};
+pub use rows::{GrantId, LockRow, QueueCursor, WaiterRow};
+
+use super::collections::{HashIndex, List, SHARDS, Slab, Slot, shard_of};
+use super::tokens::{TERM_END, term_of};
+use crate::record::RecordError::{self, Inconsistent};
+use crate::record::{Grant, Owner, Record, RequestId, Waiter, WaiterId};
+use crate::time::Time;
+use dedup::{DedupCache, DedupEntry};
+use fairlock_protocol::{Key, KeyRef, Millis, Token};
+use hasher::SeededHasher;
+use owners::Owners;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::sync::Arc;
+
+/// The state that belongs to no shard. The seed is set once, and the other fields only increase.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Metadata {
+    pub(super) seed: Option<u64>,
+    term: u32,
+    highest_token: Option<Token>,
+    last_waiter: WaiterId,
+}
+
+/// The holders and waiters of every key, and the deduplication cache.
+///
+/// The table makes no decisions and has no timers or limits. It changes only by applying records,
+/// so tables that applied the same log are equal, apart from the clock of their deadlines.
+#[derive(Default)]
+pub struct LockTable {
+    metadata: Metadata,
+    locks: Slab<Lock>,
+    requests: Slab<LockRequest>,
+    owners: Owners,
+    dedup: DedupCache,
+    locks_by_key: HashIndex,
+    waiters_by_id: HashIndex,
+    waiters_by_request: HashIndex,
+    held: usize,
+}
+
+// Changes.
+impl LockTable {
+    /// Applies a record that was created at `now`, and returns the slot of the request that it
+    /// added, if any. A rejected record leaves the table unchanged.
+    pub(super) fn apply(&mut self, now: Time, record: Record) -> Result<Option<Slot>, RecordError> {
+        match record {
+            Record::Seeded { seed } => {
+                self.merge_metadata(Metadata {
+                    seed: Some(seed),
+                    ..self.metadata
+                })?;
+            }
+            Record::TermStarted { term } => {
+                self.merge_metadata(Metadata {
+                    term,
+                    ..self.metadata
+                })?;
+            }
+            Record::LeasesRestarted => self.restart_leases(now, |_, _| true),
+            Record::Granted(grant) => return self.add_grant(now, grant).map(Some),
+            Record::Enqueued(waiter) => return self.add_waiter(now, waiter).map(Some),
+            Record::HandedOver { key, waiter, token } => {
+                let lock = self.find_lock(key.as_ref()).ok_or(Inconsistent)?;
+                let slot = self.next_in_line(lock).ok_or(Inconsistent)?;
+                ensure(self.requests[slot].waiter_id() == Some(waiter))?;
+                self.unlink(slot);
+                let request = &mut self.requests[slot];
+                request.set_state(State::Holding(token));
+                request.since = now;
+                request.deadline = now.after(request.lease);
+                self.link(slot);
+            }
+            Record::Renewed {
+                key,
+                token,
+                lease,
+                remaining,
+            } => {
+                let slot = self.resolve(&key, State::Holding(token))?;
+                self.requests[slot].lease = lease;
+                self.requests[slot].deadline = now.after(remaining);
+            }
+            Record::Released { key, token } | Record::Expired { key, token } => {
+                self.remove(&key, State::Holding(token))?;
+            }
+            Record::Dequeued { key, waiter } => self.remove(&key, State::Waiting(waiter))?,
+            Record::GrantRetried {
+                key,
+                token,
+                owner,
+                attempt,
+            } => {
+                let slot = self.resolve(&key, State::Holding(token))?;
+                self.retry(slot, owner, attempt)?;
+            }
+            Record::WaiterRetried {
+                key,
+                waiter,
+                owner,
+                attempt,
+                lease,
+            } => {
+                let slot = self.resolve(&key, State::Waiting(waiter))?;
+                self.retry(slot, owner, attempt)?;
+                self.requests[slot].lease = lease;
+            }
+            Record::DedupInserted {
+                request,
+                attempt,
+                age,
+            } => {
+                let inserted = before(now, age);
+                self.dedup.insert(
+                    self.hasher(),
+                    DedupEntry {
+                        request,
+                        attempt,
+                        inserted,
+                    },
+                );
+            }
+            Record::DedupRemoved { request } => {
+                self.dedup
+                    .remove(self.hasher(), request)
+                    .ok_or(Inconsistent)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Applies a record only to the shards that `selected` accepts, while loading a snapshot.
+    pub(super) fn apply_to_shards(
+        &mut self,
+        now: Time,
+        record: Record,
+        selected: impl Fn(usize) -> bool,
+    ) -> Result<(), RecordError> {
+        if record == Record::LeasesRestarted {
+            self.restart_leases(now, |table, slot| {
+                selected(table.shard_of_key(table.key(slot).as_ref()))
+            });
+        } else if self.shard_of_record(&record).is_none_or(selected) {
+            self.apply(now, record)?;
+        }
+        Ok(())
+    }
+
+    /// Merges metadata from any point of the same history.
+    pub(super) fn merge_metadata(&mut self, other: Metadata) -> Result<(), RecordError> {
+        if other.term >= TERM_END {
+            return Err(RecordError::Malformed);
+        }
+        ensure(other.seed == self.metadata.seed || self.needs_seed())?;
+        let own = &mut self.metadata;
+        own.seed = other.seed;
+        own.term = own.term.max(other.term);
+        own.highest_token = own.highest_token.max(other.highest_token);
+        own.last_waiter = own.last_waiter.max(other.last_waiter);
+        Ok(())
+    }
+
+    fn add_grant(&mut self, now: Time, grant: Grant) -> Result<Slot, RecordError> {
+        let state = State::Holding(grant.token);
+        let lock = self.find_or_add_lock(grant.key);
+        ensure(self.find_by_state(lock, state).is_none())?;
+        let (since, deadline) = (before(now, grant.age), now.after(grant.remaining));
+        let request = LockRequest::new(state, grant.tag, grant.lease, since, deadline);
+        Ok(self.add_request(lock, grant.owner, request))
+    }
+
+    fn add_waiter(&mut self, now: Time, waiter: Waiter) -> Result<Slot, RecordError> {
+        let lock = self.find_or_add_lock(waiter.key);
+        let last = self.locks[lock].queue.last(&self.requests);
+        ensure(last.and_then(|slot| self.requests[slot].waiter_id()) < Some(waiter.id))?;
+        if let Some(id) = waiter.owner.request_id(waiter.tag) {
+            ensure(self.find_request(lock, id).is_none())?;
+        }
+        let (state, since) = (State::Waiting(waiter.id), before(now, waiter.age));
+        let deadline = waiter.remaining.map_or(Time::NEVER, |wait| now.after(wait));
+        let request = LockRequest::new(state, waiter.tag, waiter.lease, since, deadline);
+        Ok(self.add_request(lock, waiter.owner, request))
+    }
+
+    fn find_or_add_lock(&mut self, key: Key) -> Slot {
+        let hash = self.hasher().key(key.as_ref());
+        self.find_hashed(hash, key.as_ref()).unwrap_or_else(|| {
+            let lock = self.locks.insert(Lock {
+                key,
+                holders: List::default(),
+                queue: List::default(),
+            });
+            self.locks_by_key.insert(hash, lock);
+            lock
+        })
+    }
+
+    fn add_request(&mut self, lock: Slot, owner: Arc<Owner>, mut request: LockRequest) -> Slot {
+        request.lock = lock;
+        request.owner = self.owners.intern(self.hasher(), owner);
+        let slot = self.requests.insert(request);
+        self.link(slot);
+        slot
+    }
+
+    /// Removes a request, and its key if that leaves it idle (Limits 4).
+    fn remove(&mut self, key: &Key, state: State) -> Result<(), RecordError> {
+        let hash = self.hasher().key(key.as_ref());
+        let lock = self.find_hashed(hash, key.as_ref()).ok_or(Inconsistent)?;
+        let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
+        self.unlink(slot);
+        self.owners.release(self.requests.remove(slot).owner);
+        if self.locks[lock].holders.is_empty() && self.locks[lock].queue.is_empty() {
+            self.locks_by_key.remove(hash, lock);
+            self.locks.remove(lock);
+        }
+        Ok(())
+    }
+
+    fn retry(&mut self, slot: Slot, owner: Arc<Owner>, attempt: u32) -> Result<(), RecordError> {
+        ensure(self.request_id(slot).is_some() && self.owner(slot).client == owner.client)?;
+        let owner = self.owners.intern(self.hasher(), owner);
+        let request = &mut self.requests[slot];
+        request.attempt = attempt;
+        self.owners
+            .release(std::mem::replace(&mut request.owner, owner));
+        Ok(())
+    }
+
+    fn restart_leases(&mut self, now: Time, selected: impl Fn(&Self, Slot) -> bool) {
+        for slot in 0..self.requests.end() {
+            if self
+                .requests
+                .get(slot)
+                .and_then(LockRequest::token)
+                .is_some()
+                && selected(self, slot)
+            {
+                let request = &mut self.requests[slot];
+                request.deadline = request.deadline.max(now.after(request.lease));
+            }
+        }
+    }
+
+    /// Adds a request to the list and the indexes that correspond to its state.
+    fn link(&mut self, slot: Slot) {
+        let (lock, hasher) = (self.requests[slot].lock, self.hasher());
+        match self.requests[slot].state() {
+            State::Holding(token) => {
+                self.metadata.highest_token = self.metadata.highest_token.max(Some(token));
+                let holders = &mut self.locks[lock].holders;
+                self.held += usize::from(holders.is_empty());
+                holders.push_back(&mut self.requests, slot);
+            }
+            State::Waiting(waiter) => {
+                self.metadata.last_waiter = self.metadata.last_waiter.max(waiter);
+                self.locks[lock].queue.push_back(&mut self.requests, slot);
+                self.waiters_by_id.insert(hasher.local(waiter), slot);
+                if let Some(id) = self.request_id(slot) {
+                    self.waiters_by_request
+                        .insert(hasher.local((lock, id)), slot);
+                }
+            }
+        }
+    }
+
+    fn unlink(&mut self, slot: Slot) {
+        let (lock, hasher) = (self.requests[slot].lock, self.hasher());
+        match self.requests[slot].state() {
+            State::Holding(_) => {
+                let holders = &mut self.locks[lock].holders;
+                holders.remove(&mut self.requests, slot);
+                self.held -= usize::from(holders.is_empty());
+            }
+            State::Waiting(waiter) => {
+                self.locks[lock].queue.remove(&mut self.requests, slot);
+                self.waiters_by_id.remove(hasher.local(waiter), slot);
+                if let Some(id) = self.request_id(slot) {
+                    self.waiters_by_request
+                        .remove(hasher.local((lock, id)), slot);
+                }
+            }
+        }
+    }
+}
+
+// Public queries.
+impl LockTable {
+    /// Returns the last term that was started, or 0.
+    pub fn term(&self) -> u32 {
+        self.metadata.term
+    }
+
+    /// Returns the highest term that was started or that occurred in a merged token.
+    pub fn highest_term(&self) -> u32 {
+        self.term().max(self.highest_token().map_or(0, term_of))
+    }
+
+    /// Returns the highest token that ever held a key.
+    pub fn highest_token(&self) -> Option<Token> {
+        self.metadata.highest_token
+    }
+
+    /// Returns the number of held keys.
+    pub fn held(&self) -> usize {
+        self.held
+    }
+
+    /// Returns the number of waiters.
+    pub fn waiting(&self) -> usize {
+        self.waiters_by_id.len()
+    }
+
+    /// Returns whether a grant still holds its key.
+    pub fn holds(&self, grant: GrantId) -> bool {
+        self.requests.get(grant.slot).and_then(LockRequest::token) == Some(grant.token)
+    }
+
+    /// Returns a handle to the grant, if `token` holds `key`.
+    pub fn grant_id(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
+        let slot = self.find_by_state(self.find_lock(key)?, State::Holding(token))?;
+        Some(GrantId { token, slot })
+    }
+
+    /// Returns the owner of the grant, if `token` holds `key`.
+    pub fn grant_owner(&self, key: KeyRef<'_>, token: Token) -> Option<&Owner> {
+        Some(self.owner(self.grant_id(key, token)?.slot))
+    }
+
+    /// Returns a copy of the grant, if `token` holds `key`.
+    pub fn grant(&self, now: Time, key: KeyRef<'_>, token: Token) -> Option<Grant> {
+        Some(self.to_grant(now, self.grant_id(key, token)?))
+    }
+
+    /// Returns a copy of every grant.
+    pub fn grants(&self, now: Time) -> impl Iterator<Item = Grant> {
+        let grants = self
+            .requests
+            .iter()
+            .filter_map(|(slot, _)| self.grant_at(slot));
+        grants.map(move |grant| self.to_grant(now, grant))
+    }
+
+    /// Describes the holder with the highest token, or returns `None` if the key is free.
+    pub fn inspect(&self, now: Time, key: KeyRef<'_>) -> Option<LockRow<'_>> {
+        let grant = self
+            .holders(self.find_lock(key)?)
+            .max_by_key(|grant| grant.token)?;
+        Some(self.row(now, grant))
+    }
+
+    /// Returns the number of waiters for a key.
+    pub fn queue_length(&self, key: KeyRef<'_>) -> u64 {
+        self.find_lock(key)
+            .map_or(0, |lock| self.locks[lock].queue.len().into())
+    }
+
+    /// Lists the waiters for a key in queue order, from the start or after a cursor.
+    pub fn waiters<'a>(
+        &'a self,
+        now: Time,
+        key: KeyRef<'_>,
+        after: Option<QueueCursor>,
+    ) -> impl Iterator<Item = WaiterRow<'a>> + use<'a> {
+        let lock = self.find_lock(key);
+        let queue = lock.map_or(List::default(), |lock| self.locks[lock].queue);
+        let last = after.map(|cursor| cursor.waiter);
+        let resume = lock.and_then(|lock| self.find_by_state(lock, State::Waiting(last?)));
+        queue
+            .iter_from(&self.requests, resume.or(queue.first()))
+            .filter_map(|slot| Some((slot, self.requests[slot].waiter_id()?)))
+            .skip_while(move |&(_, waiter)| Some(waiter) <= last)
+            .zip(after.map_or(1, |cursor| cursor.position + 1)..)
+            .map(move |((slot, waiter), position)| WaiterRow {
+                position,
+                waited: now.since(self.requests[slot].since),
+                owner: self.owner(slot),
+                cursor: QueueCursor { waiter, position },
+            })
+    }
+
+    /// Returns the contents in a canonical order, so that tests can compare tables.
+    pub fn to_records(&self, now: Time) -> Vec<Record> {
+        let mut records: Vec<_> = (0..SHARDS)
+            .flat_map(|shard| self.shard_records(now, shard))
+            .collect();
+        records.extend(self.metadata.seed.map(|seed| Record::Seeded { seed }));
+        records.push(Record::TermStarted { term: self.term() });
+        // The sort is stable, so it preserves the order within a queue.
+        records.sort_by_cached_key(|record| match record {
+            Record::Granted(Grant { key, .. }) | Record::Enqueued(Waiter { key, .. }) => {
+                (Some(key.clone()), None)
+            }
+            Record::DedupInserted { request, .. } => (None, Some(*request)),
+            _ => (None, None),
+        });
+        records
+    }
+
+    /// Panics if the lists, indexes and counters disagree. Takes linear time.
+    pub fn check_invariants(&self) {
+        let (mut held, mut linked, mut waiting, mut identified) = (0, 0, 0, 0);
+        for (
+            lock,
+            Lock {
+                key,
+                holders,
+                queue,
+            },
+        ) in self.locks.iter()
+        {
+            assert_eq!(self.find_lock(key.as_ref()), Some(lock));
+            assert!(!holders.is_empty() || !queue.is_empty(), "{key:?} is idle");
+            holders.check_invariants(&self.requests);
+            queue.check_invariants(&self.requests);
+            held += usize::from(!holders.is_empty());
+            for slot in holders
+                .iter(&self.requests)
+                .chain(queue.iter(&self.requests))
+            {
+                let request = &self.requests[slot];
+                assert_eq!(request.lock, lock);
+                assert_eq!(self.find_by_state(lock, request.state()), Some(slot));
+                assert!(request.token() <= self.highest_token());
+                linked += 1;
+            }
+            let mut previous = None;
+            for slot in queue.iter(&self.requests) {
+                let waiter = self.requests[slot].waiter_id();
+                assert!(previous < waiter, "the queue of {key:?} is out of order");
+                assert!(waiter <= Some(self.metadata.last_waiter));
+                previous = waiter;
+                waiting += 1;
+                if let Some(id) = self.request_id(slot) {
+                    assert!(self.find_request(lock, id).is_some());
+                    identified += 1;
+                }
+            }
+        }
+        assert_eq!(self.locks_by_key.len(), self.locks.len());
+        assert_eq!((self.held, self.waiting()), (held, waiting));
+        assert_eq!(self.requests.len(), linked);
+        assert_eq!(self.waiters_by_request.len(), identified);
+        self.owners
+            .check_invariants(self.requests.iter().map(|(_, request)| request.owner));
+        self.dedup.check_invariants(self.hasher());
+    }
+}
+
+// Queries within the engine. `lock` is a slot in `locks`, and `slot` is a slot in `requests`.
+impl LockTable {
+    pub(super) fn metadata(&self) -> Metadata {
+        self.metadata
+    }
+
+    pub(super) fn needs_seed(&self) -> bool {
+        self.metadata.seed.is_none() && self.locks.len() == 0 && self.dedup.len() == 0
+    }
+
+    pub(super) fn next_waiter_id(&self) -> Option<WaiterId> {
+        self.metadata.last_waiter.0.checked_add(1).map(WaiterId)
+    }
+
+    pub(super) fn locks(&self) -> &Slab<Lock> {
+        &self.locks
+    }
+
+    pub(super) fn requests(&self) -> &Slab<LockRequest> {
+        &self.requests
+    }
+
+    pub(super) fn request(&self, slot: Slot) -> &LockRequest {
+        &self.requests[slot]
+    }
+
+    pub(super) fn key(&self, slot: Slot) -> &Key {
+        &self.locks[self.requests[slot].lock].key
+    }
+
+    pub(super) fn owner(&self, slot: Slot) -> &Arc<Owner> {
+        self.owners.get(self.requests[slot].owner)
+    }
+
+    pub(super) fn request_id(&self, slot: Slot) -> Option<RequestId> {
+        self.owner(slot).request_id(self.requests[slot].tag())
+    }
+
+    pub(super) fn grant_at(&self, slot: Slot) -> Option<GrantId> {
+        self.requests[slot]
+            .token()
+            .map(|token| GrantId { token, slot })
+    }
+
+    pub(super) fn holders(&self, lock: Slot) -> impl Iterator<Item = GrantId> {
+        self.locks[lock]
+            .holders
+            .iter(&self.requests)
+            .filter_map(|slot| self.grant_at(slot))
+    }
+
+    /// Returns the first waiter of a lock that still exists and is free.
+    pub(super) fn next_in_line(&self, lock: Slot) -> Option<Slot> {
+        let lock = self.locks.get(lock)?;
+        lock.queue.first().filter(|_| lock.holders.is_empty())
+    }
+
+    pub(super) fn find_lock(&self, key: KeyRef<'_>) -> Option<Slot> {
+        self.find_hashed(self.hasher().key(key), key)
+    }
+
+    /// Finds the holder or waiter that an earlier attempt of a request created.
+    pub(super) fn find_request(&self, lock: Slot, id: RequestId) -> Option<Slot> {
+        let matches =
+            |slot: Slot| self.requests[slot].lock == lock && self.request_id(slot) == Some(id);
+        let mut holders = self.locks[lock].holders.iter(&self.requests);
+        holders.find(|&slot| matches(slot)).or_else(|| {
+            self.waiters_by_request
+                .find(self.hasher().local((lock, id)), matches)
+        })
+    }
+
+    pub(super) fn dedup_len(&self) -> usize {
+        self.dedup.len()
+    }
+
+    pub(super) fn oldest_dedup_entry(&self) -> Option<DedupEntry> {
+        self.dedup.oldest()
+    }
+
+    /// Returns the latest attempt of a finished request, if it is in the deduplication cache.
+    pub(super) fn finished_attempt(&self, id: RequestId) -> Option<u32> {
+        self.dedup.get(self.hasher(), id).map(|entry| entry.attempt)
+    }
+
+    pub(super) fn row(&self, now: Time, GrantId { token, slot }: GrantId) -> LockRow<'_> {
+        let request = &self.requests[slot];
+        LockRow {
+            key: self.key(slot).as_ref(),
+            token,
+            remaining: request.deadline.since(now),
+            held_for: now.since(request.since),
+            waiters: self.locks[request.lock].queue.len().into(),
+            owner: self.owner(slot),
+        }
+    }
+
+    pub(super) fn shard_of_key(&self, key: KeyRef<'_>) -> usize {
+        shard_of(self.hasher().key(key))
+    }
+
+    /// Returns the shard that a record changes, or `None` if it concerns the whole table.
+    pub(super) fn shard_of_record(&self, record: &Record) -> Option<usize> {
+        match record {
+            Record::Seeded { .. } | Record::TermStarted { .. } | Record::LeasesRestarted => None,
+            Record::Granted(Grant { key, .. })
+            | Record::Enqueued(Waiter { key, .. })
+            | Record::HandedOver { key, .. }
+            | Record::Renewed { key, .. }
+            | Record::Released { key, .. }
+            | Record::Expired { key, .. }
+            | Record::Dequeued { key, .. }
+            | Record::GrantRetried { key, .. }
+            | Record::WaiterRetried { key, .. } => Some(self.shard_of_key(key.as_ref())),
+            Record::DedupInserted { request, .. } | Record::DedupRemoved { request } => {
+                Some(shard_of(self.hasher().request(*request)))
+            }
+        }
+    }
+
+    pub(super) fn shard_locks(&self, shard: usize) -> impl ExactSizeIterator<Item = &Lock> {
+        self.locks_by_key
+            .shard(shard)
+            .into_iter()
+            .map(|lock| &self.locks[lock])
+    }
+
+    /// Returns the records that rebuild a shard.
+    pub(super) fn shard_records(&self, now: Time, shard: usize) -> impl Iterator<Item = Record> {
+        let dedup = self.dedup.shard(shard).into_iter();
+        self.shard_locks(shard)
+            .flat_map(|lock| [lock.holders, lock.queue])
+            .flat_map(|list| list.iter(&self.requests))
+            .map(move |slot| self.to_record(now, slot))
+            .chain(dedup.map(move |entry| Record::DedupInserted {
+                request: entry.request,
+                attempt: entry.attempt,
+                age: now.since(entry.inserted),
+            }))
+    }
+
+    fn to_record(&self, now: Time, slot: Slot) -> Record {
+        let request = &self.requests[slot];
+        match request.state() {
+            State::Holding(token) => Record::Granted(self.to_grant(now, GrantId { token, slot })),
+            State::Waiting(id) => Record::Enqueued(Waiter {
+                key: self.key(slot).clone(),
+                id,
+                owner: self.owner(slot).clone(),
+                tag: request.tag(),
+                lease: request.lease,
+                remaining: (request.deadline != Time::NEVER).then(|| request.deadline.since(now)),
+                age: now.since(request.since),
+            }),
+        }
+    }
+
+    fn to_grant(&self, now: Time, GrantId { token, slot }: GrantId) -> Grant {
+        let request = &self.requests[slot];
+        Grant {
+            key: self.key(slot).clone(),
+            token,
+            owner: self.owner(slot).clone(),
+            tag: request.tag(),
+            lease: request.lease,
+            remaining: request.deadline.since(now),
+            age: now.since(request.since),
+        }
+    }
+
+    fn hasher(&self) -> SeededHasher {
+        SeededHasher(self.metadata.seed.unwrap_or_default())
+    }
+
+    fn find_hashed(&self, hash: u64, key: KeyRef<'_>) -> Option<Slot> {
+        self.locks_by_key
+            .find(hash, |lock| self.locks[lock].key.as_ref() == key)
+    }
+
+    fn find_by_state(&self, lock: Slot, state: State) -> Option<Slot> {
+        let matches =
+            |slot: Slot| self.requests[slot].lock == lock && self.requests[slot].state() == state;
+        match state {
+            State::Holding(_) => self.locks[lock]
+                .holders
+                .iter(&self.requests)
+                .find(|&slot| matches(slot)),
+            State::Waiting(id) => self.waiters_by_id.find(self.hasher().local(id), matches),
+        }
+    }
+
+    /// Finds the request that a record refers to.
+    fn resolve(&self, key: &Key, state: State) -> Result<Slot, RecordError> {
+        let lock = self.find_lock(key.as_ref()).ok_or(Inconsistent)?;
+        self.find_by_state(lock, state).ok_or(Inconsistent)
+    }
+}
+
+impl fmt::Debug for LockTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockTable")
+            .field("term", &self.term())
+            .field("held", &self.held)
+            .field("waiting", &self.waiting())
+            .finish_non_exhaustive()
+    }
+}
+
+fn ensure(consistent: bool) -> Result<(), RecordError> {
+    consistent.then_some(()).ok_or(Inconsistent)
+}
+
+fn before(now: Time, age: Millis) -> Time {
+    Time(now.0.saturating_sub(age.micros()))
+}

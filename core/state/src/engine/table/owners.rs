@@ -1,0 +1,62 @@
+//! Interned owners: the requests of a connection share one copy, also on a replica.
+
+use super::hasher::SeededHasher;
+use crate::engine::collections::{HashIndex, Slab, Slot};
+use crate::record::Owner;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+struct Entry {
+    owner: Arc<Owner>,
+    hash: u64,
+    references: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Owners {
+    entries: Slab<Entry>,
+    index: HashIndex,
+}
+
+impl Owners {
+    pub(super) fn get(&self, slot: Slot) -> &Arc<Owner> {
+        &self.entries[slot].owner
+    }
+
+    /// Adds a reference to `owner`.
+    pub(super) fn intern(&mut self, hasher: SeededHasher, owner: Arc<Owner>) -> Slot {
+        let hash = hasher.local(&owner);
+        if let Some(slot) = self.index.find(hash, |slot| *self.get(slot) == owner) {
+            self.entries[slot].references += 1;
+            return slot;
+        }
+        let slot = self.entries.insert(Entry {
+            owner,
+            hash,
+            references: 1,
+        });
+        self.index.insert(hash, slot);
+        slot
+    }
+
+    /// Drops a reference.
+    pub(super) fn release(&mut self, slot: Slot) {
+        self.entries[slot].references -= 1;
+        if self.entries[slot].references == 0 {
+            self.index.remove(self.entries.remove(slot).hash, slot);
+        }
+    }
+
+    pub(super) fn check_invariants(&self, references: impl Iterator<Item = Slot>) {
+        let mut expected = BTreeMap::new();
+        for slot in references {
+            *expected.entry(slot).or_insert(0) += 1;
+        }
+        let actual = self
+            .entries
+            .iter()
+            .map(|(slot, entry)| (slot, entry.references));
+        assert!(actual.eq(expected), "wrong owner reference counts");
+        assert_eq!(self.index.len(), self.entries.len());
+    }
+}

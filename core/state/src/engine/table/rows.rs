@@ -1,0 +1,50 @@
+//! The results of lock table queries.
+
+use crate::engine::collections::Slot;
+use crate::record::{Owner, WaiterId};
+use fairlock_protocol::{KeyRef, Millis, Token};
+
+/// A node-local handle to a grant. It is safe to use after the grant has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct GrantId {
+    /// The fencing token.
+    pub token: Token,
+    pub(in crate::engine) slot: Slot,
+}
+
+/// A held key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LockRow<'a> {
+    /// The key.
+    pub key: KeyRef<'a>,
+    /// The fencing token.
+    pub token: Token,
+    /// The time until the lease expires.
+    pub remaining: Millis,
+    /// The time since the grant.
+    pub held_for: Millis,
+    /// The length of the queue.
+    pub waiters: u64,
+    /// The holder.
+    pub owner: &'a Owner,
+}
+
+/// A waiting request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WaiterRow<'a> {
+    /// The position in the queue, starting at 1.
+    pub position: u64,
+    /// The time since the request joined the queue.
+    pub waited: Millis,
+    /// The sender of the request.
+    pub owner: &'a Owner,
+    /// Resumes the listing after this row.
+    pub cursor: QueueCursor,
+}
+
+/// A position in the listing of a queue. It stays valid when waiters leave.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueueCursor {
+    pub(super) waiter: WaiterId,
+    pub(super) position: u64,
+}

@@ -1,0 +1,122 @@
+//! An incremental scan for the longest queues and the oldest grants.
+//!
+//! Scanning avoids an ordered index that every request would have to update. The candidates can be
+//! one round old, but they are checked against the table when they are read.
+
+use super::collections::Slot;
+use super::table::{LockRow, LockTable};
+use crate::time::Time;
+use fairlock_protocol::{Key, Token};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+const CANDIDATES: usize = 64;
+const SLOTS_PER_STEP: Slot = 4096;
+
+/// The keys with the lowest ranks in the current and the previous round.
+#[derive(Clone, Debug)]
+struct Candidates<R> {
+    current: BTreeSet<(R, Key)>,
+    previous: BTreeSet<(R, Key)>,
+}
+
+impl<R> Default for Candidates<R> {
+    fn default() -> Self {
+        Self {
+            current: BTreeSet::new(),
+            previous: BTreeSet::new(),
+        }
+    }
+}
+
+impl<R: Ord> Candidates<R> {
+    fn offer(&mut self, rank: R, key: &Key) {
+        if self.current.len() == CANDIDATES {
+            if self.current.last().is_some_and(|(worst, _)| rank >= *worst) {
+                return;
+            }
+            self.current.pop_last();
+        }
+        self.current.insert((rank, key.clone()));
+    }
+
+    fn finish_round(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &(R, Key)> {
+        self.current.union(&self.previous)
+    }
+}
+
+/// The progress and the results of the scan.
+#[derive(Clone, Debug, Default)]
+pub struct TopKeysScan {
+    next: Slot,
+    rounds: u64,
+    queues: Candidates<Reverse<u32>>,
+    grants: Candidates<(Time, Token)>,
+}
+
+impl TopKeysScan {
+    /// Returns the number of complete passes over the table.
+    pub fn rounds(&self) -> u64 {
+        self.rounds
+    }
+
+    /// Examines up to 4,096 more keys.
+    pub fn step(&mut self, table: &LockTable) {
+        let end = table.locks().end().min(self.next + SLOTS_PER_STEP);
+        for slot in self.next..end {
+            let Some(lock) = table.locks().get(slot) else {
+                continue;
+            };
+            if !lock.queue.is_empty() {
+                self.queues.offer(Reverse(lock.queue.len()), &lock.key);
+            }
+            for grant in table.holders(slot) {
+                let since = table.request(grant.slot).since;
+                self.grants.offer((since, grant.token), &lock.key);
+            }
+        }
+        self.next = end;
+        if end == table.locks().end() {
+            self.next = 0;
+            self.rounds += 1;
+            self.queues.finish_round();
+            self.grants.finish_round();
+        }
+    }
+
+    /// Returns the longest queues found, with their current lengths, longest first.
+    pub fn longest_queues(&self, table: &LockTable, limit: usize) -> Vec<(Key, u64)> {
+        let queues: BTreeSet<_> = self
+            .queues
+            .iter()
+            .map(|(_, key)| (Reverse(table.queue_length(key.as_ref())), key))
+            .collect();
+        queues
+            .into_iter()
+            .map(|(length, key)| (key.clone(), length.0))
+            .filter(|&(_, length)| length > 0)
+            .take(limit)
+            .collect()
+    }
+
+    /// Returns the oldest grants found that are still held, oldest first.
+    pub fn oldest_grants<'a>(
+        &self,
+        table: &'a LockTable,
+        now: Time,
+        limit: usize,
+    ) -> Vec<LockRow<'a>> {
+        let mut seen = BTreeSet::new();
+        self.grants
+            .iter()
+            .filter_map(|((_, token), key)| table.grant_id(key.as_ref(), *token))
+            .filter(|grant| seen.insert(grant.slot))
+            .map(|grant| table.row(now, grant))
+            .take(limit)
+            .collect()
+    }
+}

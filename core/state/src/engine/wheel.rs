@@ -1,0 +1,314 @@
+//! A hierarchical timing wheel with one timer per slot and a tick of one millisecond.
+//!
+//! | Level | One bucket per   | Covers                          |
+//! |-------|------------------|---------------------------------|
+//! | 0     | tick             | the current and the next block  |
+//! | 1     | block (4.096 s)  | the current and the next era    |
+//! | 2     | era (2.3 hours)  | 397 days                        |
+//!
+//! A bucket cascades to the level below incrementally, up to one period before it is due, so that
+//! a large bucket does not delay other timers.
+
+use super::collections::{BitSet, Linked, Links, List, Slot, SparseVec};
+use crate::time::Time;
+use std::num::NonZeroU64;
+
+const BLOCK_BITS: u32 = 12;
+const ERA_BITS: u32 = 23;
+
+/// The number of buckets in each level.
+const SIZES: [usize; 3] = [2 << BLOCK_BITS, 2 << (ERA_BITS - BLOCK_BITS), 4096];
+/// The first bucket of each level. Bucket 0 is unused, so that a packed timer is never zero.
+const OFFSETS: [usize; 3] = [1, 1 + SIZES[0], 1 + SIZES[0] + SIZES[1]];
+
+/// Later deadlines, almost 9,000 years away, are treated as never.
+const MAX_TICK: u64 = u64::MAX >> u16::BITS;
+
+/// Returns the first tick that is not before `deadline`.
+pub(super) fn tick_of(deadline: Time) -> u64 {
+    deadline.0.div_ceil(1000)
+}
+
+/// Returns the bucket of a tick (level 0), a block (level 1) or an era (level 2).
+fn bucket_of(level: usize, period: u64) -> usize {
+    OFFSETS[level] + period as usize % SIZES[level]
+}
+
+struct Timer {
+    /// The tick, followed by 16 bits for the bucket.
+    packed: NonZeroU64,
+    links: Links,
+}
+
+impl Timer {
+    fn new(tick: u64, bucket: usize) -> Self {
+        let packed = NonZeroU64::new(tick << u16::BITS | bucket as u64);
+        Self {
+            packed: packed.expect("bucket 0 is unused"),
+            links: Links::default(),
+        }
+    }
+
+    fn tick(&self) -> u64 {
+        self.packed.get() >> u16::BITS
+    }
+
+    fn bucket(&self) -> usize {
+        usize::from(self.packed.get() as u16)
+    }
+}
+
+impl Linked for Timer {
+    fn links(&self) -> Links {
+        self.links
+    }
+
+    fn links_mut(&mut self) -> &mut Links {
+        &mut self.links
+    }
+}
+
+pub(super) struct TimingWheel {
+    /// The current tick. All earlier timers have been popped.
+    cursor: u64,
+    timers: SparseVec<Timer>,
+    buckets: Box<[List]>,
+    occupied: BitSet,
+}
+
+impl Default for TimingWheel {
+    fn default() -> Self {
+        Self {
+            cursor: 0,
+            timers: SparseVec::default(),
+            buckets: vec![List::default(); OFFSETS[2] + SIZES[2]].into(),
+            occupied: BitSet::default(),
+        }
+    }
+}
+
+impl TimingWheel {
+    pub(super) fn len(&self) -> usize {
+        self.timers.len()
+    }
+
+    pub(super) fn is_set(&self, slot: Slot) -> bool {
+        self.timers.get(slot).is_some()
+    }
+
+    /// Returns whether the timer of `slot` is consistent with firing no later than `deadline`.
+    pub(super) fn fires_by(&self, slot: Slot, deadline: Time) -> bool {
+        self.timers.get(slot).map_or(MAX_TICK + 1, Timer::tick) <= tick_of(deadline)
+    }
+
+    /// Sets or replaces the timer of `slot`.
+    pub(super) fn set(&mut self, now: Time, slot: Slot, deadline: Time) {
+        self.cancel(slot);
+        // Skip idle time, so that the level depends on the distance from `now`.
+        let current = now.0 / 1000;
+        if current >> BLOCK_BITS > self.block()
+            && self.next_deadline().is_none_or(|next| next > now)
+        {
+            self.cursor = current;
+        }
+        if tick_of(deadline) <= MAX_TICK {
+            self.insert(slot, tick_of(deadline));
+        }
+    }
+
+    pub(super) fn cancel(&mut self, slot: Slot) {
+        let Some(bucket) = self.timers.get(slot).map(Timer::bucket) else {
+            return;
+        };
+        self.buckets[bucket].remove(&mut self.timers, slot);
+        self.timers.remove(slot);
+        if self.buckets[bucket].is_empty() {
+            self.occupied.remove(bucket);
+        }
+    }
+
+    /// Removes the earliest timer that is due. Each popped or cascaded timer costs one unit of
+    /// `budget`, and nothing is returned once that is spent.
+    pub(super) fn pop(&mut self, now: Time, budget: &mut usize) -> Option<Slot> {
+        let current = now.0 / 1000;
+        while *budget > 0 {
+            if let Some(tick) = self.first_tick()
+                && tick >> BLOCK_BITS == self.block()
+                && tick <= current
+            {
+                self.cursor = tick;
+                let slot = self.buckets[bucket_of(0, tick)].first()?;
+                self.cancel(slot);
+                *budget -= 1;
+                return Some(slot);
+            }
+            let Some(block) = self
+                .next_block()
+                .filter(|&block| block <= current >> BLOCK_BITS)
+            else {
+                self.cursor = self.cursor.max(current);
+                self.cascade(budget);
+                break;
+            };
+            // A block must be in level 0 completely before the cursor enters it.
+            self.cursor = self.cursor.max((block - 1) << BLOCK_BITS);
+            if self.cascade(budget) {
+                self.cursor = block << BLOCK_BITS;
+            }
+        }
+        None
+    }
+
+    /// Returns when [`Self::pop`] next has work, or `Time(0)` if a cascade is in progress.
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        if self
+            .cascading()
+            .iter()
+            .any(|&bucket| !self.buckets[bucket].is_empty())
+        {
+            return Some(Time(0));
+        }
+        let block = self.first_block().map(|block| (block - 1) << BLOCK_BITS);
+        let era = self.first_era().map(|era| (era - 1) << ERA_BITS);
+        let tick = [self.first_tick(), block, era]
+            .into_iter()
+            .flatten()
+            .min()?;
+        Some(Time(tick.saturating_mul(1000)))
+    }
+
+    fn insert(&mut self, slot: Slot, tick: u64) {
+        let due = tick.max(self.cursor);
+        let (block, era) = (due >> BLOCK_BITS, due >> ERA_BITS);
+        let bucket = if block <= self.block() + 1 {
+            bucket_of(0, due)
+        } else if era <= self.era() + 1 {
+            bucket_of(1, block)
+        } else {
+            // A timer beyond the last era is reinserted when that era cascades.
+            bucket_of(2, era.min(self.era() + SIZES[2] as u64 - 1))
+        };
+        self.timers.insert(slot, Timer::new(tick, bucket));
+        self.buckets[bucket].push_back(&mut self.timers, slot);
+        self.occupied.insert(bucket);
+    }
+
+    /// Moves the next era and the next block to lower levels. Returns whether it finished.
+    fn cascade(&mut self, budget: &mut usize) -> bool {
+        for bucket in self.cascading() {
+            while let Some(slot) = self.buckets[bucket].first() {
+                if *budget == 0 {
+                    return false;
+                }
+                *budget -= 1;
+                let tick = self.timers[slot].tick();
+                self.cancel(slot);
+                self.insert(slot, tick);
+            }
+        }
+        true
+    }
+
+    fn cascading(&self) -> [usize; 2] {
+        [bucket_of(2, self.era() + 1), bucket_of(1, self.block() + 1)]
+    }
+
+    /// Returns the first later block that the cursor must not skip.
+    fn next_block(&self) -> Option<u64> {
+        if self.first_tick().is_some() {
+            return Some(self.block() + 1);
+        }
+        let era_start = self.first_era().map(|era| era << (ERA_BITS - BLOCK_BITS));
+        self.first_block().into_iter().chain(era_start).min()
+    }
+
+    fn block(&self) -> u64 {
+        self.cursor >> BLOCK_BITS
+    }
+
+    fn era(&self) -> u64 {
+        self.cursor >> ERA_BITS
+    }
+
+    fn first_tick(&self) -> Option<u64> {
+        self.first_occupied(0, self.cursor)
+    }
+
+    fn first_block(&self) -> Option<u64> {
+        self.first_occupied(1, self.block() + 1)
+    }
+
+    fn first_era(&self) -> Option<u64> {
+        self.first_occupied(2, self.era() + 1)
+    }
+
+    /// Returns the first period of a level, starting at `from`, whose bucket has a timer.
+    fn first_occupied(&self, level: usize, from: u64) -> Option<u64> {
+        let (offset, size, start) = (OFFSETS[level], SIZES[level], bucket_of(level, from));
+        let search = |start| {
+            self.occupied
+                .first_from(start)
+                .filter(|&bucket| bucket < offset + size)
+        };
+        let bucket = search(start).or_else(|| search(offset))?;
+        Some(from + ((bucket + size - start) % size) as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn matches_sorted_map() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut wheel = TimingWheel::default();
+        let mut model = BTreeMap::new();
+        let mut now = Time(rng.u64(..1 << 50));
+        for _ in 0..300_000 {
+            let slot = rng.u32(..300);
+            match rng.u8(..8) {
+                0..=3 => {
+                    let deadline = Time(now.0 + (rng.u64(..) >> rng.u32(18..57)));
+                    wheel.set(now, slot, deadline);
+                    model.insert(slot, tick_of(deadline));
+                }
+                4 => {
+                    wheel.cancel(slot);
+                    model.remove(&slot);
+                }
+                kind => {
+                    now.0 += rng.u64(..) >> rng.u32(if kind == 5 { 18..64 } else { 40..64 });
+                    let mut budget = rng.usize(..50);
+                    while let Some(slot) = wheel.pop(now, &mut budget) {
+                        let tick = model.remove(&slot).unwrap();
+                        assert!(tick <= now.0 / 1000, "early");
+                        assert!(model.values().all(|&other| other >= tick), "out of order");
+                    }
+                    let earliest = model.values().min().map(|tick| Time(tick * 1000));
+                    let next = wheel.next_deadline();
+                    assert!(next <= earliest && next.is_some() == earliest.is_some());
+                    assert!(budget == 0 || next.is_none_or(|next| next > now), "late");
+                }
+            }
+            assert_eq!(wheel.len(), model.len());
+        }
+    }
+
+    #[test]
+    fn cascades_incrementally_in_advance() {
+        let mut wheel = TimingWheel::default();
+        let first = 1000 << BLOCK_BITS;
+        for slot in 0..4096 {
+            wheel.set(Time(0), slot, Time((first + u64::from(slot)) * 1000));
+        }
+        let now = wheel.next_deadline().unwrap();
+        assert_eq!(now, Time((first - 4096) * 1000));
+        for _ in 0..64 {
+            assert!(wheel.next_deadline().unwrap() <= now);
+            assert_eq!(wheel.pop(now, &mut 64), None);
+        }
+        assert_eq!(wheel.next_deadline(), Some(Time(first * 1000)));
+    }
+}

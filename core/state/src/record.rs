@@ -1,0 +1,279 @@
+//! Records: the changes to the lock table, as stored in the log and in snapshots.
+//!
+//! A payload is a concatenation of [postcard]-encoded [`Record`]s. The order of variants and fields
+//! is therefore part of the journal format and the peer protocol. Records contain nothing that is
+//! local to a node: times are durations, relative to the creation of the record.
+
+use fairlock_protocol::{ClientId, Key, Millis, NameRef, Tag, Token, limits};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+/// One change to the lock table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[allow(
+    missing_docs,
+    reason = "fields mean the same as in `Grant` and `Waiter`"
+)]
+pub enum Record {
+    /// The first active node chose the hash seed, which determines shards and paging order.
+    Seeded { seed: u64 },
+    /// Tokens are issued from a new term.
+    TermStarted { term: u32 },
+    /// Every lease starts again, after a failover or a restart.
+    LeasesRestarted,
+    /// A request acquired a key without waiting, or a grant was merged from another node.
+    Granted(Grant),
+    /// The first waiter acquired a free key. Its lease starts now.
+    HandedOver {
+        key: Key,
+        waiter: WaiterId,
+        token: Token,
+    },
+    /// A lease was extended.
+    Renewed {
+        key: Key,
+        token: Token,
+        lease: Millis,
+        remaining: Millis,
+    },
+    /// A client released or cancelled a grant.
+    Released { key: Key, token: Token },
+    /// The node ended a grant: it expired, was undeliverable, or was superseded in a merge.
+    Expired { key: Key, token: Token },
+    /// A request joined the end of a queue.
+    Enqueued(Waiter),
+    /// A waiter left its queue without a grant.
+    Dequeued { key: Key, waiter: WaiterId },
+    /// A client retried a request that holds its key.
+    GrantRetried {
+        key: Key,
+        token: Token,
+        #[serde(with = "shared")]
+        owner: Arc<Owner>,
+        attempt: u32,
+    },
+    /// A client retried a request that is waiting.
+    WaiterRetried {
+        key: Key,
+        waiter: WaiterId,
+        #[serde(with = "shared")]
+        owner: Arc<Owner>,
+        attempt: u32,
+        lease: Millis,
+    },
+    /// A request finished `age` ago, and its attempts below `attempt` are stale.
+    DedupInserted {
+        request: RequestId,
+        attempt: u32,
+        age: Millis,
+    },
+    /// A deduplication entry expired or was evicted.
+    DedupRemoved { request: RequestId },
+}
+
+impl Record {
+    /// Appends the encoded record to `payload`.
+    pub fn encode(&self, payload: &mut Vec<u8>) {
+        postcard::serialize_with_flavor(self, Append(payload)).expect("records are serializable");
+    }
+}
+
+/// Decodes the records of a payload. The iterator ends after the first error.
+pub fn decode(mut payload: &[u8]) -> impl Iterator<Item = Result<Record, RecordError>> {
+    std::iter::from_fn(move || {
+        if payload.is_empty() {
+            return None;
+        }
+        let Ok((record, rest)) = postcard::take_from_bytes(std::mem::take(&mut payload)) else {
+            return Some(Err(RecordError::Malformed));
+        };
+        payload = rest;
+        Some(Ok(record))
+    })
+}
+
+/// The reason why a payload or a snapshot was rejected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RecordError {
+    /// The bytes cannot be decoded, or a field is out of range.
+    #[error("malformed record")]
+    Malformed,
+    /// The record does not follow from the current state of the table.
+    #[error("record is inconsistent with the replica")]
+    Inconsistent,
+    /// A snapshot chunk, or a log entry that the snapshot depends on, is missing or out of order.
+    #[error("snapshot is incomplete")]
+    IncompleteSnapshot,
+}
+
+/// A request that holds a key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Grant {
+    /// The key.
+    pub key: Key,
+    /// The fencing token.
+    pub token: Token,
+    /// The sender of the latest attempt.
+    #[serde(with = "shared")]
+    pub owner: Arc<Owner>,
+    /// The tag of the latest attempt.
+    pub tag: Option<Tag>,
+    /// The full duration of the lease.
+    pub lease: Millis,
+    /// The time until the lease expires.
+    pub remaining: Millis,
+    /// The time since the grant.
+    pub age: Millis,
+}
+
+/// A request that waits for a key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Waiter {
+    /// The key.
+    pub key: Key,
+    /// Identifies the waiter in later records.
+    pub id: WaiterId,
+    /// The sender of the latest attempt.
+    #[serde(with = "shared")]
+    pub owner: Arc<Owner>,
+    /// The tag of the latest attempt.
+    pub tag: Option<Tag>,
+    /// The requested lease.
+    pub lease: Millis,
+    /// The time until the request times out, or `None` if it waits without limit.
+    pub remaining: Option<Millis>,
+    /// The time since it joined the queue.
+    pub age: Millis,
+}
+
+/// Identifies a waiter on every node. IDs increase in order of arrival.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
+pub struct WaiterId(pub u64);
+
+/// The idempotency key that all attempts of a request share.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct RequestId {
+    /// The client instance.
+    pub client: ClientId,
+    /// The number in the request's tag.
+    pub number: u64,
+}
+
+/// Identifies an authenticated user on every node and across restarts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct UserId(pub NonZeroU64);
+
+/// The sender of a request. All requests of a connection share one.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct Owner {
+    /// The client instance, if the hello identified it.
+    pub client: Option<ClientId>,
+    /// The authenticated user. `None` with the shared secret or without authentication.
+    pub user: Option<UserId>,
+    /// Distinguishes connections of one client that have the same address.
+    serial: u32,
+    #[serde(with = "name")]
+    name: Box<[u8]>,
+    #[serde(deserialize_with = "deserialize_address")]
+    address: Box<str>,
+}
+
+impl Owner {
+    /// Creates an owner. The address is restricted to what a protocol field can contain.
+    pub fn new(
+        client: Option<ClientId>,
+        user: Option<UserId>,
+        name: NameRef<'_>,
+        address: &str,
+    ) -> Self {
+        let printable = address.chars().filter(char::is_ascii_graphic);
+        Self {
+            client,
+            user,
+            serial: 0,
+            name: name.encoded().into(),
+            address: printable.take(limits::ADDRESS_BYTES).collect(),
+        }
+    }
+
+    pub(crate) fn with_serial(self, serial: u32) -> Self {
+        Self { serial, ..self }
+    }
+
+    /// Returns the unverified name from the hello.
+    pub fn name(&self) -> NameRef<'_> {
+        NameRef::parse(&self.name).expect("validated on construction")
+    }
+
+    /// Returns the remote address of the connection, as `host:port`.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns the ID of this owner's request with `tag`. It needs both a client ID and a tag.
+    pub fn request_id(&self, tag: Option<Tag>) -> Option<RequestId> {
+        Some(RequestId {
+            client: self.client?,
+            number: tag?.number,
+        })
+    }
+}
+
+fn deserialize_address<'de, D: Deserializer<'de>>(input: D) -> Result<Box<str>, D::Error> {
+    let address = <&str>::deserialize(input)?;
+    if address.len() > limits::ADDRESS_BYTES || !address.bytes().all(|b| b.is_ascii_graphic()) {
+        return Err(D::Error::custom("invalid address"));
+    }
+    Ok(address.into())
+}
+
+mod name {
+    use super::*;
+
+    pub(super) fn serialize<S: Serializer>(name: &[u8], output: S) -> Result<S::Ok, S::Error> {
+        output.serialize_bytes(name)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Box<[u8]>, D::Error> {
+        let name = NameRef::parse(Deserialize::deserialize(input)?).map_err(D::Error::custom)?;
+        Ok(name.encoded().into())
+    }
+}
+
+/// Serializes an `Arc<Owner>` by value. The lock table restores the sharing.
+mod shared {
+    use super::*;
+
+    pub(super) fn serialize<S: Serializer>(owner: &Owner, output: S) -> Result<S::Ok, S::Error> {
+        owner.serialize(output)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Arc<Owner>, D::Error> {
+        Owner::deserialize(input).map(Arc::new)
+    }
+}
+
+/// Makes postcard append to an existing buffer.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Append<'_> {
+    type Output = ();
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
