@@ -17,4 +17,6 @@ pub mod log;
 pub mod record;
 
 pub mod engine;
+
+pub mod journal;
 pub mod logging;

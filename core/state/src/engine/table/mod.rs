@@ -66,7 +66,7 @@ impl LockTable {
                     ..self.metadata
                 })?;
             }
-            Record::LeasesRestarted => self.restart_leases(now, |_, _| true),
+            Record::LeasesRestarted => self.restart_all_leases(now),
             Record::Granted(grant) => return self.add_grant(now, grant).map(Some),
             Record::Enqueued(waiter) => return self.add_waiter(now, waiter).map(Some),
             Record::HandedOver { key, waiter, token } => {
@@ -234,6 +234,10 @@ impl LockTable {
         self.owners
             .release(std::mem::replace(&mut request.owner, owner));
         Ok(())
+    }
+
+    pub(crate) fn restart_all_leases(&mut self, now: Time) {
+        self.restart_leases(now, |_, _| true);
     }
 
     fn restart_leases(&mut self, now: Time, selected: impl Fn(&Self, Slot) -> bool) {

@@ -1,0 +1,291 @@
+//! Locks and reads the data directory, and executes the journal's file operations.
+
+use super::error::ServerError;
+use crate::sys;
+use fairlock_state::journal::format::FormatError;
+use fairlock_state::journal::{
+    Completion, Directory, FileId, Files, Job, JournalConfig, Operation, Queue, Recovered, recover,
+};
+use fairlock_state::time::Now;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc as async_mpsc;
+
+/// How long dropping a [`Disk`] waits for running jobs.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs inline jobs on the calling thread, and each background queue on its own thread.
+pub(crate) struct Disk {
+    /// `None` if the node is ephemeral.
+    inline: Option<Executor>,
+    queues: BTreeMap<Queue, mpsc::SyncSender<Job>>,
+    threads: Vec<JoinHandle<()>>,
+    completions: async_mpsc::Receiver<Completion>,
+}
+
+impl Disk {
+    /// Creates and locks the data directory, and recovers its state. Blocks.
+    pub(crate) fn open(
+        path: Option<&Path>,
+        config: JournalConfig,
+        now: Now,
+    ) -> Result<(Self, Recovered), ServerError> {
+        let (sender, completions) = async_mpsc::channel(Queue::BACKGROUND.len());
+        let mut disk = Self {
+            inline: None,
+            queues: BTreeMap::new(),
+            threads: Vec::new(),
+            completions,
+        };
+        let Some(path) = path else {
+            let recovered =
+                recover(config, now, &Files::new()).expect("there are no files to reject");
+            return Ok((disk, recovered));
+        };
+        reject_single_file_journal(path)?;
+        let dir = Arc::new(DataDir::lock(path)?);
+        if config.durability.stores_log() {
+            let journal = dir.directory(Directory::Journal);
+            create_directory(&journal).map_err(directory_error(&journal))?;
+        }
+        let recovered = recover(config, now, &dir.read()?)
+            .map_err(|error| dir.file_error(error.file, &error.problem))?;
+
+        for queue in Queue::BACKGROUND {
+            let (jobs, receiver) = mpsc::sync_channel(1);
+            let (mut executor, sender) = (Executor::new(dir.clone()), sender.clone());
+            disk.threads
+                .push(sys::thread::spawn("fairlock-disk", move || {
+                    for job in receiver {
+                        let _ = sender.blocking_send(executor.run(job));
+                    }
+                })?);
+            disk.queues.insert(queue, jobs);
+        }
+        disk.inline = Some(Executor::new(dir));
+        Ok((disk, recovered))
+    }
+
+    /// Executes an inline job and returns its completion, or starts a background job.
+    pub(crate) fn submit(&mut self, job: Job) -> Option<Completion> {
+        let queue = job.queue;
+        let Some(jobs) = self.queues.get(&queue) else {
+            return self.inline.as_mut().map(|executor| executor.run(job));
+        };
+        jobs.try_send(job).err().map(|error| Completion {
+            queue,
+            result: Err(format!("disk thread failed: {error}")),
+        })
+    }
+
+    /// Polls for the completion of a background job.
+    pub(crate) fn poll_completion(&mut self, cx: &mut Context<'_>) -> Poll<Completion> {
+        match self.completions.poll_recv(cx) {
+            Poll::Ready(Some(completion)) => Poll::Ready(completion),
+            Poll::Ready(None) | Poll::Pending => Poll::Pending,
+        }
+    }
+}
+
+impl Drop for Disk {
+    /// Waits for the threads, because each keeps the directory locked until its job ends.
+    fn drop(&mut self) {
+        self.queues.clear();
+        let start = Instant::now();
+        while !self.threads.iter().all(JoinHandle::is_finished) && start.elapsed() < STOP_TIMEOUT {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+/// A data directory, locked until this is dropped or the process exits.
+struct DataDir {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl DataDir {
+    fn lock(path: &Path) -> Result<Self, ServerError> {
+        let error = directory_error(path);
+        create_directory(path).map_err(&error)?;
+        let lock = File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(path.join("lock"));
+        let mut lock = lock.map_err(&error)?;
+        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => {
+                let text = io::read_to_string(lock.take(32)).unwrap_or_default();
+                return Err(ServerError::DataDirInUse {
+                    path: path.to_owned(),
+                    holder: text.trim().parse().ok(),
+                });
+            }
+            result => result.map_err(|errno| error(errno.into()))?,
+        }
+        lock.set_len(0).map_err(&error)?;
+        writeln!(lock, "{}", std::process::id()).map_err(&error)?;
+        Ok(Self {
+            path: path.to_owned(),
+            _lock: lock,
+        })
+    }
+
+    fn directory(&self, directory: Directory) -> PathBuf {
+        match directory {
+            Directory::Root => self.path.clone(),
+            Directory::Journal => self.path.join("journal"),
+        }
+    }
+
+    fn file(&self, file: FileId) -> PathBuf {
+        self.directory(file.directory()).join(file.to_string())
+    }
+
+    fn read(&self) -> Result<Files, ServerError> {
+        let journal = self.directory(Directory::Journal);
+        let error = directory_error(&journal);
+        let mut names = Vec::new();
+        // A dangling symbolic link must not look like a first start.
+        if !matches!(
+            if_exists(self.file(FileId::Term).symlink_metadata()),
+            Ok(None)
+        ) {
+            names.push(FileId::Term);
+        }
+        for entry in if_exists(fs::read_dir(&journal))
+            .map_err(&error)?
+            .into_iter()
+            .flatten()
+        {
+            let name = entry.map_err(&error)?.file_name();
+            names.extend(name.to_str().and_then(FileId::parse));
+        }
+        let read = |file| match fs::read(self.file(file)) {
+            Ok(bytes) => Ok((file, bytes)),
+            Err(error) => Err(self.file_error(file, &error)),
+        };
+        names.into_iter().map(read).collect()
+    }
+
+    fn file_error(&self, file: FileId, problem: &dyn std::error::Error) -> ServerError {
+        match file.directory() {
+            Directory::Root => ServerError::TermFile {
+                path: self.file(file),
+                problem: problem.to_string(),
+            },
+            Directory::Journal => ServerError::Journal {
+                path: self.directory(Directory::Journal),
+                problem: format!("{file}: {problem}"),
+            },
+        }
+    }
+}
+
+/// Executes the jobs of one queue.
+struct Executor {
+    dir: Arc<DataDir>,
+    /// The last file stays open, so that appends and fsyncs need no new file descriptor.
+    open: Option<(FileId, File)>,
+}
+
+impl Executor {
+    fn new(dir: Arc<DataDir>) -> Self {
+        Self { dir, open: None }
+    }
+
+    fn run(&mut self, Job { queue, operations }: Job) -> Completion {
+        let result = operations.iter().try_for_each(|operation| {
+            self.execute(operation)
+                .map_err(|error| format!("{}: {error}", self.path(operation).display()))
+        });
+        Completion { queue, result }
+    }
+
+    fn execute(&mut self, operation: &Operation) -> io::Result<()> {
+        match operation {
+            Operation::Create(file) => {
+                self.open = Some((*file, File::create(self.path(operation))?));
+                Ok(())
+            }
+            Operation::Append(file, data) => self.open(*file)?.write_all(data),
+            Operation::Sync(file) => self.open(*file)?.sync_data(),
+            Operation::SyncDirectory(_) => File::open(self.path(operation))?.sync_all(),
+            Operation::Rename(_, to) => {
+                self.open = None;
+                fs::rename(self.path(operation), self.dir.file(*to))
+            }
+            Operation::Remove(file) => {
+                self.open = None;
+                if matches!(file, FileId::Discarded(_)) {
+                    // Free its space even if another queue still has it open as a segment.
+                    let _ = File::create(self.path(operation));
+                }
+                if_exists(fs::remove_file(self.path(operation))).map(drop)
+            }
+        }
+    }
+
+    fn open(&mut self, id: FileId) -> io::Result<&mut File> {
+        let file = match self.open.take().filter(|(open, _)| *open == id) {
+            Some((_, file)) => file,
+            None => File::options().append(true).open(self.dir.file(id))?,
+        };
+        Ok(&mut self.open.insert((id, file)).1)
+    }
+
+    fn path(&self, operation: &Operation) -> PathBuf {
+        match operation {
+            Operation::Create(file)
+            | Operation::Append(file, _)
+            | Operation::Sync(file)
+            | Operation::Rename(file, _)
+            | Operation::Remove(file) => self.dir.file(*file),
+            Operation::SyncDirectory(directory) => self.dir.directory(*directory),
+        }
+    }
+}
+
+/// Format version 2 kept the journal in files directly in the data directory.
+fn reject_single_file_journal(root: &Path) -> Result<(), ServerError> {
+    let paths = ["journal", "journal.new", "journal.newer"].map(|name| root.join(name));
+    match paths.into_iter().find(|path| path.is_file()) {
+        Some(path) => Err(ServerError::Journal {
+            path,
+            problem: FormatError::UnsupportedVersion(2).to_string(),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn create_directory(path: &Path) -> io::Result<()> {
+    if !path.is_dir() {
+        fs::create_dir_all(path)?;
+        // The parent may not be readable, which is no reason to refuse to start.
+        let _ = File::open(path.join("..")).and_then(|parent| parent.sync_all());
+    }
+    Ok(())
+}
+
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn directory_error(path: &Path) -> impl Fn(io::Error) -> ServerError {
+    |source| ServerError::DataDir {
+        path: path.to_owned(),
+        source,
+    }
+}

@@ -1,0 +1,46 @@
+//! Journal configuration.
+
+/// How much a node stores on disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Durability {
+    /// There is no data directory (`ephemeral`).
+    Ephemeral,
+    /// Only the term is stored (`journal = false`).
+    TermOnly,
+    /// Replies wait until their entry is written (`journal_sync = "none"`).
+    #[default]
+    Write,
+    /// Grants and renewals also wait for fsync (`journal_sync = "batch"`).
+    Fsync,
+}
+
+impl Durability {
+    /// Returns whether log entries are stored.
+    pub fn stores_log(self) -> bool {
+        matches!(self, Self::Write | Self::Fsync)
+    }
+}
+
+/// The configuration of a [`Journal`](super::Journal).
+#[derive(Clone, Debug)]
+pub struct JournalConfig {
+    /// How much is stored.
+    pub durability: Durability,
+    /// This node's entry in `peers`, or `None` if it has no peers.
+    pub node: Option<String>,
+    /// Compaction starts when the segment is larger than both this and the last snapshot.
+    pub compaction_bytes: u64,
+    /// The target size of a snapshot chunk, which bounds the work per step.
+    pub chunk_bytes: usize,
+}
+
+impl Default for JournalConfig {
+    fn default() -> Self {
+        Self {
+            durability: Durability::default(),
+            node: None,
+            compaction_bytes: 64 << 20,
+            chunk_bytes: 64 << 10,
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Tracks which journal files exist, which need an fsync and which can be removed.
+
+use super::io::{Directory, FileId, Operation};
+use std::collections::BTreeSet;
+
+const SYNC_DIRECTORY: Operation = Operation::SyncDirectory(Directory::Journal);
+
+#[derive(Debug, Default)]
+pub(super) struct FileSet {
+    /// The highest number in use.
+    number: u64,
+    /// Files that recovery may need. The segments are known to exist.
+    live: BTreeSet<FileId>,
+    obsolete: BTreeSet<FileId>,
+    /// Files whose contents or directory entries the next fsync must also cover.
+    unsynced: BTreeSet<FileId>,
+}
+
+impl FileSet {
+    /// The previous process may not have fsynced the files that were `replayed`.
+    pub(super) fn new(existing: BTreeSet<FileId>, replayed: BTreeSet<FileId>) -> Self {
+        Self {
+            number: existing
+                .iter()
+                .filter_map(|file| file.number())
+                .max()
+                .unwrap_or(0),
+            live: existing,
+            obsolete: BTreeSet::new(),
+            unsynced: replayed,
+        }
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Records that the next segment was created. Its snapshot will follow.
+    pub(super) fn advance(&mut self) {
+        self.number += 1;
+        let kinds = [FileId::Segment, FileId::TempSnapshot, FileId::Snapshot];
+        self.live.extend(kinds.map(|kind| kind(self.number)));
+        self.mark_unsynced();
+    }
+
+    /// Includes the newest segment in the next fsync, even if another follows it by then.
+    pub(super) fn mark_unsynced(&mut self) {
+        self.unsynced.insert(FileId::Segment(self.number));
+    }
+
+    pub(super) fn clear_unsynced(&mut self) {
+        self.unsynced.clear();
+    }
+
+    /// Returns the operations that fsync the newest segment and the files that it continues.
+    pub(super) fn sync(&mut self) -> Vec<Operation> {
+        if self.unsynced.is_empty() {
+            return vec![Operation::Sync(FileId::Segment(self.number))];
+        }
+        let files = std::mem::take(&mut self.unsynced).into_iter();
+        files.map(Operation::Sync).chain([SYNC_DIRECTORY]).collect()
+    }
+
+    /// Returns the operation that invalidates all files at once. Unlike creating a marker, renaming
+    /// a segment needs no free space.
+    pub(super) fn discard(&self) -> Option<Operation> {
+        let segment = self
+            .live
+            .iter()
+            .rfind(|file| matches!(file, FileId::Segment(_)))?;
+        Some(Operation::Rename(*segment, FileId::Discarded(self.number)))
+    }
+
+    pub(super) fn discarded(&mut self) {
+        self.obsolete.append(&mut self.live);
+        self.obsolete.insert(FileId::Discarded(self.number));
+    }
+
+    /// Schedules the matching files for removal.
+    pub(super) fn retire(&mut self, matches: impl Fn(FileId) -> bool) {
+        self.obsolete
+            .extend(self.live.iter().filter(|file| matches(**file)));
+        self.live.retain(|file| !matches(*file));
+    }
+
+    pub(super) fn has_obsolete(&self) -> bool {
+        !self.obsolete.is_empty()
+    }
+
+    /// Returns the obsolete files and the operations that remove them.
+    pub(super) fn cleanup(&self) -> (Vec<FileId>, Vec<Operation>) {
+        // Power loss must not leave a snapshot without its segment, or a discarded file without its
+        // marker. `FileId` sorts in a safe order, and the directory fsyncs enforce it.
+        let files: Vec<_> = self.obsolete.iter().copied().collect();
+        let mut operations = Vec::new();
+        for kind in files.chunk_by(|a, b| std::mem::discriminant(a) == std::mem::discriminant(b)) {
+            operations.push(SYNC_DIRECTORY);
+            operations.extend(kind.iter().copied().map(Operation::Remove));
+        }
+        (files, operations)
+    }
+
+    pub(super) fn removed(&mut self, files: &[FileId]) {
+        for file in files {
+            self.obsolete.remove(file);
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! The on-disk format.
+//!
+//! # Files
+//!
+//! ```text
+//! term                     the highest term that this node may have used
+//! journal/N.log            segment: consecutive log entries
+//! journal/N.snapshot.tmp   the lock table in chunks, taken while segment N was being written
+//! journal/N.snapshot       the same, renamed once it and the entries it overlaps were fsynced
+//! journal/N.discarded      marks all files up to N as invalid until they have been removed
+//! ```
+//!
+//! Every start, compaction and table replacement opens a segment and a snapshot with the next
+//! number. Older files are removed after that snapshot is renamed. Files are only appended to.
+//!
+//! The state is the newest complete snapshot (or an empty table), followed by its segment and by
+//! each later segment that starts at the position reached so far. A complete `.tmp` file counts, so
+//! surviving SIGKILL never depends on an fsync.
+//!
+//! # Segments and snapshots
+//!
+//! ```text
+//! file  = "fairlock journal, version 3\n", Header frame, Entry or Chunk frames
+//! frame = FA 1C 10 C5, length of body (u32 LE), CRC-32 of body (u32 LE), body
+//! body  = `Frame` (postcard), payload
+//! ```
+//!
+//! A segment ends at its first invalid frame if a crash can explain it: either no valid frame
+//! follows (a torn write), or a zeroed sector precedes the next one (sectors written out of order
+//! before power loss). Anything else is corruption, and so is the absence of an entry that a later
+//! frame reports as fsynced.
+//!
+//! # Term file
+//!
+//! Three lines of text: `fairlock term file, version 1`, `term N`, and `check` with the CRC-32 of
+//! the first two in hexadecimal. It is replaced by renaming `term.tmp`.
+
+use crate::log::Position;
+use serde::{Deserialize, Serialize};
+
+const MAGIC: &str = "fairlock journal, version ";
+const VERSION: u32 = 3;
+const FRAME_MARKER: [u8; 4] = [0xFA, 0x1C, 0x10, 0xC5];
+const TERM_PREFIX: &str = "fairlock term file, version 1\nterm ";
+/// The smallest unit that a disk writes atomically.
+pub(super) const SECTOR_BYTES: usize = 512;
+
+/// Describes the payload of a frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Frame {
+    /// The payload is the name of the node, or empty if it has no peers.
+    Header {
+        /// The position that precedes the segment with this file's number.
+        base: Position,
+    },
+    /// The payload is that of a log entry.
+    Entry {
+        /// The entry's position.
+        position: Position,
+        /// The wall clock when the frame was written, as in [`Now`](crate::time::Now).
+        wall: u32,
+        /// An index that was already safe from power loss at that time.
+        synced: u64,
+    },
+    /// The payload is a snapshot chunk.
+    Chunk {
+        /// The log index at which the chunk was taken.
+        index: u64,
+        /// The wall clock at that time.
+        wall: u32,
+    },
+}
+
+impl Frame {
+    /// Appends the frame with its payload to `out`.
+    pub fn encode(&self, payload: &[u8], out: &mut Vec<u8>) {
+        let mut buffer = [0; 64];
+        let fields = postcard::to_slice(self, &mut buffer).expect("the fields fit in 64 bytes");
+        let len = fields.len() + payload.len();
+        let mut checksum = crc32fast::Hasher::new();
+        checksum.update(fields);
+        checksum.update(payload);
+        out.reserve(12 + len);
+        out.extend_from_slice(&FRAME_MARKER);
+        out.extend_from_slice(&(len as u32).to_le_bytes());
+        out.extend_from_slice(&checksum.finalize().to_le_bytes());
+        out.extend_from_slice(fields);
+        out.extend_from_slice(payload);
+    }
+
+    /// Returns the frame at the start of `bytes`, its payload and the remaining bytes.
+    fn decode(bytes: &[u8]) -> Option<(Self, &[u8], &[u8])> {
+        let (len, rest) = bytes.strip_prefix(&FRAME_MARKER)?.split_first_chunk()?;
+        let (checksum, rest) = rest.split_first_chunk()?;
+        let (body, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+        let (frame, payload) = postcard::take_from_bytes(body).ok()?;
+        (crc32fast::hash(body).to_le_bytes() == *checksum).then_some((frame, payload, rest))
+    }
+}
+
+/// The reason why a file cannot be used.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum FormatError {
+    /// The file does not start with a valid header.
+    #[error("invalid journal header")]
+    InvalidHeader,
+    /// The file has an older or newer format.
+    #[error("unsupported format version {0}, expected {VERSION}")]
+    UnsupportedVersion(u32),
+    /// The file belongs to the first node, and this is the second.
+    #[error("written by {0}, but this node is {1}")]
+    OtherNode(String, String),
+    /// The file is damaged at this offset.
+    #[error("corrupt record at byte {0}: {1}")]
+    Corrupt(usize, &'static str),
+    /// A snapshot's segment does not exist.
+    #[error("file is missing")]
+    Missing,
+    /// The term file is damaged.
+    #[error("{0}")]
+    InvalidTerm(&'static str),
+}
+
+/// Returns the first bytes of a segment or snapshot.
+pub fn encode_header(node: Option<&str>, base: Position) -> Vec<u8> {
+    let mut out = format!("{MAGIC}{VERSION}\n").into_bytes();
+    Frame::Header { base }.encode(node.unwrap_or_default().as_bytes(), &mut out);
+    out
+}
+
+/// Iterates over the frames of a file, with their offsets and payloads, until one is invalid.
+#[derive(Clone)]
+pub(super) struct Reader<'a> {
+    bytes: &'a [u8],
+    offset: usize,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Self {
+        Self { bytes, offset: 0 }
+    }
+
+    pub(super) fn offset(&self) -> usize {
+        self.offset
+    }
+
+    pub(super) fn remaining(&self) -> &'a [u8] {
+        &self.bytes[self.offset..]
+    }
+
+    /// Validates the header and returns the base position.
+    pub(super) fn read_header(&mut self, node: Option<&str>) -> Result<Position, FormatError> {
+        let version = self.read_version().ok_or(FormatError::InvalidHeader)?;
+        if version != VERSION {
+            return Err(FormatError::UnsupportedVersion(version));
+        }
+        let Some((_, Frame::Header { base }, owner)) = self.next() else {
+            return Err(FormatError::InvalidHeader);
+        };
+        // A single node keeps its locks when it becomes a member of a cluster.
+        if owner.is_empty() || Some(owner) == node.map(str::as_bytes) {
+            return Ok(base);
+        }
+        Err(FormatError::OtherNode(
+            String::from_utf8_lossy(owner).into_owned(),
+            node.unwrap_or("a node without peers").to_owned(),
+        ))
+    }
+
+    fn read_version(&mut self) -> Option<u32> {
+        let rest = self.bytes.strip_prefix(MAGIC.as_bytes())?;
+        let len = rest.iter().position(|byte| *byte == b'\n')?;
+        let version = std::str::from_utf8(&rest[..len]).ok()?.parse().ok()?;
+        self.offset = MAGIC.len() + len + 1;
+        Some(version)
+    }
+
+    /// Returns the valid frames in the rest of the file, skipping invalid data.
+    pub(super) fn later_frames(&self) -> impl Iterator<Item = (usize, Frame)> {
+        (self.offset..self.bytes.len())
+            .filter_map(|offset| Some((offset, Frame::decode(&self.bytes[offset..])?.0)))
+    }
+
+    /// Returns whether a crash can explain the invalid data at which reading stopped.
+    pub(super) fn is_torn(&self) -> bool {
+        let Some((next_valid, _)) = self.later_frames().next() else {
+            return true;
+        };
+        // The first sector may start with frames that were written earlier.
+        let first_end = (self.offset + 1).next_multiple_of(SECTOR_BYTES);
+        (first_end..=next_valid).step_by(SECTOR_BYTES).any(|end| {
+            let start = self.offset.max(end - SECTOR_BYTES);
+            self.bytes[start..end].iter().all(|byte| *byte == 0)
+        })
+    }
+}
+
+impl<'a> Iterator for Reader<'a> {
+    type Item = (usize, Frame, &'a [u8]);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (frame, payload, rest) = Frame::decode(self.remaining())?;
+        let offset = std::mem::replace(&mut self.offset, self.bytes.len() - rest.len());
+        Some((offset, frame, payload))
+    }
+}
+
+pub(super) fn encode_term(term: u32) -> Vec<u8> {
+    let text = format!("{TERM_PREFIX}{term}\n");
+    format!("{text}check {:08x}\n", crc32fast::hash(text.as_bytes())).into_bytes()
+}
+
+pub(super) fn decode_term(bytes: &[u8]) -> Result<u32, &'static str> {
+    if bytes.is_empty() {
+        return Err("file is empty");
+    }
+    let text = std::str::from_utf8(bytes).map_err(|_| "invalid UTF-8")?;
+    let body = text.strip_prefix(TERM_PREFIX).ok_or("invalid header")?;
+    let (digits, _) = body.split_once('\n').ok_or("file is truncated")?;
+    let term = digits.parse().map_err(|_| "term is not a number")?;
+    if encode_term(term) != bytes {
+        return Err("checksum mismatch");
+    }
+    Ok(term)
+}

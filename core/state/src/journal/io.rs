@@ -1,0 +1,131 @@
+//! The file operations that the journal requests from the driver.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The contents of a data directory.
+pub type Files = BTreeMap<FileId, Vec<u8>>;
+
+/// A directory that contains files of this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Directory {
+    /// The data directory.
+    Root,
+    /// Its subdirectory `journal`.
+    Journal,
+}
+
+/// Identifies a file. `Display` gives its name within its [`Directory`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum FileId {
+    /// The term file.
+    Term,
+    /// The next term file, until it is fsynced.
+    TempTerm,
+    /// A snapshot, until it is complete and fsynced.
+    TempSnapshot(u64),
+    /// A snapshot of the lock table.
+    Snapshot(u64),
+    /// A sequence of log entries.
+    Segment(u64),
+    /// A marker that invalidates all files up to this number.
+    Discarded(u64),
+}
+
+impl FileId {
+    /// Parses the name of a file in [`Directory::Journal`].
+    pub fn parse(name: &str) -> Option<Self> {
+        let number = name.get(..10)?.parse().ok()?;
+        [
+            Self::TempSnapshot,
+            Self::Snapshot,
+            Self::Segment,
+            Self::Discarded,
+        ]
+        .into_iter()
+        .map(|kind| kind(number))
+        .find(|file| file.to_string() == name)
+    }
+
+    /// Returns the directory that contains the file.
+    pub fn directory(self) -> Directory {
+        self.number()
+            .map_or(Directory::Root, |_| Directory::Journal)
+    }
+
+    pub(super) fn number(self) -> Option<u64> {
+        match self {
+            Self::Term | Self::TempTerm => None,
+            Self::TempSnapshot(number)
+            | Self::Snapshot(number)
+            | Self::Segment(number)
+            | Self::Discarded(number) => Some(number),
+        }
+    }
+}
+
+impl fmt::Display for FileId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Term => f.write_str("term"),
+            Self::TempTerm => f.write_str("term.tmp"),
+            Self::TempSnapshot(number) => write!(f, "{number:010}.snapshot.tmp"),
+            Self::Snapshot(number) => write!(f, "{number:010}.snapshot"),
+            Self::Segment(number) => write!(f, "{number:010}.log"),
+            Self::Discarded(number) => write!(f, "{number:010}.discarded"),
+        }
+    }
+}
+
+/// A file system operation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Operation {
+    /// Creates a file, or truncates it if it exists.
+    Create(FileId),
+    /// Appends to an existing file.
+    Append(FileId, Vec<u8>),
+    /// Fsyncs a file's contents.
+    Sync(FileId),
+    /// Fsyncs a directory, so that its entries survive power loss.
+    SyncDirectory(Directory),
+    /// Renames the first file to the second, atomically.
+    Rename(FileId, FileId),
+    /// Removes a file if it exists.
+    Remove(FileId),
+}
+
+/// Where a job runs. Queues must not block each other. Each has at most one job in flight.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Queue {
+    /// Segment writes. The driver completes these before it calls the node again.
+    Inline,
+    /// Writes of the term file.
+    Term,
+    /// Segment fsyncs.
+    Sync,
+    /// Snapshot writes and the removal of old files.
+    Snapshot,
+}
+
+impl Queue {
+    /// The queues whose jobs run concurrently with the node.
+    pub const BACKGROUND: [Self; 3] = [Self::Term, Self::Sync, Self::Snapshot];
+}
+
+/// A sequence of operations. The driver answers each job with one [`Completion`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Job {
+    /// Where to run the operations.
+    pub queue: Queue,
+    /// The operations, to be executed in order until one fails.
+    pub operations: Vec<Operation>,
+}
+
+/// The result of a [`Job`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Completion {
+    /// The job's queue.
+    pub queue: Queue,
+    /// The error message of the operation that failed, if any.
+    pub result: Result<(), String>,
+}

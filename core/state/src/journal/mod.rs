@@ -1,0 +1,23 @@
+//! The journal, which stores the log and the term in the data directory.
+//!
+//! [`recover`] rebuilds the lock table from the contents of the files and returns a [`Journal`].
+//! The journal turns log entries into [`Job`]s for the driver, and reports which entries have been
+//! written and fsynced. [`format`](mod@format) describes the files. The guarantees are in the
+//! Durability section of `docs/semantics.md`.
+
+mod config;
+mod file_set;
+pub mod format;
+mod io;
+#[cfg(any(test, feature = "test-util"))]
+mod memory;
+mod recovery;
+mod term;
+mod writer;
+
+pub use config::{Durability, JournalConfig};
+pub use io::{Completion, Directory, FileId, Files, Job, Operation, Queue};
+#[cfg(any(test, feature = "test-util"))]
+pub use memory::{Fault, MemoryDisk};
+pub use recovery::{Recovered, RecoveryError, recover};
+pub use writer::Journal;

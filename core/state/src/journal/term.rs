@@ -1,0 +1,62 @@
+//! Writes the term file, which keeps fencing tokens increasing across restarts.
+
+use super::format::encode_term;
+use super::io::{Directory, FileId, Operation};
+use std::collections::VecDeque;
+
+/// While the disk is stalled, further requests fail at once.
+const MAX_QUEUED: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct TermWriter {
+    /// The stored term never decreases.
+    highest: u32,
+    queued: Vec<u32>,
+    in_flight: Vec<u32>,
+    results: VecDeque<(u32, Result<(), String>)>,
+}
+
+impl TermWriter {
+    pub(super) fn new(stored: u32) -> Self {
+        Self {
+            highest: stored,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn request(&mut self, term: u32) {
+        if self.queued.len() == MAX_QUEUED {
+            return self.report(term, Err("too many pending writes".to_owned()));
+        }
+        self.highest = self.highest.max(term);
+        self.queued.push(term);
+    }
+
+    pub(super) fn poll_write(&mut self) -> Option<Vec<Operation>> {
+        if self.queued.is_empty() || !self.in_flight.is_empty() {
+            return None;
+        }
+        self.in_flight.append(&mut self.queued);
+        Some(vec![
+            Operation::Create(FileId::TempTerm),
+            Operation::Append(FileId::TempTerm, encode_term(self.highest)),
+            Operation::Sync(FileId::TempTerm),
+            Operation::Rename(FileId::TempTerm, FileId::Term),
+            Operation::SyncDirectory(Directory::Root),
+        ])
+    }
+
+    pub(super) fn complete(&mut self, result: &Result<(), String>) {
+        for term in std::mem::take(&mut self.in_flight) {
+            self.report(term, result.clone());
+        }
+    }
+
+    pub(super) fn report(&mut self, term: u32, result: Result<(), String>) {
+        self.results.push_back((term, result));
+    }
+
+    pub(super) fn poll_result(&mut self) -> Option<(u32, Result<(), String>)> {
+        self.results.pop_front()
+    }
+}

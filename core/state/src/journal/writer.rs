@@ -1,0 +1,549 @@
+//! Decides which file operations to run, and tracks how much of the log they have made durable.
+//!
+//! Startup, compaction, table replacement and the retry after an error all take the same steps:
+//! create a segment, write a snapshot while appending to that segment, fsync both, rename the
+//! snapshot, and remove the older files. They differ only in whether the older files lead up to the
+//! new segment in the meantime; see [`Base`].
+
+use super::config::{Durability, JournalConfig};
+use super::file_set::FileSet;
+use super::format::{Frame, encode_header};
+use super::io::{Completion, Directory, FileId, Job, Operation, Queue};
+use super::term::TermWriter;
+use crate::engine::{LockTable, SnapshotCursor};
+use crate::log::{Entry, Position};
+use crate::time::{Now, Time};
+use fairlock_protocol::Millis;
+use std::collections::BTreeMap;
+
+const RETRY_DELAY: Millis = Millis(5_000);
+/// How long replies wait for one job before the disk is considered to have failed.
+const STALL_TIMEOUT: Millis = Millis(10_000);
+const ERROR_LOG_INTERVAL: Millis = Millis(60_000);
+
+/// Whether the disk has the state to which new entries apply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Base {
+    /// It does not, so new entries cannot be recovered.
+    Missing,
+    /// It is in a complete snapshot that would survive SIGKILL, but not power loss.
+    Written,
+    /// It does, and the next segment fsync makes new entries safe from power loss.
+    Durable,
+}
+
+/// The progress of the snapshot that belongs to the open segment.
+enum Snapshot {
+    Idle,
+    Writing {
+        cursor: SnapshotCursor,
+        header: Option<Vec<u8>>,
+    },
+    /// All chunks are written. The entries that they overlap must be fsynced before the rename.
+    NeedsSync,
+    Syncing,
+    NeedsRename,
+}
+
+/// The purpose of a job.
+enum Task {
+    CreateSegment,
+    Append,
+    Discard,
+    Sync {
+        index: u64,
+    },
+    WriteChunk {
+        last: bool,
+    },
+    RenameSnapshot,
+    Cleanup(Vec<FileId>),
+    /// The job belongs to a segment that was abandoned, so its result is ignored.
+    Abandoned,
+}
+
+struct InFlight {
+    task: Task,
+    /// Set while replies or shutdown wait for the job.
+    deadline: Option<Time>,
+}
+
+/// The writing side of the journal. Created by [`recover`](super::recover).
+pub struct Journal {
+    config: JournalConfig,
+    term: TermWriter,
+    files: FileSet,
+    in_flight: BTreeMap<Queue, InFlight>,
+
+    base: Base,
+    /// The size of the open segment, if there is one.
+    segment_bytes: Option<u64>,
+    snapshot: Snapshot,
+    snapshot_bytes: u64,
+
+    /// The frames of the entries after `flushed`, up to `last`.
+    buffer: Vec<u8>,
+    last: Position,
+    /// The last entry that was written, or skipped because no segment was open.
+    flushed: Position,
+    sync_requested: u64,
+    /// The last fsynced entry. It becomes `durable` once the base is.
+    segment_synced: u64,
+    durable: u64,
+
+    /// Set from an error until a new snapshot is durable.
+    failed: bool,
+    /// Set from a change that the files lack until a new snapshot is durable.
+    outdated: bool,
+    discard_failed: bool,
+    closing: bool,
+    retry_at: Option<Time>,
+    /// Delays cleanup until `retry_at`. After other errors it runs at once, to free space.
+    cleanup_failed: bool,
+    errors: u64,
+    next_error_log: Time,
+}
+
+impl Journal {
+    pub(super) fn new(config: JournalConfig, term: u32, files: FileSet, last: Position) -> Self {
+        let enabled = config.durability.stores_log();
+        Self {
+            config,
+            term: TermWriter::new(term),
+            files,
+            in_flight: BTreeMap::new(),
+            base: if enabled {
+                Base::Durable
+            } else {
+                Base::Missing
+            },
+            segment_bytes: None,
+            snapshot: Snapshot::Idle,
+            snapshot_bytes: 0,
+            buffer: Vec::new(),
+            last,
+            flushed: last,
+            sync_requested: 0,
+            segment_synced: 0,
+            durable: 0,
+            failed: false,
+            outdated: !enabled,
+            discard_failed: false,
+            closing: false,
+            retry_at: None,
+            cleanup_failed: false,
+            errors: 0,
+            next_error_log: Time(0),
+        }
+    }
+
+    /// Buffers the next entry, which has been applied to the table.
+    pub fn append(&mut self, now: Now, entry: &Entry) {
+        debug_assert_eq!(entry.position.index, self.last.index + 1);
+        self.last = entry.position;
+        if self.base == Base::Missing && self.segment_bytes.is_none() {
+            // The next snapshot will include it.
+            self.outdated = true;
+            self.flushed = self.last;
+            return;
+        }
+        let frame = Frame::Entry {
+            position: entry.position,
+            wall: now.wall,
+            synced: if self.base == Base::Durable {
+                self.durable
+            } else {
+                0
+            },
+        };
+        frame.encode(&entry.payload, &mut self.buffer);
+    }
+
+    /// Starts over after the table was replaced by one that ends at `last`.
+    ///
+    /// Until the new snapshot is complete, both indexes are 0 and a restart recovers the old table.
+    pub fn replace(&mut self, last: Position) {
+        self.last = last;
+        self.durable = 0;
+        self.outdated = true;
+        self.abandon_segment();
+    }
+
+    /// Returns the index up to which replies may be sent. These entries survive SIGKILL, unless the
+    /// journal is disabled or has failed.
+    pub fn written_index(&self) -> u64 {
+        let replacing = self.is_healthy() && self.base == Base::Missing;
+        if self.must_discard() || replacing {
+            0
+        } else {
+            self.flushed.index
+        }
+    }
+
+    /// Requests that [`synced_index`](Self::synced_index) reach `index`, which may be a future one.
+    pub fn request_sync(&mut self, index: u64) {
+        if self.config.durability == Durability::Fsync {
+            self.sync_requested = self.sync_requested.max(index);
+        }
+    }
+
+    /// Returns the index up to which grants and renewals may be sent.
+    pub fn synced_index(&self) -> u64 {
+        match self.config.durability {
+            Durability::Fsync => self.durable,
+            _ => self.written_index(),
+        }
+    }
+
+    /// Returns whether grants and renewals after the synced index must be rejected.
+    pub fn rejects_grants(&self) -> bool {
+        self.failed && self.config.durability == Durability::Fsync
+    }
+
+    /// Returns the configured durability.
+    pub fn durability(&self) -> Durability {
+        self.config.durability
+    }
+
+    /// Returns whether the journal is enabled and has not failed.
+    pub fn is_healthy(&self) -> bool {
+        self.config.durability.stores_log() && !self.failed
+    }
+
+    /// Returns whether a write failed or timed out, and no retry has succeeded yet.
+    pub fn is_failed(&self) -> bool {
+        self.failed
+    }
+
+    /// Returns the number of failed and timed-out jobs, not counting term writes.
+    pub fn errors(&self) -> u64 {
+        self.errors
+    }
+
+    /// Writes and fsyncs the term file, even if it already has this term or a higher one.
+    pub fn persist_term(&mut self, term: u32) {
+        match self.config.durability {
+            Durability::Ephemeral => self.term.report(term, Ok(())),
+            _ => self.term.request(term),
+        }
+    }
+
+    /// Returns the argument and the result of a finished [`persist_term`](Self::persist_term).
+    pub fn poll_term(&mut self) -> Option<(u32, Result<(), String>)> {
+        self.term.poll_result()
+    }
+
+    /// Starts the final fsync of a graceful shutdown.
+    pub fn close(&mut self) {
+        self.closing = true;
+    }
+
+    /// Returns whether the final fsync has completed, failed or timed out.
+    pub fn is_closed(&self) -> bool {
+        let synced = self.base == Base::Durable && self.durable == self.last.index;
+        self.closing && !self.must_discard() && (synced || !self.is_healthy())
+    }
+
+    /// Returns when [`poll_job`](Self::poll_job) must be called again.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        self.stall_deadline().into_iter().chain(self.retry_at).min()
+    }
+
+    /// Runs the timers and returns the next job. `table` must be at the last appended entry.
+    pub fn poll_job(&mut self, now: Now, table: &LockTable) -> Option<Job> {
+        self.run_timers(now.time);
+        if let Some(operations) = self.term.poll_write() {
+            return Some(Job {
+                queue: Queue::Term,
+                operations,
+            });
+        }
+        if self.is_busy(Queue::Inline) {
+            return None;
+        }
+        self.poll_inline()
+            .or_else(|| self.poll_sync())
+            .or_else(|| self.poll_snapshot(now, table))
+    }
+
+    /// Handles the result of a job.
+    pub fn complete(&mut self, now: Now, Completion { queue, result }: Completion) {
+        if queue == Queue::Term {
+            self.term.complete(&result);
+        } else if let Some(InFlight { task, .. }) = self.in_flight.remove(&queue) {
+            match result {
+                Ok(()) => self.handle_success(task),
+                Err(error) => self.handle_error(now.time, &task, &error),
+            }
+        }
+    }
+
+    fn is_busy(&self, queue: Queue) -> bool {
+        self.in_flight.contains_key(&queue)
+    }
+
+    fn start(&mut self, queue: Queue, task: Task, operations: Vec<Operation>) -> Option<Job> {
+        self.in_flight.insert(
+            queue,
+            InFlight {
+                task,
+                deadline: None,
+            },
+        );
+        Some(Job { queue, operations })
+    }
+
+    fn header(&self) -> Vec<u8> {
+        encode_header(self.config.node.as_deref(), self.flushed)
+    }
+
+    fn poll_inline(&mut self) -> Option<Job> {
+        if self.must_discard() {
+            let operations = self.files.discard().into_iter().collect();
+            return self.start(Queue::Inline, Task::Discard, operations);
+        }
+        if self.needs_segment() {
+            let file = FileId::Segment(self.files.number() + 1);
+            let operations = vec![
+                Operation::Create(file),
+                Operation::Append(file, self.header()),
+            ];
+            return self.start(Queue::Inline, Task::CreateSegment, operations);
+        }
+        if self.buffer.is_empty() {
+            return None;
+        }
+        *self.segment_bytes.as_mut()? += self.buffer.len() as u64;
+        let file = FileId::Segment(self.files.number());
+        let append = Operation::Append(file, std::mem::take(&mut self.buffer));
+        self.start(Queue::Inline, Task::Append, vec![append])
+    }
+
+    fn needs_segment(&self) -> bool {
+        if !self.config.durability.stores_log() || self.is_busy(Queue::Snapshot) {
+            return false;
+        }
+        // Removing old files first keeps repeated failures from filling the disk.
+        let ready = self.retry_at.is_none() && !self.files.has_obsolete() && !self.closing;
+        match self.segment_bytes {
+            None => !self.failed || (ready && !self.is_busy(Queue::Sync)),
+            Some(bytes) => {
+                let limit = self.config.compaction_bytes.max(self.snapshot_bytes);
+                ready && bytes > limit && matches!(self.snapshot, Snapshot::Idle)
+            }
+        }
+    }
+
+    /// Only this queue fsyncs segments, because the kernel may report a write-back error only once.
+    fn poll_sync(&mut self) -> Option<Job> {
+        if self.segment_bytes.is_none() || self.is_busy(Queue::Sync) {
+            return None;
+        }
+        let index = self.flushed.index;
+        let requested = self.closing || self.sync_requested > self.segment_synced;
+        if matches!(self.snapshot, Snapshot::NeedsSync) {
+            self.snapshot = Snapshot::Syncing;
+        } else if !requested || index == self.segment_synced {
+            return None;
+        }
+        let operations = self.files.sync();
+        self.start(Queue::Sync, Task::Sync { index }, operations)
+    }
+
+    fn poll_snapshot(&mut self, now: Now, table: &LockTable) -> Option<Job> {
+        let replacing = self.is_healthy() && self.base != Base::Durable;
+        if self.is_busy(Queue::Snapshot) || (self.closing && !replacing) {
+            return None;
+        }
+        if self.files.has_obsolete() && !self.cleanup_failed && !replacing {
+            let (files, operations) = self.files.cleanup();
+            return self.start(Queue::Snapshot, Task::Cleanup(files), operations);
+        }
+        let file = FileId::TempSnapshot(self.files.number());
+        match &mut self.snapshot {
+            Snapshot::Writing { cursor, header } => {
+                let chunk = cursor.next_chunk(table, now.time, self.config.chunk_bytes)?;
+                let create = header.is_some().then_some(Operation::Create(file));
+                let mut data = header.take().unwrap_or_default();
+                Frame::Chunk {
+                    index: self.last.index,
+                    wall: now.wall,
+                }
+                .encode(&chunk, &mut data);
+                self.snapshot_bytes += data.len() as u64;
+                let task = Task::WriteChunk {
+                    last: cursor.is_done(),
+                };
+                let operations = create.into_iter().chain([Operation::Append(file, data)]);
+                self.start(Queue::Snapshot, task, operations.collect())
+            }
+            Snapshot::NeedsRename => {
+                let operations = vec![
+                    Operation::Sync(file),
+                    Operation::Rename(file, FileId::Snapshot(self.files.number())),
+                    Operation::SyncDirectory(Directory::Journal),
+                ];
+                self.start(Queue::Snapshot, Task::RenameSnapshot, operations)
+            }
+            Snapshot::Idle | Snapshot::NeedsSync | Snapshot::Syncing => None,
+        }
+    }
+
+    fn handle_success(&mut self, task: Task) {
+        match task {
+            Task::CreateSegment => {
+                if self.segment_bytes.replace(0).is_some() {
+                    self.files.mark_unsynced();
+                }
+                self.files.advance();
+                self.snapshot_bytes = 0;
+                self.snapshot = Snapshot::Writing {
+                    cursor: SnapshotCursor::default(),
+                    header: Some(self.header()),
+                };
+            }
+            Task::Append => self.flushed = self.last,
+            Task::Discard => {
+                self.files.discarded();
+                if !self.config.durability.stores_log() {
+                    tracing::warn!("journal disabled, removed the previous journal");
+                }
+            }
+            Task::Sync { index } => {
+                self.segment_synced = index;
+                if matches!(self.snapshot, Snapshot::Syncing) {
+                    self.snapshot = Snapshot::NeedsRename;
+                }
+            }
+            Task::WriteChunk { last: true } => {
+                self.snapshot = Snapshot::NeedsSync;
+                if self.base == Base::Missing {
+                    self.base = Base::Written;
+                }
+            }
+            Task::RenameSnapshot => {
+                self.snapshot = Snapshot::Idle;
+                self.base = Base::Durable;
+                self.outdated = false;
+                let number = Some(self.files.number());
+                self.files.retire(|file| file.number() < number);
+                self.next_error_log = Time(0);
+                if std::mem::take(&mut self.failed) {
+                    tracing::info!("journal writes resumed");
+                }
+            }
+            Task::Cleanup(files) => self.files.removed(&files),
+            Task::WriteChunk { last: false } | Task::Abandoned => {}
+        }
+        if self.base == Base::Durable {
+            self.durable = self.segment_synced;
+        }
+    }
+
+    fn handle_error(&mut self, now: Time, task: &Task, error: &str) {
+        let message = match task {
+            Task::Abandoned => return,
+            Task::Discard => {
+                self.discard_failed = true;
+                "cannot remove journal files"
+            }
+            Task::Cleanup(_) => "cannot remove journal files",
+            Task::CreateSegment if self.segment_bytes.is_some() => "journal compaction failed",
+            Task::WriteChunk { .. } | Task::RenameSnapshot if self.base == Base::Durable => {
+                self.snapshot = Snapshot::Idle;
+                let number = self.files.number();
+                let snapshot = [FileId::TempSnapshot(number), FileId::Snapshot(number)];
+                self.files.retire(|file| snapshot.contains(&file));
+                "journal compaction failed"
+            }
+            _ => self.fail(),
+        };
+        self.retry_at = Some(now.after(RETRY_DELAY));
+        self.cleanup_failed = matches!(task, Task::Cleanup(_));
+        self.report_error(now, message, error);
+    }
+
+    fn stall_deadline(&self) -> Option<Time> {
+        self.in_flight.values().filter_map(|job| job.deadline).min()
+    }
+
+    fn run_timers(&mut self, now: Time) {
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            self.cleanup_failed = false;
+        }
+        if self
+            .stall_deadline()
+            .is_some_and(|deadline| deadline <= now)
+        {
+            // The retry starts as soon as the stalled job ends.
+            let message = self.fail();
+            self.report_error(now, message, "timed out");
+        }
+        let healthy = self.is_healthy();
+        let needs_fsync = self.closing || self.config.durability == Durability::Fsync;
+        for (queue, job) in &mut self.in_flight {
+            let awaited = match (queue, self.base) {
+                (Queue::Snapshot, Base::Missing) => true,
+                (Queue::Snapshot, Base::Written) | (Queue::Sync, _) => needs_fsync,
+                _ => false,
+            };
+            let deadline = job.deadline.unwrap_or(now.after(STALL_TIMEOUT));
+            job.deadline = (healthy && awaited).then_some(deadline);
+        }
+    }
+
+    /// Stops appending, because the segment may lack an entry. Returns the message to log.
+    fn fail(&mut self) -> &'static str {
+        if !std::mem::replace(&mut self.failed, true) {
+            self.next_error_log = Time(0);
+        }
+        // An entry is lost if it was not written, or if its segment has no durable base.
+        let unusable = self.segment_bytes.filter(|_| self.base != Base::Durable);
+        self.outdated |= self.flushed != self.last || unusable.is_some_and(|bytes| bytes > 0);
+        self.discard_failed = false;
+        self.abandon_segment();
+        if unusable.is_some() && !self.must_discard() {
+            let number = Some(self.files.number());
+            self.files.retire(|file| file.number() == number);
+        }
+        if self.closing {
+            "journal fsync failed during shutdown"
+        } else if self.rejects_grants() {
+            "journal write failed, rejecting grants and renewals"
+        } else {
+            "journal write failed, a restart would lose all locks"
+        }
+    }
+
+    /// A node that grants without a journal must not recover an outdated one later.
+    fn must_discard(&self) -> bool {
+        self.outdated
+            && !self.is_healthy()
+            && !self.rejects_grants()
+            && !self.discard_failed
+            && self.segment_bytes.is_none()
+            && self.files.discard().is_some()
+    }
+
+    fn abandon_segment(&mut self) {
+        self.base = Base::Missing;
+        self.segment_bytes = None;
+        self.snapshot = Snapshot::Idle;
+        self.buffer.clear();
+        self.flushed = self.last;
+        self.sync_requested = 0;
+        self.segment_synced = 0;
+        self.files.clear_unsynced();
+        for job in self.in_flight.values_mut() {
+            job.task = Task::Abandoned;
+        }
+    }
+
+    fn report_error(&mut self, now: Time, message: &str, error: &str) {
+        self.errors += 1;
+        if now >= self.next_error_log {
+            self.next_error_log = now.after(ERROR_LOG_INTERVAL);
+            tracing::error!(%error, "{message}");
+        }
+    }
+}
