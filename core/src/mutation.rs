@@ -2,7 +2,6 @@
 //! Without the feature `simulation` nothing is ever broken, and the compiler removes the question.
 
 /// One rule that is broken on purpose, or none.
-// A client without a server asks for a few of them only.
 #[cfg_attr(not(feature = "simulation"), allow(dead_code, unreachable_pub))]
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Mutation {
@@ -41,16 +40,12 @@ pub enum Mutation {
     IgnoreGaps,
     /// Better nodes never get the active place.
     NeverPreempt,
-    /// A client tells of the loss of a lock only after its end.
-    TellLossesLate,
-    /// A client does not give back what is granted to calls that are over.
-    KeepStrayGrants,
 }
 
 impl Mutation {
     /// All but nothing.
     #[cfg(feature = "simulation")]
-    pub const ALL: [Mutation; 18] = [
+    pub const ALL: [Mutation; 16] = [
         Mutation::SkipTermBump,
         Mutation::SameSlot,
         Mutation::ForgetReleases,
@@ -67,8 +62,6 @@ impl Mutation {
         Mutation::TrustThePast,
         Mutation::IgnoreGaps,
         Mutation::NeverPreempt,
-        Mutation::TellLossesLate,
-        Mutation::KeepStrayGrants,
     ];
 
     /// Whether this rule is the broken one.

@@ -4,10 +4,14 @@
 use crate::checker::Replies;
 use crate::clock::Clock;
 use crate::random::Random;
-use fairlock::Token;
+use fairlock::__internal::net::Address;
+use fairlock::__internal::session::{
+    AcquireOptions, CallId, Command, Config, ConnectionId, LockId, Session,
+};
 use fairlock::protocol::{ClientId, Key, Millis, Wait};
-use fairlock::simulation::{Ask, ConnectionId, LockId, Mutation, OperationId, Session, Settings};
+use fairlock::{FollowRedirects, Token};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A machine with a client.
 pub(crate) struct Person {
@@ -27,20 +31,13 @@ pub(crate) struct User {
     pub(crate) connections: BTreeMap<usize, ConnectionId>,
     pub(crate) numbers: BTreeMap<ConnectionId, usize>,
     pub(crate) replies: BTreeMap<usize, Replies>,
-    pub(crate) calls: BTreeMap<u64, Call>,
-    pub(crate) last_call: u64,
+    pub(crate) calls: BTreeMap<CallId, What>,
     pub(crate) locks: Vec<Held>,
     /// Asks for nothing more.
     pub(crate) quiet: bool,
 }
 
-/// A call under way.
-#[derive(Clone, Debug)]
-pub(crate) struct Call {
-    pub(crate) operation: Option<OperationId>,
-    pub(crate) what: What,
-}
-
+/// A call in flight.
 #[derive(Clone, Debug)]
 pub(crate) enum What {
     Acquire {
@@ -77,48 +74,39 @@ impl User {
         index: usize,
         start: u32,
         servers: Vec<String>,
-        mutation: Mutation,
         now: u64,
         random: &mut Random,
     ) -> User {
         let mut id = [0; 16];
         id[0] = index as u8 + 1;
         id[1..5].copy_from_slice(&start.to_le_bytes());
-        let settings = Settings {
+        let config = Config {
             id: ClientId(id),
             name: b"user".to_vec(),
-            servers,
-            connect_timeout: 3_000_000,
-            retry_for: if random.once_in(2) { 0 } else { 5_000_000 },
+            secret: None,
+            servers: servers
+                .iter()
+                .map(|text| Address::parse(text).expect("an address"))
+                .collect(),
+            follow_redirects: FollowRedirects::Any,
+            connect_timeout: Duration::from_secs(3),
+            retry_for: Duration::from_secs(if random.once_in(2) { 0 } else { 5 }),
             seed: random.next(),
-            mutation,
         };
         User {
-            session: Session::new(settings, now),
+            session: Session::new(config, now),
             connections: BTreeMap::new(),
             numbers: BTreeMap::new(),
             replies: BTreeMap::new(),
             calls: BTreeMap::new(),
-            last_call: 0,
             locks: Vec::new(),
             quiet: false,
         }
     }
 
-    fn begin(&mut self, ask: Ask, what: What, now: u64) {
-        self.last_call += 1;
-        let call = self.last_call;
-        self.calls.insert(
-            call,
-            Call {
-                operation: None,
-                what,
-            },
-        );
-        let operation = self.session.ask(ask, call, now);
-        if let Some(call) = self.calls.get_mut(&call) {
-            call.operation = operation;
-        }
+    fn begin(&mut self, command: Command, what: What, now: u64) {
+        let call = self.session.submit(command, now);
+        self.calls.insert(call, what);
     }
 
     /// The user does something; `now` is the client's clock, `world` the world's.
@@ -141,11 +129,12 @@ impl User {
             0 => self.give_up_one(random, now),
             1 if !self.locks.is_empty() => {
                 let place = random.below(self.locks.len() as u64) as usize;
-                self.begin(Ask::KeepLock(self.locks[place].lock), What::Other, now);
+                let lock = self.locks[place].lock;
+                self.begin(Command::RenewLock { lock, lease: None }, What::Other, now);
             }
             2 => {
                 let asked = key(random.below(keys as u64) as u8);
-                self.begin(Ask::Inspect(asked), What::Other, now);
+                self.begin(Command::Inspect { key: asked }, What::Other, now);
             }
             _ if self.calls.len() + self.locks.len() < 4 => {
                 let number = random.below(keys as u64) as u8;
@@ -159,19 +148,21 @@ impl User {
                     Wait::For(length) => Some(now + length.0 * 1000),
                     Wait::No | Wait::Forever => None,
                 };
-                let ask = Ask::Acquire {
+                let command = Command::Acquire {
                     key: key(number),
-                    lease: Millis(random.between(leases.0, leases.1)),
-                    wait,
-                    keep_alive: random.once_in(2),
-                    max_hold: None,
+                    options: AcquireOptions {
+                        lease: Millis(random.between(leases.0, leases.1)),
+                        wait,
+                        keep_alive: random.once_in(2),
+                        max_hold: None,
+                    },
                 };
                 let what = What::Acquire {
                     key: number,
                     until,
                     cancelled: false,
                 };
-                self.begin(ask, what, now);
+                self.begin(command, what, now);
             }
             _ => {}
         }
@@ -182,15 +173,15 @@ impl User {
         if random.once_in(3) {
             self.session.drop_lock(lock, now);
         } else {
-            self.begin(Ask::ReleaseLock(lock), What::Release { lock }, now);
+            self.begin(Command::ReleaseLock { lock }, What::Release { lock }, now);
         }
     }
 
     fn give_up_one(&mut self, random: &mut Random, now: u64) {
-        let acquires: Vec<u64> = self
+        let acquires: Vec<CallId> = self
             .calls
             .iter()
-            .filter(|(_, call)| matches!(call.what, What::Acquire { .. }))
+            .filter(|(_, call)| matches!(call, What::Acquire { .. }))
             .map(|(number, _)| *number)
             .collect();
         if let Some(number) = random.pick(&acquires) {
@@ -199,24 +190,22 @@ impl User {
     }
 
     /// The caller of an acquire goes away.
-    pub(crate) fn give_up(&mut self, number: u64, now: u64) {
+    pub(crate) fn give_up(&mut self, number: CallId, now: u64) {
         let Some(call) = self.calls.get_mut(&number) else {
             return;
         };
-        if let What::Acquire { cancelled, .. } = &mut call.what {
+        if let What::Acquire { cancelled, .. } = call {
             *cancelled = true;
         }
-        if let Some(operation) = call.operation {
-            self.session.cancel(operation, now);
-        }
+        self.session.cancel(number, now);
     }
 
     /// Nobody asks for anything more; what is waited for is given up, what is held is let go.
     pub(crate) fn go_home(&mut self, random: &mut Random, now: u64) {
         self.quiet = true;
-        let calls: Vec<u64> = self.calls.keys().copied().collect();
+        let calls: Vec<CallId> = self.calls.keys().copied().collect();
         for call in calls {
-            if matches!(self.calls[&call].what, What::Acquire { .. }) {
+            if matches!(self.calls[&call], What::Acquire { .. }) {
                 self.give_up(call, now);
             }
         }

@@ -237,8 +237,8 @@ impl World {
     fn left(&self) -> Option<String> {
         for (client, person) in self.people.iter().enumerate() {
             let Some(user) = &person.user else { continue };
-            if user.session.leftovers() > 0 {
-                let count = user.session.leftovers();
+            let count = user.calls.len() + user.session.in_flight() + user.session.lock_count();
+            if count > 0 {
                 return Some(format!("client {client} has {count} things to do"));
             }
             if let Some(what) = user

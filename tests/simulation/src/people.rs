@@ -6,9 +6,11 @@ use crate::desk::key_number;
 use crate::network::{Item, Machine};
 use crate::plan::{MS, Profile, SECOND};
 use crate::world::{Happening, Phase, World};
+use fairlock::__internal::net::ConnectionError;
+use fairlock::__internal::session::{CallId, ConnectionId, Event, LockId, Outcome};
 use fairlock::protocol::Token;
-use fairlock::simulation::{ConnectionId, Effect, Outcome};
 use fairlock::{Error, ErrorKind};
+use std::io;
 
 impl World {
     pub(crate) fn client_now(&self, client: usize) -> u64 {
@@ -26,12 +28,11 @@ impl World {
             let turn = self.random.below(servers.len() as u64) as usize;
             servers.rotate_left(turn);
         }
-        let mutation = self.plan.mutation;
         let person = &mut self.people[client];
         person.start += 1;
         person.frozen_since = None;
         let start = person.start;
-        let user = User::new(client, start, servers, mutation, now, &mut self.random);
+        let user = User::new(client, start, servers, now, &mut self.random);
         self.people[client].user = Some(Box::new(user));
         self.settle_client(client);
         let (least, most) = self.plan.pace;
@@ -95,7 +96,7 @@ impl World {
         let held: Vec<Held> = user
             .locks
             .iter()
-            .filter(|held| user.session.is_held(held.lock, now))
+            .filter(|held| user.session.lock_status(held.lock, now).held)
             .copied()
             .collect();
         if let Some(held) = self.random.pick(&held) {
@@ -113,29 +114,29 @@ impl World {
         }
         let now = self.client_now(client);
         if let Some(user) = &mut self.people[client].user {
-            user.session.handle_due(now);
+            user.session.handle_timeout(now);
             self.settle_client(client);
         }
     }
 
     /// Does what the session wants.
     pub(crate) fn settle_client(&mut self, client: usize) {
-        while let Some(effect) = self.people[client]
+        while let Some(event) = self.people[client]
             .user
             .as_mut()
-            .and_then(|user| user.session.poll_effect())
+            .and_then(|user| user.session.poll_event())
         {
-            match effect {
-                Effect::Connect {
+            match event {
+                Event::Connect {
                     connection,
                     address,
-                } => self.client_dials(client, connection, &address),
-                Effect::Write(connection) => self.client_writes(client, connection),
-                Effect::Close { connection, reset } => {
+                    ..
+                } => self.client_dials(client, connection, address.as_str()),
+                Event::Close { connection, reset } => {
                     self.client_closes(client, connection, reset);
                 }
-                Effect::Complete { call, result } => self.complete(client, call, result),
-                Effect::Lost { lock, reason } => {
+                Event::Completed { call, result } => self.complete(client, call, result),
+                Event::Lost { lock, reason } => {
                     self.coverage.count("lost lock told");
                     self.say(|| format!("client {client} is told of a loss: {reason}"));
                     let now = self.client_now(client);
@@ -144,8 +145,13 @@ impl World {
                         user.session.drop_lock(lock, now);
                     }
                 }
-                Effect::Finished => {}
+                Event::Finished => {}
             }
+        }
+        let user = self.people[client].user.iter();
+        let open: Vec<_> = user.flat_map(|user| user.numbers.keys()).copied().collect();
+        for connection in open {
+            self.client_writes(client, connection);
         }
         self.set_client_timer(client);
     }
@@ -155,7 +161,7 @@ impl World {
         let deadline = person
             .user
             .as_ref()
-            .and_then(|user| user.session.next_deadline());
+            .and_then(|user| user.session.poll_timeout());
         if let Some(deadline) = deadline.filter(|_| person.frozen_since.is_none()) {
             let at = person.clock.when(deadline).max(self.now);
             if at < person.timer_at {
@@ -183,11 +189,15 @@ impl World {
         let Some(user) = &mut self.people[client].user else {
             return;
         };
-        let mut bytes = Vec::new();
-        user.session.take_outgoing(id, &mut bytes);
-        let Some(connection) = user.numbers.get(&id).copied().filter(|_| !bytes.is_empty()) else {
+        let Some(buffer) = user
+            .session
+            .send_buffer(id)
+            .filter(|buffer| !buffer.is_empty())
+        else {
             return;
         };
+        let bytes = buffer.split().to_vec();
+        let connection = user.numbers[&id];
         user.replies
             .entry(connection)
             .or_insert_with(Replies::default)
@@ -234,7 +244,8 @@ impl World {
             return;
         };
         if let Some(id) = user.connections.get(&connection).copied() {
-            user.session.handle_connect_failed(id, "refused", now);
+            let error = io::Error::from(io::ErrorKind::ConnectionRefused);
+            user.session.handle_disconnected(id, error.into(), now);
             self.settle_client(client);
         }
     }
@@ -245,7 +256,8 @@ impl World {
             return;
         };
         if let Some(id) = user.connections.get(&connection).copied() {
-            user.session.handle_closed(id, "reset", now);
+            user.session
+                .handle_disconnected(id, ConnectionError::closed(), now);
             self.settle_client(client);
         }
     }
@@ -270,7 +282,7 @@ impl World {
         self.settle_client(client);
     }
 
-    fn complete(&mut self, client: usize, number: u64, result: Result<Outcome, Error>) {
+    fn complete(&mut self, client: usize, number: CallId, result: Result<Outcome, Error>) {
         let now = self.client_now(client);
         let world = self.now;
         let Some(user) = &mut self.people[client].user else {
@@ -279,7 +291,7 @@ impl World {
         let Some(call) = user.calls.remove(&number) else {
             return;
         };
-        match call.what {
+        match call {
             What::Acquire {
                 key,
                 until,
@@ -293,7 +305,7 @@ impl World {
                     });
                 }
                 match result {
-                    Ok(Outcome::Locked { lock, token, .. }) => {
+                    Ok(Outcome::Acquired { lock, token, .. }) => {
                         self.hold(client, lock, key, token);
                     }
                     Ok(_) => {}
@@ -325,13 +337,7 @@ impl World {
         }
     }
 
-    fn hold(
-        &mut self,
-        client: usize,
-        lock: fairlock::simulation::LockId,
-        number: u8,
-        token: Token,
-    ) {
+    fn hold(&mut self, client: usize, lock: LockId, number: u8, token: Token) {
         self.watch_serving();
         let granted = self.checker.tokens.grants.get(&token.get());
         let granted = granted.map_or(self.now, |grant| grant.at);
@@ -395,7 +401,7 @@ impl World {
             let now = person.clock.read(self.now);
             let Some(user) = &person.user else { continue };
             for held in &user.locks {
-                if user.session.would_say_held(held.lock, now) {
+                if user.session.is_held(held.lock, now) {
                     believed.push((client, held.key, held.token));
                 }
             }

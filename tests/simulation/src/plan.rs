@@ -2,9 +2,9 @@
 //! the seed.
 
 use crate::random::Random;
+use fairlock::__internal::Mutation;
 use fairlock::cluster::Timing;
 use fairlock::protocol::Millis;
-use fairlock::simulation::Mutation;
 
 pub(crate) const MS: u64 = 1000;
 pub(crate) const SECOND: u64 = 1000 * MS;

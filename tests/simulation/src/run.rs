@@ -5,7 +5,7 @@ use crate::coverage::Coverage;
 use crate::plan::{Harm, Plan};
 use crate::random::Random;
 use crate::world::World;
-use fairlock::simulation::Mutation;
+use fairlock::__internal::Mutation;
 use std::any::Any;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};

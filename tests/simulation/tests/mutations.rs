@@ -3,7 +3,7 @@
 //! and the rule of the checker that is named beside it has to fail in some seed. Every rule of the
 //! checker is named.
 
-use fairlock::simulation::Mutation;
+use fairlock::__internal::Mutation;
 use fairlock_simulation::{Breakage, Harm, Rule, first_to_break};
 use std::collections::BTreeSet;
 
@@ -39,8 +39,6 @@ const BROKEN: &[(Breakage, Rule)] = &[
     (code(Mutation::TrustThePast), Rule::OneServes),
     (code(Mutation::IgnoreGaps), Rule::Drains),
     (code(Mutation::NeverPreempt), Rule::OneActive),
-    (code(Mutation::TellLossesLate), Rule::ToldInTime),
-    (code(Mutation::KeepStrayGrants), Rule::Drains),
     (node(Harm::TermNotWritten), Rule::TermsRise),
     (node(Harm::AnswerTwice), Rule::OneReply),
     (node(Harm::AnswerNever), Rule::NoErrors),
