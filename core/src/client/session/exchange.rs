@@ -2,7 +2,7 @@
 
 use super::connection::{Failure, Transmission};
 use super::pool::{Pool, Reachability, Transition};
-use super::router::Router;
+use super::router::{KeyPin, Router};
 use super::time::{MILLISECOND, Micros};
 use super::types::{CallId, OperationId, Slot};
 use crate::error::Error;
@@ -80,6 +80,7 @@ pub(super) struct Exchange {
     key: Option<Key>,
     opcode: Opcode,
     urgent: bool,
+    pin: Option<KeyPin>,
     /// A tag that stays registered between transmissions.
     reserved_tag: Option<Tag>,
     /// The latest transmission, until it is answered or abandoned.
@@ -105,6 +106,7 @@ impl Exchange {
             key,
             opcode,
             urgent: true,
+            pin: None,
             reserved_tag: None,
             current: None,
             superseded: Vec::new(),
@@ -179,8 +181,11 @@ impl Exchange {
         self.superseded.extend(self.current.replace(transmission));
         self.state = RouteState::Sent;
         router.register_tag(tag, self.id);
-        if let Some(key) = self.key().filter(|_| self.pins_key()) {
-            router.pin_key(key, self.id, slot);
+        if self.pins_key()
+            && let Some(key) = &self.key
+        {
+            let pin = self.pin.get_or_insert_with(|| router.new_pin(key));
+            router.pin(pin, slot);
         }
     }
 
@@ -217,8 +222,8 @@ impl Exchange {
         if let Some(tag) = self.reserved_tag.take() {
             router.unregister_tag(tag);
         }
-        if let Some(key) = self.key().filter(|_| self.pins_key()) {
-            router.unpin_key(key, self.id);
+        if let Some(pin) = self.pin.take() {
+            router.unpin(&pin);
         }
     }
 

@@ -16,13 +16,18 @@ pub(super) enum Route {
     Unavailable,
 }
 
+/// Ties a key to a connection. Ordered by key, then by creation.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct KeyPin(Key, u64);
+
 pub(super) struct Router {
     pub(super) pool: Pool,
     /// The round-robin position.
     last_slot: Slot,
     /// The connection last used by each pending release or cancel. New requests for the key use
-    /// the same connection, so that they cannot overtake it.
-    pinned_keys: BTreeMap<(Key, OperationId), Slot>,
+    /// the same connection, so that they cannot overtake it. The newest pin of a key wins.
+    pinned_keys: BTreeMap<KeyPin, Slot>,
+    last_pin: u64,
     /// The operation that each tag number belongs to.
     tags: BTreeMap<u64, OperationId>,
 }
@@ -33,6 +38,7 @@ impl Router {
             pool,
             last_slot: 0,
             pinned_keys: BTreeMap::new(),
+            last_pin: 0,
             tags: BTreeMap::new(),
         }
     }
@@ -81,17 +87,22 @@ impl Router {
     }
 
     fn pinned_slot(&self, key: &Key) -> Option<Slot> {
-        let end = (key.clone(), OperationId(u64::MAX));
-        let ((pinned, _), slot) = self.pinned_keys.range(..end).next_back()?;
+        let end = KeyPin(key.clone(), u64::MAX);
+        let (KeyPin(pinned, _), slot) = self.pinned_keys.range(..end).next_back()?;
         (pinned == key).then_some(*slot)
     }
 
-    pub(super) fn pin_key(&mut self, key: &Key, owner: OperationId, slot: Slot) {
-        self.pinned_keys.insert((key.clone(), owner), slot);
+    pub(super) fn new_pin(&mut self, key: &Key) -> KeyPin {
+        self.last_pin += 1;
+        KeyPin(key.clone(), self.last_pin)
     }
 
-    pub(super) fn unpin_key(&mut self, key: &Key, owner: OperationId) {
-        self.pinned_keys.remove(&(key.clone(), owner));
+    pub(super) fn pin(&mut self, pin: &KeyPin, slot: Slot) {
+        self.pinned_keys.insert(pin.clone(), slot);
+    }
+
+    pub(super) fn unpin(&mut self, pin: &KeyPin) {
+        self.pinned_keys.remove(pin);
     }
 
     pub(super) fn tag_owner(&self, tag: Tag) -> Option<OperationId> {
