@@ -58,23 +58,6 @@ struct Snapshot {
     lost: Option<LostReason>,
 }
 
-/// An error that compares by kind, so that results work with `assert_eq!`.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-struct CallError(Error);
-
-impl CallError {
-    fn kind(&self) -> &ErrorKind {
-        self.0.kind()
-    }
-}
-
-impl PartialEq for CallError {
-    fn eq(&self, other: &Self) -> bool {
-        self.kind() == other.kind()
-    }
-}
-
 impl Harness {
     fn new(servers: &[&str]) -> Harness {
         Harness::with(servers, |_| {})
@@ -251,8 +234,8 @@ impl Harness {
     }
 
     /// Takes the result of a call if it has completed.
-    fn result(&mut self, call: CallId) -> Option<Result<Outcome, CallError>> {
-        Some(self.results.get_mut(&call)?.take()?.map_err(CallError))
+    fn result(&mut self, call: CallId) -> Option<Result<Outcome, Error>> {
+        self.results.get_mut(&call)?.take()
     }
 
     #[track_caller]

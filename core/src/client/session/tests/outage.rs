@@ -144,6 +144,6 @@ fn full_session_accepts_release_and_close() {
     let closing = h.submit(Command::Close);
     assert_eq!(
         (h.result(releasing), h.result(closing)),
-        (Some(Err(CallError(Error::closed()))), None)
+        (Some(Err(Error::closed())), None)
     );
 }
