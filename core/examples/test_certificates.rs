@@ -1,15 +1,11 @@
-//! Writes certificates for tests into the folder that the argument names: the tests of the bindings start this.
+//! Writes certificates for the bindings' tests into the given directory.
 
-#[allow(
-    dead_code,
-    unreachable_pub,
-    reason = "the tests of the core use more of it"
-)]
+#[allow(dead_code, unreachable_pub, reason = "shared with the TLS tests")]
 #[path = "../tests/tls/certificates.rs"]
 mod certificates;
 
 fn main() {
-    let folder = std::env::args_os().nth(1).map(std::path::PathBuf::from);
-    let folder = folder.expect("usage: test_certificates FOLDER");
-    certificates::write_all(|name| folder.join(name));
+    let dir = std::env::args_os().nth(1).map(std::path::PathBuf::from);
+    let dir = dir.expect("usage: test_certificates DIRECTORY");
+    certificates::write_all(|name| dir.join(name));
 }

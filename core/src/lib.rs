@@ -1,31 +1,4 @@
-//! Distributed FIFO locks with leases and fencing tokens.
-//!
-//! ```no_run
-//! # async fn example() -> Result<(), fairlock::Error> {
-//! use std::time::Duration;
-//!
-//! let client = fairlock::Client::connect("127.0.0.1:7420").await?;
-//! let lock = client.acquire("order:42").wait(Duration::from_secs(5)).await?;
-//! println!("fencing token: {}", lock.token());
-//! lock.release().await?;
-//! # Ok(()) }
-//! ```
-//!
-//! [`Client`] performs its I/O on a background thread, so its futures work with any executor.
-//! [`blocking::Client`] needs no executor. Both log reconnects, failovers and lost locks through
-//! `tracing`.
-//!
-//! # Guarantees
-//!
-//! A lock alone does not guarantee mutual exclusion. A paused holder can resume after its lease has
-//! expired, a failover can lose the most recent grants, and both sides of a network partition can
-//! grant the same key. Where that matters, the resource must check the fencing token as described
-//! at [`Fence`]. `docs/semantics.md` lists the exact rules.
-//!
-//! # Features
-//!
-//! - `tls`: TLS 1.3 connections, using rustls.
-//! - `server`: `Server`, which runs a node inside the process. Implies `tls`.
+#![doc = include_str!("../README.md")]
 
 mod client;
 mod error;

@@ -1,40 +1,35 @@
-//! A real `fork`, and a child that has to end well in time.
+//! Runs test code in a forked child.
 #![allow(unsafe_code)]
 #![allow(unreachable_pub, reason = "several test programs use it")]
 
 use std::time::{Duration, Instant};
 
-/// Far longer than a child takes, even on a busy machine.
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs `child` in a forked process and waits until it has ended well.
 pub fn forked(child: impl FnOnce()) {
-    // SAFETY: the child runs ordinary code although the parent has threads. That is what these
-    // tests are about: glibc makes its allocator usable in a child, and nothing else that another
-    // thread may have locked is used there.
+    // SAFETY: glibc's allocator works in a forked child, and the rest is the code under test.
     let process = unsafe { libc::fork() };
-    assert!(process >= 0, "fork works");
+    assert!(process >= 0, "fork failed");
     if process == 0 {
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
-        // SAFETY: ends the process without the harness's exit handlers.
+        // SAFETY: a system call with valid arguments.
         unsafe { libc::_exit(i32::from(ended.is_err())) };
     }
-    ended_well(process);
+    assert_exits_cleanly(process);
 }
 
-/// Waits until a child has ended well.
-pub fn ended_well(process: libc::pid_t) {
+pub fn assert_exits_cleanly(process: libc::pid_t) {
     let start = Instant::now();
     loop {
         let mut status = 0;
-        // SAFETY: waits for the child that was made above.
+        // SAFETY: a system call with valid arguments.
         let done = unsafe { libc::waitpid(process, &raw mut status, libc::WNOHANG) };
         if done == process {
-            assert_eq!(status, 0, "the child ended well");
+            assert_eq!(status, 0, "child failed");
             return;
         }
-        if start.elapsed() > LIMIT {
-            // SAFETY: ends the child that was made above.
+        if start.elapsed() > TIMEOUT {
+            // SAFETY: a system call with valid arguments.
             unsafe { libc::kill(process, libc::SIGKILL) };
             panic!("the child hangs");
         }

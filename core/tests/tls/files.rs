@@ -1,15 +1,14 @@
-//! Files that cannot be used: what is wrong is said, with the name of the file.
+//! Errors for invalid certificate and key files.
 
-use crate::certificates::{Authority, Wish};
-use crate::support::{World, start};
+use crate::certificates::{Authority, CertOptions};
+use crate::support::{Fixture, start};
 use fairlock::__internal::Block;
 use fairlock::node::{ClientAuth, Settings};
 use fairlock::{Client, ErrorKind, Server, ServerError};
 use std::fs;
 use std::path::Path;
 
-/// Starts a node on these files, and returns the file and the words of its refusal.
-fn refusal(certificate: &Path, key: &Path) -> (std::path::PathBuf, String) {
+fn startup_error(certificate: &Path, key: &Path) -> (std::path::PathBuf, String) {
     let server = Server::builder()
         .listen("127.0.0.1:0")
         .tls(certificate, key);
@@ -20,62 +19,52 @@ fn refusal(certificate: &Path, key: &Path) -> (std::path::PathBuf, String) {
 }
 
 #[test]
-fn a_node_does_not_start_with_files_that_it_cannot_use() {
-    let world = World::new();
-    let [certificate, key] = world.identity("server");
-    let broken = world.folder.file("broken.pem");
-    let check = |certificate: &Path, key: &Path, file: &Path, words: &str| {
-        let (path, problem) = refusal(certificate, key);
+fn server_rejects_invalid_identity() {
+    let fixture = Fixture::new();
+    let [certificate, key] = fixture.identity("server");
+    let broken = fixture.dir.file("broken.pem");
+    let check = |certificate: &Path, key: &Path, file: &Path, expected: &str| {
+        let (path, problem) = startup_error(certificate, key);
         assert_eq!(path, file, "{problem}");
-        assert!(problem.contains(words), "{problem}");
+        assert!(problem.contains(expected), "{problem}");
     };
     check(&broken, &key, &broken, "No such file");
-    fs::write(&broken, "hello").expect("written");
-    check(&broken, &key, &broken, "there is no certificate in it");
-    check(
-        &certificate,
-        &broken,
-        &broken,
-        "there is no private key in it",
-    );
-    let cut = fs::read_to_string(&certificate).expect("it is there");
-    fs::write(&broken, &cut[..cut.len() / 2]).expect("written");
-    check(&broken, &key, &broken, "it is no PEM file");
+    fs::write(&broken, "hello").unwrap();
+    check(&broken, &key, &broken, "no certificate found");
+    check(&certificate, &broken, &broken, "no private key found");
+    let cut = fs::read_to_string(&certificate).unwrap();
+    fs::write(&broken, &cut[..cut.len() / 2]).unwrap();
+    check(&broken, &key, &broken, "malformed PEM file");
     let half = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
-    fs::write(&broken, half).expect("written");
-    check(&broken, &key, &broken, "a certificate in it is broken");
+    fs::write(&broken, half).unwrap();
+    check(&broken, &key, &broken, "malformed certificate");
     let encrypted =
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
-    fs::write(&broken, encrypted).expect("written");
-    check(&certificate, &broken, &broken, "the key is encrypted");
+    fs::write(&broken, encrypted).unwrap();
+    check(&certificate, &broken, &broken, "private key is encrypted");
     let half = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
-    fs::write(&broken, half).expect("written");
-    check(&certificate, &broken, &broken, "the key cannot be used");
-    let [_, other_key] = world.identity("stranger");
+    fs::write(&broken, half).unwrap();
+    check(&certificate, &broken, &broken, "invalid private key");
+    let [_, other_key] = fixture.identity("stranger");
     check(
         &certificate,
         &other_key,
         &other_key,
-        "the key does not match the certificate in",
+        "private key does not match the certificate in",
     );
-    let [expired, expired_key] = world.identity("expired");
-    check(&expired, &expired_key, &expired, "it expired");
-    let ca = world.folder.file("ca.pem");
-    check(&ca, &key, &ca, "it is the certificate of a CA");
-    let [client, client_key] = world.identity("client");
-    check(
-        &client,
-        &client_key,
-        &client,
-        "it is made for another purpose",
-    );
+    let [expired, expired_key] = fixture.identity("expired");
+    check(&expired, &expired_key, &expired, "certificate: expired ");
+    let ca = fixture.dir.file("ca.pem");
+    check(&ca, &key, &ca, "found a CA certificate");
+    let [client, client_key] = fixture.identity("client");
+    check(&client, &client_key, &client, "wrong extended key usage");
 }
 
 #[test]
-fn a_node_does_not_start_with_a_ca_that_it_cannot_use() {
-    let world = World::new();
-    let none = world.folder.file("none.pem");
-    let builder = world.builder("server").tls_client_ca(&none);
+fn server_rejects_invalid_ca() {
+    let fixture = Fixture::new();
+    let none = fixture.dir.file("none.pem");
+    let builder = fixture.builder("server").tls_client_ca(&none);
     let Err(ServerError::TlsFile { path, .. }) = start(builder) else {
         panic!("it started");
     };
@@ -83,7 +72,7 @@ fn a_node_does_not_start_with_a_ca_that_it_cannot_use() {
     let mut settings = Settings::default();
     settings.listen = Some("127.0.0.1:0".into());
     settings.tls_ca = Some(none.clone());
-    let [certificate, key] = world.identity("server");
+    let [certificate, key] = fixture.identity("server");
     let builder = Server::builder().settings(settings).tls(certificate, key);
     let Err(ServerError::TlsFile { path, .. }) = start(builder) else {
         panic!("it started");
@@ -92,27 +81,26 @@ fn a_node_does_not_start_with_a_ca_that_it_cannot_use() {
 }
 
 #[test]
-fn a_chain_leads_to_the_ca() {
-    let world = World::new();
-    let [certificate, key] = world.identity("server");
-    // What stands behind the first certificate is sent along.
+fn accepts_certificate_chain() {
+    let fixture = Fixture::new();
+    let [certificate, key] = fixture.identity("server");
     let extra = Authority::new("between");
-    let between = world.folder.file("between.pem");
+    let between = fixture.dir.file("between.pem");
     extra.write(&between);
-    let mut chain = fs::read(&certificate).expect("it is there");
-    chain.extend(fs::read(&between).expect("it is there"));
-    fs::write(&certificate, chain).expect("written");
-    let server = start(world.builder("server")).expect("it starts");
-    world.client(&server).connected().block().expect("trusted");
+    let mut chain = fs::read(&certificate).unwrap();
+    chain.extend(fs::read(&between).unwrap());
+    fs::write(&certificate, chain).unwrap();
+    let server = start(fixture.builder("server")).unwrap();
+    fixture.client(&server).connected().block().unwrap();
     let _ = key;
 }
 
 #[test]
-fn settings_for_tls_go_together() {
+fn rejects_incomplete_settings() {
     let refused = |change: &dyn Fn(&mut Settings)| {
         let mut settings = Settings::default();
         change(&mut settings);
-        settings.check().expect_err("they do not go together").name
+        settings.check().unwrap_err().name
     };
     assert_eq!(refused(&|s| s.tls_cert = Some("x".into())), "tls_cert");
     assert_eq!(refused(&|s| s.tls_key = Some("x".into())), "tls_key");
@@ -136,7 +124,7 @@ fn settings_for_tls_go_together() {
 }
 
 #[test]
-fn beyond_loopback_client_certificates_are_enough_if_they_are_required() {
+fn required_client_certs_allow_public_listen() {
     let check = |auth| {
         let mut settings = Settings::default();
         settings.listen = Some("0.0.0.0:0".into());
@@ -153,14 +141,14 @@ fn beyond_loopback_client_certificates_are_enough_if_they_are_required() {
 }
 
 #[test]
-fn a_client_with_files_that_it_cannot_use_is_not_made() {
-    let world = World::new();
-    let file = |name: &str| world.folder.file(name);
-    let refused = |builder: fairlock::ClientBuilder, words: &[&str]| {
-        let error = builder.build().expect_err("it cannot be used");
+fn client_rejects_invalid_files() {
+    let fixture = Fixture::new();
+    let file = |name: &str| fixture.dir.file(name);
+    let refused = |builder: fairlock::ClientBuilder, expected: &[&str]| {
+        let error = builder.build().unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
-        for words in words {
-            assert!(error.to_string().contains(words), "{error}");
+        for expected in expected {
+            assert!(error.to_string().contains(expected), "{error}");
         }
     };
     let base = || Client::builder().servers("localhost:1");
@@ -185,25 +173,30 @@ fn a_client_with_files_that_it_cannot_use_is_not_made() {
     let late = ca()
         .cert_file(file("expired.pem"))
         .key_file(file("expired.key"));
-    refused(late, &["expired.pem", "it expired"]);
+    refused(late, &["expired.pem", "certificate: expired "]);
     refused(ca().server_name("not a name"), &["server_name"]);
     refused(ca().tls(false), &["ca_file", "tls"]);
 }
 
 #[test]
-fn a_certificate_for_servers_alone_may_be_shown_by_nobody_else() {
-    let world = World::new();
+fn server_only_certificate_is_no_client_identity() {
+    let fixture = Fixture::new();
     let ca = Authority::new("ca of servers");
-    let [ca_file, pem, key] = ["s-ca.pem", "s.pem", "s.key"].map(|name| world.folder.file(name));
+    let [ca_file, pem, key] = ["s-ca.pem", "s.pem", "s.key"].map(|name| fixture.dir.file(name));
     ca.write(&ca_file);
-    let wish = Wish {
+    let options = CertOptions {
         purposes: vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth],
-        ..Wish::default()
+        ..CertOptions::default()
     };
-    ca.issue(wish, &pem, &key);
-    let builder = world.builder("server").tls_client_ca(&ca_file);
-    let server = start(builder).expect("it starts");
-    let client = world.options(&server).cert_file(&pem).key_file(&key);
+    ca.issue(options, &pem, &key);
+    let builder = fixture.builder("server").tls_client_ca(&ca_file);
+    let server = start(builder).unwrap();
+    let client = fixture.options(&server).cert_file(&pem).key_file(&key);
     let error = crate::support::refused(client);
-    assert!(error.to_string().contains("does not accept"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("rejected the client certificate"),
+        "{error}"
+    );
 }

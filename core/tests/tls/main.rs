@@ -1,5 +1,6 @@
-//! TLS between real nodes and real clients, with certificates that are made here.
-#![cfg(all(feature = "client", feature = "server", feature = "tls"))]
+//! TLS between real servers and clients, with generated certificates.
+#![cfg(feature = "server")]
+#![allow(clippy::unwrap_used)]
 
 #[allow(unreachable_pub, reason = "the tests of the bindings use it too")]
 mod certificates;
@@ -7,10 +8,10 @@ mod support;
 
 mod files;
 #[cfg(unix)]
+mod fork;
+#[cfg(unix)]
 #[path = "../support/forked.rs"]
 mod forked;
-#[cfg(unix)]
-mod forks;
 mod handshakes;
 mod peers;
 mod rotation;

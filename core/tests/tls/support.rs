@@ -1,6 +1,6 @@
-//! Nodes and clients that speak TLS.
+//! Servers and clients configured for TLS.
 
-use crate::certificates::{Folder, write_all};
+use crate::certificates::{TempDir, write_all};
 use fairlock::__internal::Block;
 use fairlock::{Client, ClientBuilder, Error, Server, ServerBuilder, ServerError};
 use std::io::{BufRead, BufReader, Write};
@@ -8,19 +8,17 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Far longer than anything takes, even on a busy machine.
-pub(crate) const LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A folder with one certificate of each kind.
-pub(crate) struct World {
-    pub(crate) folder: Folder,
+pub(crate) struct Fixture {
+    pub(crate) dir: TempDir,
 }
 
-impl World {
-    pub(crate) fn new() -> World {
-        let folder = Folder::new();
-        write_all(|name| folder.file(name));
-        World { folder }
+impl Fixture {
+    pub(crate) fn new() -> Fixture {
+        let dir = TempDir::new();
+        write_all(|name| dir.file(name));
+        Fixture { dir }
     }
 
     pub(crate) fn builder(&self, identity: &str) -> ServerBuilder {
@@ -33,47 +31,45 @@ impl World {
 
     pub(crate) fn identity(&self, name: &str) -> [std::path::PathBuf; 2] {
         [
-            self.folder.file(&format!("{name}.pem")),
-            self.folder.file(&format!("{name}.key")),
+            self.dir.file(&format!("{name}.pem")),
+            self.dir.file(&format!("{name}.key")),
         ]
     }
 
     pub(crate) fn server(&self) -> Server {
-        start(self.builder("server")).expect("it starts")
+        start(self.builder("server")).unwrap()
     }
 
-    /// Options of a client that trusts `ca.pem`.
     pub(crate) fn options(&self, server: &Server) -> ClientBuilder {
         Client::builder()
             .servers(server.address().to_string())
-            .ca_file(self.folder.file("ca.pem"))
+            .ca_file(self.dir.file("ca.pem"))
     }
 
     pub(crate) fn client(&self, server: &Server) -> Client {
-        self.options(server).build().expect("options")
+        self.options(server).build().unwrap()
     }
 
-    /// A connection that is spoken to in lines.
-    pub(crate) fn peer(&self, server: &Server, ca: &str) -> Result<Peer, std::io::Error> {
+    pub(crate) fn peer(&self, server: &Server, ca: &str) -> Result<RawClient, std::io::Error> {
         use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
         let mut roots = rustls::RootCertStore::empty();
-        let ca = CertificateDer::from_pem_file(self.folder.file(ca)).expect("a certificate");
-        roots.add(ca).expect("a CA");
+        let ca = CertificateDer::from_pem_file(self.dir.file(ca)).unwrap();
+        roots.add(ca).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("TLS 1.3")
+            .unwrap()
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let name = ServerName::try_from("localhost").expect("a name");
-        let connection = rustls::ClientConnection::new(Arc::new(config), name).expect("a channel");
+        let name = ServerName::try_from("localhost").unwrap();
+        let connection = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
         let socket = TcpStream::connect(server.address())?;
-        socket.set_read_timeout(Some(LIMIT))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         let mut stream = rustls::StreamOwned::new(connection, socket);
         while stream.conn.is_handshaking() {
             stream.conn.complete_io(&mut stream.sock)?;
         }
-        Ok(Peer {
+        Ok(RawClient {
             lines: BufReader::new(stream),
         })
     }
@@ -83,11 +79,10 @@ pub(crate) fn start(builder: ServerBuilder) -> Result<Server, ServerError> {
     builder.start_blocking()
 }
 
-/// Why a client cannot connect; it takes no longer than the three seconds of a try.
 pub(crate) fn refused(client: ClientBuilder) -> Error {
     let begin = Instant::now();
-    let client = client.build().expect("options");
-    let error = client.connected().block().expect_err("no connection");
+    let client = client.build().unwrap();
+    let error = client.connected().block().unwrap_err();
     assert!(
         begin.elapsed() < Duration::from_secs(8),
         "{:?}",
@@ -96,35 +91,33 @@ pub(crate) fn refused(client: ClientBuilder) -> Error {
     error
 }
 
-/// A client that knows lines.
-pub(crate) struct Peer {
+pub(crate) struct RawClient {
     pub(crate) lines: BufReader<rustls::StreamOwned<rustls::ClientConnection, TcpStream>>,
 }
 
-impl Peer {
+impl RawClient {
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         let stream = self.lines.get_mut();
-        stream.write_all(bytes).expect("the node reads");
-        stream.flush().expect("the node reads");
+        stream.write_all(bytes).unwrap();
+        stream.flush().unwrap();
     }
 
-    pub(crate) fn hear(&mut self) -> String {
+    pub(crate) fn read_line(&mut self) -> String {
         let mut line = String::new();
-        self.lines.read_line(&mut line).expect("a line");
+        self.lines.read_line(&mut line).unwrap();
         line.trim_end_matches('\n').to_owned()
     }
 
-    pub(crate) fn ask(&mut self, line: &str) -> String {
+    pub(crate) fn request(&mut self, line: &str) -> String {
         self.send(format!("{line}\n").as_bytes());
-        self.hear()
+        self.read_line()
     }
 }
 
-/// Waits for something that has to come.
 pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !done() {
-        assert!(begin.elapsed() < LIMIT, "{what} never came");
+        assert!(begin.elapsed() < TIMEOUT, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

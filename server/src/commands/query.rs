@@ -6,8 +6,8 @@ use crate::exit::{self, Failure};
 use crate::text::{self, Table};
 use crate::values::format_seconds;
 use fairlock::__internal::Block;
-use fairlock::protocol::limits;
 use fairlock::__internal::DEFAULT_ROWS;
+use fairlock::protocol::limits;
 use fairlock::{Client, HeldLock, KeyState};
 use std::io::{self, BufWriter, Write};
 

@@ -26,7 +26,8 @@ fn tls_error_has_no_connectivity_hint() {
     let refused = server.run(&["locks", "--ca-file", &other]);
     assert_eq!(refused.code, 69, "{refused:?}");
     assert!(
-        refused.err.contains("certificate") && !refused.err.contains("check that the server is running"),
+        refused.err.contains("certificate")
+            && !refused.err.contains("check that the server is running"),
         "{refused:?}"
     );
 }

@@ -1,79 +1,48 @@
-//! The client against a real server in the same process: what users do every day, and how it ends.
+//! The public API against an in-process server.
 
-#![cfg(all(feature = "client", feature = "server"))]
-
-#[path = "support/node.rs"]
-mod node;
-
+use crate::support::TIMEOUT;
+use crate::support::{client, eventually, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind, KeyState, Lock, LostReason, Server, Token};
-use node::{client, server};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-const LIMIT: Duration = Duration::from_secs(20);
-
-/// Waits for something that has to come.
-fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(start.elapsed() < LIMIT, "{what} never came");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
 fn waiters(client: &Client, key: &str) -> u64 {
-    client.waiters(key, 1).block().expect("an answer").count
+    client.waiters(key, 1).block().unwrap().count
 }
 
 fn is_free(client: &Client, key: &str) -> bool {
-    client.inspect(key).block().expect("an answer") == KeyState::Free { waiters: 0 }
+    client.inspect(key).block().unwrap() == KeyState::Free { waiters: 0 }
 }
 
 #[test]
-fn a_lock_is_had_and_released_in_every_face() {
+fn acquires_in_every_call_style() {
     let server = server();
     let client = client(&server);
-    // Blocking.
-    let lock = client.acquire("a").block().expect("free");
+    let lock = client.acquire("a").block().unwrap();
     assert_eq!(lock.key(), b"a");
     assert!(lock.is_held() && lock.remaining() > Duration::from_secs(25));
     let first = lock.token();
-    assert!(
-        client
-            .try_acquire("a")
-            .block()
-            .expect("an answer")
-            .is_none()
-    );
+    assert!(client.try_acquire("a").block().unwrap().is_none());
     assert_eq!(lock.release().block(), Ok(true));
     assert!(!lock.is_held());
     assert_eq!(lock.release().block(), Ok(true), "released already");
-    // A future, under an executor that knows nothing of it.
-    let lock = pollster::block_on(async { client.acquire("a").await }).expect("free");
+    let lock = pollster::block_on(async { client.acquire("a").await }).unwrap();
     assert!(lock.token() > first);
     assert_eq!(pollster::block_on(async { lock.release().await }), Ok(true));
-    // A callback.
-    let (told, done) = mpsc::channel();
-    let _pending = client.acquire("a b%").submit(move |result| {
-        told.send(result).expect("the test waits");
+    let (tx, done) = mpsc::channel();
+    let _cancel = client.acquire("a b%").submit(move |result| {
+        tx.send(result).unwrap();
     });
-    let lock = done.recv_timeout(LIMIT).expect("in time").expect("free");
+    let lock = done.recv_timeout(TIMEOUT).unwrap().unwrap();
     assert_eq!(lock.key(), b"a b%");
     drop(lock);
-    // Dropping releases in the background.
-    drop(
-        client
-            .acquire("a b%")
-            .wait(LIMIT)
-            .block()
-            .expect("released"),
-    );
+    drop(client.acquire("a b%").wait(TIMEOUT).block().unwrap());
 }
 
 #[test]
-fn keys_are_any_bytes() {
+fn accepts_binary_keys() {
     let server = server();
     let client = client(&server);
     let long = [0xFF; 512];
@@ -86,9 +55,9 @@ fn keys_are_any_bytes() {
         b"%41",
         &long,
     ] {
-        let lock = client.acquire(key).block().expect("free");
+        let lock = client.acquire(key).block().unwrap();
         assert_eq!(lock.key(), key);
-        let page = client.locks(key, None, 10).block().expect("an answer");
+        let page = client.locks(key, None, 10).block().unwrap();
         assert_eq!(page.locks.len(), 1);
         assert_eq!(page.locks[0].key, key);
         assert_eq!(lock.release().block(), Ok(true));
@@ -96,11 +65,10 @@ fn keys_are_any_bytes() {
 }
 
 #[test]
-fn bad_arguments_are_refused_before_anything_is_sent() {
-    // Nobody is there, so an answer can only come from the client itself.
-    let client = Client::new("127.0.0.1:1").expect("an address");
+fn validates_arguments_locally() {
+    let client = Client::new("127.0.0.1:1").unwrap();
     let bad = |result: Result<Lock, fairlock::Error>| {
-        let error = result.expect_err("a bad argument");
+        let error = result.unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
     };
     let second = Duration::from_secs(1);
@@ -115,6 +83,7 @@ fn bad_arguments_are_refused_before_anything_is_sent() {
     bad(client.acquire("k").wait(Duration::from_micros(999)).block());
     bad(client.acquire("k").wait(Duration::MAX).block());
     bad(client.acquire("k").lease(second / 2).keep_alive().block());
+    bad(client.acquire("k").max_hold(second).block());
     bad(client.acquire("k").max_hold(Duration::ZERO).block());
     let kind = |error: fairlock::Error| error.kind().clone();
     assert_eq!(
@@ -125,7 +94,7 @@ fn bad_arguments_are_refused_before_anything_is_sent() {
         client.locks("", None, 100_001).block().map_err(kind),
         Err(ErrorKind::InvalidArgument)
     );
-    let token = Token::new(1).expect("one");
+    let token = Token::new(1).unwrap();
     assert_eq!(
         client.release("", token).block().map_err(kind),
         Err(ErrorKind::InvalidArgument)
@@ -140,30 +109,30 @@ fn bad_arguments_are_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn a_lease_over_the_servers_limit_is_a_bad_argument_too() {
+fn rejects_lease_above_server_limit() {
     let server = Server::builder()
         .listen("127.0.0.1:0")
         .ephemeral()
         .max_lease(Duration::from_secs(60))
         .start_blocking()
-        .expect("a free port");
+        .unwrap();
     let client = client(&server);
     let error = client
         .acquire("k")
         .lease(Duration::from_secs(61))
         .block()
-        .expect_err("too long");
+        .unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
 }
 
 #[test]
-fn without_a_server_the_error_names_each_address_and_why() {
+fn connection_error_lists_addresses() {
     let client = Client::builder()
         .servers("127.0.0.1:1,127.0.0.1:2,no-such-host.invalid:3")
         .connect_timeout(Duration::from_millis(500))
         .build()
-        .expect("options");
-    let error = client.acquire("k").block().expect_err("nobody is there");
+        .unwrap();
+    let error = client.acquire("k").block().unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
     let text = error.to_string();
     for part in [
@@ -176,33 +145,32 @@ fn without_a_server_the_error_names_each_address_and_why() {
 }
 
 #[test]
-fn a_wait_ends_and_leaves_nothing() {
+fn timeout_leaves_queue() {
     let server = server();
     let client = client(&server);
-    let _held = client.acquire("k").block().expect("free");
+    let _held = client.acquire("k").block().unwrap();
     let start = Instant::now();
     let error = client
         .acquire("k")
         .wait(Duration::from_millis(100))
         .block()
-        .expect_err("held");
+        .unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::WaitTimeout);
     assert!(start.elapsed() >= Duration::from_millis(100), "never early");
     assert_eq!(waiters(&client, "k"), 0);
 }
 
 #[test]
-fn dropped_futures_and_cancelled_calls_leave_nothing_at_every_moment() {
+fn cancellation_never_leaks_locks() {
     let server = server();
     let client = client(&server);
-    let other = Client::new(server.address().to_string()).expect("an address");
+    let other = Client::new(server.address().to_string()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
-        .expect("a runtime");
-    // Given up before, about and after the grant.
+        .unwrap();
     for round in 0..300_u64 {
-        let held = (round % 2 == 0).then(|| other.acquire("k").wait(LIMIT).block().expect("free"));
+        let held = (round % 2 == 0).then(|| other.acquire("k").wait(TIMEOUT).block().unwrap());
         let time = Duration::from_micros(round * 7 % 400);
         runtime.block_on(async {
             let waiting = client.acquire("k");
@@ -211,20 +179,19 @@ fn dropped_futures_and_cancelled_calls_leave_nothing_at_every_moment() {
         drop(held);
     }
     eventually("a free key", || is_free(&other, "k"));
-    // The same for callbacks.
     for round in 0..300_u64 {
-        let held = (round % 2 == 0).then(|| other.acquire("k").wait(LIMIT).block().expect("free"));
-        let (told, done) = mpsc::channel();
+        let held = (round % 2 == 0).then(|| other.acquire("k").wait(TIMEOUT).block().unwrap());
+        let (tx, done) = mpsc::channel();
         let pending = client.acquire("k").submit(move |result| {
-            told.send(result.map(drop).map_err(|error| error.kind().clone()))
-                .expect("the test waits");
+            tx.send(result.map(drop).map_err(|error| error.kind().clone()))
+                .unwrap();
         });
         if round % 3 != 0 {
             std::thread::sleep(Duration::from_micros(round * 11 % 400));
         }
         pending.cancel();
         pending.cancel();
-        let result = done.recv_timeout(LIMIT).expect("called back");
+        let result = done.recv_timeout(TIMEOUT).unwrap();
         assert!(
             matches!(result, Ok(()) | Err(ErrorKind::Cancelled)),
             "{result:?}"
@@ -236,27 +203,26 @@ fn dropped_futures_and_cancelled_calls_leave_nothing_at_every_moment() {
 }
 
 #[test]
-fn a_blocking_call_asks_whether_to_go_on_and_stops() {
+fn blocking_call_is_interruptible() {
     let server = server();
     let client = client(&server);
-    let held = client.acquire("k").block().expect("free");
-    let mut asked = 0;
+    let held = client.acquire("k").block().unwrap();
+    let mut checks = 0;
     let start = Instant::now();
     let result = client
         .acquire("k")
         .block_interruptible(Duration::from_millis(20), || {
-            asked += 1;
-            asked < 3
+            checks += 1;
+            checks < 3
         });
-    let error = result.expect_err("told to stop");
-    assert_eq!((error.kind(), asked), (&ErrorKind::Cancelled, 3));
+    let error = result.unwrap_err();
+    assert_eq!((error.kind(), checks), (&ErrorKind::Cancelled, 3));
     assert!(start.elapsed() < Duration::from_secs(2));
     eventually("an empty queue", || waiters(&client, "k") == 0);
-    // A panic in the question gives the lock up as well.
     let panics = std::panic::catch_unwind(|| {
         let _ = client
             .acquire("k")
-            .block_interruptible(Duration::from_millis(1), || panic!("as the test wants"));
+            .block_interruptible(Duration::from_millis(1), || panic!("intentional panic"));
     });
     assert!(panics.is_err());
     drop(held);
@@ -264,7 +230,7 @@ fn a_blocking_call_asks_whether_to_go_on_and_stops() {
 }
 
 #[test]
-fn many_threads_share_a_client_and_exclude_each_other() {
+fn threads_exclude_each_other() {
     let server = server();
     let client = client(&server);
     let inside = AtomicU32::new(0);
@@ -273,9 +239,9 @@ fn many_threads_share_a_client_and_exclude_each_other() {
         for _ in 0..8 {
             scope.spawn(|| {
                 for _ in 0..200 {
-                    let lock = client.acquire("k").wait(LIMIT).block().expect("in turn");
+                    let lock = client.acquire("k").wait(TIMEOUT).block().unwrap();
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0);
-                    let mut last = last.lock().expect("no panic");
+                    let mut last = last.lock().unwrap();
                     assert!(lock.token().get() > *last);
                     *last = lock.token().get();
                     drop(last);
@@ -288,39 +254,38 @@ fn many_threads_share_a_client_and_exclude_each_other() {
 }
 
 #[test]
-fn a_lock_goes_from_thread_to_thread() {
+fn lock_moves_between_threads() {
     let server = server();
     let client = client(&server);
-    let lock = client.acquire("k").block().expect("free");
+    let lock = client.acquire("k").block().unwrap();
     let lock = std::thread::spawn(move || {
         assert!(lock.is_held());
         lock
     })
     .join()
-    .expect("no panic");
+    .unwrap();
     assert_eq!(
         std::thread::spawn(move || lock.release().block())
             .join()
-            .expect("no panic"),
+            .unwrap(),
         Ok(true)
     );
 }
 
 #[test]
-fn keep_alive_goes_on_while_the_callers_threads_are_blocked() {
+fn renews_while_executor_is_blocked() {
     let server = server();
     let client = client(&server);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
-        .expect("a runtime");
+        .unwrap();
     runtime.block_on(async {
         let lock = client
             .acquire("k")
             .lease(Duration::from_secs(1))
             .keep_alive()
             .await
-            .expect("free");
-        // The only thread of the event loop does not come back for three leases.
+            .unwrap();
         std::thread::sleep(Duration::from_secs(3));
         assert!(lock.is_held());
         assert_eq!(lock.release().await, Ok(true));
@@ -328,20 +293,24 @@ fn keep_alive_goes_on_while_the_callers_threads_are_blocked() {
 }
 
 #[test]
-fn each_way_to_lose_a_lock_is_told_once() {
+fn reports_each_loss_once() {
     let server = server();
     let client = client(&server);
-    let operator = Client::new(server.address().to_string()).expect("an address");
-    let told = Arc::new(std::sync::Mutex::new(Vec::new()));
-    let acquire = |key: &'static str, keep: bool| {
-        let told = told.clone();
+    let operator = Client::new(server.address().to_string()).unwrap();
+    let losses = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let acquire = |key: &'static str, keep_alive: bool| {
+        let losses = losses.clone();
         let acquire = client
             .acquire(key)
             .lease(Duration::from_secs(1))
-            .on_lost(move |reason| told.lock().expect("no panic").push((key, reason)));
-        if keep { acquire.keep_alive() } else { acquire }
-            .block()
-            .expect("free")
+            .on_lost(move |reason| losses.lock().unwrap().push((key, reason)));
+        if keep_alive {
+            acquire.keep_alive()
+        } else {
+            acquire
+        }
+        .block()
+        .unwrap()
     };
     let expired = acquire("expired", false);
     let taken = acquire("taken", true);
@@ -351,7 +320,7 @@ fn each_way_to_lose_a_lock_is_told_once() {
         let reason = pollster::block_on(expired.lost());
         assert!(!expired.is_held() && expired.remaining().is_zero());
         assert_eq!(expired.release().block(), Ok(false));
-        let error = expired.renew().block().expect_err("lost");
+        let error = expired.renew().block().unwrap_err();
         assert_eq!(
             error.kind(),
             &ErrorKind::LockLost {
@@ -362,22 +331,24 @@ fn each_way_to_lose_a_lock_is_told_once() {
     });
     assert_eq!(operator.release("taken", taken.token()).block(), Ok(true));
     assert_eq!(released.release().block(), Ok(true));
-    assert_eq!(waiting.join().expect("no panic"), LostReason::Expired);
-    eventually("the loss of the taken one", || {
-        taken.lost_reason().is_some()
-    });
+    assert_eq!(waiting.join().unwrap(), Some(LostReason::Expired));
+    eventually("the forced release", || taken.lost_reason().is_some());
     assert_eq!(taken.release().block(), Ok(false));
-    client.close().block().expect("closing works");
+    client.close().block().unwrap();
     assert_eq!(closed.lost_reason(), Some(LostReason::Closed));
     assert_eq!(closed.release().block(), Ok(false));
     assert!(is_free(&operator, "closed"));
-    let (late, heard) = mpsc::channel();
-    closed.on_lost(move |reason| late.send(reason).expect("the test waits"));
-    assert_eq!(heard.recv_timeout(LIMIT), Ok(LostReason::Closed), "at once");
-    let mut told = told.lock().expect("no panic").clone();
-    told.sort_by_key(|(key, _)| *key);
+    let (late, late_rx) = mpsc::channel();
+    closed.on_lost(move |reason| late.send(reason).unwrap());
     assert_eq!(
-        told,
+        late_rx.recv_timeout(TIMEOUT),
+        Ok(LostReason::Closed),
+        "at once"
+    );
+    let mut losses = losses.lock().unwrap().clone();
+    losses.sort_by_key(|(key, _)| *key);
+    assert_eq!(
+        losses,
         [
             ("closed", LostReason::Closed),
             ("expired", LostReason::Expired),
@@ -386,28 +357,27 @@ fn each_way_to_lose_a_lock_is_told_once() {
     );
 }
 
-/// Runs what might hang.
-fn in_time(what: &str, run: impl FnOnce() + Send + 'static) {
+fn assert_finishes(what: &str, run: impl FnOnce() + Send + 'static) {
     let (ended, end) = mpsc::channel();
     std::thread::spawn(move || {
         run();
         let _ = ended.send(());
     });
-    assert_eq!(end.recv_timeout(LIMIT), Ok(()), "{what}");
+    assert_eq!(end.recv_timeout(TIMEOUT), Ok(()), "{what}");
 }
 
 #[test]
-fn what_a_callback_owns_may_be_a_lock_of_the_same_client() {
+fn callback_may_own_lock() {
     let server = server();
     let client = client(&server);
-    let hold = |key: &str| client.acquire(key).wait(LIMIT).block().expect("free");
+    let hold = |key: &str| client.acquire(key).wait(TIMEOUT).block().unwrap();
     let (outer, inner) = (hold("outer"), hold("inner"));
     outer.on_lost(move |_| drop(inner));
-    in_time("a lock is dropped with its callback", move || drop(outer));
+    assert_finishes("a lock is dropped with its callback", move || drop(outer));
 
     let (blocked, inner) = (hold("blocked"), hold("inner"));
     let acquire = client.acquire("blocked").on_lost(move |_| drop(inner));
-    in_time("a future is dropped with its callback", move || {
+    assert_finishes("a future is dropped with its callback", move || {
         let mut future = std::pin::pin!(acquire.into_future());
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(future.as_mut().poll(&mut context).is_pending());
@@ -416,13 +386,13 @@ fn what_a_callback_owns_may_be_a_lock_of_the_same_client() {
     let inner = hold("inner");
     let acquire = client.acquire("blocked").wait(Duration::from_millis(20));
     let acquire = acquire.on_lost(move |_| drop(inner));
-    in_time("an acquire without success drops its callback", move || {
-        acquire.block().expect_err("held");
+    assert_finishes("an acquire without success drops its callback", move || {
+        acquire.block().unwrap_err();
     });
 
     let (left, inner) = (hold("left"), hold("inner"));
     left.on_lost(move |_| drop(inner));
-    in_time("a lock that is left held drops its callback", move || {
+    assert_finishes("a lock that is detached drops its callback", move || {
         left.detach();
     });
     drop(hold("inner"));
@@ -430,30 +400,30 @@ fn what_a_callback_owns_may_be_a_lock_of_the_same_client() {
 }
 
 #[test]
-fn a_blocking_call_in_a_callback_is_refused_and_a_release_in_it_goes_on() {
+fn blocking_in_callback_fails() {
     let server = server();
     let client = client(&server);
-    let lock = client.acquire("k").block().expect("free");
-    let (done, is_done) = mpsc::channel();
+    let lock = client.acquire("k").block().unwrap();
+    let (done, done_rx) = mpsc::channel();
     let inner = client.clone();
-    let _pending = client.inspect("k").submit(move |_| {
-        let error = inner.inspect("k").block().expect_err("it would hang");
+    let _cancel = client.inspect("k").submit(move |_| {
+        let error = inner.inspect("k").block().unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
-        lock.release().block().expect_err("it would hang");
-        done.send(()).expect("the test waits");
+        lock.release().block().unwrap_err();
+        done.send(()).unwrap();
     });
-    is_done.recv_timeout(LIMIT).expect("no hang");
-    drop(client.acquire("k").wait(LIMIT).block().expect("released"));
+    done_rx.recv_timeout(TIMEOUT).unwrap();
+    drop(client.acquire("k").wait(TIMEOUT).block().unwrap());
 }
 
 #[test]
-fn futures_that_wait_for_a_loss_leave_nothing_when_they_are_dropped() {
+fn dropped_lost_future_frees_waker() {
     struct Count;
     impl std::task::Wake for Count {
         fn wake(self: Arc<Count>) {}
     }
     let server = server();
-    let lock = client(&server).acquire("k").block().expect("free");
+    let lock = client(&server).acquire("k").block().unwrap();
     let count = Arc::new(Count);
     for _ in 0..100 {
         let waker = std::task::Waker::from(count.clone());
@@ -467,91 +437,56 @@ fn futures_that_wait_for_a_loss_leave_nothing_when_they_are_dropped() {
 }
 
 #[test]
-fn a_turn_of_the_event_loop_within_a_callback_of_it_is_harmless() {
-    in_time("a turn within a turn", || {
-        let server = server();
-        let event_loop = Arc::new(fairlock::EventLoop::new().expect("descriptors"));
-        let client = Client::builder()
-            .servers(server.address().to_string())
-            .event_loop(event_loop.clone())
-            .build()
-            .expect("an address");
-        client.connected().block().expect("a server");
-        for _ in 0..50 {
-            let (done, is_done) = mpsc::channel();
-            let inner = event_loop.clone();
-            let _pending = client.inspect("k").submit(move |state| {
-                inner.turn(|| ());
-                done.send(state).expect("the test waits");
-            });
-            while is_done.try_recv().is_err() {
-                event_loop.turn(|| ());
-            }
-        }
-    });
-}
-
-#[test]
-fn closing_ends_everything_at_once_and_clearly() {
+fn close_fails_pending_calls() {
     let server = server();
     let client = client(&server);
-    let lock = client.acquire("k").block().expect("free");
-    let (told, done) = mpsc::channel();
-    let _pending = client.acquire("k").submit(move |result| {
-        told.send(result.map(drop)).expect("the test waits");
+    let lock = client.acquire("k").block().unwrap();
+    let (tx, done) = mpsc::channel();
+    let _cancel = client.acquire("k").submit(move |result| {
+        tx.send(result.map(drop)).unwrap();
     });
     let blocked = {
         let client = client.clone();
         std::thread::spawn(move || client.acquire("k").block().map(drop))
     };
-    let other = Client::new(server.address().to_string()).expect("an address");
+    let other = Client::new(server.address().to_string()).unwrap();
     eventually("two waiters", || waiters(&other, "k") == 2);
-    client.close().block().expect("closing works");
-    for result in [
-        done.recv_timeout(LIMIT).expect("called back"),
-        blocked.join().expect("no panic"),
-    ] {
-        assert_eq!(result.expect_err("closed").kind(), &ErrorKind::Closed);
+    client.close().block().unwrap();
+    for result in [done.recv_timeout(TIMEOUT).unwrap(), blocked.join().unwrap()] {
+        assert_eq!(result.unwrap_err().kind(), &ErrorKind::Closed);
     }
     assert_eq!(
-        client.acquire("k").block().expect_err("closed").kind(),
+        client.acquire("k").block().unwrap_err().kind(),
         &ErrorKind::Closed
     );
-    client.close().block().expect("closing twice is well");
+    client.close().block().unwrap();
     drop(lock);
     eventually("a free key", || is_free(&other, "k"));
 }
 
 #[test]
-fn a_client_ends_with_its_last_handle_lock_and_call() {
+fn closes_with_last_reference() {
     let server = server();
     let observer = client(&server);
-    let connections = || observer.status().block().expect("an answer").connections;
+    let connections = || observer.status().block().unwrap().connections;
     let before = connections();
     for _ in 0..20 {
-        let client = client_of(&server);
-        let lock = client.acquire("k").wait(LIMIT).block().expect("free");
+        let client = crate::support::client(&server);
+        let lock = client.acquire("k").wait(TIMEOUT).block().unwrap();
         drop(client);
         assert!(lock.is_held(), "the lock keeps its client alive");
         drop(lock);
     }
     eventually("a free key", || is_free(&observer, "k"));
-    eventually("the end of their connections", || {
-        connections() <= before + 1
-    });
-}
-
-fn client_of(server: &Server) -> Client {
-    client(server)
+    eventually("the connections to close", || connections() <= before + 1);
 }
 
 #[test]
-fn dropping_during_everything_is_harmless() {
+fn drop_order_is_irrelevant() {
     let server = server();
     let observer = client(&server);
     for round in 0..100_u64 {
-        let client = client_of(&server);
-        let stop = Arc::new(AtomicBool::new(false));
+        let client = crate::support::client(&server);
         let pending = client.acquire("k").submit(|_| {});
         let waiting = client.acquire("k");
         let future = waiting.into_future();
@@ -563,20 +498,19 @@ fn dropping_during_everything_is_harmless() {
             2 => drop(closing),
             _ => drop(client),
         }
-        stop.store(true, Ordering::Relaxed);
     }
     eventually("a free key", || is_free(&observer, "k"));
 }
 
 #[test]
-fn a_lock_that_is_left_held_stays_so() {
+fn detached_lock_stays_held() {
     let server = server();
     let client = client(&server);
-    let token = client.acquire("k").block().expect("free").detach();
+    let token = client.acquire("k").block().unwrap().detach();
     drop(client);
-    let other = client_of(&server);
+    let other = crate::support::client(&server);
     std::thread::sleep(Duration::from_millis(50));
-    let KeyState::Held(held) = other.inspect("k").block().expect("an answer") else {
+    let KeyState::Held(held) = other.inspect("k").block().unwrap() else {
         panic!("it was released");
     };
     assert_eq!(held.token, token);
@@ -593,39 +527,101 @@ fn a_lock_that_is_left_held_stays_so() {
 }
 
 #[test]
-fn a_server_that_starts_later_is_found() {
+fn connects_to_late_server() {
     let address = server().address();
     let client = Client::builder()
         .servers(address)
         .connect_timeout(Duration::from_secs(10))
         .build()
-        .expect("options");
+        .unwrap();
     let waiting = std::thread::spawn(move || client.acquire("k").block().map(drop));
     std::thread::sleep(Duration::from_millis(100));
     let _server = Server::builder()
         .listen(address.to_string())
         .ephemeral()
         .start_blocking()
-        .expect("the port is free again");
-    assert_eq!(waiting.join().expect("no panic"), Ok(()));
+        .unwrap();
+    assert_eq!(waiting.join().unwrap(), Ok(()));
 }
 
 #[test]
-fn ten_thousand_failed_tries_leave_nothing() {
+fn failed_attempts_leave_no_state() {
     let server = server();
     let client = client(&server);
-    let held = client.acquire("k").block().expect("free");
+    let held = client.acquire("k").block().unwrap();
     for _ in 0..10_000 {
-        assert!(
-            client
-                .try_acquire("k")
-                .block()
-                .expect("an answer")
-                .is_none()
-        );
+        assert!(client.try_acquire("k").block().unwrap().is_none());
     }
     assert_eq!(held.release().block(), Ok(true));
     assert!(is_free(&client, "k"));
-    let status = client.status().block().expect("an answer");
+    let status = client.status().block().unwrap();
     assert_eq!((status.held, status.waiting), (0, 0));
+}
+
+#[test]
+fn lost_resolves_after_release() {
+    assert_finishes("lost() did not resolve", || {
+        let server = server();
+        let lock = client(&server).acquire("k").block().unwrap();
+        let results =
+            pollster::block_on(async { tokio::join!(lock.lost(), lock.release().into_future()) });
+        assert_eq!(results, (None, Ok(true)));
+        assert_eq!(pollster::block_on(lock.lost()), None);
+    });
+}
+
+#[test]
+fn connection_error_has_io_source() {
+    let builder = Client::builder().servers("127.0.0.1:1");
+    let client = builder
+        .connect_timeout(Duration::from_millis(200))
+        .build()
+        .unwrap();
+    let error = client.connected().block().unwrap_err();
+    let cause = std::iter::successors(std::error::Error::source(&error), |error| error.source())
+        .find_map(|error| error.downcast_ref::<std::io::Error>());
+    assert_eq!(cause.unwrap().kind(), std::io::ErrorKind::ConnectionRefused);
+}
+
+#[tokio::test]
+async fn blocking_client_works_inside_runtime() {
+    let server = Server::builder()
+        .listen("127.0.0.1:0")
+        .ephemeral()
+        .start()
+        .await
+        .unwrap();
+    let client = fairlock::blocking::Client::connect(server.address()).unwrap();
+    // More operations than tokio's cooperative budget allows without yielding.
+    for _ in 0..200 {
+        let lock = client.acquire("k").unwrap();
+        assert!(client.try_acquire("k").unwrap().is_none());
+        lock.renew().unwrap();
+        assert!(lock.release().unwrap());
+    }
+}
+
+#[test]
+fn slow_interrupt_check_delays_no_other_call() {
+    assert_finishes("a call was blocked", || {
+        let server = server();
+        let client = client(&server);
+        let _held = client.acquire("k").block().unwrap();
+        let result = client
+            .acquire("k")
+            .block_interruptible(Duration::from_millis(1), || is_free(&client, "k"));
+        assert_eq!(result.unwrap_err().kind(), &ErrorKind::Cancelled);
+    });
+}
+
+#[test]
+fn locks_are_must_use() {
+    #[expect(unused_must_use)]
+    let _ = |lock: Lock| {
+        std::convert::identity(lock);
+    };
+    #[expect(unused_must_use)]
+    let _ = |lock: fairlock::blocking::Lock| {
+        std::convert::identity(lock);
+    };
 }

@@ -1,19 +1,12 @@
-//! Many futures of one client: what those ask for who were woken together leaves together, and nobody is held up by one who was
-//! woken and does not come.
+//! Many concurrent calls on one client.
 
-#![cfg(all(feature = "client", feature = "server"))]
-
-#[path = "support/node.rs"]
-mod node;
-
-use node::{client, server};
+use crate::support::TIMEOUT;
+use crate::support::{client, server};
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
-
-const LIMIT: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 struct Woken(AtomicUsize);
@@ -24,9 +17,8 @@ impl Wake for Woken {
     }
 }
 
-/// Method: in each round futures get their locks and are not polled, and at that moment something else is asked for.
 #[test]
-fn a_future_that_is_woken_and_not_polled_holds_nobody_up() {
+fn unpolled_future_delays_no_other_call() {
     let server = server();
     let client = client(&server);
     for round in 0..20 {
@@ -34,9 +26,9 @@ fn a_future_that_is_woken_and_not_polled_holds_nobody_up() {
         let waker = Waker::from(woken.clone());
         let mut context = Context::from_waker(&waker);
         let mut futures: Vec<_> = (0..20)
-            .map(|nth| {
+            .map(|index| {
                 Box::pin(IntoFuture::into_future(
-                    client.acquire(format!("{round}:{nth}")),
+                    client.acquire(format!("{round}:{index}")),
                 ))
             })
             .collect();
@@ -45,44 +37,41 @@ fn a_future_that_is_woken_and_not_polled_holds_nobody_up() {
         }
         let start = Instant::now();
         while woken.0.load(Ordering::SeqCst) < futures.len() {
-            assert!(start.elapsed() < LIMIT, "the locks never came");
+            assert!(start.elapsed() < TIMEOUT, "timed out waiting for grants");
             std::hint::spin_loop();
         }
-        let (told, done) = mpsc::channel();
-        for nth in 0..3 {
-            let told = told.clone();
-            let other = client.acquire(format!("other:{round}:{nth}"));
-            other.submit(move |lock| told.send(lock).expect("the test waits"));
+        let (tx, done) = mpsc::channel();
+        for index in 0..3 {
+            let tx = tx.clone();
+            let other = client.acquire(format!("other:{round}:{index}"));
+            other.submit(move |lock| tx.send(lock).unwrap());
         }
         for _ in 0..3 {
-            let lock = done.recv_timeout(LIMIT).expect("it is held up");
-            drop(lock.expect("free"));
+            let lock = done.recv_timeout(TIMEOUT).unwrap();
+            drop(lock.unwrap());
         }
         for mut future in futures {
             match future.as_mut().poll(&mut context) {
-                Poll::Ready(lock) => drop(lock.expect("free")),
-                Poll::Pending => panic!("it was woken for nothing"),
+                Poll::Ready(lock) => drop(lock.unwrap()),
+                Poll::Pending => panic!("spurious wake-up"),
             }
         }
     }
 }
 
 #[test]
-fn many_futures_of_one_thread_all_get_on() {
+fn concurrent_futures_complete() {
     let server = server();
     let client = client(&server);
     let woken = Arc::new(Woken::default());
     let waker = Waker::from(woken.clone());
     let mut context = Context::from_waker(&waker);
     let mut futures: Vec<_> = (0..100)
-        .map(|nth| {
+        .map(|index| {
             let client = client.clone();
             Box::pin(async move {
                 for _ in 0..50 {
-                    let lock = client
-                        .acquire(format!("key:{}", nth % 60))
-                        .await
-                        .expect("free");
+                    let lock = client.acquire(format!("key:{}", index % 60)).await.unwrap();
                     assert_eq!(lock.release().await, Ok(true));
                 }
             })
@@ -90,9 +79,22 @@ fn many_futures_of_one_thread_all_get_on() {
         .collect();
     let start = Instant::now();
     while !futures.is_empty() {
-        assert!(start.elapsed() < LIMIT, "{} are stuck", futures.len());
+        assert!(start.elapsed() < TIMEOUT, "{} are stuck", futures.len());
         futures.retain_mut(|future| pin!(future).poll(&mut context).is_pending());
         std::thread::sleep(Duration::from_micros(100));
     }
     assert!(woken.0.load(Ordering::SeqCst) > 0);
+}
+
+#[test]
+fn cork_expires_without_uncork() {
+    let server = server();
+    let client = client(&server);
+    let (tx, rx) = mpsc::channel();
+    fairlock::__internal::cork();
+    client
+        .acquire("k")
+        .submit(move |lock| tx.send(lock).unwrap());
+    // Shorter than the ping interval, after which the request would be written anyway.
+    assert!(rx.recv_timeout(Duration::from_secs(2)).unwrap().is_ok());
 }

@@ -1,0 +1,67 @@
+//! Callbacks that submit further calls or panic.
+
+use crate::support::TIMEOUT;
+use crate::support::{client, server};
+use fairlock::__internal::Block;
+use fairlock::{Client, ErrorKind};
+use std::cell::Cell;
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+
+const ATTEMPTS: u32 = 20_000;
+
+thread_local! {
+    static INSIDE: Cell<bool> = const { Cell::new(false) };
+}
+
+fn request(client: Client, key: &'static str, attempts: u32, over: Sender<ErrorKind>) {
+    let again = client.clone();
+    let _cancel = client.acquire(key).submit(move |result| {
+        assert!(!INSIDE.replace(true), "inside another callback");
+        let error = result.unwrap_err();
+        if attempts > 1 {
+            request(again, key, attempts - 1, over);
+        } else {
+            over.send(error.kind().clone()).unwrap();
+        }
+        INSIDE.set(false);
+    });
+}
+
+fn retry_on_small_stack(client: &Client, key: &'static str) -> ErrorKind {
+    let client = client.clone();
+    let (over, over_rx) = channel();
+    std::thread::Builder::new()
+        .stack_size(256 * 1024)
+        .spawn(move || request(client, key, ATTEMPTS, over))
+        .unwrap()
+        .join()
+        .unwrap();
+    over_rx.recv_timeout(TIMEOUT).unwrap()
+}
+
+#[test]
+fn retrying_callback_does_not_recurse() {
+    let server = server();
+    let client = client(&server);
+    assert_eq!(
+        retry_on_small_stack(&client, ""),
+        ErrorKind::InvalidArgument
+    );
+    client.close().block().unwrap();
+    assert_eq!(retry_on_small_stack(&client, "k"), ErrorKind::Closed);
+}
+
+#[test]
+fn panicking_callback_is_contained() {
+    let server = server();
+    let client = client(&server);
+    client.acquire("k").submit(|_| panic!("intentional panic"));
+    for _ in 0..3 {
+        let (tx, rx) = channel();
+        client
+            .acquire("k")
+            .submit(move |lock| tx.send(lock).unwrap());
+        assert!(rx.recv_timeout(TIMEOUT).unwrap().is_ok());
+    }
+}

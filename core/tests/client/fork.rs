@@ -1,0 +1,237 @@
+//! Clients, locks and sockets across `fork`.
+
+#![allow(unsafe_code)]
+
+use crate::forked::{assert_exits_cleanly, forked};
+use crate::support::{client, eventually, server};
+use fairlock::__internal::Block;
+
+use crate::support::TIMEOUT;
+use fairlock::{Client, ErrorKind, KeyState, Lock};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+fn hold(client: &Client, key: &str) -> Lock {
+    client.acquire(key).wait(TIMEOUT).block().unwrap()
+}
+
+fn is_held(client: &Client, key: &str) -> bool {
+    matches!(client.inspect(key).block(), Ok(KeyState::Held(_)))
+}
+
+#[test]
+fn inherited_client_works_in_child() {
+    let server = server();
+    let client = Client::builder()
+        .servers(server.address().to_string())
+        .name("both")
+        .build()
+        .unwrap();
+    let lock = hold(&client, "parents");
+    forked(|| {
+        let mine = hold(&client, "childs");
+        assert!(client.try_acquire("parents").block().unwrap().is_none());
+        assert_eq!(mine.release().block(), Ok(true));
+        let mine = pollster::block_on(async { client.acquire("childs").await }).unwrap();
+        drop(mine);
+    });
+    assert!(lock.is_held());
+    assert!(is_held(&client, "parents"));
+    assert_eq!(lock.release().block(), Ok(true));
+    drop(hold(&client, "childs"));
+}
+
+#[test]
+fn default_name_has_own_pid() {
+    fn holder(client: &Client) -> String {
+        let lock = hold(client, "k");
+        let state = client.inspect("k").block().unwrap();
+        assert_eq!(lock.release().block(), Ok(true));
+        match state {
+            KeyState::Held(held) => String::from_utf8(held.name.unwrap()).unwrap(),
+            _ => panic!("it is held"),
+        }
+    }
+
+    let server = server();
+    let client = client(&server);
+    let parent = std::process::id();
+    assert!(holder(&client).ends_with(&format!(":{parent}")));
+    forked(|| {
+        let child = std::process::id();
+        assert_ne!(child, parent);
+        assert!(holder(&client).ends_with(&format!(":{child}")));
+    });
+}
+
+#[test]
+fn new_client_works_in_child() {
+    let server = server();
+    let address = server.address().to_string();
+    let parents = Client::new(address.as_str()).unwrap();
+    drop(hold(&parents, "warm"));
+    forked(|| {
+        let client = Client::new(address.as_str()).unwrap();
+        let lock = hold(&client, "childs");
+        assert_eq!(lock.release().block(), Ok(true));
+        client.close().block().unwrap();
+    });
+    drop(hold(&parents, "childs"));
+}
+
+#[test]
+fn child_cannot_use_parent_locks() {
+    let server = server();
+    let client = client(&server);
+    let lock = client
+        .acquire("k")
+        .lease(Duration::from_secs(2))
+        .keep_alive()
+        .on_lost(|reason| panic!("lost: {reason}"))
+        .block()
+        .unwrap();
+    let mut lock = Some(lock);
+    forked(|| {
+        let lock = lock.take().unwrap();
+        assert!(!lock.is_held());
+        let error = lock.release().block().unwrap_err();
+        assert_eq!(error.kind(), &ErrorKind::Forked);
+        let error = lock.renew().block().unwrap_err();
+        assert_eq!(error.kind(), &ErrorKind::Forked);
+        drop(lock);
+        drop(client.clone());
+    });
+    std::thread::sleep(Duration::from_secs(3));
+    let lock = lock.unwrap();
+    assert!(lock.is_held(), "renewal stopped in the parent");
+    assert!(is_held(&client, "k"));
+    assert_eq!(lock.release().block(), Ok(true));
+}
+
+#[test]
+fn forks_under_load() {
+    let server = server();
+    let client = client(&server);
+    let stop = std::sync::atomic::AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for index in 0..3 {
+            let (client, stop) = (&client, &stop);
+            scope.spawn(move || {
+                let key = format!("load:{index}");
+                while !stop.load(std::sync::atomic::Ordering::Relaxed) {
+                    let lock = client.acquire(&key).wait(TIMEOUT).block().unwrap();
+                    assert_eq!(lock.release().block(), Ok(true));
+                }
+            });
+        }
+        for _ in 0..30 {
+            forked(|| {
+                let lock = hold(&client, "child");
+                assert_eq!(lock.release().block(), Ok(true));
+            });
+        }
+        stop.store(true, std::sync::atomic::Ordering::Relaxed);
+    });
+}
+
+#[test]
+fn fork_in_callback_steals_no_replies() {
+    let server = server();
+    let client = client(&server);
+    let (tx, children) = mpsc::channel();
+    let _cancel = client.inspect("k").submit(move |_| {
+        // SAFETY: the child only returns from this callback.
+        let process = unsafe { libc::fork() };
+        assert!(process >= 0, "fork failed");
+        if process > 0 {
+            tx.send(process).unwrap();
+        }
+    });
+    let child = children.recv_timeout(TIMEOUT).unwrap();
+    for index in 0..200 {
+        let (tx, answers) = mpsc::channel();
+        let _cancel = client
+            .acquire(format!("k{index}"))
+            .submit(move |lock| tx.send(lock.is_ok()).unwrap());
+        let answer = answers.recv_timeout(Duration::from_secs(5));
+        assert_eq!(answer, Ok(true), "the child consumed the reply");
+    }
+    assert_exits_cleanly(child);
+}
+
+#[test]
+fn nested_fork() {
+    let server = server();
+    let client = client(&server);
+    drop(hold(&client, "k"));
+    forked(|| {
+        drop(hold(&client, "k"));
+        forked(|| {
+            drop(hold(&client, "k"));
+        });
+        drop(hold(&client, "k"));
+    });
+    drop(hold(&client, "k"));
+}
+
+#[test]
+fn pending_calls_do_not_delay_exit() {
+    let server = server();
+    let observer = Client::new(server.address().to_string()).unwrap();
+    let held = hold(&observer, "k");
+    let start = Instant::now();
+    forked(|| {
+        let client = client(&server);
+        let kept = client.acquire("kept").keep_alive().block().unwrap();
+        let waiting = client.clone();
+        std::thread::spawn(move || waiting.acquire("k").block());
+        let _cancel = client.acquire("k").submit(|_| {});
+        while queue_length(&client, "k") < 2 {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        std::mem::forget(kept);
+        std::process::exit(0);
+    });
+    assert!(start.elapsed() < Duration::from_secs(5), "exit was delayed");
+    let start = Instant::now();
+    while queue_length(&observer, "k") > 0 {
+        assert!(start.elapsed() < TIMEOUT, "waiters were not removed");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    assert_eq!(held.release().block(), Ok(true));
+}
+
+fn queue_length(client: &Client, key: &str) -> u64 {
+    client.waiters(key, 1).block().unwrap().count
+}
+
+#[test]
+fn dropped_lock_is_released_before_exit() {
+    let server = server();
+    let observer = client(&server);
+    forked(|| {
+        let client = client(&server);
+        let locks: Vec<_> = (0..20).map(|n| hold(&client, &n.to_string())).collect();
+        drop(locks);
+        std::mem::forget(client);
+    });
+    eventually("the releases", || {
+        observer.status().block().unwrap().held == 0
+    });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn child_closes_inherited_sockets() {
+    use std::os::fd::BorrowedFd;
+
+    let server = server();
+    let _client = client(&server);
+    let is_connected = |fd| {
+        // SAFETY: only used for `getpeername`, which fails harmlessly on a closed descriptor.
+        let fd = unsafe { BorrowedFd::borrow_raw(fd) };
+        rustix::net::getpeername(fd) == Ok(Some(server.address().into()))
+    };
+    forked(|| assert!(!(0..1024).any(is_connected)));
+    assert!((0..1024).any(is_connected));
+}

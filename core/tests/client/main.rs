@@ -1,0 +1,16 @@
+//! The client with its real driver, sockets and threads.
+#![cfg(feature = "server")]
+#![allow(clippy::unwrap_used)]
+
+mod api;
+mod batching;
+mod callbacks;
+#[cfg(unix)]
+mod fork;
+#[cfg(unix)]
+#[path = "../support/forked.rs"]
+mod forked;
+mod scripted;
+#[cfg(unix)]
+mod signals;
+mod support;

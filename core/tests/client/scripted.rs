@@ -1,0 +1,66 @@
+//! The client against a scripted server, which controls when bytes arrive.
+
+use crate::support::TIMEOUT;
+use fairlock::Client;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+type Lines = Receiver<(TcpStream, String)>;
+
+fn scripted() -> (SocketAddr, Lines) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let (tx, lines) = channel();
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = stream.unwrap();
+            let tx = tx.clone();
+            std::thread::spawn(move || {
+                let reader = BufReader::new(stream.try_clone().unwrap());
+                for line in reader.lines().map_while(Result::ok) {
+                    if line.starts_with('H') {
+                        let hello = format!(
+                            "H 1 role=active node={address} active={address} peers={address} server=0\n"
+                        );
+                        stream.write_all(hello.as_bytes()).unwrap();
+                    } else {
+                        let stream = stream.try_clone().unwrap();
+                        if tx.send((stream, line)).is_err() {
+                            return;
+                        }
+                    }
+                }
+            });
+        }
+    });
+    (address, lines)
+}
+
+#[test]
+fn detects_eof_that_arrives_with_data() {
+    let (address, lines) = scripted();
+    let client = Client::new(address.to_string()).unwrap();
+    // Block the driver in a callback, so that it sees the data and the EOF in one event.
+    let (resume, wait) = channel::<()>();
+    let (busy, busy_rx) = channel();
+    let _inspect = client.inspect("x").submit(move |_| {
+        busy.send(()).unwrap();
+        let _ = wait.recv_timeout(TIMEOUT);
+    });
+    let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
+    let tag = line.rsplit(' ').next().unwrap().to_owned();
+    std::thread::sleep(Duration::from_millis(100));
+    writeln!(stream, "I x free 0 {tag}").unwrap();
+    busy_rx.recv_timeout(TIMEOUT).unwrap();
+    let _acquire = client.acquire("k").submit(|_| ());
+    let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
+    assert!(line.starts_with("A k 30 0 #"), "{line}");
+    writeln!(stream, "P #999").unwrap();
+    stream.shutdown(std::net::Shutdown::Write).unwrap();
+    std::thread::sleep(Duration::from_millis(100));
+    resume.send(()).unwrap();
+    let (_, again) = lines.recv_timeout(Duration::from_secs(4)).unwrap();
+    assert_eq!(again, format!("{line}.1"));
+}
