@@ -32,9 +32,8 @@ fn unpolled_future_delays_no_other_call() {
                 ))
             })
             .collect();
-        for future in &mut futures {
-            assert!(future.as_mut().poll(&mut context).is_pending());
-        }
+        // A fast reply can complete a future during its first poll.
+        futures.retain_mut(|future| future.as_mut().poll(&mut context).is_pending());
         let start = Instant::now();
         while woken.0.load(Ordering::SeqCst) < futures.len() {
             assert!(start.elapsed() < TIMEOUT, "timed out waiting for grants");

@@ -6,7 +6,6 @@ use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind};
 use std::cell::Cell;
 use std::sync::mpsc::{Sender, channel};
-use std::time::Duration;
 
 const ATTEMPTS: u32 = 20_000;
 
