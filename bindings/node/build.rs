@@ -1,4 +1,4 @@
-//! Tells the linker that Node provides the symbols of Node-API.
+//! Configures the linker: the host process provides the Node-API symbols.
 
 fn main() {
     napi_build::setup();

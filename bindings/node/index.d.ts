@@ -1,232 +1,305 @@
 /// <reference types="node" />
 /// <reference lib="esnext.disposable" />
 
-/** What is locked: text, or 1 to 512 bytes. Text and its UTF-8 bytes are the same key. */
+// All durations are in milliseconds. docs/ refers to the directory in the fairlock source tree.
+
+/** A lock key of 1 to 512 bytes. A string and its UTF-8 encoding are the same key. */
 export type Key = string | Uint8Array
 
 export interface ClientOptions {
   /**
-   * One address or several, in any order; a port that is left out is 7420.
-   * Default: the environment variable `FAIRLOCK_SERVERS`, else `127.0.0.1:7420`.
+   * Server addresses as `host[:port]`, in any order. The port defaults to 7420.
+   * Default: `FAIRLOCK_SERVERS`, or `127.0.0.1:7420`.
    */
   servers?: string | readonly string[]
-  /** Shown to operators who ask who holds a lock, at most 128 bytes. Default: host name and process id. */
+  /** Identifies this client in lock listings; 1 to 128 bytes. Default: host name and process id. */
   name?: string
-  /** What the servers want to hear before they serve: their secret, or `name:secret` of a user. Default: `FAIRLOCK_SECRET`. */
+  /** Shared secret, or `user:password`, for authentication. Default: `FAIRLOCK_SECRET`. */
   secret?: string | Uint8Array
-  /** A file with the secret; a line end after it does not count. Default: `FAIRLOCK_SECRET_FILE`. */
+  /** File with the secret; a trailing newline is ignored. Default: `FAIRLOCK_SECRET_FILE`. */
   secretFile?: string
   /**
-   * How long one try of a connection may take, and how long a call waits when no connection is up; it also waits until each server
-   * has been tried once more, which is every three seconds. Default: 3,000.
+   * Timeout of one connection attempt, and how long a call waits while disconnected. A call also
+   * waits for the next attempt on each server; attempts are 3 s apart. Default: 3,000.
    */
   connectTimeoutMs?: number
-  /** How long an acquire goes on trying after its tries are used up. Default: 0. */
+  /** How long an acquire keeps retrying after all connections have failed. Default: 0. */
   retryForMs?: number
-  /** Which addresses to follow when a server says that another one is active: any, or only those in `servers`. Default: `'any'`. */
+  /** Follow redirects to any address, or only to those in `servers`. Default: `'any'`. */
   followRedirects?: 'any' | 'listed'
-  /**
-   * With TLS, or surely without it. By default there is TLS where `FAIRLOCK_TLS` is `true`, and as soon as one of the next
-   * four options is given. With it and without `caFile` the CAs count that the system trusts.
-   */
+  /** Enables TLS. Default: `FAIRLOCK_TLS`, or enabled if another TLS option is set. */
   tls?: boolean
-  /** A PEM file with the CAs that have to have signed the servers' certificates. Default: `FAIRLOCK_CA_FILE`. */
+  /** PEM file with trusted CAs. Default: `FAIRLOCK_CA_FILE`, or the system trust store. */
   caFile?: string
   /**
-   * A PEM file with the certificate that this client shows where a server asks for one. Default: `FAIRLOCK_CERT_FILE`.
-   * The files are read again for new connections when they have changed.
+   * PEM file with the client certificate for mutual TLS. Changed files are reloaded for new
+   * connections. Default: `FAIRLOCK_CERT_FILE`.
    */
   certFile?: string
-  /** A PEM file with the key of `certFile`, without a passphrase. Default: `FAIRLOCK_KEY_FILE`. */
+  /** PEM file with the unencrypted private key of `certFile`. Default: `FAIRLOCK_KEY_FILE`. */
   keyFile?: string
-  /** The name that the servers' certificates have to be for, where that is not the host of each address. Default: `FAIRLOCK_SERVER_NAME`. */
+  /** Name to verify in server certificates. Default: `FAIRLOCK_SERVER_NAME`, or the host name. */
   serverName?: string
 }
 
-/** Every call can be given up. It is then rejected with `signal.reason`. */
 export interface CallOptions {
+  /** Cancels the call, which then rejects with `signal.reason`. */
   signal?: AbortSignal
 }
 
 export interface TryAcquireOptions extends CallOptions {
-  /**
-   * How long the lock is held at most without being kept. Generous, but no longer than a dead client may block the
-   * others. Default: 30,000.
-   */
+  /** Time until the lock expires unless it is renewed. Default: 30,000. */
   leaseMs?: number
   /**
-   * Renews the lock at every third of its lease, on fairlock's own thread, however long the event loop is blocked.
-   * The lease has to be at least a second. Default: false.
+   * Renews the lock after each third of its lease. Renewal runs on a background thread, even while
+   * the event loop is blocked. Requires a lease of at least one second. Default: false.
    */
   keepAlive?: boolean
-  /** After this time `keepAlive` renews no more, so that work that hangs does not hold the lock for ever. */
+  /** Stops renewing after this time, so that a hung task loses the lock. Requires `keepAlive`. */
   maxHoldMs?: number
-  /** Told once if the lock is lost; never if it is released before. The same as a listener of {@link Lock.lostSignal}. */
-  onLost?: (reason: LockLost) => void
+  /** Called once if the lock is lost. Equivalent to a listener on {@link Lock.lostSignal}. */
+  onLost?: (error: LockLost) => void
 }
 
 export interface AcquireOptions extends TryAcquireOptions {
-  /** How long to wait in line; 0, the default, waits without limit. */
+  /** Maximum time to wait in the queue. Default: 0, which means no limit. */
   waitMs?: number
 }
 
 /**
- * A client of a fairlock server or cluster. Making one does not wait for the network: connections are made and kept in
- * the background. It never keeps the process from ending.
+ * A client of a fairlock server or cluster. It connects and reconnects in the background, and keeps
+ * the process alive only while a call is pending. See docs/semantics.md, "Clients".
  *
- * Methods that take time reject with `TypeError` or `RangeError` for arguments that cannot be used (before anything is sent),
- * with {@link ConnectionFailed} if no server is reached, with {@link Refused} if one says no, with {@link ClientClosed}
- * after {@link Client.close}.
+ * Asynchronous methods never throw synchronously. They can reject with `TypeError` or `RangeError`
+ * for invalid arguments, {@link ConnectionFailed}, {@link Refused} or {@link ClientClosed}.
  */
 export class Client implements AsyncDisposable {
-  /** @throws RangeError, TypeError for options that cannot be used. */
-  constructor (servers?: string | readonly string[] | ClientOptions)
-
-  /** A client that has a connection. */
-  static connect (servers?: string | readonly string[] | ClientOptions, options?: CallOptions): Promise<Client>
+  /**
+   * Creates a client without waiting for a connection.
+   *
+   * @throws `TypeError` or `RangeError` if an option is invalid.
+   * @example
+   * const client = new Client({ servers: ['lock-a', 'lock-b'], name: 'billing' })
+   */
+  constructor(config?: string | readonly string[] | ClientOptions)
 
   /**
-   * Locks `key`, waiting in line for it. Keeps the process alive until it is settled.
+   * Creates a client and waits for its first connection.
    *
-   * Aborting rejects with `signal.reason` and leaves nothing behind: the request is cancelled on the server, and a grant
-   * that was on its way is released. Aborting after the grant does nothing.
+   * @throws {@link ConnectionFailed} if no server is reachable.
+   */
+  static connect(
+    config?: string | readonly string[] | ClientOptions,
+    options?: CallOptions,
+  ): Promise<Client>
+
+  /**
+   * Acquires `key`, waiting in FIFO order. Locks are not reentrant. See docs/semantics.md, "Locks".
    *
-   * @throws {@link WaitTimeout} if the lock was not had within `waitMs`.
+   * Aborting removes the request from the queue and releases a grant that is in flight. Once the
+   * lock is acquired, the signal has no effect.
    *
+   * @throws {@link WaitTimeout} if `waitMs` elapses first.
    * @example
    * const lock = await client.acquire('order:42', { leaseMs: 30_000, waitMs: 5_000 })
    * try {
-   *   await writeOrder(lock.token)
+   *   await updateOrder(lock.token)
    * } finally {
    *   await lock.release()
    * }
    */
-  acquire (key: Key, options?: AcquireOptions): Promise<Lock>
-
-  /** Locks `key` if it is free at this moment: null if it is not. */
-  tryAcquire (key: Key, options?: TryAcquireOptions): Promise<Lock | null>
+  acquire(key: Key, options?: AcquireOptions): Promise<Lock>
 
   /**
-   * Locks `key`, runs `body`, releases whatever happens, and gives what `body` gave. An error of `body` is never hidden by
-   * one of the release. `signal` is about the waiting: `body` sees to itself.
+   * Like {@link Client.acquire}, but resolves to `null` instead of waiting in the queue.
+   *
+   * @example
+   * await using lock = await client.tryAcquire('report')
+   * if (lock !== null) await buildReport()
    */
-  withLock<T> (key: Key, body: (lock: Lock) => T | PromiseLike<T>): Promise<T>
-  withLock<T> (key: Key, options: AcquireOptions | undefined, body: (lock: Lock) => T | PromiseLike<T>): Promise<T>
-
-  /** Who holds `key`. */
-  inspect (key: Key, options?: CallOptions): Promise<KeyState>
-
-  /** Who waits for `key`: the first `limit` of them (default 1,000), and how many there are in all. */
-  waiters (key: Key, options?: CallOptions & { limit?: number }): Promise<Waiters>
+  tryAcquire(key: Key, options?: TryAcquireOptions): Promise<Lock | null>
 
   /**
-   * Held keys that begin with `prefix`, at most `limit` (default 1,000), from behind the key `after`. Give `next` of one page as
-   * `after` of the following one, until it is null.
+   * Acquires `key`, runs `body`, releases the lock and resolves to the result of `body`. An error
+   * from `body` takes precedence over one from the release.
+   *
+   * `signal` cancels only the acquire. Losing the lock neither interrupts `body` nor rejects the
+   * call; use {@link Lock.lostSignal} to detect it.
+   *
+   * @example
+   * await client.withLock('order:42', { waitMs: 5_000 }, (lock) => updateOrder(lock.token))
    */
-  locks (options?: CallOptions & { prefix?: Key, after?: Key, limit?: number }): Promise<LockPage>
+  withLock<T>(key: Key, body: (lock: Lock) => T | PromiseLike<T>): Promise<T>
+  withLock<T>(
+    key: Key,
+    options: AcquireOptions | undefined,
+    body: (lock: Lock) => T | PromiseLike<T>,
+  ): Promise<T>
 
-  /** What the node that serves this client says of itself. */
-  status (options?: CallOptions): Promise<Status>
+  /** Returns the holder of `key` and the number of waiters. */
+  inspect(key: Key, options?: CallOptions): Promise<KeyState>
 
-  /** Releases whatever holds `key` with `token`, also a lock of another client: for operators. False if this token does not hold it. */
-  release (key: Key, token: bigint): Promise<boolean>
-
-  /** Lets the lease of whatever holds `key` with `token` end no earlier than `leaseMs` (default 30,000) from now. False if this token does not hold it. */
-  keep (key: Key, token: bigint, options?: CallOptions & { leaseMs?: number }): Promise<boolean>
+  /** Returns the first `limit` waiters for `key` (default: 1,000) and the length of the queue. */
+  waiters(key: Key, options?: CallOptions & { limit?: number }): Promise<Waiters>
 
   /**
-   * Closes the client: what is under way is rejected at once with {@link ClientClosed}, its locks are told that they are lost, and
-   * those still held are released, for at most a second.
+   * Lists up to `limit` held locks (default: 1,000) whose keys start with `prefix`.
+   *
+   * @example
+   * let page = await client.locks({ prefix: 'order:' })
+   * while (page.next) page = await client.locks({ prefix: 'order:', after: page.next })
    */
-  close (): Promise<void>
+  locks(options?: CallOptions & { prefix?: Key; after?: Key; limit?: number }): Promise<LockPage>
 
-  [Symbol.asyncDispose] (): Promise<void>
+  /** Returns the status of the node that serves this client. */
+  status(options?: CallOptions): Promise<Status>
+
+  /**
+   * Releases a lock by its token, even if another client acquired it. Resolves to `false` if
+   * `token` does not hold `key`. Cannot be aborted. See docs/semantics.md, "Authorization".
+   */
+  release(key: Key, token: bigint): Promise<boolean>
+
+  /**
+   * Renews a lock by its token, so that it expires no earlier than `leaseMs` (default: 30,000) from
+   * now. Resolves to `false` if `token` does not hold `key`.
+   */
+  renew(key: Key, token: bigint, options?: CallOptions & { leaseMs?: number }): Promise<boolean>
+
+  /**
+   * Closes the client. Pending calls reject with {@link ClientClosed}. Held locks are reported as
+   * lost and released; the call waits at most one second for confirmation. Idempotent.
+   */
+  close(): Promise<void>
+
+  /** Calls {@link Client.close}. */
+  [Symbol.asyncDispose](): Promise<void>
 }
 
 /**
- * A held lock. Who has this object holds the lock, whatever task or connection it came by. If it is garbage collected the lock is
- * released in the background; better call {@link Lock.release}.
+ * An acquired lock. Keep a reference until you release it: garbage collection releases the lock
+ * without notifying `onLost` or `lostSignal`. See docs/semantics.md, "Leases".
  */
 export class Lock implements AsyncDisposable {
-  private constructor ()
+  private constructor()
 
-  /** What is locked, as it was given. */
+  /** The key, as a string or as bytes, depending on how it was passed. */
   readonly key: Key
-  /** The fencing token: greater than that of every grant before. Give it to the protected resource with each write. */
+  /** The fencing token to pass to the protected resource. See {@link Fence}. */
   readonly token: bigint
-  /** The lease by which the lock ends: that of the acquire, or of the latest `keep` that has put its end off. */
+  /** The lease of the acquire, or of the latest renewal that extended it. */
   readonly leaseMs: number
-  /** How long the lock is held at least, if nobody takes it. Never too long; 0 if it is lost or released. */
+  /** A lower bound on the time until the lease expires; 0 once the lock is lost or released. */
   readonly remainingMs: number
-  /** Whether it is held, as far as this process knows. Changes also while the event loop is blocked. */
+  /** Whether the client considers the lock held. Up to date even if the event loop is blocked. */
   readonly held: boolean
   /**
-   * Aborts once if the lock is lost, before anybody else can get it, with a {@link LockLost} as its reason; never if it is released before.
-   * Only the `Lock` makes it do so: a program that keeps the signal alone gives up the lock.
+   * Aborts with a {@link LockLost} if the lock is lost before it is released.
+   *
+   * Expiry is reported with an eighth of the lease left, and so before the key is granted again,
+   * unless the process is paused or the event loop is blocked. A forced release, lost server state
+   * and split brain are detected only afterwards. See docs/semantics.md, "Failures".
+   *
+   * @example
+   * await fetch(url, { signal: lock.lostSignal })
    */
   readonly lostSignal: AbortSignal
 
   /**
-   * Renews the lock: its lease ends no earlier than `leaseMs` (default: the lease it has) from now.
-   * @throws {@link LockLost}
+   * Renews the lock, so that it expires no earlier than `leaseMs` (default: the current lease) from
+   * now. An aborted renewal may still take effect.
+   *
+   * @throws {@link LockLost} if the lock was lost, or `RangeError` if it was released.
    */
-  keep (options?: CallOptions & { leaseMs?: number }): Promise<void>
+  renew(options?: CallOptions & { leaseMs?: number }): Promise<void>
 
   /**
-   * Releases the lock; false if it had been lost before. Sent again and again for 5 s until a server confirms it.
-   * @throws {@link ReleaseUnconfirmed} if none did: only the end of the lease, or another try, will free the lock.
+   * Releases the lock. Resolves to `false` if it had been lost. Idempotent; cannot be aborted.
+   *
+   * @throws {@link ReleaseUnconfirmed} if no server confirms the release within 5 s.
    */
-  release (): Promise<boolean>
+  release(): Promise<boolean>
 
-  /** As {@link Lock.release}; a lock that had been lost before is no error. */
-  [Symbol.asyncDispose] (): Promise<void>
+  /** Calls {@link Lock.release} and discards its result. */
+  [Symbol.asyncDispose](): Promise<void>
 }
 
+/** The result of {@link Client.inspect}. The fields are those of {@link HeldLock}. */
 export type KeyState =
-  | { held: true, waiters: number, token: bigint, remainingMs: number, name: string | null, address: string }
-  | { held: false, waiters: number, token: null, remainingMs: null, name: null, address: null }
+  | {
+      held: true
+      waiters: number
+      token: bigint
+      remainingMs: number
+      name: string | null
+      address: string
+    }
+  | { held: false; waiters: number; token: null; remainingMs: null; name: null; address: null }
+
+export interface Waiter {
+  /** Position in the queue, starting at 1. */
+  position: number
+  waitedMs: number
+  /** The waiter's client name. */
+  name: string | null
+  /** The waiter's network address. */
+  address: string
+}
 
 export interface Waiters {
-  /** How many wait in all. */
+  /** The length of the queue. */
   count: number
-  /** Those at the head of the queue. */
-  first: Array<{ position: number, waitedMs: number, name: string | null, address: string }>
+  /** The head of the queue, in order. */
+  first: Waiter[]
 }
 
 export interface HeldLock {
-  /** The key as text; bytes that are no text are shown as U+FFFD. */
+  /** The key decoded as UTF-8, with U+FFFD in place of invalid bytes. */
   key: string
+  /** The exact key. */
   keyBytes: Uint8Array
   token: bigint
+  /** Time until the lease expires. */
   remainingMs: number
+  /** The length of the queue. */
   waiters: number
+  /** The holder's client name. */
   name: string | null
+  /** The holder's network address. */
   address: string
 }
 
 export interface LockPage {
   locks: HeldLock[]
-  /** What to give as `after` for the next page; null after the last one. */
+  /** The `after` cursor for the next page, or `null` on the last page. */
   next: Uint8Array | null
 }
 
+/** The status of one node. See docs/semantics.md, "Clustering". */
 export interface Status {
   role: 'starting' | 'standby' | 'active' | 'leaving'
+  /** The address of this node. */
   node: string
+  /** The address of the active node, if known. */
   active: string | null
   term: number
+  /** The number of held locks. */
   held: number
+  /** The number of waiters across all keys. */
   waiting: number
   connections: number
-  /** Those that have a copy of its state. */
+  /** The standbys that replicate this node's state. */
   standbys: string[]
-  /** All nodes of its cluster in the order of their priority, itself included. */
+  /** All nodes of the cluster, highest priority first. */
   peers: string[]
 }
 
-/** Settings of a node; each is explained by `fairlock --help` under the same name. */
+/**
+ * The settings of docs/configuration.md in camel case. Durations have the suffix `Ms`. An embedded
+ * server ignores the `log*` and `admin*` settings.
+ */
 export interface ServerOptions {
-  /** Default: `node`, or else `127.0.0.1:7420`. Port 0 takes a free one. */
+  /** Default: `node`, or `127.0.0.1:7420`. Port 0 selects a free port. */
   listen?: string
   dataDir?: string
   ephemeral?: boolean
@@ -240,7 +313,7 @@ export interface ServerOptions {
   tlsCert?: string
   tlsKey?: string
   tlsClientCa?: string
-  /** Default: `'required'` where `tlsClientCa` is given. */
+  /** Default: `'required'` if `tlsClientCa` is set. */
   tlsClientAuth?: 'off' | 'optional' | 'required'
   tlsCa?: string
   insecure?: boolean
@@ -250,24 +323,22 @@ export interface ServerOptions {
   maxWaiters?: number
   maxConnections?: number
   maxWaitingPerConnection?: number
-  /** A number of bytes, or text such as `'8MiB'`. */
+  /** A number of bytes, or a string such as `'8MiB'`. */
   maxOutputBuffer?: number | string
-  /** A number of bytes, or text such as `'1GiB'`. */
+  /** A number of bytes, or a string such as `'1GiB'`. */
   maxOutputBufferTotal?: number | string
   maxHandshakes?: number
-  /** Of the `fairlock` program; a node inside this process has no log of its own. */
   logFormat?: 'text' | 'json'
   logLevel?: string
-  /** These three are of the `fairlock` program, too. */
   admin?: string
   adminSecret?: string
   adminSecretFile?: string
   handshakeTimeoutMs?: number
   idleTimeoutMs?: number
   reconnectGraceMs?: number
-  /** The nodes of a cluster in the order of their priority; the same list on each of them. As text with commas between them. */
+  /** All nodes, highest priority first, as an array or comma-separated. The same on every node. */
   peers?: string | readonly string[]
-  /** Which of them this is. */
+  /** This node's entry in `peers`. */
   node?: string
   clusterSecret?: string
   clusterSecretFile?: string
@@ -284,98 +355,124 @@ export interface ServerOptions {
   busyPoll?: 'auto' | 'off' | number
 }
 
-/** A node inside this process, for tests and for programs that bring their own. It keeps the process alive until it is stopped. */
+/**
+ * A server embedded in this process. It keeps the process alive until it is stopped.
+ *
+ * @example
+ * await using server = await Server.start({ listen: '127.0.0.1:0' })
+ * await using client = new Client(server.address)
+ */
 export class Server implements AsyncDisposable {
-  private constructor ()
+  private constructor()
 
   /**
-   * Starts a node and waits until it serves, or as one of a cluster until it takes connections.
-   * @throws RangeError, TypeError for settings that cannot be used, {@link ServerError} for what the machine refuses.
+   * Starts a server. Resolves once it serves requests or, in a cluster, accepts connections.
+   *
+   * @throws `TypeError` or `RangeError` if a setting is invalid, otherwise {@link ServerError}.
    */
-  static start (options?: ServerOptions): Promise<Server>
+  static start(options?: ServerOptions): Promise<Server>
 
   /**
-   * An address of this machine that nobody else gets until a node of this process listens there, so that the nodes of a cluster
-   * can be told of each other before the first one starts. Another one each time.
+   * Reserves a local address for a server that this process starts later. Use it to build the
+   * `peers` list of a test cluster.
    */
-  static freeAddress (): string
+  static freeAddress(): string
 
-  /** Where it listens, with the port that was found. */
+  /** The listening address, with the actual port. */
   readonly address: string
-  /** Stops it in order: it hands over to another node of its cluster. Resolves when it has ended. */
-  stop (): Promise<void>
-  /** Ends it at once, as if its process had been killed: nobody is told and nothing is handed over. */
-  kill (): Promise<void>
-  /** Lets it keep the process alive (as it does to begin with). */
-  ref (): this
-  /** Lets the process end although it runs. */
-  unref (): this
+  /** Shuts down gracefully, handing off to a standby if there is one. Idempotent. */
+  stop(): Promise<void>
+  /** Simulates a crash: stops without a handoff and without notifying clients. */
+  kill(): Promise<void>
+  /** Reverses {@link Server.unref}. */
+  ref(): this
+  /** Allows the process to exit while the server is running. */
+  unref(): this
 
-  [Symbol.asyncDispose] (): Promise<void>
+  /** Calls {@link Server.stop}. */
+  [Symbol.asyncDispose](): Promise<void>
 }
 
 /**
- * For the protected resource: remembers the highest token seen of each key and refuses smaller ones. This one lives in memory; where
- * the resource outlives the process, keep the mark in the resource itself.
+ * Tracks the highest fencing token per key for an in-memory resource. A persistent resource must
+ * store the token with its data instead. See docs/semantics.md, "Fencing tokens".
+ *
+ * A read-modify-write needs two checks: one before the read, and one that is atomic with the write.
+ * Checking only at the write loses updates.
+ *
+ * @example
+ * fence.check(lock.key, lock.token)
+ * const updated = await addInterest(balance)
+ * fence.check(lock.key, lock.token) // No await between this check and the write.
+ * balance = updated
  */
 export class Fence {
-  constructor ()
+  constructor()
 
   /**
-   * Lets the token pass if it is at least the highest one seen of `key`.
-   * @throws {@link StaleToken}
+   * Records `token` as the highest token of `key`.
+   *
+   * @throws {@link StaleToken} if a higher token is already recorded.
    */
-  check (key: Key, token: bigint): void
-  /** The highest token seen, or null. */
-  highest (key: Key): bigint | null
-  /** Forgets a key whose resource is gone. */
-  forget (key: Key): void
+  check(key: Key, token: bigint): void
+  /** Returns the highest token recorded for `key`, or `null`. */
+  highest(key: Key): bigint | null
+  /** Removes the entry for `key`, after which any token is accepted. */
+  forget(key: Key): void
 }
 
-/** What all errors of this package have in common, but for wrong arguments: those are `TypeError` and `RangeError`. */
+/** The base class of this package's errors. Invalid arguments use `TypeError` and `RangeError`. */
 export class FairlockError extends Error {
   readonly code: string
+  /** Whether the same call may succeed later. */
+  readonly isRetryable: boolean
 }
 
-/** The lock was not had within `waitMs`. Nothing is left behind on the server. */
+/** The lock was not acquired within `waitMs`. The request has left the queue. */
 export class WaitTimeout extends FairlockError {
   readonly code: 'ERR_WAIT_TIMEOUT'
 }
 
-/** No server was reached, or none of those reached is active. The message names each address and what went wrong there. */
+/** No active server was reachable. The message lists the error for each address. */
 export class ConnectionFailed extends FairlockError {
   readonly code: 'ERR_CONNECTION_FAILED'
 }
 
-/** The server refused and did nothing. */
+/** The server rejected the request without executing it. */
 export class Refused extends FairlockError {
   readonly code: 'ERR_REFUSED'
-  /** `auth`, `denied`, `busy`, `version`, `internal`, … */
+  /** The protocol error code, such as `auth`, `denied` or `busy`. See docs/protocol.md. */
   readonly reason: string
 }
 
-/** The lock was lost. */
+/** The lock was lost before it was released. */
 export class LockLost extends FairlockError {
   readonly code: 'ERR_LOCK_LOST'
+  /**
+   * - `expired`: at most an eighth of the lease is left.
+   * - `taken`: the server no longer accepts the token, for example after a forced release.
+   * - `unconfirmed`: no renewal was confirmed in time.
+   * - `closed`: the client was closed.
+   */
   readonly reason: 'expired' | 'taken' | 'unconfirmed' | 'closed'
 }
 
-/** No server confirmed a release within 5 s. */
+/** No server confirmed a release within 5 s. Retry it, or let the lease expire. */
 export class ReleaseUnconfirmed extends FairlockError {
   readonly code: 'ERR_RELEASE_UNCONFIRMED'
 }
 
-/** A {@link Fence} has seen a higher token: whoever comes with this one no longer holds the lock. */
+/** A {@link Fence} has already recorded a higher token. */
 export class StaleToken extends FairlockError {
   readonly code: 'ERR_STALE_TOKEN'
 }
 
-/** The client has been closed. */
+/** The client is closed. */
 export class ClientClosed extends FairlockError {
   readonly code: 'ERR_CLOSED'
 }
 
-/** A {@link Server} could not start, or had to end: the address is taken, the data dir cannot be used, … */
+/** An embedded {@link Server} failed, for example because its address is in use. */
 export class ServerError extends FairlockError {
   readonly code: 'ERR_SERVER'
 }

@@ -1,57 +1,69 @@
 'use strict'
 
-// The client. Each method checks its arguments and makes one call; what happens then is the core's business.
-
+const { throwIfAborted } = require('./abort')
+const { convertErrors, typeError } = require('./errors')
+const { Lock, RENEW_OPTIONS } = require('./lock')
 const native = require('./native')
-const { checkKey, checkOptions, checkToken, defaultLeaseMs, throwIfAborted, wrong } = require('./arguments')
-const { call, calls, make, open } = require('./bridge')
-const { typeError } = require('./errors')
-const { asyncDispose, inspected, madeHere, Lock, shown } = require('./lock')
+const { call, getQueue } = require('./queue')
+const { asyncDispose, customInspect, formatObject, internal } = require('./util')
+const validate = require('./validate')
 
-const clientOptions = {
-  servers: 'servers',
-  name: 'string',
-  secret: 'secret',
-  secretFile: 'string',
-  connectTimeoutMs: 'number',
-  retryForMs: 'number',
-  followRedirects: 'string',
-  tls: 'boolean',
-  caFile: 'string',
-  certFile: 'string',
-  keyFile: 'string',
-  serverName: 'string',
+const CLIENT_OPTIONS = {
+  servers: validate.addresses,
+  name: validate.string,
+  secret: validate.bytes,
+  secretFile: validate.string,
+  connectTimeoutMs: validate.number,
+  retryForMs: validate.number,
+  followRedirects: validate.string,
+  tls: validate.boolean,
+  caFile: validate.string,
+  certFile: validate.string,
+  keyFile: validate.string,
+  serverName: validate.string,
 }
-const callOptions = { signal: 'signal' }
-const tryOptions = { leaseMs: 'number', keepAlive: 'boolean', maxHoldMs: 'number', onLost: 'function', signal: 'signal' }
-const acquireOptions = { ...tryOptions, waitMs: 'number' }
-const keepOptions = { leaseMs: 'number', signal: 'signal' }
-const waitersOptions = { limit: 'number', signal: 'signal' }
-const locksOptions = { prefix: 'key', after: 'key', limit: 'number', signal: 'signal' }
+const CALL_OPTIONS = { signal: validate.signal }
+const TRY_ACQUIRE_OPTIONS = {
+  ...CALL_OPTIONS,
+  leaseMs: validate.number,
+  keepAlive: validate.boolean,
+  maxHoldMs: validate.number,
+  onLost: validate.callback,
+}
+const ACQUIRE_OPTIONS = { ...TRY_ACQUIRE_OPTIONS, waitMs: validate.number }
+const WAITERS_OPTIONS = { ...CALL_OPTIONS, limit: validate.number }
+const LOCKS_OPTIONS = { ...WAITERS_OPTIONS, prefix: validate.bytes, after: validate.bytes }
 
+/** Documented in index.d.ts. */
 class Client {
-  #client
-  #servers
-  #name
+  #native
+  /** The options that `util.inspect` shows. Never add a secret. */
+  #summary
   #closed = false
 
-  constructor (servers, more) {
-    if (more !== undefined) throw typeError('options of a client go into one object with its servers: new Client({ servers, … })')
-    const options = typeof servers === 'string' || Array.isArray(servers) ? { servers } : servers
-    this.#client = make(this, { ...checkOptions(options, clientOptions) })
-    this.#servers = options?.servers ?? (process.env.FAIRLOCK_SERVERS || '127.0.0.1:7420')
-    this.#name = options?.name
+  constructor(config, unexpected) {
+    if (unexpected !== undefined) {
+      throw typeError('pass client options in the first argument: new Client({ servers, ... })')
+    }
+    if (typeof config === 'string' || Array.isArray(config)) config = { servers: config }
+    const options = validate.options(config, CLIENT_OPTIONS)
+    const queue = getQueue()
+    this.#native = convertErrors(() => new (native().Client)(queue, options))
+    const { servers = process.env.FAIRLOCK_SERVERS || '127.0.0.1:7420', name } = options
+    this.#summary = name === undefined ? { servers } : { servers, name }
   }
 
-  static async connect (servers, options) {
+  static async connect(config, options) {
     for (const name in options) {
-      if (Object.hasOwn(clientOptions, name)) throw typeError(`${name} is an option of the client, and goes into one object with its servers: Client.connect({ servers, … })`)
+      if (Object.hasOwn(CLIENT_OPTIONS, name)) {
+        throw typeError(`pass ${name} in the first argument: Client.connect({ servers, ... })`)
+      }
     }
-    const { signal } = checkOptions(options, callOptions)
+    const { signal } = validate.options(options, CALL_OPTIONS)
     throwIfAborted(signal)
-    const client = new this(servers)
+    const client = new this(config)
     try {
-      await call(native().connected(open(), client.#client), signal)
+      await call((id) => client.#native.connected(id), signal)
     } catch (error) {
       await client.close()
       throw error
@@ -59,43 +71,32 @@ class Client {
     return client
   }
 
-  // These two are no `async` functions: one promise less for each lock.
-  acquire (key, options) {
-    try {
-      checkKey(key)
-      if (options === undefined) {
-        return call(calls().acquire(this.#client, key), undefined, new Lock(madeHere, copied(key)))
-      }
-      const { waitMs, leaseMs, keepAlive, maxHoldMs, onLost, signal } = checkOptions(options, acquireOptions)
-      throwIfAborted(signal)
-      const lock = new Lock(madeHere, copied(key), leaseMs, onLost)
-      return call(calls().acquire(this.#client, key, waitMs, leaseMs, maxHoldMs, flag(keepAlive)), signal, lock)
-    } catch (error) {
-      return Promise.reject(error)
-    }
+  async acquire(key, options) {
+    key = ownedKey(key)
+    options = validate.options(options, ACQUIRE_OPTIONS)
+    const { leaseMs, keepAlive, maxHoldMs, waitMs, onLost, signal } = options
+    const start = (id) => this.#native.acquire(id, key, leaseMs, keepAlive, maxHoldMs, waitMs)
+    return new Lock(internal, await call(start, signal), key, onLost)
   }
 
-  tryAcquire (key, options) {
-    try {
-      checkKey(key)
-      const { leaseMs, keepAlive, maxHoldMs, onLost, signal } = checkOptions(options, tryOptions)
-      throwIfAborted(signal)
-      const lock = new Lock(madeHere, copied(key), leaseMs, onLost)
-      return call(calls().tryAcquire(this.#client, key, leaseMs, maxHoldMs, flag(keepAlive)), signal, lock)
-    } catch (error) {
-      return Promise.reject(error)
-    }
+  async tryAcquire(key, options) {
+    key = ownedKey(key)
+    options = validate.options(options, TRY_ACQUIRE_OPTIONS)
+    const { leaseMs, keepAlive, maxHoldMs, onLost, signal } = options
+    const start = (id) => this.#native.tryAcquire(id, key, leaseMs, keepAlive, maxHoldMs)
+    const nativeLock = await call(start, signal)
+    return nativeLock === null ? null : new Lock(internal, nativeLock, key, onLost)
   }
 
-  async withLock (key, options, body) {
+  async withLock(key, options, body) {
     if (body === undefined && typeof options === 'function') [options, body] = [undefined, options]
-    if (typeof body !== 'function') throw wrong('the last argument', 'a function', body)
+    validate.callback(body, 'body')
     const lock = await this.acquire(key, options)
     let result
     try {
       result = await body(lock)
     } catch (error) {
-      // What went wrong with the release is worth less than what went wrong with the work.
+      // A failed release must not mask the body's error.
       await lock.release().catch(() => {})
       throw error
     }
@@ -103,65 +104,60 @@ class Client {
     return result
   }
 
-  async inspect (key, options) {
-    checkKey(key)
-    const { signal } = checkOptions(options, callOptions)
-    throwIfAborted(signal)
-    return await call(native().inspect(open(), this.#client, key), signal)
+  async inspect(key, options) {
+    validate.bytes(key, 'key')
+    const { signal } = validate.options(options, CALL_OPTIONS)
+    return await call((id) => this.#native.inspect(id, key), signal)
   }
 
-  async waiters (key, options) {
-    checkKey(key)
-    const { limit, signal } = checkOptions(options, waitersOptions)
-    throwIfAborted(signal)
-    return await call(native().waiters(open(), this.#client, key, limit), signal)
+  async waiters(key, options) {
+    validate.bytes(key, 'key')
+    const { limit, signal } = validate.options(options, WAITERS_OPTIONS)
+    return await call((id) => this.#native.waiters(id, key, limit), signal)
   }
 
-  async locks (options) {
-    const { prefix, after, limit, signal } = checkOptions(options, locksOptions)
-    throwIfAborted(signal)
-    return await call(native().locks(open(), this.#client, prefix, after, limit), signal)
+  async locks(options) {
+    const { prefix = '', after, limit, signal } = validate.options(options, LOCKS_OPTIONS)
+    return await call((id) => this.#native.locks(id, prefix, after, limit), signal)
   }
 
-  async status (options) {
-    const { signal } = checkOptions(options, callOptions)
-    throwIfAborted(signal)
-    return await call(native().status(open(), this.#client), signal)
+  async status(options) {
+    const { signal } = validate.options(options, CALL_OPTIONS)
+    return await call((id) => this.#native.status(id), signal)
   }
 
-  async release (key, token, options) {
-    if (options !== undefined) throw typeError('a release takes no options: it is never given up')
-    checkKey(key)
-    checkToken(token)
-    return await call(native().releaseToken(open(), this.#client, key, token))
+  async release(key, token, unexpected) {
+    if (unexpected !== undefined) throw typeError('release takes no options and cannot be aborted')
+    validate.bytes(key, 'key')
+    validate.bigint(token, 'token')
+    return await call((id) => this.#native.release(id, key, token))
   }
 
-  async keep (key, token, options) {
-    checkKey(key)
-    checkToken(token)
-    const { leaseMs = defaultLeaseMs, signal } = checkOptions(options, keepOptions)
-    throwIfAborted(signal)
-    return await call(native().keepToken(open(), this.#client, key, token, leaseMs), signal)
+  async renew(key, token, options) {
+    validate.bytes(key, 'key')
+    validate.bigint(token, 'token')
+    const { leaseMs, signal } = validate.options(options, RENEW_OPTIONS)
+    return await call((id) => this.#native.renew(id, key, token, leaseMs), signal)
   }
 
-  async close () {
+  async close() {
     this.#closed = true
-    return await call(native().close(open(), this.#client))
+    await call((id) => this.#native.close(id))
   }
 
-  [asyncDispose] () {
+  [asyncDispose]() {
     return this.close()
   }
 
-  [inspected] (depth, options, inspect) {
-    const facts = { servers: this.#servers, ...this.#name !== undefined && { name: this.#name }, closed: this.#closed }
-    return shown('Client', facts, depth, options, inspect)
+  [customInspect](...args) {
+    return formatObject('Client', { ...this.#summary, closed: this.#closed }, ...args)
   }
 }
 
-const flag = (value) => value ? 1 : undefined
-
-/** Bytes may be written over while the lock is held; text stays as it is. */
-const copied = (key) => typeof key === 'string' ? key : new Uint8Array(key)
+/** Validates a key and copies it if it is binary, so that the caller can reuse the buffer. */
+function ownedKey(key) {
+  validate.bytes(key, 'key')
+  return typeof key === 'string' ? key : new Uint8Array(key)
+}
 
 module.exports = { Client }

@@ -1,28 +1,27 @@
 'use strict'
 
-// For the protected resource: refuses whoever comes with a token older than the last one seen.
-
+const { convertErrors } = require('./errors')
 const native = require('./native')
-const { checkKey, checkToken } = require('./arguments')
-const { now } = require('./bridge')
+const validate = require('./validate')
 
+/** Documented in index.d.ts. */
 class Fence {
-  #fence = native().newFence()
+  #native = new (native().Fence)()
 
-  check (key, token) {
-    checkKey(key)
-    checkToken(token)
-    now(native().fenceCheck(this.#fence, key, token))
+  check(key, token) {
+    validate.bytes(key, 'key')
+    validate.bigint(token, 'token')
+    convertErrors(() => this.#native.check(key, token))
   }
 
-  highest (key) {
-    checkKey(key)
-    return native().fenceHighest(this.#fence, key)
+  highest(key) {
+    validate.bytes(key, 'key')
+    return this.#native.highest(key)
   }
 
-  forget (key) {
-    checkKey(key)
-    native().fenceForget(this.#fence, key)
+  forget(key) {
+    validate.bytes(key, 'key')
+    this.#native.forget(key)
   }
 }
 

@@ -1,139 +1,88 @@
 'use strict'
 
-// A held lock. Who holds it is this object: when it is collected, the lock is released in the background.
+const { fromNative, typeError } = require('./errors')
+const { call, submit } = require('./queue')
+const { asyncDispose, customInspect, formatObject, internal } = require('./util')
+const validate = require('./validate')
 
-const native = require('./native')
-const { checkOptions, defaultLeaseMs, throwIfAborted } = require('./arguments')
-const { call, calls, forgotten, listenForLoss, open, tell } = require('./bridge')
-const { errorFrom, rangeError, typeError } = require('./errors')
+const RENEW_OPTIONS = { leaseMs: validate.number, signal: validate.signal }
 
-// Node has it from 20.4 on. Compilers that know `await using` fall back to the same stand-in.
-const asyncDispose = Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')
-const inspected = Symbol.for('nodejs.util.inspect.custom')
-const madeHere = Symbol('made here')
-const keepOptions = { leaseMs: 'number', signal: 'signal' }
-
+/** Documented in index.d.ts. */
 class Lock {
+  #native
   #key
-  /** Of the lock in the addon; -1 before it is granted and once it is released. */
-  #number = -1
-  /** The two halves of the token: most programs look at it later or never. */
-  #tokenLow = 0
-  #tokenHigh = 0
-  /** Undefined where only the addon knows it. */
-  #leaseMs
-  /** The release has begun. */
-  #leaving = false
-  #lost
-  /** What finds the lock if this object is forgotten. */
-  #watched
+  /** Created on first use, because most locks are never watched. */
+  #lostController
 
-  constructor (secret, key, leaseMs, onLost) {
-    if (secret !== madeHere) throw typeError('a Lock comes from client.acquire()')
+  constructor(guard, nativeLock, key, onLost) {
+    if (guard !== internal) throw typeError('illegal constructor; use client.acquire()')
+    this.#native = nativeLock
     this.#key = key
-    if (leaseMs === undefined) this.#leaseMs = defaultLeaseMs
-    // Until it is granted.
-    this.#lost = onLost
+    if (onLost === undefined) return
+    const signal = this.lostSignal
+    // If the lock is already lost, let the caller receive it before `onLost` runs.
+    if (signal.aborted) process.nextTick(onLost, signal.reason)
+    else signal.addEventListener('abort', () => onLost(signal.reason), { once: true })
   }
 
-  get key () { return this.#key }
-  get token () { return BigInt.asUintN(32, BigInt(this.#tokenLow)) | BigInt(this.#tokenHigh >>> 0) << 32n }
-  get leaseMs () { return this.#number < 0 ? this.#leaseMs : native().lockLeaseMs(open(), this.#number) }
-  get remainingMs () { return this.#leaving ? 0 : native().lockRemainingMs(open(), this.#number) }
-  get held () { return !this.#leaving && native().lockHeld(open(), this.#number) }
-
-  get lostSignal () {
-    this.#lost ??= watchLoss(this, this.#number)
-    return this.#lost.signal
+  get key() {
+    return this.#key
   }
 
-  async keep (options) {
-    const { leaseMs, signal } = checkOptions(options, keepOptions)
-    throwIfAborted(signal)
-    if (this.#number < 0) throw rangeError('the lock has been released; it cannot be kept any more')
-    // A lock that is being released keeps the lease that it has.
-    if (leaseMs !== undefined && !this.#leaving) this.#leaseMs = undefined
-    return await call(native().keepLock(open(), this.#number, leaseMs), signal)
+  get token() {
+    return this.#native.token()
   }
 
-  release () {
-    try {
-      if (this.#number < 0) return Promise.resolve(true)
-      this.#leaseMs ??= native().lockLeaseMs(open(), this.#number)
-      const released = call(calls().releaseLock(this.#number), undefined, this)
-      this.#leaving = true
-      return released
-    } catch (error) {
-      return Promise.reject(error)
+  get leaseMs() {
+    return this.#native.leaseMs()
+  }
+
+  get remainingMs() {
+    return this.#native.remainingMs()
+  }
+
+  get held() {
+    return this.#native.isHeld()
+  }
+
+  get lostSignal() {
+    if (this.#lostController === undefined) {
+      this.#lostController = new AbortController()
+      const error = this.#native.lostError()
+      if (error !== null) this.#lostController.abort(fromNative(error))
+      else submit((id) => this.#native.watch(id), abortOnError(this.#lostController))
     }
+    return this.#lostController.signal
   }
 
-  async [asyncDispose] () {
+  async renew(options) {
+    const { leaseMs, signal } = validate.options(options, RENEW_OPTIONS)
+    await call((id) => this.#native.renew(id, leaseMs), signal)
+  }
+
+  release() {
+    return call((id) => this.#native.release(id))
+  }
+
+  async [asyncDispose]() {
     await this.release()
   }
 
-  [inspected] (depth, options, inspect) {
+  [customInspect](...args) {
     const { key, token, held } = this
-    return shown('Lock', { key, token, held }, depth, options, inspect)
-  }
-
-  static {
-    tell.granted = (lock, number, tokenLow, tokenHigh) => {
-      lock.#number = number
-      lock.#tokenLow = tokenLow
-      lock.#tokenHigh = tokenHigh
-      const onLost = lock.#lost
-      if (onLost !== undefined) {
-        lock.#lost = undefined
-        // Not yet: what is lost already is told at the end of the turn after this, when the program has its lock.
-        queueMicrotask(() => tellLoss(lock, onLost))
-      }
-    }
-
-    tell.ended = (lock, released) => {
-      if (lock.#number < 0) return
-      if (!released) return watch(lock)
-      lock.#number = -1
-      if (lock.#watched !== undefined) lock.#watched.number = -1
-    }
-
-    // The call of a release keeps the lock; where it fails the lock is watched then.
-    tell.watch = (lock) => {
-      if (!lock.#leaving) watch(lock)
-    }
-
-    const watch = (lock) => {
-      if (lock.#watched !== undefined) return
-      lock.#watched = { number: lock.#number }
-      forgotten.register(lock, lock.#watched)
-    }
+    return formatObject('Lock', { key, token, held }, ...args)
   }
 }
 
-/** What `console.log` shows of an object of this package: its class, and what is not secret. */
-function shown (name, facts, depth, options, inspect) {
-  if (depth < 0) return options.stylize(`[${name}]`, 'special')
-  return `${name} ${inspect(facts, { ...options, depth: options.depth === null ? null : options.depth - 1 })}`
-}
-
-function tellLoss (lock, onLost) {
-  const signal = lock.lostSignal
-  if (signal.aborted) {
-    process.nextTick(onLost, signal.reason)
-  } else {
-    signal.addEventListener('abort', () => onLost(signal.reason), { once: true })
+/**
+ * Returns a completion callback that holds `controller` weakly. Abort listeners often refer to
+ * their lock, and a strong reference would prevent its garbage collection.
+ */
+function abortOnError(controller) {
+  const weak = new WeakRef(controller)
+  return (error) => {
+    if (error !== null) weak.deref()?.abort(fromNative(error))
   }
 }
 
-/** A controller that aborts when the lock is lost. */
-function watchLoss (lock, number) {
-  const controller = new AbortController()
-  // It was released, and is never lost.
-  if (number < 0) return controller
-  const loss = native().lockLost(open(), number)
-  if (loss === null) listenForLoss(lock, number, controller)
-  else controller.abort(errorFrom(loss))
-  return controller
-}
-
-module.exports = { asyncDispose, inspected, Lock, madeHere, shown }
+module.exports = { Lock, RENEW_OPTIONS }

@@ -1,85 +1,85 @@
 'use strict'
 
-// A node inside this process, for tests and for programs that bring their own.
-
-const { checkOptionsObject, wrong } = require('./arguments')
-const { asyncDispose } = require('./lock')
-const { call, hold, letGo, open } = require('./bridge')
+const { convertErrors, typeError } = require('./errors')
 const native = require('./native')
-const { typeError } = require('./errors')
+const { call, getQueue, refLoop, unrefLoop } = require('./queue')
+const { asyncDispose, internal } = require('./util')
+const validate = require('./validate')
 
-const madeHere = Symbol('made here')
+/** Protects running servers from garbage collection, which would stop them. */
+const running = new Set()
 
+/** Documented in index.d.ts. */
 class Server {
-  #server
-  #address
-  /** Whether this server keeps the process alive. */
-  #holds = false
+  #native
+  #referenced = false
   #stopped
 
-  constructor (secret, server) {
-    if (secret !== madeHere) throw typeError('a Server comes from Server.start()')
-    this.#server = server
-    this.#address = native().serverAddress(server)
+  constructor(guard, nativeServer) {
+    if (guard !== internal) throw typeError('illegal constructor; use Server.start()')
+    this.#native = nativeServer
+    running.add(this)
     this.ref()
   }
 
-  static async start (options) {
-    const given = {}
-    for (const [name, value] of Object.entries(checkOptionsObject(options))) {
-      if (value === undefined) continue
-      checkName(name)
-      given[name] = plain(name, value)
-    }
-    const server = await call(native().startServer(open(), given))
-    return new Server(madeHere, server)
+  static async start(options) {
+    const settings = toSettings(options)
+    return new Server(internal, await call((id) => native().Server.start(id, getQueue(), settings)))
   }
 
-  static freeAddress () {
-    return native().freeAddress()
+  static freeAddress() {
+    return convertErrors(() => native().Server.freeAddress())
   }
 
-  get address () { return this.#address }
+  get address() {
+    return this.#native.address()
+  }
 
-  stop () { return this.#end(true) }
+  stop() {
+    return this.#shutDown({ graceful: true })
+  }
 
-  kill () { return this.#end(false) }
+  kill() {
+    return this.#shutDown({ graceful: false })
+  }
 
-  async #end (inOrder) {
+  async #shutDown({ graceful }) {
+    running.delete(this)
     this.unref()
-    this.#stopped ??= call(native().stopServer(open(), this.#server, inOrder))
+    this.#stopped ??= call((id) => this.#native.stop(id, graceful))
     await this.#stopped
   }
 
-  ref () {
-    if (!this.#holds) hold()
-    this.#holds = true
+  ref() {
+    if (!this.#referenced && running.has(this)) {
+      this.#referenced = true
+      refLoop()
+    }
     return this
   }
 
-  unref () {
-    if (this.#holds) letGo()
-    this.#holds = false
+  unref() {
+    if (this.#referenced) {
+      this.#referenced = false
+      unrefLoop()
+    }
     return this
   }
 
-  [asyncDispose] () {
+  [asyncDispose]() {
     return this.stop()
   }
 }
 
-function checkName (name) {
-  const names = native().serverSettings()
-  if (names.includes(name)) return
-  const near = names.filter((known) => known.toLowerCase().startsWith(name.slice(0, 5).toLowerCase()))
-  throw typeError(`there is no option ${JSON.stringify(name)}; there ${near.length === 1 ? 'is' : 'are'} ${(near.length > 0 ? near : names).join(', ')}`)
-}
-
-/** A setting as the core reads it. */
-function plain (name, value) {
-  if (name === 'peers' && Array.isArray(value) && value.every((peer) => typeof peer === 'string')) return value.join(',')
-  if (!['string', 'number', 'boolean'].includes(typeof value)) throw wrong(name, 'a string, a number or true or false', value)
-  return value
+/** Reduces the options to scalars. The addon checks the exact type of each one. */
+function toSettings(options) {
+  const schema = { peers: validate.addresses }
+  for (const name of native().Server.optionNames()) schema[name] ??= validate.scalar
+  const settings = {}
+  for (const [name, value] of Object.entries(validate.options(options, schema))) {
+    if (value !== undefined) settings[name] = Array.isArray(value) ? value.join(',') : value
+  }
+  return settings
 }
 
 module.exports = { Server }

@@ -1,40 +1,48 @@
 'use strict'
 
-// Builds the addon with cargo and lays it beside the package under the name that lib/native.js looks for.
-//   --if-missing   only if no addon for this platform is there or named by FAIRLOCK_NODE_ADDON (npm's `prepare`)
-//   --from FILE    takes this library instead of building one (the tests build the whole workspace at once)
+// Builds the addon with cargo and copies it to where lib/native.js loads it from.
+//
+//   --if-missing   do nothing if the addon exists or FAIRLOCK_NODE_ADDON is set
+//   --from DIR     copy the library from this cargo output directory instead of building it
 
 const { execFileSync } = require('node:child_process')
 const fs = require('node:fs')
 const path = require('node:path')
 
-const here = path.join(__dirname, '..')
+const packageDir = path.join(__dirname, '..')
 const { platform, arch } = process
 const musl = platform === 'linux' && !process.report.getReport().header.glibcVersionRuntime
-const target = platform === 'linux' ? `linux-${arch}-${musl ? 'musl' : 'gnu'}` : `${platform}-${arch}`
-const addon = path.join(here, `fairlock.${target}.node`)
-const library = { win32: 'fairlock_node.dll', darwin: 'libfairlock_node.dylib' }[platform] ?? 'libfairlock_node.so'
+const target =
+  platform === 'linux' ? `linux-${arch}-${musl ? 'musl' : 'gnu'}` : `${platform}-${arch}`
+const addon = path.join(packageDir, `fairlock.${target}.node`)
+const library =
+  { win32: 'fairlock_node.dll', darwin: 'libfairlock_node.dylib' }[platform] ??
+  'libfairlock_node.so'
 
-function built () {
-  const run = (args) => execFileSync('cargo', args, { cwd: here, stdio: ['ignore', 'pipe', 'inherit'], encoding: 'utf8', maxBuffer: 1 << 28 })
+function cargo(...args) {
   try {
-    run(['build', '--release', '--package', 'fairlock-node'])
+    return execFileSync('cargo', args, { cwd: packageDir, stdio: ['ignore', 'pipe', 'inherit'] })
   } catch (error) {
     if (error.code !== 'ENOENT') throw error
-    console.error('fairlock: there is no addon for this platform in the package, and to build one takes the Rust toolchain (cargo).')
+    console.error(`fairlock: cannot build the addon for ${target}: cargo not found; install Rust`)
     process.exit(1)
   }
-  const { target_directory: folder } = JSON.parse(run(['metadata', '--format-version', '1', '--no-deps']))
-  return path.join(folder, 'release', library)
 }
 
-/** Renamed into place, so that a process that has the old addon loaded keeps it. */
-function lay (from) {
-  fs.copyFileSync(from, `${addon}.new`)
+/** Builds the library and returns its directory. */
+function build() {
+  cargo('build', '--release', '--package', 'fairlock-node')
+  const metadata = JSON.parse(cargo('metadata', '--format-version', '1', '--no-deps'))
+  return path.join(metadata.target_directory, 'release')
+}
+
+/** Replaces the addon by renaming, because a running process may have mapped the old file. */
+function install(dir) {
+  fs.copyFileSync(path.join(dir, library), `${addon}.new`)
   fs.renameSync(`${addon}.new`, addon)
 }
 
-const [option, file] = process.argv.slice(2)
-const there = process.env.FAIRLOCK_NODE_ADDON || fs.existsSync(addon)
-if (option === '--from') lay(file)
-else if (option !== '--if-missing' || !there) lay(built())
+const [option, dir] = process.argv.slice(2)
+const exists = process.env.FAIRLOCK_NODE_ADDON || fs.existsSync(addon)
+if (option === '--from') install(dir)
+else if (option !== '--if-missing' || !exists) install(build())

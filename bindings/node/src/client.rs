@@ -1,15 +1,16 @@
-//! The client: what its methods in JavaScript call.
+//! The native half of `lib/client.js`.
 
-use crate::bridge::{Begun, Bridge, bridge};
-use crate::convert::{Key, key_bytes, milliseconds, rows, token};
-use crate::outcome::Failure;
-use fairlock::{Client, Error, FollowRedirects};
+use crate::convert::{Key, key_bytes, to_duration, to_limit, to_token};
+use crate::error::{ErrorInfo, Result};
+use crate::lock::Lock;
+use crate::queue::{CallId, CompletionQueue};
+use crate::types::{KeyState, LockPage, Status, Waiters};
+use fairlock::{Acquire, DEFAULT_LEASE, FollowRedirects};
 use napi::bindgen_prelude::{BigInt, Either, Uint8Array};
-use napi::{Env, Result};
 use napi_derive::napi;
-use std::time::Duration;
+use std::convert::identity;
 
-/// Options of a client; what is not there is left to the core.
+/// Documented in `index.d.ts`. The core supplies the defaults.
 #[napi(object, object_to_js = false)]
 pub(crate) struct ClientOptions {
     pub servers: Option<Either<String, Vec<String>>>,
@@ -26,21 +27,147 @@ pub(crate) struct ClientOptions {
     pub server_name: Option<String>,
 }
 
-/// Makes a client and gives its number, or says why not.
-#[napi(catch_unwind)]
-pub(crate) fn new_client(at: u32, options: ClientOptions) -> Result<Either<u32, Failure>> {
-    let bridge = bridge(at)?;
-    Ok(match build(&bridge, options) {
-        Ok(client) => Either::A(bridge.insert_client(client)),
-        Err(error) => Either::B(error.into()),
-    })
+#[napi]
+pub(crate) struct Client {
+    inner: fairlock::Client,
+    queue: CompletionQueue,
 }
 
-fn build(bridge: &Bridge, options: ClientOptions) -> std::result::Result<Client, Error> {
-    let mut builder = Client::builder();
-    if let Some(event_loop) = bridge.event_loop() {
-        builder = builder.event_loop(event_loop);
+#[napi]
+impl Client {
+    #[napi(constructor, catch_unwind)]
+    pub fn new(queue: &CompletionQueue, options: ClientOptions) -> Result<Self> {
+        Ok(Self {
+            inner: build_client(options)?,
+            queue: queue.clone(),
+        })
     }
+
+    #[napi(catch_unwind)]
+    pub fn connected(&self, id: CallId) {
+        self.queue.submit(id, self.inner.connected(), identity);
+    }
+
+    /// The options are positional to avoid a property lookup through Node-API for each one.
+    #[napi(catch_unwind)]
+    pub fn acquire(
+        &self,
+        id: CallId,
+        key: Key<'_>,
+        lease_ms: Option<f64>,
+        keep_alive: Option<bool>,
+        max_hold_ms: Option<f64>,
+        wait_ms: Option<f64>,
+    ) -> Result<()> {
+        let acquire = self.inner.acquire(key_bytes(&key));
+        let mut acquire = with_lease_options(acquire, lease_ms, keep_alive, max_hold_ms)?;
+        if let Some(millis) = wait_ms {
+            acquire = acquire.wait(to_duration("waitMs", millis)?);
+        }
+        let queue = self.queue.clone();
+        let wrap = |lock| Lock::new(lock, queue);
+        self.queue.submit(id, acquire.into(), wrap);
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn try_acquire(
+        &self,
+        id: CallId,
+        key: Key<'_>,
+        lease_ms: Option<f64>,
+        keep_alive: Option<bool>,
+        max_hold_ms: Option<f64>,
+    ) -> Result<()> {
+        let acquire = self.inner.try_acquire(key_bytes(&key));
+        let acquire = with_lease_options(acquire, lease_ms, keep_alive, max_hold_ms)?;
+        let queue = self.queue.clone();
+        let wrap = |lock: Option<_>| lock.map(|lock| Lock::new(lock, queue));
+        self.queue.submit(id, acquire.into(), wrap);
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn release(&self, id: CallId, key: Key<'_>, token: BigInt) -> Result<()> {
+        let call = self.inner.release(key_bytes(&key), to_token(&token)?);
+        self.queue.submit(id, call, identity);
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn renew(
+        &self,
+        id: CallId,
+        key: Key<'_>,
+        token: BigInt,
+        lease_ms: Option<f64>,
+    ) -> Result<()> {
+        let lease = lease_ms.map_or(Ok(DEFAULT_LEASE), |millis| to_duration("leaseMs", millis))?;
+        let call = self.inner.renew(key_bytes(&key), to_token(&token)?, lease);
+        self.queue.submit(id, call, identity);
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn inspect(&self, id: CallId, key: Key<'_>) {
+        let call = self.inner.inspect(key_bytes(&key));
+        self.queue.submit(id, call, KeyState::from);
+    }
+
+    #[napi(catch_unwind)]
+    pub fn waiters(&self, id: CallId, key: Key<'_>, limit: Option<f64>) -> Result<()> {
+        let call = self.inner.waiters(key_bytes(&key), to_limit(limit)?);
+        self.queue.submit(id, call, Waiters::from);
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn locks(
+        &self,
+        id: CallId,
+        prefix: Key<'_>,
+        after: Option<Key<'_>>,
+        limit: Option<f64>,
+    ) -> Result<()> {
+        let after = after.as_ref().map(key_bytes);
+        let call = self
+            .inner
+            .locks(key_bytes(&prefix), after, to_limit(limit)?);
+        self.queue.submit(id, call, LockPage::from);
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn status(&self, id: CallId) {
+        self.queue.submit(id, self.inner.status(), Status::from);
+    }
+
+    #[napi(catch_unwind)]
+    pub fn close(&self, id: CallId) {
+        self.queue.submit(id, self.inner.close(), identity);
+    }
+}
+
+fn with_lease_options<T: Send + 'static>(
+    mut acquire: Acquire<T>,
+    lease_ms: Option<f64>,
+    keep_alive: Option<bool>,
+    max_hold_ms: Option<f64>,
+) -> Result<Acquire<T>> {
+    if let Some(millis) = lease_ms {
+        acquire = acquire.lease(to_duration("leaseMs", millis)?);
+    }
+    if keep_alive == Some(true) {
+        acquire = acquire.keep_alive();
+    }
+    if let Some(millis) = max_hold_ms {
+        acquire = acquire.max_hold(to_duration("maxHoldMs", millis)?);
+    }
+    Ok(acquire)
+}
+
+fn build_client(options: ClientOptions) -> Result<fairlock::Client> {
+    let mut builder = fairlock::Client::builder();
     builder = match options.servers {
         None => builder,
         Some(Either::A(server)) => builder.servers(server),
@@ -57,8 +184,8 @@ fn build(bridge: &Bridge, options: ClientOptions) -> std::result::Result<Client,
     if let Some(path) = options.secret_file {
         builder = builder.secret_file(path);
     }
-    if let Some(wanted) = options.tls {
-        builder = builder.tls(wanted);
+    if let Some(enabled) = options.tls {
+        builder = builder.tls(enabled);
     }
     if let Some(path) = options.ca_file {
         builder = builder.ca_file(path);
@@ -72,195 +199,21 @@ fn build(bridge: &Bridge, options: ClientOptions) -> std::result::Result<Client,
     if let Some(name) = options.server_name {
         builder = builder.server_name(name);
     }
-    if let Some(time) = options.connect_timeout_ms {
-        builder = builder.connect_timeout(milliseconds("connectTimeoutMs", time)?);
+    if let Some(millis) = options.connect_timeout_ms {
+        builder = builder.connect_timeout(to_duration("connectTimeoutMs", millis)?);
     }
-    if let Some(time) = options.retry_for_ms {
-        builder = builder.retry_for(milliseconds("retryForMs", time)?);
+    if let Some(millis) = options.retry_for_ms {
+        builder = builder.retry_for(to_duration("retryForMs", millis)?);
     }
     builder = match options.follow_redirects.as_deref() {
         None => builder,
         Some("any") => builder.follow_redirects(FollowRedirects::Any),
         Some("listed") => builder.follow_redirects(FollowRedirects::Listed),
         Some(other) => {
-            return Err(crate::convert::argument(format!(
-                "followRedirects has to be 'any' or 'listed', not {other:?}"
+            return Err(ErrorInfo::range_error(format!(
+                "followRedirects must be 'any' or 'listed', got {other:?}"
             )));
         }
     };
-    builder.build()
-}
-
-/// Ends with the first connection.
-#[napi(catch_unwind)]
-pub(crate) fn connected(env: &Env, at: u32, client: u32) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    bridge.call(env, Ok(bridge.client(client)?.connected()))
-}
-
-/// Applies what both ways to acquire have in common.
-macro_rules! with_terms {
-    ($builder:expr, $terms:expr) => {{
-        let mut builder = $builder;
-        if let Some(lease) = $terms.lease {
-            builder = builder.lease(lease);
-        }
-        if $terms.keep_alive {
-            builder = builder.keep_alive();
-        }
-        if let Some(time) = $terms.max_hold {
-            builder = builder.max_hold(time);
-        }
-        builder
-    }};
-}
-
-/// The lease, `max_hold` and whether the lock is kept alive, as JavaScript gives them.
-type Given = [Option<f64>; 3];
-
-struct Terms {
-    lease: Option<Duration>,
-    keep_alive: bool,
-    max_hold: Option<Duration>,
-}
-
-impl Terms {
-    fn new([lease_ms, max_hold_ms, keep_alive]: Given) -> std::result::Result<Terms, Error> {
-        Ok(Terms {
-            lease: optional("leaseMs", lease_ms)?,
-            keep_alive: keep_alive.is_some_and(|flag| flag != 0.0),
-            max_hold: optional("maxHoldMs", max_hold_ms)?,
-        })
-    }
-}
-
-fn optional(name: &str, time_ms: Option<f64>) -> std::result::Result<Option<Duration>, Error> {
-    time_ms.map(|time| milliseconds(name, time)).transpose()
-}
-
-/// Ends with a lock.
-pub(crate) fn acquire(
-    env: &Env,
-    bridge: &Bridge,
-    client: u32,
-    key: &[u8],
-    wait_ms: Option<f64>,
-    given: Given,
-) -> Result<Begun> {
-    let acquire = bridge.with_client(client, |client| client.acquire(key))?;
-    let acquire = Terms::new(given).and_then(|terms| {
-        let acquire = with_terms!(acquire, terms);
-        Ok(match optional("waitMs", wait_ms)? {
-            Some(wait) => acquire.wait(wait),
-            None => acquire,
-        })
-    });
-    bridge.begin(env, acquire, |acquire, teller| {
-        Some(acquire.submit(|result| teller.tell(result)))
-    })
-}
-
-/// Ends with a lock or with null.
-pub(crate) fn try_acquire(
-    env: &Env,
-    bridge: &Bridge,
-    client: u32,
-    key: &[u8],
-    given: Given,
-) -> Result<Begun> {
-    let acquire = bridge.with_client(client, |client| client.try_acquire(key))?;
-    let acquire = Terms::new(given).map(|terms| with_terms!(acquire, terms));
-    bridge.begin(env, acquire, |acquire, teller| {
-        Some(acquire.submit(|result| teller.tell(result)))
-    })
-}
-
-/// Releases by token. Ends with whether this token held the key.
-#[napi(catch_unwind)]
-pub(crate) fn release_token(
-    env: &Env,
-    at: u32,
-    client: u32,
-    key: Key<'_>,
-    mark: BigInt,
-) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    let client = bridge.client(client)?;
-    let call = token(&mark).map(|token| client.release(key_bytes(&key), token));
-    bridge.call(env, call)
-}
-
-/// Keeps by token. Ends with whether this token holds the key.
-#[napi(catch_unwind)]
-pub(crate) fn keep_token(
-    env: &Env,
-    at: u32,
-    client: u32,
-    key: Key<'_>,
-    mark: BigInt,
-    lease_ms: f64,
-) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    let client = bridge.client(client)?;
-    let call = token(&mark).and_then(|token| {
-        let lease = milliseconds("leaseMs", lease_ms)?;
-        Ok(client.keep(key_bytes(&key), token, lease))
-    });
-    bridge.call(env, call)
-}
-
-/// Ends with who holds the key.
-#[napi(catch_unwind)]
-pub(crate) fn inspect(env: &Env, at: u32, client: u32, key: Key<'_>) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    let client = bridge.client(client)?;
-    bridge.call(env, Ok(client.inspect(key_bytes(&key))))
-}
-
-/// Ends with who waits for the key.
-#[napi(catch_unwind)]
-pub(crate) fn waiters(
-    env: &Env,
-    at: u32,
-    client: u32,
-    key: Key<'_>,
-    limit: Option<f64>,
-) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    let client = bridge.client(client)?;
-    let call = rows(limit).map(|limit| client.waiters(key_bytes(&key), limit));
-    bridge.call(env, call)
-}
-
-/// Ends with a page of held locks.
-#[napi(catch_unwind)]
-pub(crate) fn locks(
-    env: &Env,
-    at: u32,
-    client: u32,
-    prefix: Option<Key<'_>>,
-    after: Option<Key<'_>>,
-    limit: Option<f64>,
-) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    let client = bridge.client(client)?;
-    let call = rows(limit).map(|limit| {
-        let prefix = prefix.as_ref().map_or(&b""[..], key_bytes);
-        client.locks(prefix, after.as_ref().map(key_bytes), limit)
-    });
-    bridge.call(env, call)
-}
-
-/// Ends with what the server says of itself.
-#[napi(catch_unwind)]
-pub(crate) fn status(env: &Env, at: u32, client: u32) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    bridge.call(env, Ok(bridge.client(client)?.status()))
-}
-
-/// Ends when the client is closed.
-#[napi(catch_unwind)]
-pub(crate) fn close(env: &Env, at: u32, client: u32) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    bridge.call(env, Ok(bridge.client(client)?.close()))
+    Ok(builder.build()?)
 }

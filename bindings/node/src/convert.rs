@@ -1,10 +1,12 @@
-//! What JavaScript gives, as the crate wants it: keys, tokens and milliseconds.
+//! Conversions of keys, tokens, durations and limits.
 
-use fairlock::{DEFAULT_ROWS, Error, ErrorKind, Token};
+use crate::error::{ErrorInfo, Result};
+use fairlock::__internal::DEFAULT_ROWS;
+use fairlock::Token;
 use napi::bindgen_prelude::{BigInt, Either, Uint8ArraySlice};
 use std::time::Duration;
 
-/// Text or bytes. Text with half of a surrogate pair is refused by `lib/arguments.js`.
+/// A string or bytes. `lib/validate.js` has already rejected strings with lone surrogates.
 pub(crate) type Key<'a> = Either<String, Uint8ArraySlice<'a>>;
 
 pub(crate) fn key_bytes<'a>(key: &'a Key<'_>) -> &'a [u8] {
@@ -14,47 +16,37 @@ pub(crate) fn key_bytes<'a>(key: &'a Key<'_>) -> &'a [u8] {
     }
 }
 
-/// A time that cannot be said in a `Duration`, or that would become zero by rounding, is refused.
-pub(crate) fn milliseconds(name: &str, value: f64) -> Result<Duration, Error> {
-    Duration::try_from_secs_f64(value / 1000.0)
+/// Converts the option `name`. A value that would round to zero is rejected, because a zero wait
+/// is unlimited.
+pub(crate) fn to_duration(name: &str, millis: f64) -> Result<Duration> {
+    Duration::try_from_secs_f64(millis / 1000.0)
         .ok()
-        .filter(|duration| duration.is_zero() == (value == 0.0))
-        .ok_or_else(|| argument(format!("{name} has to be a number of milliseconds, neither negative nor without end; it is {value}")))
+        .filter(|duration| duration.is_zero() == (millis == 0.0))
+        .ok_or_else(|| {
+            ErrorInfo::range_error(format!(
+                "{name} must be a valid duration in milliseconds, got {millis}"
+            ))
+        })
 }
 
-pub(crate) fn token(value: &BigInt) -> Result<Token, Error> {
+pub(crate) fn to_millis(duration: Duration) -> f64 {
+    duration.as_nanos() as f64 / 1e6
+}
+
+pub(crate) fn to_token(value: &BigInt) -> Result<Token> {
     let (negative, number, lossless) = value.get_u64();
-    (!negative && lossless)
-        .then(|| Token::new(number))
-        .flatten()
-        .ok_or_else(|| argument("token has to be a number that a lock was granted with: more than 0n and less than 2n ** 63n".to_owned()))
+    Token::new(number)
+        .filter(|_| lossless && !negative)
+        .ok_or_else(|| ErrorInfo::range_error("token must be between 1 and 2^63 - 1".to_owned()))
 }
 
-/// `max_hold` is `maxHold` in JavaScript.
-pub(crate) fn in_camel_case(name: &str) -> String {
-    let mut words = name.split('_');
-    let mut camel = words.next().unwrap_or_default().to_owned();
-    for word in words {
-        let (first, rest) = word.split_at(1.min(word.len()));
-        camel += &first.to_ascii_uppercase();
-        camel += rest;
+/// Converts the row limit of a listing. The core checks its range.
+pub(crate) fn to_limit(limit: Option<f64>) -> Result<u32> {
+    match limit {
+        None => Ok(DEFAULT_ROWS),
+        Some(value) if f64::from(value as u32) == value => Ok(value as u32),
+        Some(value) => Err(ErrorInfo::range_error(format!(
+            "limit must be a positive 32-bit integer, got {value}"
+        ))),
     }
-    camel
-}
-
-/// How many rows a list has at most; which numbers are sensible the core knows.
-pub(crate) fn rows(limit: Option<f64>) -> Result<u32, Error> {
-    let Some(value) = limit else {
-        return Ok(DEFAULT_ROWS);
-    };
-    let whole = value as u32;
-    (f64::from(whole) == value).then_some(whole).ok_or_else(|| {
-        argument(format!(
-            "limit has to be a whole number, not negative and not huge; it is {value}"
-        ))
-    })
-}
-
-pub(crate) fn argument(text: String) -> Error {
-    Error::new(ErrorKind::InvalidArgument, text)
 }

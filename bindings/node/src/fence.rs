@@ -1,36 +1,36 @@
-//! The fence of the protected resource.
+//! The native half of `lib/fence.js`.
 
-use crate::convert::{Key, key_bytes, token};
-use crate::outcome::Failure;
-use fairlock::Fence;
-use napi::bindgen_prelude::{BigInt, External};
+use crate::convert::{Key, key_bytes, to_token};
+use crate::error::Result;
+use napi::bindgen_prelude::BigInt;
 use napi_derive::napi;
 
-/// A fence that has seen nothing.
-#[napi(catch_unwind)]
-pub(crate) fn new_fence() -> External<Fence> {
-    External::new(Fence::new())
+#[napi]
+pub(crate) struct Fence {
+    inner: fairlock::Fence,
 }
 
-/// Lets the token pass, or says why not.
-#[napi(catch_unwind)]
-pub(crate) fn fence_check(fence: &External<Fence>, key: Key<'_>, mark: BigInt) -> Option<Failure> {
-    token(&mark)
-        .and_then(|token| fence.check(key_bytes(&key), token))
-        .err()
-        .map(Failure::from)
-}
+#[napi]
+impl Fence {
+    #[napi(constructor, catch_unwind)]
+    pub fn new() -> Self {
+        Self {
+            inner: fairlock::Fence::new(),
+        }
+    }
 
-/// The highest token seen.
-#[napi(catch_unwind)]
-pub(crate) fn fence_highest(fence: &External<Fence>, key: Key<'_>) -> Option<BigInt> {
-    fence
-        .highest(key_bytes(&key))
-        .map(|token| BigInt::from(token.get()))
-}
+    #[napi(catch_unwind)]
+    pub fn check(&self, key: Key<'_>, token: BigInt) -> Result<()> {
+        Ok(self.inner.check(key_bytes(&key), to_token(&token)?)?)
+    }
 
-/// Forgets the key.
-#[napi(catch_unwind)]
-pub(crate) fn fence_forget(fence: &External<Fence>, key: Key<'_>) {
-    fence.forget(key_bytes(&key));
+    #[napi(catch_unwind)]
+    pub fn highest(&self, key: Key<'_>) -> Option<BigInt> {
+        Some(self.inner.highest(key_bytes(&key))?.get().into())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn forget(&self, key: Key<'_>) {
+        self.inner.forget(key_bytes(&key));
+    }
 }

@@ -1,24 +1,21 @@
-//! The addon behind the npm package `fairlock`: what JavaScript calls, and the way back.
+//! The native addon of the `fairlock` npm package.
 //!
-//! ```text
-//! lib/*.js ──▶ fast · client · lock · server · fence ──▶ fairlock      convert, one call, convert
-//! lib/bridge.js ◀── bridge ◀── the event loop, fairlock's own thread   one wake-up for all that is done
-//! ```
+//! The classes here convert arguments and results for the `fairlock` crate, which implements all
+//! locking, retry and timing logic. They are private to the package: `lib/` wraps them and adds
+//! type checks, promises, `AbortSignal` support and error classes.
 //!
-//! Nothing here decides about locks, retries or time; that is the crate `fairlock`, the same for every language.
-//! A call that takes time gives JavaScript a number at once, and its outcome comes back under it through the `bridge`.
+//! An asynchronous method takes a call id from `lib/queue.js` and returns immediately. Its result
+//! is delivered under that id through the completion [`queue`].
 
-// napi exports nothing into a test build, so there nothing of this is used.
+// napi does not register exports in test builds, which makes them look unused.
 #![cfg_attr(test, allow(dead_code, unused_imports))]
+#![allow(unreachable_pub, reason = "napi exports only `pub` methods")]
 
-mod bridge;
 mod client;
 mod convert;
-mod event_loop;
-mod fast;
+mod error;
 mod fence;
 mod lock;
-mod outcome;
+mod queue;
 mod server;
-mod slots;
-mod view;
+mod types;

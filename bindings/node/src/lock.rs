@@ -1,55 +1,93 @@
-//! A held lock, which JavaScript names by number. Dropping it releases it in the background: a lock of the core does so.
+//! The native half of `lib/lock.js`.
 
-use crate::bridge::{Begun, bridge};
-use crate::convert::milliseconds;
-use crate::outcome::Failure;
-use fairlock::Error;
-use napi::{Env, Result};
+use crate::convert::{to_duration, to_millis};
+use crate::error::{ErrorInfo, Result};
+use crate::queue::{CallId, Completer, CompletionQueue};
+use fairlock::{Error, LostReason};
+use napi::bindgen_prelude::BigInt;
 use napi_derive::napi;
+use std::convert::identity;
 
-/// The lease.
-#[napi(catch_unwind)]
-pub(crate) fn lock_lease_ms(at: u32, lock: u32) -> Result<f64> {
-    bridge(at)?.with_lock(lock, |lock| lock.lease().as_secs_f64() * 1000.0)
+/// An acquired lock. Its finalizer releases it on garbage collection or when the environment exits.
+#[napi]
+pub(crate) struct Lock {
+    inner: fairlock::Lock,
+    queue: CompletionQueue,
 }
 
-/// What is left of it.
-#[napi(catch_unwind)]
-pub(crate) fn lock_remaining_ms(at: u32, lock: u32) -> Result<f64> {
-    bridge(at)?.with_lock(lock, |lock| lock.remaining().as_secs_f64() * 1000.0)
+#[napi]
+impl Lock {
+    pub(crate) fn new(inner: fairlock::Lock, queue: CompletionQueue) -> Self {
+        Self { inner, queue }
+    }
+
+    #[napi(catch_unwind)]
+    pub fn token(&self) -> BigInt {
+        self.inner.token().get().into()
+    }
+
+    #[napi(catch_unwind)]
+    pub fn lease_ms(&self) -> f64 {
+        to_millis(self.inner.lease())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn remaining_ms(&self) -> f64 {
+        to_millis(self.inner.remaining())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn is_held(&self) -> bool {
+        self.inner.is_held()
+    }
+
+    /// Returns a `LockLost` error if the lock has been lost.
+    #[napi(catch_unwind)]
+    pub fn lost_error(&self) -> Option<ErrorInfo> {
+        self.inner.lost_reason().map(lost_error)
+    }
+
+    /// Fails with `LockLost` when the lock is lost, or succeeds when it is released or dropped.
+    #[napi(catch_unwind)]
+    pub fn watch(&self, id: CallId) {
+        let mut guard = WatchGuard(Some(self.queue.register(id)));
+        self.inner
+            .on_lost(move |reason| guard.complete(Err(lost_error(reason))));
+    }
+
+    #[napi(catch_unwind)]
+    pub fn renew(&self, id: CallId, lease_ms: Option<f64>) -> Result<()> {
+        let call = match lease_ms {
+            Some(millis) => self.inner.renew_for(to_duration("leaseMs", millis)?),
+            None => self.inner.renew(),
+        };
+        self.queue.submit(id, call, identity);
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn release(&self, id: CallId) {
+        self.queue.submit(id, self.inner.release(), identity);
+    }
 }
 
-/// Whether it is held, as far as this process knows.
-#[napi(catch_unwind)]
-pub(crate) fn lock_held(at: u32, lock: u32) -> Result<bool> {
-    bridge(at)?.with_lock(lock, fairlock::Lock::is_held)
+fn lost_error(reason: LostReason) -> ErrorInfo {
+    Error::lost(reason).into()
 }
 
-/// How it was lost, if it was.
-#[napi(catch_unwind)]
-pub(crate) fn lock_lost(at: u32, lock: u32) -> Result<Option<Failure>> {
-    bridge(at)?.with_lock(lock, |lock| {
-        lock.lost_reason().map(|reason| Error::lost(reason).into())
-    })
+/// Completes a watch even if the core drops the callback uncalled, so that JavaScript can free it.
+struct WatchGuard(Option<Completer>);
+
+impl WatchGuard {
+    fn complete(&mut self, result: Result<()>) {
+        if let Some(completer) = self.0.take() {
+            completer.complete(result);
+        }
+    }
 }
 
-/// Tells of its loss under the number `watch`, once.
-#[napi(catch_unwind)]
-pub(crate) fn watch_lock(at: u32, watch: u32, lock: u32) -> Result<()> {
-    let bridge = bridge(at)?;
-    let back = bridge.back();
-    bridge.with_lock(lock, |lock| {
-        lock.on_lost(move |reason| back.lost(watch, Error::lost(reason).into()));
-    })
-}
-
-/// Ends with nothing when the lease has been renewed.
-#[napi(catch_unwind)]
-pub(crate) fn keep_lock(env: &Env, at: u32, lock: u32, lease_ms: Option<f64>) -> Result<Begun> {
-    let bridge = bridge(at)?;
-    let call = bridge.with_lock(lock, |lock| match lease_ms {
-        None => Ok(lock.keep()),
-        Some(time) => milliseconds("leaseMs", time).map(|lease| lock.renew_for(lease)),
-    })?;
-    bridge.call(env, call)
+impl Drop for WatchGuard {
+    fn drop(&mut self) {
+        self.complete(Ok(()));
+    }
 }

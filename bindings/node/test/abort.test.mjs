@@ -1,56 +1,74 @@
-// Goal: an aborted acquire is rejected with the signal's reason in every phase and leaves nothing behind.
-// Method: abort before, while waiting, at the moment of the grant and after it; count listeners, waiters and held keys.
+// Cancellation with AbortSignal at each stage of a call.
 
 import assert from 'node:assert/strict'
 import { getEventListeners } from 'node:events'
 import test from 'node:test'
-import { clientOf, eventually, newKey, node, rejection, scripted, sleep, waitersOf } from './support.mjs'
+import {
+  eventually,
+  mockServer,
+  newClient,
+  newKey,
+  rejection,
+  sleep,
+  startServer,
+  waiterCount,
+} from './helpers.mjs'
 
-const server = await node()
+const server = await startServer()
 const listeners = (signal) => getEventListeners(signal, 'abort').length
 
-test('before: nothing is sent', async (t) => {
-  const ears = await scripted(t, () => {})
-  const client = clientOf(t, ears)
-  const reason = new Error('changed my mind')
+test('an aborted signal sends nothing', async (t) => {
+  const mock = await mockServer(t, () => {})
+  const client = newClient(t, mock)
+  const reason = new Error('cancelled')
   const signal = AbortSignal.abort(reason)
-  for (const call of [() => client.acquire('k', { signal }), () => client.tryAcquire('k', { signal }),
-    () => client.withLock('k', { signal }, () => {}), () => client.inspect('k', { signal }), () => client.status({ signal })]) {
+  for (const call of [
+    () => client.acquire('k', { signal }),
+    () => client.tryAcquire('k', { signal }),
+    () => client.withLock('k', { signal }, () => {}),
+    () => client.inspect('k', { signal }),
+    () => client.status({ signal }),
+  ]) {
     assert.equal(await rejection(call()), reason)
   }
   await sleep(50)
-  assert.deepEqual(ears.lines.filter((line) => !/^[HP] ?/.test(line)), [])
+  assert.deepEqual(
+    mock.lines.filter((line) => !/^[HP] ?/.test(line)),
+    [],
+  )
   assert.equal(listeners(signal), 0)
 })
 
-test('while it waits: out of the queue, rejected at once, listener gone', async (t) => {
-  const client = clientOf(t, server)
+test('abort while waiting leaves the queue', async (t) => {
+  const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
   const controller = new AbortController()
   const waiting = rejection(client.acquire(key, { signal: controller.signal }))
-  await eventually(async () => await waitersOf(client, key) === 1)
+  await eventually(async () => (await waiterCount(client, key)) === 1)
   assert.equal(listeners(controller.signal), 1)
-  const begun = performance.now()
+  const start = performance.now()
   controller.abort()
   const error = await waiting
-  assert.ok(performance.now() - begun < 50)
+  assert.ok(performance.now() - start < 50)
   assert.equal(error, controller.signal.reason)
   assert.equal(error.name, 'AbortError')
   assert.equal(listeners(controller.signal), 0)
-  await eventually(async () => await waitersOf(client, key) === 0)
+  await eventually(async () => (await waiterCount(client, key)) === 0)
   assert.equal(await lock.release(), true)
   assert.equal((await client.inspect(key)).held, false)
 })
 
-test('a signal of another library serves, which has no reason and throws nothing', async (t) => {
-  const client = clientOf(t, server)
+test('accepts a polyfilled signal', async (t) => {
+  const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
-  class Signal extends EventTarget { aborted = false }
+  class Signal extends EventTarget {
+    aborted = false
+  }
   const signal = new Signal()
   const waiting = rejection(client.acquire(key, { signal }))
-  await eventually(async () => await waitersOf(client, key) === 1)
+  await eventually(async () => (await waiterCount(client, key)) === 1)
   signal.aborted = true
   signal.dispatchEvent(new Event('abort'))
   assert.equal((await waiting).name, 'AbortError')
@@ -58,70 +76,84 @@ test('a signal of another library serves, which has no reason and throws nothing
   assert.equal(await lock.release(), true)
 })
 
-test('the reason may be anything', async (t) => {
-  const client = clientOf(t, server)
+test('rejects with any abort reason', async (t) => {
+  const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
   for (const reason of ['text', 7, null, false]) {
     const controller = new AbortController()
     const waiting = rejection(client.acquire(key, { signal: controller.signal }))
-    await eventually(async () => await waitersOf(client, key) === 1)
+    await eventually(async () => (await waiterCount(client, key)) === 1)
     controller.abort(reason)
     assert.equal(await waiting, reason)
-    await eventually(async () => await waitersOf(client, key) === 0)
+    await eventually(async () => (await waiterCount(client, key)) === 0)
   }
   await lock.release()
 })
 
 test('AbortSignal.timeout and AbortSignal.any', async (t) => {
-  const client = clientOf(t, server)
+  const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
-  const error = await rejection(client.acquire(key, { signal: AbortSignal.any([AbortSignal.timeout(30), new AbortController().signal]) }))
+  const error = await rejection(
+    client.acquire(key, {
+      signal: AbortSignal.any([AbortSignal.timeout(30), new AbortController().signal]),
+    }),
+  )
   assert.equal(error.name, 'TimeoutError')
-  await eventually(async () => await waitersOf(client, key) === 0)
+  await eventually(async () => (await waiterCount(client, key)) === 0)
   await lock.release()
 })
 
-test('in the same turn as the call, before anything came back', async (t) => {
-  const client = clientOf(t, server)
+test('abort immediately after the call', async (t) => {
+  const client = newClient(t, server)
   const key = newKey()
   for (let round = 0; round < 20; round++) {
     const controller = new AbortController()
     const call = rejection(client.acquire(key, { signal: controller.signal }))
-    controller.abort('at once')
-    assert.equal(await call, 'at once')
+    controller.abort('cancelled')
+    assert.equal(await call, 'cancelled')
   }
   await eventually(async () => (await client.inspect(key)).held === false)
 })
 
-test('at the moment of the grant: either the lock or the reason, and never a lock that nobody has', async (t) => {
-  const client = clientOf(t, server)
+test('abort racing with the grant leaks no lock', async (t) => {
+  const client = newClient(t, server)
   const key = newKey()
-  const had = { lock: 0, reason: 0 }
+  const outcomes = { lock: 0, reason: 0 }
   for (let round = 0; round < 100; round++) {
     const lock = await client.acquire(key)
     const controller = new AbortController()
     const next = client.acquire(key, { signal: controller.signal }).then(
-      async (lock) => { had.lock++; await lock.release() },
-      (error) => { assert.equal(error, controller.signal.reason); had.reason++ })
+      async (lock) => {
+        outcomes.lock++
+        await lock.release()
+      },
+      (error) => {
+        assert.equal(error, controller.signal.reason)
+        outcomes.reason++
+      },
+    )
     const released = lock.release()
-    // The grant arrives while the loop is busy, or is drained together with the release, or comes later than the abort.
-    const until = performance.now() + round % 10 / 10
-    while (performance.now() < until);
+    // Vary whether the grant arrives before, with or after the abort.
+    const deadline = performance.now() + (round % 10) / 10
+    while (performance.now() < deadline);
     if (round % 3 === 0) setImmediate(() => controller.abort())
     else if (round % 3 === 1) released.then(() => controller.abort())
     else controller.abort()
     await Promise.all([next, released])
     assert.equal(listeners(controller.signal), 0)
   }
-  assert.equal(had.lock + had.reason, 100)
-  const state = await eventually(async () => { const state = await client.inspect(key); return !state.held && state })
+  assert.equal(outcomes.lock + outcomes.reason, 100)
+  const state = await eventually(async () => {
+    const state = await client.inspect(key)
+    return !state.held && state
+  })
   assert.equal(state.waiters, 0)
 })
 
-test('after: the lock stays, the listener is gone', async (t) => {
-  const client = clientOf(t, server)
+test('abort after the grant has no effect', async (t) => {
+  const client = newClient(t, server)
   const controller = new AbortController()
   const lock = await client.acquire(newKey(), { signal: controller.signal })
   assert.equal(listeners(controller.signal), 0)
@@ -132,48 +164,54 @@ test('after: the lock stays, the listener is gone', async (t) => {
   assert.equal(await lock.release(), true)
 })
 
-test('300 aborted acquires leave no waiter and no held key', async (t) => {
-  const client = clientOf(t, server)
+test('mass abort leaves no waiters', async (t) => {
+  const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
   const controllers = Array.from({ length: 300 }, () => new AbortController())
   const calls = controllers.map(({ signal }) => rejection(client.acquire(key, { signal })))
-  await eventually(async () => await waitersOf(client, key) === 300)
+  await eventually(async () => (await waiterCount(client, key)) === 300)
   for (const controller of controllers) controller.abort()
   await Promise.all(calls)
-  await eventually(async () => await waitersOf(client, key) === 0)
+  await eventually(async () => (await waiterCount(client, key)) === 0)
   assert.equal(await lock.release(), true)
   const state = await client.inspect(key)
   assert.deepEqual([state.held, state.waiters], [false, 0])
 })
 
-test('one signal for many calls: no warning, and one abort ends them all', async (t) => {
-  const client = clientOf(t, server)
+test('a shared signal causes no leak warning', async (t) => {
+  const client = newClient(t, server)
   const warnings = []
-  const warned = (warning) => warnings.push(warning)
-  process.on('warning', warned)
+  const onWarning = (warning) => warnings.push(warning)
+  process.on('warning', onWarning)
   const key = newKey()
   const lock = await client.acquire(key)
   const controller = new AbortController()
-  const calls = Array.from({ length: 50 }, () => rejection(client.acquire(key, { signal: controller.signal })))
-  await eventually(async () => await waitersOf(client, key) === 50)
-  controller.abort('enough')
-  assert.deepEqual(await Promise.all(calls), Array(50).fill('enough'))
-  await eventually(async () => await waitersOf(client, key) === 0)
+  const calls = Array.from({ length: 50 }, () =>
+    rejection(client.acquire(key, { signal: controller.signal })),
+  )
+  await eventually(async () => (await waiterCount(client, key)) === 50)
+  controller.abort('shutdown')
+  assert.deepEqual(await Promise.all(calls), Array(50).fill('shutdown'))
+  await eventually(async () => (await waiterCount(client, key)) === 0)
   await lock.release()
-  process.off('warning', warned)
+  process.off('warning', onWarning)
   assert.deepEqual(warnings, [])
   assert.equal(listeners(controller.signal), 0)
 })
 
-test('a keep and a look can be given up too', async (t) => {
-  const silent = await scripted(t, ([operation, key], say) => {
-    if (operation === 'A') say(`A ${key} 77`)
-    if (operation === 'R') say(`R ${key} ok`)
+test('renewals and queries can be aborted', async (t) => {
+  const silent = await mockServer(t, ([opcode, key], reply) => {
+    if (opcode === 'A') reply(`A ${key} 77`)
+    if (opcode === 'R') reply(`R ${key} ok`)
   })
-  const client = clientOf(t, silent)
+  const client = newClient(t, silent)
   const lock = await client.acquire('k')
-  for (const call of [(signal) => lock.keep({ signal }), (signal) => client.inspect('k', { signal }), (signal) => client.locks({ signal })]) {
+  for (const call of [
+    (signal) => lock.renew({ signal }),
+    (signal) => client.inspect('k', { signal }),
+    (signal) => client.locks({ signal }),
+  ]) {
     assert.equal((await rejection(call(AbortSignal.timeout(20)))).name, 'TimeoutError')
   }
   assert.equal(await lock.release(), true)

@@ -1,5 +1,4 @@
-// Goal: the examples run and print what they promise.
-// Method: in a folder where `fairlock` is this package, against a node of this process.
+// Runs examples/node and the README snippets against this package.
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
@@ -8,37 +7,59 @@ import os from 'node:os'
 import path from 'node:path'
 import test, { after } from 'node:test'
 import { promisify } from 'node:util'
-import { node, packageFolder } from './support.mjs'
+import { packageDir, startServer } from './helpers.mjs'
 
 const run = promisify(execFile)
-const server = await node()
-const examples = path.join(packageFolder, '../../examples/node')
-const folder = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-examples-'))
-after(() => fs.rmSync(folder, { recursive: true }))
-fs.cpSync(examples, folder, { recursive: true, filter: (file) => !file.includes('node_modules') })
-fs.mkdirSync(path.join(folder, 'node_modules'))
-fs.symlinkSync(packageFolder, path.join(folder, 'node_modules/fairlock'), 'dir')
+const server = await startServer()
+const examples = path.join(packageDir, '../../examples/node')
+const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-examples-'))
+after(() => fs.rmSync(dir, { recursive: true }))
+fs.cpSync(examples, dir, { recursive: true, filter: (file) => !file.includes('node_modules') })
+fs.mkdirSync(path.join(dir, 'node_modules'))
+fs.symlinkSync(packageDir, path.join(dir, 'node_modules/fairlock'), 'dir')
 
 const expectedDir = path.join(examples, '../expected')
-const outputs = Object.fromEntries(fs.readdirSync(expectedDir).map((name) =>
-  [name.replace('.txt', '.mjs'), fs.readFileSync(path.join(expectedDir, name), 'utf8')]))
+const outputs = Object.fromEntries(
+  fs
+    .readdirSync(expectedDir)
+    .map((name) => [
+      name.replace('.txt', '.mjs'),
+      fs.readFileSync(path.join(expectedDir, name), 'utf8'),
+    ]),
+)
 
-test('every example is run here', () => {
-  assert.deepEqual(fs.readdirSync(examples).filter((name) => name.endsWith('.mjs')).sort(), Object.keys(outputs).sort())
+test('every example has expected output', () => {
+  assert.deepEqual(
+    fs
+      .readdirSync(examples)
+      .filter((name) => name.endsWith('.mjs'))
+      .sort(),
+    Object.keys(outputs).sort(),
+  )
 })
 
-test('the sample of the README with nodes of its own ends by itself', async () => {
-  const readme = fs.readFileSync(path.join(packageFolder, 'README.md'), 'utf8')
-  const samples = [...readme.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code).filter((code) => code.includes('Server.start'))
-  assert.equal(samples.length, 1)
-  fs.writeFileSync(path.join(folder, 'sample.mjs'), samples[0])
-  await run(process.execPath, ['--unhandled-rejections=strict', 'sample.mjs'], { cwd: folder, timeout: 20_000 })
+test('README snippets run and exit', async () => {
+  const readme = fs.readFileSync(path.join(packageDir, 'README.md'), 'utf8')
+  const samples = [...readme.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code)
+  assert.equal(samples.length, 4)
+  const env = { ...process.env, FAIRLOCK_SERVERS: server.address }
+  for (const sample of samples) {
+    fs.writeFileSync(path.join(dir, 'sample.mjs'), sample)
+    await run(process.execPath, ['--unhandled-rejections=strict', 'sample.mjs'], {
+      cwd: dir,
+      env,
+      timeout: 20_000,
+    })
+  }
 })
 
 for (const [name, expected] of Object.entries(outputs)) {
   test(name, async () => {
-    const { stdout, stderr } = await run(process.execPath, ['--unhandled-rejections=strict', name],
-      { cwd: folder, env: { ...process.env, FAIRLOCK_SERVERS: server.address }, timeout: 20_000 })
+    const { stdout, stderr } = await run(
+      process.execPath,
+      ['--unhandled-rejections=strict', name],
+      { cwd: dir, env: { ...process.env, FAIRLOCK_SERVERS: server.address }, timeout: 20_000 },
+    )
     assert.equal(stdout.replace(/token \d+/g, 'token N'), expected)
     assert.equal(stderr, '')
   })

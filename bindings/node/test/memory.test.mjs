@@ -1,19 +1,18 @@
-// Goal: memory stays flat, whatever is done over and over.
-// Method: the same work over and over; what leaks makes every round grow, while the allocators' own
-// moods pass, so one round that grows hardly at all is the proof.
+// Leak checks. A leak grows the resident set in every round, whereas allocator noise does not, so
+// one round with little growth is enough to pass.
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { clientOf, eventually, newKey, node, rejection, waitersOf } from './support.mjs'
+import { eventually, newClient, newKey, rejection, startServer, waiterCount } from './helpers.mjs'
 
-const server = await node()
+const server = await startServer()
 const pairs = Number(process.env.FAIRLOCK_TEST_PAIRS ?? 20_000)
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc')
 
-async function resident () {
+async function residentBytes() {
   for (let round = 0; round < 3; round++) {
     collectGarbage()
     await new Promise((resolve) => setTimeout(resolve, 10))
@@ -21,57 +20,80 @@ async function resident () {
   return process.memoryUsage().rss
 }
 
-async function flat (t, work, slack) {
+async function assertNoLeak(t, work, tolerance) {
   await work()
   await work()
-  let before = await resident()
-  let least = Infinity
-  for (let round = 0; round < 4 && least >= slack; round++) {
+  let before = await residentBytes()
+  let minGrowth = Infinity
+  for (let round = 0; round < 4 && minGrowth >= tolerance; round++) {
     await work()
-    const after = await resident()
+    const after = await residentBytes()
     t.diagnostic(`${Math.round(before / 1024)} KiB, then ${Math.round(after / 1024)} KiB`)
-    least = Math.min(least, after - before)
+    minGrowth = Math.min(minGrowth, after - before)
     before = after
   }
-  assert.ok(least < slack, `grew by at least ${Math.round(least / 1024)} KiB each time`)
+  assert.ok(minGrowth < tolerance, `grew by at least ${Math.round(minGrowth / 1024)} KiB each time`)
 }
 
-async function many (count, one, together = 64) {
-  let begun = 0
-  await Promise.all(Array.from({ length: together }, async () => {
-    while (begun < count) await one(begun++)
-  }))
+async function repeat(count, task, concurrency = 64) {
+  let next = 0
+  await Promise.all(
+    Array.from({ length: concurrency }, async () => {
+      while (next < count) await task(next++)
+    }),
+  )
 }
 
-test(`acquire-release pairs, ${pairs} a round`, async (t) => {
-  const client = clientOf(t, server)
+test(`${pairs} acquire-release pairs per round`, async (t) => {
+  const client = newClient(t, server)
   const prefix = newKey()
-  await flat(t, () => many(pairs, async (at) => {
-    const lock = await client.acquire(`${prefix}/${at}`)
-    if (at % 7 === 0) lock.lostSignal.addEventListener('abort', () => lock)
-    await lock.release()
-  }), 3 << 20)
+  await assertNoLeak(
+    t,
+    () =>
+      repeat(pairs, async (index) => {
+        const lock = await client.acquire(`${prefix}/${index}`)
+        if (index % 7 === 0) lock.lostSignal.addEventListener('abort', () => lock)
+        await lock.release()
+      }),
+    3 << 20,
+  )
 })
 
 test('aborted and timed-out acquires with one long-lived signal', async (t) => {
-  const client = clientOf(t, server)
+  const client = newClient(t, server)
   const key = newKey()
   const forever = new AbortController()
   await client.withLock(key, { keepAlive: true }, async () => {
-    await flat(t, () => many(600, async (at) => {
-      const signal = AbortSignal.any([forever.signal, AbortSignal.timeout(1)])
-      await rejection(client.acquire(key, at % 2 ? { signal } : { waitMs: 1, signal: forever.signal }))
-    }), 3 << 20)
-    await eventually(async () => await waitersOf(client, key) === 0)
+    await assertNoLeak(
+      t,
+      () =>
+        repeat(600, async (index) => {
+          const signal = AbortSignal.any([forever.signal, AbortSignal.timeout(1)])
+          await rejection(
+            client.acquire(key, index % 2 ? { signal } : { waitMs: 1, signal: forever.signal }),
+          )
+        }),
+      3 << 20,
+    )
+    await eventually(async () => (await waiterCount(client, key)) === 0)
   })
 })
 
-test('clients made and closed', async (t) => {
-  await flat(t, () => many(150, async () => {
-    const client = clientOf({ after () {} }, server)
-    await client.withLock(newKey(), () => {})
-    await client.close()
-  }, 8), 3 << 20)
-  const client = clientOf(t, server)
+test('creating and closing clients', async (t) => {
+  await assertNoLeak(
+    t,
+    () =>
+      repeat(
+        150,
+        async () => {
+          const client = newClient({ after() {} }, server)
+          await client.withLock(newKey(), () => {})
+          await client.close()
+        },
+        8,
+      ),
+    3 << 20,
+  )
+  const client = newClient(t, server)
   await eventually(async () => (await client.status()).connections < 10)
 })

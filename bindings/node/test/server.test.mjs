@@ -1,4 +1,4 @@
-// Goal: the node inside the process is a real one, and its options are all those of the core.
+// The embedded server.
 
 import assert from 'node:assert/strict'
 import fs from 'node:fs'
@@ -7,10 +7,15 @@ import path from 'node:path'
 import test from 'node:test'
 import { Client, Server } from '../index.mjs'
 import native from '../lib/native.js'
-import { newKey, packageFolder } from './support.mjs'
+import { newKey, packageDir } from './helpers.mjs'
 
 test('starts on a free port, serves, stops', async () => {
-  const server = await Server.start({ listen: '127.0.0.1:0', maxKeys: 10, busyPoll: 'off', maxOutputBuffer: '1MiB' })
+  const server = await Server.start({
+    listen: '127.0.0.1:0',
+    maxKeys: 10,
+    busyPoll: 'off',
+    maxOutputBuffer: '1MiB',
+  })
   assert.match(server.address, /^127\.0\.0\.1:\d+$/)
   const client = new Client({ servers: server.address, connectTimeoutMs: 200 })
   assert.equal(await client.withLock(newKey(), () => 5), 5)
@@ -22,12 +27,15 @@ test('starts on a free port, serves, stops', async () => {
   await late.close()
 })
 
-test('Symbol.asyncDispose stops it', async () => {
+test('Symbol.asyncDispose stops the server', async () => {
   const server = await Server.start({ listen: '127.0.0.1:0' })
   await server[Symbol.asyncDispose]()
+  await assert.rejects(Client.connect({ servers: server.address, connectTimeoutMs: 200 }), {
+    code: 'ERR_CONNECTION_FAILED',
+  })
 })
 
-test('with a data dir tokens rise over restarts', async (t) => {
+test('tokens increase across restarts', async (t) => {
   const dataDir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-test-'))
   t.after(() => fs.rmSync(dataDir, { recursive: true }))
   let last = 0n
@@ -44,9 +52,9 @@ test('with a data dir tokens rise over restarts', async (t) => {
   }
 })
 
-test('the types name every setting of the core, and no other', () => {
-  const types = fs.readFileSync(path.join(packageFolder, 'index.d.ts'), 'utf8')
+test('ServerOptions lists every setting', () => {
+  const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
   const body = /interface ServerOptions \{([^}]*)\}/.exec(types)[1]
-  const named = [...body.matchAll(/^ {2}(\w+)\?:/gm)].map((match) => match[1])
-  assert.deepEqual(named.sort(), native().serverSettings().sort())
+  const declared = [...body.matchAll(/^ {2}(\w+)\?:/gm)].map((match) => match[1])
+  assert.deepEqual(declared.sort(), native().Server.optionNames().sort())
 })

@@ -129,7 +129,7 @@ class Context {
         return `released ${await Promise.race([this.locks.get(first).release(), aborted])}`
       }
       case 'renew':
-        await this.locks.get(first).keep({ leaseMs: options.lease && Number(options.lease), signal })
+        await this.locks.get(first).renew({ leaseMs: options.lease && Number(options.lease), signal })
         return 'renewed'
       case 'remaining':
         return `remaining ${Math.floor(this.locks.get(first).remainingMs)}`

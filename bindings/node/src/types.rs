@@ -1,13 +1,12 @@
-//! What operators are shown, as plain objects.
+//! Plain result objects, documented under the same names in `index.d.ts`.
 
-use fairlock::{HeldLock, KeyState, LockPage, Status, Waiter, Waiters};
+use crate::convert::to_millis;
 use napi::bindgen_prelude::{BigInt, Uint8Array};
 use napi_derive::napi;
-use std::time::Duration;
 
-/// A key that is held, or free.
 #[napi(object, object_from_js = false, use_nullable = true)]
-pub(crate) struct KeyView {
+#[derive(Default)]
+pub(crate) struct KeyState {
     pub held: bool,
     pub waiters: f64,
     pub token: Option<BigInt>,
@@ -16,9 +15,8 @@ pub(crate) struct KeyView {
     pub address: Option<String>,
 }
 
-/// A key that is held, in a list.
 #[napi(object, object_from_js = false, use_nullable = true)]
-pub(crate) struct LockView {
+pub(crate) struct HeldLock {
     pub key: String,
     pub key_bytes: Uint8Array,
     pub token: BigInt,
@@ -28,32 +26,28 @@ pub(crate) struct LockView {
     pub address: String,
 }
 
-/// A part of the list, and where the next one begins.
 #[napi(object, object_from_js = false, use_nullable = true)]
-pub(crate) struct LocksView {
-    pub locks: Vec<LockView>,
+pub(crate) struct LockPage {
+    pub locks: Vec<HeldLock>,
     pub next: Option<Uint8Array>,
 }
 
-/// One who waits.
 #[napi(object, object_from_js = false, use_nullable = true)]
-pub(crate) struct WaiterView {
+pub(crate) struct Waiter {
     pub position: f64,
     pub waited_ms: f64,
     pub name: Option<String>,
     pub address: String,
 }
 
-/// The head of a queue and its length.
 #[napi(object, object_from_js = false, use_nullable = true)]
-pub(crate) struct WaitersView {
+pub(crate) struct Waiters {
     pub count: f64,
-    pub first: Vec<WaiterView>,
+    pub first: Vec<Waiter>,
 }
 
-/// What a server says of itself.
 #[napi(object, object_from_js = false, use_nullable = true)]
-pub(crate) struct StatusView {
+pub(crate) struct Status {
     pub role: String,
     pub node: String,
     pub active: Option<String>,
@@ -65,85 +59,78 @@ pub(crate) struct StatusView {
     pub peers: Vec<String>,
 }
 
-fn ms(time: Duration) -> f64 {
-    time.as_secs_f64() * 1000.0
-}
-
-/// Names and keys are bytes and nearly always text; what is not is shown as well as it can be.
-fn text(bytes: Vec<u8>) -> String {
+/// Decodes a key or name, replacing invalid UTF-8.
+fn lossy_string(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes)
         .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
 }
 
-impl From<KeyState> for KeyView {
-    fn from(state: KeyState) -> KeyView {
+impl From<fairlock::KeyState> for KeyState {
+    fn from(state: fairlock::KeyState) -> Self {
         match state {
-            KeyState::Free { waiters } => KeyView {
-                held: false,
+            fairlock::KeyState::Free { waiters, .. } => Self {
                 waiters: waiters as f64,
-                token: None,
-                remaining_ms: None,
-                name: None,
-                address: None,
+                ..Self::default()
             },
-            KeyState::Held(lock) => KeyView {
+            fairlock::KeyState::Held(lock) => Self {
                 held: true,
                 waiters: lock.waiters as f64,
                 token: Some(BigInt::from(lock.token.get())),
-                remaining_ms: Some(ms(lock.remaining)),
-                name: lock.name.map(text),
+                remaining_ms: Some(to_millis(lock.remaining)),
+                name: lock.name.map(lossy_string),
                 address: Some(lock.address),
             },
+            _ => Self::default(),
         }
     }
 }
 
-impl From<HeldLock> for LockView {
-    fn from(lock: HeldLock) -> LockView {
-        LockView {
-            key: text(lock.key.clone()),
+impl From<fairlock::HeldLock> for HeldLock {
+    fn from(lock: fairlock::HeldLock) -> Self {
+        Self {
+            key: lossy_string(lock.key.clone()),
             key_bytes: Uint8Array::new(lock.key),
             token: BigInt::from(lock.token.get()),
-            remaining_ms: ms(lock.remaining),
+            remaining_ms: to_millis(lock.remaining),
             waiters: lock.waiters as f64,
-            name: lock.name.map(text),
+            name: lock.name.map(lossy_string),
             address: lock.address,
         }
     }
 }
 
-impl From<LockPage> for LocksView {
-    fn from(page: LockPage) -> LocksView {
-        LocksView {
-            locks: page.locks.into_iter().map(LockView::from).collect(),
+impl From<fairlock::LockPage> for LockPage {
+    fn from(page: fairlock::LockPage) -> Self {
+        Self {
+            locks: page.locks.into_iter().map(HeldLock::from).collect(),
             next: page.next.map(Uint8Array::new),
         }
     }
 }
 
-impl From<Waiter> for WaiterView {
-    fn from(waiter: Waiter) -> WaiterView {
-        WaiterView {
+impl From<fairlock::Waiter> for Waiter {
+    fn from(waiter: fairlock::Waiter) -> Self {
+        Self {
             position: waiter.position as f64,
-            waited_ms: ms(waiter.waited),
-            name: waiter.name.map(text),
+            waited_ms: to_millis(waiter.waited),
+            name: waiter.name.map(lossy_string),
             address: waiter.address,
         }
     }
 }
 
-impl From<Waiters> for WaitersView {
-    fn from(waiters: Waiters) -> WaitersView {
-        WaitersView {
+impl From<fairlock::Waiters> for Waiters {
+    fn from(waiters: fairlock::Waiters) -> Self {
+        Self {
             count: waiters.count as f64,
-            first: waiters.first.into_iter().map(WaiterView::from).collect(),
+            first: waiters.first.into_iter().map(Waiter::from).collect(),
         }
     }
 }
 
-impl From<Status> for StatusView {
-    fn from(status: Status) -> StatusView {
-        StatusView {
+impl From<fairlock::Status> for Status {
+    fn from(status: fairlock::Status) -> Self {
+        Self {
             role: status.role.to_string(),
             node: status.node,
             active: status.active,

@@ -1,0 +1,100 @@
+'use strict'
+
+// Turns the addon's completions (src/queue.rs) into promises. The main thread and each worker load
+// their own instance of this module, and so have their own queue.
+
+const { nextTick } = require('node:process')
+const { onAbort, throwIfAborted } = require('./abort')
+const { convertErrors, fromNative } = require('./errors')
+const native = require('./native')
+
+/** The `(error, value)` callbacks of pending operations, by call id. */
+const callbacks = new Map()
+let nextId = 0
+let queue
+
+/** The number of pending calls and running servers that keep the event loop alive. */
+let refCount = 0
+let referenced = false
+/** True from `drain` until the tasks that it resumed have run. */
+let inBatch = false
+
+function getQueue() {
+  queue ??= new (native().CompletionQueue)(drain)
+  return queue
+}
+
+function refLoop() {
+  refCount++
+  updateReference()
+}
+
+function unrefLoop() {
+  refCount--
+  updateReference()
+}
+
+function updateReference() {
+  // Resumed tasks usually start new calls, so the update waits for the end of the batch.
+  const needed = refCount > 0
+  if (inBatch || referenced === needed) return
+  referenced = needed
+  queue.setReferenced(needed)
+}
+
+function drain() {
+  inBatch = true
+  const corked = queue.drain(complete)
+  // A tick scheduled by a microtask runs after all microtasks, in the same event loop iteration.
+  Promise.resolve().then(() => nextTick(endBatch, corked))
+}
+
+function complete(id, error, value) {
+  const callback = callbacks.get(id)
+  callbacks.delete(id)
+  callback(error, value)
+}
+
+function endBatch(corked) {
+  inBatch = false
+  if (corked) queue.uncork()
+  updateReference()
+}
+
+/**
+ * Starts an operation with `start(id)` and returns its id. `callback(error, value)` receives the
+ * result and must not throw. The operation does not keep the event loop alive.
+ */
+function submit(start, callback) {
+  const id = nextId++
+  convertErrors(() => start(id))
+  callbacks.set(id, callback)
+  return id
+}
+
+/** Like `submit`, but returns a promise, keeps the event loop alive and can be aborted. */
+async function call(start, signal) {
+  throwIfAborted(signal)
+  const { error, value } = await new Promise((resolve, reject) => {
+    let unsubscribe
+    const id = submit(start, (error, value) => {
+      unrefLoop()
+      unsubscribe?.()
+      resolve({ error, value })
+    })
+    refLoop()
+    if (signal === undefined) return
+    unsubscribe = onAbort(signal, (reason) => {
+      queue.cancel(id)
+      callbacks.delete(id)
+      unrefLoop()
+      unsubscribe()
+      reject(reason)
+    })
+  })
+  // Creating the error after the await puts the caller in its async stack trace.
+  if (error !== null) throw fromNative(error)
+  return value
+}
+
+module.exports = { call, getQueue, refLoop, submit, unrefLoop }

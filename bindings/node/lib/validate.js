@@ -1,0 +1,87 @@
+'use strict'
+
+// Checks argument types and option names; the Rust core checks ranges. Each validator takes a
+// value and the name to use in its error message.
+
+const { isUint8Array } = require('node:util').types
+const { rangeError, typeError } = require('./errors')
+
+/** Reports only the type of the value, which may be a secret. */
+function invalidType(value, name, expected) {
+  const actual = value === null ? 'null' : Array.isArray(value) ? 'array' : typeof value
+  return typeError(`${name} must be ${expected}, got ${actual}`)
+}
+
+const ofType = (type) => (value, name) => {
+  if (typeof value !== type) throw invalidType(value, name, `a ${type}`)
+}
+
+function string(value, name) {
+  if (typeof value !== 'string') throw invalidType(value, name, 'a string')
+  // UTF-8 encoding replaces lone surrogates, which would make distinct keys collide.
+  if (!value.isWellFormed()) throw rangeError(`${name} contains a lone surrogate`)
+}
+
+function bytes(value, name) {
+  if (typeof value === 'string') string(value, name)
+  else if (!isUint8Array(value)) throw invalidType(value, name, 'a string or a Uint8Array')
+}
+
+function addresses(value, name) {
+  if (typeof value === 'string') return string(value, name)
+  if (!Array.isArray(value)) throw invalidType(value, name, 'a string or an array of strings')
+  for (const [index, address] of value.entries()) string(address, `${name}[${index}]`)
+}
+
+/** Uses duck typing to accept polyfills and signals from other realms. */
+function signal(value, name) {
+  const isSignal =
+    typeof value?.addEventListener === 'function' &&
+    typeof value.removeEventListener === 'function' &&
+    'aborted' in value
+  if (!isSignal) throw invalidType(value, name, 'an AbortSignal')
+}
+
+function scalar(value, name) {
+  if (!['string', 'number', 'boolean'].includes(typeof value)) {
+    throw invalidType(value, name, 'a string, a number or a boolean')
+  }
+}
+
+function unknownOption(name, known) {
+  const prefix = name.slice(0, 5).toLowerCase()
+  const similar = known.filter((option) => option.toLowerCase().startsWith(prefix))
+  const hint =
+    similar.length > 0
+      ? `did you mean ${similar.join(' or ')}?`
+      : `expected one of ${known.join(', ')}`
+  return typeError(`unknown option ${JSON.stringify(name)}; ${hint}`)
+}
+
+const NO_OPTIONS = Object.freeze({})
+
+/** Checks and returns an options object. `schema` maps option names to validators. */
+function options(value, schema) {
+  if (value === undefined) return NO_OPTIONS
+  if (typeof value !== 'object' || value === null || Array.isArray(value)) {
+    throw invalidType(value, 'options', 'an object')
+  }
+  for (const name in value) {
+    if (!Object.hasOwn(schema, name)) throw unknownOption(name, Object.keys(schema))
+    if (value[name] !== undefined) schema[name](value[name], name)
+  }
+  return value
+}
+
+module.exports = {
+  addresses,
+  bigint: ofType('bigint'),
+  boolean: ofType('boolean'),
+  bytes,
+  callback: ofType('function'),
+  number: ofType('number'),
+  options,
+  scalar,
+  signal,
+  string,
+}

@@ -1,0 +1,99 @@
+//! Maps Rust errors to the codes from which `lib/errors.js` selects an error class.
+
+use fairlock::{Error, ErrorKind, ServerError};
+use napi::JsError;
+use napi_derive::napi;
+
+pub(crate) type Result<T> = std::result::Result<T, ErrorInfo>;
+
+/// The properties of a JavaScript error.
+#[napi(object, object_from_js = false)]
+pub(crate) struct ErrorInfo {
+    pub code: &'static str,
+    pub message: String,
+    /// The server's error code for `Refused`, or the cause of `LockLost`.
+    pub reason: Option<String>,
+    pub is_retryable: bool,
+}
+
+impl ErrorInfo {
+    fn new(code: &'static str, message: String) -> Self {
+        Self {
+            code,
+            message,
+            reason: None,
+            is_retryable: false,
+        }
+    }
+
+    pub(crate) fn type_error(message: String) -> Self {
+        Self::new("ERR_INVALID_ARG_TYPE", message)
+    }
+
+    pub(crate) fn range_error(message: String) -> Self {
+        Self::new("ERR_OUT_OF_RANGE", message)
+    }
+
+    pub(crate) fn server_error(message: String) -> Self {
+        Self::new("ERR_SERVER", message)
+    }
+}
+
+impl From<Error> for ErrorInfo {
+    fn from(error: Error) -> Self {
+        let (code, reason) = match error.kind() {
+            ErrorKind::WaitTimeout => ("ERR_WAIT_TIMEOUT", None),
+            ErrorKind::ConnectionFailed => ("ERR_CONNECTION_FAILED", None),
+            ErrorKind::InvalidArgument => ("ERR_OUT_OF_RANGE", None),
+            ErrorKind::Refused { .. } => ("ERR_REFUSED", error.code()),
+            ErrorKind::LockLost { reason } => ("ERR_LOCK_LOST", Some(reason.as_str())),
+            ErrorKind::ReleaseUnconfirmed => ("ERR_RELEASE_UNCONFIRMED", None),
+            ErrorKind::StaleToken => ("ERR_STALE_TOKEN", None),
+            ErrorKind::Closed => ("ERR_CLOSED", None),
+            // Callers never see the rest: Node does not fork, and the queue discards the result
+            // of a cancelled call.
+            _ => ("ERR_INTERNAL", None),
+        };
+        let message = match error.as_invalid_duration() {
+            Some(invalid) => invalid.message(
+                format_args!("{}Ms", camel_case(invalid.option)),
+                invalid.value.as_secs_f64() * 1000.0,
+            ),
+            None => error.to_string(),
+        };
+        Self {
+            code,
+            message,
+            reason: reason.map(str::to_owned),
+            is_retryable: error.is_retryable(),
+        }
+    }
+}
+
+impl From<ServerError> for ErrorInfo {
+    fn from(error: ServerError) -> Self {
+        match error {
+            ServerError::Setting(_) => Self::range_error(error.to_string()),
+            _ => Self::server_error(error.to_string()),
+        }
+    }
+}
+
+/// Lets `#[napi]` methods return [`Result`]. A thrown error has only `code` and `message`.
+impl From<ErrorInfo> for JsError<&'static str> {
+    fn from(error: ErrorInfo) -> Self {
+        napi::Error::new(error.code, error.message).into()
+    }
+}
+
+/// Converts an option name such as `max_hold` to `maxHold`.
+pub(crate) fn camel_case(name: &str) -> String {
+    let mut words = name.split('_');
+    let mut camel = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        let mut chars = word.chars();
+        camel.extend(chars.next().map(|first| first.to_ascii_uppercase()));
+        camel.extend(chars);
+    }
+    camel
+}

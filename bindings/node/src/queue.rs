@@ -1,0 +1,200 @@
+//! Delivers the results of asynchronous calls to JavaScript.
+//!
+//! Each environment (the main thread or a worker) has one queue. Any thread may push a completion,
+//! and the first one of a batch wakes the event loop. The client's background thread never runs or
+//! waits for JavaScript, so a blocked event loop delays neither renewals nor other environments.
+
+use crate::error::{ErrorInfo, Result};
+use fairlock::{Call, CancelHandle};
+use napi::bindgen_prelude::{FnArgs, Function, ToNapiValue, Unknown};
+use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
+use napi::{Env, Status};
+use napi_derive::napi;
+use std::collections::HashMap;
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Assigned by `lib/queue.js` and never reused.
+pub(crate) type CallId = i64;
+
+/// A weak function: it keeps the event loop alive only while it is referenced.
+type Waker = ThreadsafeFunction<(), (), (), Status, false, true>;
+
+/// A result that is converted once it reaches the JavaScript thread.
+type Value = Box<dyn FnOnce(&Env) -> napi::Result<Unknown<'_>> + Send>;
+
+/// The JavaScript callback `(id, error, value)`.
+type OnComplete<'a> = Function<'a, FnArgs<(CallId, Option<ErrorInfo>, Option<Unknown<'a>>)>>;
+
+/// A shared handle to the queue of one environment.
+#[napi]
+#[derive(Clone)]
+pub(crate) struct CompletionQueue {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    /// Never cancel a call or drop a [`Value`] under this mutex: both can push a completion.
+    state: Mutex<State>,
+    waker: Mutex<Waker>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The calls that JavaScript is waiting for. Other results are discarded.
+    pending: HashMap<CallId, Option<CancelHandle>>,
+    /// At most one entry per call.
+    completed: Vec<(CallId, Result<Value>)>,
+    /// Set when the environment exits.
+    closed: bool,
+}
+
+#[napi]
+impl CompletionQueue {
+    /// Creates a queue that calls `on_ready` from the event loop when it needs draining.
+    #[napi(constructor, catch_unwind)]
+    pub fn new(env: &Env, on_ready: Function<(), ()>) -> napi::Result<Self> {
+        let waker = on_ready
+            .build_threadsafe_function::<()>()
+            .weak::<true>()
+            .build_callback(|_| Ok(()))?;
+        let queue = Self {
+            shared: Arc::new(Shared {
+                state: Mutex::default(),
+                waker: Mutex::new(waker),
+            }),
+        };
+        env.add_env_cleanup_hook(queue.clone(), |queue| queue.close())?;
+        Ok(queue)
+    }
+
+    /// Passes each completion to `on_complete`.
+    ///
+    /// A batch of several completions corks this thread, so that the requests of the resumed tasks
+    /// are written together. Returns whether the caller must call [`uncork`](Self::uncork).
+    #[napi(catch_unwind)]
+    pub fn drain<'a>(&self, env: &'a Env, on_complete: OnComplete<'a>) -> napi::Result<bool> {
+        let batch = mem::take(&mut self.state().completed);
+        let corked = batch.len() > 1;
+        if corked {
+            fairlock::__internal::cork();
+        }
+        for (id, result) in batch {
+            let pending = self.state().pending.remove(&id);
+            if pending.is_none() {
+                // The call was cancelled. If it acquired a lock, dropping the result releases it.
+                continue;
+            }
+            let arguments = match result {
+                Ok(value) => (id, None, Some(value(env)?)),
+                Err(error) => (id, Some(error), None),
+            };
+            on_complete.call(arguments.into())?;
+        }
+        Ok(corked)
+    }
+
+    /// Writes the requests that were buffered since [`drain`](Self::drain).
+    #[napi(catch_unwind)]
+    pub fn uncork(&self) {
+        fairlock::__internal::uncork();
+    }
+
+    /// Cancels a call and discards its result, even if that is already queued.
+    #[napi(catch_unwind)]
+    pub fn cancel(&self, id: CallId) {
+        let handle = self.state().pending.remove(&id).flatten();
+        if let Some(handle) = handle {
+            handle.cancel();
+        }
+    }
+
+    /// Sets whether the queue keeps the event loop alive.
+    #[napi(catch_unwind)]
+    pub fn set_referenced(&self, env: &Env, referenced: bool) -> napi::Result<()> {
+        let mut waker = lock(&self.shared.waker);
+        #[expect(deprecated, reason = "napi has no other way to toggle a weak function")]
+        if referenced {
+            waker.refer(env)
+        } else {
+            waker.unref(env)
+        }
+    }
+}
+
+impl CompletionQueue {
+    /// Starts a client call. `convert` maps its result to a JavaScript type.
+    pub(crate) fn submit<T: Send + 'static, V: ToNapiValue + Send + 'static>(
+        &self,
+        id: CallId,
+        call: Call<T>,
+        convert: impl FnOnce(T) -> V + Send + 'static,
+    ) {
+        let completer = Completer {
+            queue: self.clone(),
+            id,
+        };
+        let handle =
+            call.submit(|result| completer.complete(result.map(convert).map_err(Into::into)));
+        // The call may have completed already, but only this thread drains the queue.
+        self.state().pending.insert(id, Some(handle));
+    }
+
+    /// Registers an operation that cannot be cancelled.
+    pub(crate) fn register(&self, id: CallId) -> Completer {
+        self.state().pending.insert(id, None);
+        Completer {
+            queue: self.clone(),
+            id,
+        }
+    }
+
+    fn push(&self, id: CallId, result: Result<Value>) {
+        let is_first = {
+            let mut state = self.state();
+            if state.closed {
+                return;
+            }
+            state.completed.push((id, result));
+            state.completed.len() == 1
+        };
+        if is_first {
+            // This fails only while the environment exits, and `close` then drops the result.
+            lock(&self.shared.waker).call((), ThreadsafeFunctionCallMode::NonBlocking);
+        }
+    }
+
+    /// Cancels pending calls and drops undelivered results. Locks that JavaScript already owns
+    /// are released by their finalizers.
+    fn close(&self) {
+        let closed = State {
+            closed: true,
+            ..State::default()
+        };
+        let state = mem::replace(&mut *self.state(), closed);
+        for handle in state.pending.into_values().flatten() {
+            handle.cancel();
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.shared.state)
+    }
+}
+
+/// Completes one call, from any thread.
+pub(crate) struct Completer {
+    queue: CompletionQueue,
+    id: CallId,
+}
+
+impl Completer {
+    pub(crate) fn complete<V: ToNapiValue + Send + 'static>(self, result: Result<V>) {
+        let result = result.map(|value| -> Value { Box::new(|env| value.into_unknown(env)) });
+        self.queue.push(self.id, result);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,134 @@
+// Shared test helpers.
+
+import assert from 'node:assert/strict'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import net from 'node:net'
+import path from 'node:path'
+import { after } from 'node:test'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { fileURLToPath } from 'node:url'
+import { Client, Server } from '../index.mjs'
+
+export const packageDir = path.join(path.dirname(fileURLToPath(import.meta.url)), '..')
+
+/** Starts a server that stops after the enclosing test or file. */
+export async function startServer(options) {
+  const server = await Server.start({ listen: '127.0.0.1:0', ...options })
+  after(() => server.stop())
+  return server
+}
+
+/** Creates a client that is closed after the test. */
+export function newClient(t, server, options) {
+  const servers = server.address ?? server
+  const client = new Client({ servers, ...options })
+  t.after(() => client.close())
+  return client
+}
+
+let lastKey = 0
+/** Returns a unique key. */
+export const newKey = () => `key-${process.pid}-${++lastKey}`
+
+/** Polls until `condition` returns a truthy value, and returns that value. */
+export async function eventually(condition, label = String(condition), timeoutMs = 10_000) {
+  const end = Date.now() + timeoutMs
+  for (;;) {
+    const value = await condition()
+    if (value) return value
+    if (Date.now() > end) assert.fail(`timed out after ${timeoutMs} ms: ${label}`)
+    await sleep(5)
+  }
+}
+
+export const waiterCount = async (client, key) => (await client.inspect(key)).waiters
+
+/** Asserts that `promise` rejects, and returns the reason. */
+export async function rejection(promise) {
+  let value
+  try {
+    value = await promise
+  } catch (error) {
+    return error
+  }
+  assert.fail(`resolved with ${String(value)} instead of being rejected`)
+}
+
+/** Runs `source` as an ES module in a child process, in the test directory. */
+export async function runScript(source, { env, args = [], timeoutMs = 20_000 } = {}) {
+  const start = performance.now()
+  const child = spawn(
+    process.execPath,
+    ['--unhandled-rejections=strict', ...args, '--input-type=module', '--eval', source],
+    {
+      cwd: path.join(packageDir, 'test'),
+      env: { ...process.env, ...env },
+      stdio: ['ignore', 'pipe', 'pipe'],
+    },
+  )
+  const timer = setTimeout(() => child.kill('SIGKILL'), timeoutMs)
+  let output = ''
+  let errors = ''
+  child.stdout.on('data', (data) => {
+    output += data
+  })
+  child.stderr.on('data', (data) => {
+    errors += data
+  })
+  const [code, signal] = await once(child, 'close')
+  clearTimeout(timer)
+  return { code, signal, output, errors, ms: performance.now() - start }
+}
+
+/**
+ * Starts a mock server that handles hellos and pings, and passes every other request to
+ * `handler(fields, reply, socket, tag)`. `fields` excludes the tag; `reply(text)` appends it.
+ */
+export async function mockServer(t, handler) {
+  const lines = []
+  const sockets = new Set()
+  const server = net.createServer((socket) => {
+    sockets.add(socket)
+    socket.on('close', () => sockets.delete(socket))
+    socket.on('error', () => {})
+    let rest = ''
+    socket.on('data', (data) => {
+      const complete = (rest + data).split('\n')
+      rest = complete.pop()
+      for (const line of complete) {
+        lines.push(line)
+        const fields = line.split(' ')
+        const tag = fields.at(-1).startsWith('#') ? ` ${fields.pop()}` : ''
+        const reply = (text) => socket.write(`${text}${tag}\n`)
+        if (fields[0] === 'H')
+          socket.write(
+            `H 1 role=active node=${address} active=${address} peers=${address} server=test\n`,
+          )
+        else if (fields[0] === 'P') reply('P')
+        else handler(fields, reply, socket, tag)
+      }
+    })
+  })
+  server.listen(0, '127.0.0.1')
+  await once(server, 'listening')
+  const address = `127.0.0.1:${server.address().port}`
+  const stop = () => {
+    for (const socket of sockets) socket.destroy()
+    server.close()
+  }
+  t.after(stop)
+  return { address, lines, sockets, stop }
+}
+
+/** Returns an address that refuses connections. */
+export async function unusedAddress() {
+  const server = net.createServer().listen(0, '127.0.0.1')
+  await once(server, 'listening')
+  const address = `127.0.0.1:${server.address().port}`
+  server.close()
+  await once(server, 'close')
+  return address
+}
+
+export { sleep }
