@@ -1,40 +1,34 @@
 #!/usr/bin/env bash
-# The C interface against the Rust client: both in turns against one server, client on one core and
-# server on another where there are two. Prints the medians and what C reaches of Rust.
+# Compares the blocking C API with the blocking Rust client, in interleaved rounds against one
+# in-memory server process. Prints the median rates and their ratio.
 #
-#   bindings/c/bench.sh [rounds 9] [seconds 1]
+# Usage: bench.sh [ROUNDS=9] [SECONDS=1]
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-rounds=${1:-9} seconds=${2:-1}
-target=${CARGO_TARGET_DIR:-target}
-cargo build --quiet --release -p fairlock-c -p fairlock-server --lib --bins --example bench
+cd "$(dirname "$0")"
+rounds=${1:-9} seconds=${2:-1} profile=${FAIRLOCK_PROFILE:-release}
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/fairlock/target}
+cargo build --quiet --profile "$profile" -p fairlock-c --lib --example bench
 
-work=$(mktemp -d)
-trap 'kill "$server" 2>/dev/null; rm -rf "$work"' EXIT
-BUILD=no PREFIX=$work bindings/c/install.sh >/dev/null
-cc -O2 -I"$work/include" bindings/c/bench.c -o "$work/bench" -L"$work/lib" "-Wl,-rpath,$work/lib" \
-    -lfairlock -pthread
+tmp=$(mktemp -d)
+trap 'rm -rf "$tmp"' EXIT
+BUILD=no PREFIX=$tmp ./install.sh >/dev/null
+flags=(-O2 -Iinclude -L"$tmp/lib" "-Wl,-rpath,$tmp/lib" -lfairlock)
+cc bench.c -o "$tmp/c" "${flags[@]}"
+cc tests/programs/serve.c -o "$tmp/serve" "${flags[@]}"
+cp "$CARGO_TARGET_DIR/${profile/#dev/debug}/examples/bench" "$tmp/rust"
 
-client=() serve=()
-if [ "$(nproc)" -gt 1 ]; then client=(taskset -c 0) serve=(taskset -c 1); fi
-"${serve[@]}" "$target/release/fairlock" --ephemeral --listen 127.0.0.1:0 >"$work/out" 2>/dev/null &
-server=$!
-until grep -q '^listening on ' "$work/out"; do sleep 0.05; done
-FAIRLOCK_SERVERS=$(sed -n 's/^listening on //p' "$work/out")
-export FAIRLOCK_SERVERS
+# The server stops when this script exits and thereby closes its stdin.
+coproc "$tmp/serve"
+read -r address <&"${COPROC[0]}"
 
-# Each goes first in every other round: what comes second finds the machine as the first one left it.
-measure() { # rust or c
-    local program=$work/bench
-    [ "$1" = c ] || program=$target/release/examples/bench
-    "${client[@]}" "$program" --seconds "$seconds" | sed "s/^/$1 /"
-}
+order=(c rust)
 for ((round = 0; round < rounds; round++)); do
-    if ((round % 2 == 0)); then measure rust && measure c; else measure c && measure rust; fi
-done >"$work/figures"
-
-for what in one_at_a_time callbacks; do
-    median() { grep "^$1 $what " "$work/figures" | sort -nk3 | awk '{ a[NR] = $3 } END { print a[int((NR + 1) / 2)] }'; }
-    awk -v what=$what -v c="$(median c)" -v rust="$(median rust)" \
-        'BEGIN { printf "%-14s C %8d /s   Rust %8d /s   %.2f\n", what, c, rust, c / rust }'
+    for language in "${order[@]}"; do
+        "$tmp/$language" "$address" "$seconds" >>"$tmp/$language.rates"
+    done
+    order=("${order[1]}" "${order[0]}")
 done
+
+median() { sort -n "$tmp/$1.rates" | sed -n "$(((rounds + 1) / 2))p"; }
+awk -v c="$(median c)" -v rust="$(median rust)" \
+    'BEGIN { printf "C %d pairs/s, Rust %d pairs/s, ratio %.2f\n", c, rust, c / rust }'

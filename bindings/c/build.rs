@@ -1,4 +1,4 @@
-//! Gives the shared library its SONAME, so that programs ask for `libfairlock.so.0`.
+//! Sets the SONAME of the shared library to its installed name.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -1,11 +1,12 @@
 #!/bin/sh
-# Installs fairlock.h, libfairlock.so, libfairlock.a and fairlock.pc.
+# Builds and installs fairlock.h, libfairlock.so, libfairlock.a and fairlock.pc on Linux.
 #
-#   bindings/c/install.sh                                    builds a release and installs to /usr/local
-#   PREFIX=/usr DESTDIR=/tmp/package bindings/c/install.sh   for packagers
-#   PROFILE=debug BUILD=no bindings/c/install.sh             takes what is built already
-#
-# LIBDIR and INCLUDEDIR stand for $PREFIX/lib and $PREFIX/include.
+# PREFIX            installation prefix (default: /usr/local)
+# LIBDIR            library directory (default: $PREFIX/lib)
+# INCLUDEDIR        header directory (default: $PREFIX/include)
+# DESTDIR           staging directory for packagers
+# FAIRLOCK_PROFILE  Cargo profile: release (default) or dev
+# BUILD=no          install an existing build
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -13,28 +14,25 @@ prefix=${PREFIX:-/usr/local}
 libdir=${LIBDIR:-$prefix/lib}
 includedir=${INCLUDEDIR:-$prefix/include}
 destdir=${DESTDIR:-}
-profile=${PROFILE:-release}
+profile=${FAIRLOCK_PROFILE:-release}
 target=${CARGO_TARGET_DIR:-$here/../../target}
 
 if [ "${BUILD:-yes}" = yes ]; then
-    case $profile in
-    debug) flags= ;;
-    *) flags=--profile=$profile ;;
-    esac
-    # shellcheck disable=SC2086
-    cargo build --manifest-path "$here/Cargo.toml" $flags
+    cargo build --manifest-path "$here/Cargo.toml" --profile "$profile"
 fi
+build_dir=$target/$profile
+[ "$profile" != dev ] || build_dir=$target/debug
 
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$here/../../Cargo.toml")
 major=${version%%.*}
 
 install -d "$destdir$libdir/pkgconfig" "$destdir$includedir"
 install -m 644 "$here/include/fairlock.h" "$destdir$includedir/fairlock.h"
-install -m 644 "$target/$profile/libfairlock_c.a" "$destdir$libdir/libfairlock.a"
-install -m 755 "$target/$profile/libfairlock_c.so" "$destdir$libdir/libfairlock.so.$version"
+install -m 644 "$build_dir/libfairlock_c.a" "$destdir$libdir/libfairlock.a"
+install -m 755 "$build_dir/libfairlock_c.so" "$destdir$libdir/libfairlock.so.$version"
 ln -sf "libfairlock.so.$version" "$destdir$libdir/libfairlock.so.$major"
 ln -sf "libfairlock.so.$major" "$destdir$libdir/libfairlock.so"
 sed -e "s|@PREFIX@|$prefix|" -e "s|@LIBDIR@|$libdir|" -e "s|@INCLUDEDIR@|$includedir|" \
     -e "s|@VERSION@|$version|" "$here/fairlock.pc.in" >"$destdir$libdir/pkgconfig/fairlock.pc"
 chmod 644 "$destdir$libdir/pkgconfig/fairlock.pc"
-echo "fairlock $version is in $destdir$prefix"
+echo "installed fairlock $version to $destdir$prefix"

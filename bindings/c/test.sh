@@ -1,213 +1,166 @@
 #!/usr/bin/env bash
-# Tests the C library as a user gets it: installs it to a temporary prefix, builds the C and C++ programs
-# of tests/programs and the examples against it with pkg-config, and runs them, also under valgrind.
+# Installs the library to a temporary prefix, then builds and runs the C and C++ tests and the
+# examples against it. `cargo test` covers the Rust tests, including the header check.
 #
-#   bindings/c/test.sh             everything
-#   BUILD=no bindings/c/test.sh    without cargo: what is in the target folder
-#   bindings/c/test.sh callbacks   the jobs whose name contains a word
+# Usage: test.sh [REGEX]   runs only the jobs whose names match
+#
+# FAIRLOCK_PROFILE  Cargo profile of the library: release (default) or dev
+# BUILD=no          use the existing Cargo artifacts
+# JOBS              number of parallel jobs (default: 2)
 set -uo pipefail
-here=$(cd "$(dirname "$0")" && pwd)
-root=$(cd "$here/../.." && pwd)
-cd "$root" || exit
+cd "$(dirname "$0")" || exit
+filter=${1:-.}
 
-missing=0
-for need in cc:gcc c++:g++ pkg-config:pkg-config valgrind:valgrind readelf:binutils cargo:cargo; do
-    command -v "${need%%:*}" >/dev/null && continue
-    echo "bindings/c/test.sh needs ${need%%:*} (Debian package ${need##*:})" >&2
-    missing=1
+for tool in cc c++ pkg-config valgrind readelf nm cargo; do
+    command -v "$tool" >/dev/null || { echo "bindings/c/test.sh requires $tool" >&2 && exit 69; }
 done
-[ $missing = 0 ] || exit 69
 
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$HOME/.cache/fairlock/target}"
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=line-tables-only
-export RUST_BACKTRACE=0
+export FAIRLOCK_PROFILE=${FAIRLOCK_PROFILE:-release}
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/fairlock/target}
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=line-tables-only RUST_BACKTRACE=0
 unset FAIRLOCK_SERVERS FAIRLOCK_SECRET FAIRLOCK_SECRET_FILE
 
-passed=0 failed=0
-verdict() { # status, name
-    if [ "$1" = 0 ]; then passed=$((passed + 1)); else failed=$((failed + 1)); fi
-    if [ "$1" = 0 ]; then echo "ok   $2"; else echo "FAIL $2"; fi
-}
-
 if [ "${BUILD:-yes}" = yes ]; then
-    # The whole workspace at once, so that nothing is compiled twice with other features; the Python
-    # crate belongs to maturin.
-    workspace=(--workspace --exclude fairlock-python)
-    cargo build --quiet "${workspace[@]}" || exit
-    cargo build --quiet "${workspace[@]}" --example test_certificates || exit
-    cargo test --quiet "${workspace[@]}" --test header --test border || exit
+    # Select the workspace so that features, and thus cached artifacts, match the other suites.
+    cargo build --quiet --workspace --exclude fairlock-python --exclude fairlock-simulation \
+        --lib --example test_certificates || exit
+    [ "$FAIRLOCK_PROFILE" = dev ] || cargo build --quiet --profile "$FAIRLOCK_PROFILE" || exit
 fi
 
-work=$(mktemp -d) || exit
-serving=
-cleanup() {
-    [ -z "$serving" ] || kill "$serving" 2>/dev/null
-    rm -rf "$work"
-}
-trap cleanup EXIT
-export FAIRLOCK_TEST_CERTIFICATES=$work/certificates
+tmp=$(mktemp -d) || exit
+trap 'rm -rf "$tmp"' EXIT
+prefix=$tmp/prefix
+export FAIRLOCK_TEST_CERTIFICATES=$tmp/certificates
+export PKG_CONFIG_PATH=$prefix/lib/pkgconfig LD_LIBRARY_PATH=$prefix/lib
 mkdir "$FAIRLOCK_TEST_CERTIFICATES"
 "$CARGO_TARGET_DIR/debug/examples/test_certificates" "$FAIRLOCK_TEST_CERTIFICATES" || exit
+BUILD=no PREFIX=$prefix ./install.sh >/dev/null || exit
+# Valgrind uses the dev library, because its suppressions need symbols and releases are stripped.
+BUILD=no PREFIX=$tmp/dev FAIRLOCK_PROFILE=dev ./install.sh >/dev/null || exit
 
-# ── the installed library ─────────────────────────────────────────────────────────────────────────────
+version=$(sed -n 's/^#define FAIRLOCK_VERSION "\(.*\)"/\1/p' include/fairlock.h)
+soname=libfairlock.so.${version%%.*}
+read -ra cflags <<<"-Wall -Wextra -Werror -pedantic -g -O1 -pthread $(pkg-config --cflags fairlock)"
+read -ra libs <<<"$(pkg-config --libs fairlock)"
 
-prefix=$work/prefix
-BUILD=no PROFILE=debug PREFIX=$prefix "$here/install.sh" >"$work/install.log" || exit
-export PKG_CONFIG_PATH=$prefix/lib/pkgconfig
-version=$(sed -n 's/^#define FAIRLOCK_VERSION "\(.*\)"/\1/p' "$here/include/fairlock.h")
-library=$prefix/lib/libfairlock.so.$version
+# Each job runs in a subshell with `set -e`, and builds its executable at $exe.
 
-installed() {
-    local name
-    for name in "lib/libfairlock.so.$version" "lib/libfairlock.so.${version%%.*}" lib/libfairlock.so \
-        lib/libfairlock.a lib/pkgconfig/fairlock.pc include/fairlock.h; do
-        [ -e "$prefix/$name" ] || { echo "$name is not there" && return 1; }
-    done
+installed_files() {
+    ls -L "$prefix"/lib/{libfairlock.{a,so,"so.$version"},"$soname"} "$prefix/include/fairlock.h"
     [ "$(pkg-config --modversion fairlock)" = "$version" ]
+    readelf -d "$prefix/lib/libfairlock.so" | grep "SONAME.*\[$soname\]"
 }
 
-# A packager's way: everything below DESTDIR, and no trace of it in the files.
-staged() {
-    BUILD=no PROFILE=debug PREFIX=/opt/fairlock DESTDIR=$work/stage "$here/install.sh" >/dev/null &&
-        [ -e "$work/stage/opt/fairlock/lib/libfairlock.so" ] &&
-        [ "$(find "$work/stage" -mindepth 1 -maxdepth 1)" = "$work/stage/opt" ] &&
-        ! grep -q "$work" "$work/stage/opt/fairlock/lib/pkgconfig/fairlock.pc" &&
-        grep -qx 'prefix=/opt/fairlock' "$work/stage/opt/fairlock/lib/pkgconfig/fairlock.pc"
+staged_install() {
+    BUILD=no PREFIX=/opt/fairlock DESTDIR=$tmp/stage ./install.sh
+    [ "$(ls -A "$tmp/stage")" = opt ]
+    cd "$tmp/stage/opt/fairlock/lib"
+    [ -e libfairlock.so ]
+    grep -x prefix=/opt/fairlock pkgconfig/fairlock.pc
+    ! grep -F "$tmp" pkgconfig/fairlock.pc
 }
 
-soname() { readelf -d "$library" | grep -q "SONAME.*\[libfairlock.so.${version%%.*}\]"; }
-
-# Every function of the header is there, and nothing else is.
-symbols() {
-    diff <(nm -D --defined-only "$library" | awk '$2 == "T" { print $3 }' | sort) \
-        <(grep -oE '\bfairlock_[a-z_]+\(' "$here/include/fairlock.h" | grep -vE ' ' | tr -d '(' |
-            sort -u)
+# The library exports exactly the functions in the header.
+exported_symbols() {
+    diff <(nm -D --defined-only "$prefix/lib/libfairlock.so" | awk '$2 == "T" { print $3 }' | sort) \
+        <(grep -oE '\bfairlock_[a-z_]+\(' include/fairlock.h | tr -d '(' | sort -u)
 }
 
-for check in installed staged soname symbols; do
-    $check >"$work/$check.log" 2>&1
-    status=$?
-    verdict $status "library: $check"
-    [ $status = 0 ] || cat "$work/$check.log"
-done
-
-# ── building against it ───────────────────────────────────────────────────────────────────────────────
-
-# shellcheck disable=SC2207
-flags=($(pkg-config --cflags fairlock)) libs=($(pkg-config --libs fairlock) "-Wl,-rpath,$prefix/lib")
-strict=(-Wall -Wextra -Werror -pedantic -g -O1)
-programs=$here/tests/programs
-
-compile() { # name, compiler and arguments…
-    local name=$1
-    shift
-    "$@" >"$work/$name.build" 2>&1
-    local status=$?
-    [ $status = 0 ] || cat "$work/$name.build"
-    return $status
+compile() { # SOURCE [C++ STANDARD]
+    local compiler=(cc -std=c99)
+    [[ $1 == *.c ]] || compiler=(c++ "-std=${2:-c++11}")
+    "${compiler[@]}" "${cflags[@]}" "$1" -o "$exe" "${libs[@]}"
 }
 
-builds=()
-build() { # name, compiler and arguments…
-    compile "$@" &
-    builds+=("$!:$1")
-}
-for name in locks errors callbacks threads forks tls cluster serve; do
-    build "$name" cc -std=c99 "${strict[@]}" "${flags[@]}" "$programs/$name.c" -o "$work/$name" \
-        "${libs[@]}" -pthread
-done
-for standard in 11 20; do
-    build "raii$standard" c++ "-std=c++$standard" "${strict[@]}" "${flags[@]}" "$programs/raii.cpp" \
-        -o "$work/raii$standard" "${libs[@]}" -pthread
-done
-# shellcheck disable=SC2046
-build static cc -std=c99 "${strict[@]}" "${flags[@]}" "$programs/locks.c" -o "$work/static" \
-    "$prefix/lib/libfairlock.a" $(pkg-config --static --libs-only-l fairlock | sed 's/-lfairlock//')
-for name in first_lock scheduled_job leader_election protected_resource; do
-    build "example_$name" cc -std=c99 "${strict[@]}" "${flags[@]}" "examples/c/$name.c" \
-        -o "$work/example_$name" "${libs[@]}" -pthread
-done
-# The README's first program is one that compiles.
-awk '/^```/ { inside = ($0 == "```c" && !seen++); next } inside' "$here/README.md" >"$work/readme.c"
-build readme cc -std=c99 "${strict[@]}" "${flags[@]}" "$work/readme.c" -o "$work/readme" "${libs[@]}"
-build bench cc -std=c99 "${strict[@]}" "${flags[@]}" "$here/bench.c" -o "$work/bench" "${libs[@]}" \
-    -pthread
-for started in "${builds[@]}"; do
-    wait "${started%%:*}"
-    status=$?
-    [ $status = 0 ] || verdict $status "build: ${started##*:}"
-done
-[ $failed = 0 ] || { echo "c: $passed passed, $failed failed" && exit 1; }
-
-# ── running ───────────────────────────────────────────────────────────────────────────────────────────
-
-memcheck=(valgrind --quiet "--suppressions=$here/tests/valgrind.supp" --error-exitcode=9 --leak-check=full --show-leak-kinds=all
-    --errors-for-leak-kinds=all --fair-sched=yes)
-# A child that was forked while threads ran cannot free what they held: there only errors count.
-memcheck_forks=(valgrind --quiet --error-exitcode=9 --leak-check=no --fair-sched=yes)
-
-mkfifo "$work/end"
-"$work/serve" <"$work/end" >"$work/address" &
-serving=$!
-exec 3>"$work/end"
-until [ -s "$work/address" ]; do
-    kill -0 $serving || exit
-    sleep 0.01
-done
-address=$(cat "$work/address")
-
-# Runs an example and compares what it prints.
-example() { # name, command…
-    local name=$1
-    shift
-    FAIRLOCK_SERVERS=$address timeout 60 "$@" >"$work/$name.out" || return
-    diff "examples/expected/${name##*_language_}.txt" \
-        <(sed -E 's/token [0-9]+/token N/' "$work/$name.out")
+native() {
+    compile "$@"
+    timeout 300 "$exe"
 }
 
-jobs_run=()
-run() { # name, command…
-    [[ "$1" == *"$word"* ]] || return 0
-    while [ "$(jobs -rp | grep -vcx "$serving")" -ge "${JOBS:-2}" ]; do wait -n; done
-    local name=$1
-    shift
-    { "$@" >"$work/run_$name.log" 2>&1 && echo 0 || echo 1; } >"$work/run_$name.status" &
-    jobs_run+=("$name")
+static_link() {
+    read -ra libs <<<"$(pkg-config --static --libs fairlock | sed 's/-lfairlock/-l:libfairlock.a/')"
+    LD_LIBRARY_PATH='' native tests/programs/locks.c
 }
-word=${1:-}
 
-for name in locks errors callbacks threads forks tls cluster raii11 raii20 static; do
-    run "$name" timeout 300 "$work/$name"
-done
-for name in locks errors callbacks threads tls cluster raii11; do
-    run "$name-valgrind" timeout 600 "${memcheck[@]}" "$work/$name"
-done
-run forks-valgrind timeout 600 "${memcheck_forks[@]}" "$work/forks"
-# One after the other: an example may take what another one of its kind waits for.
-examples() {
-    local name status=0
-    for name in first_lock scheduled_job leader_election protected_resource; do
-        echo "── $name"
-        example "c_language_$name" "$work/example_$name" || status=1
-    done
-    return $status
+memcheck() {
+    local options=(--leak-check=full --show-leak-kinds=all --errors-for-leak-kinds=all)
+    case $1 in
+    # A forked child leaks inherited state by design.
+    */fork.c) options=(--leak-check=no) ;;
+    # Valgrind misreports the authentication tags that ring computes in assembly as undefined.
+    */tls.c) options+=(--undef-value-errors=no) ;;
+    esac
+    compile "$1"
+    LD_LIBRARY_PATH=$tmp/dev/lib timeout 600 valgrind --quiet --error-exitcode=9 --fair-sched=yes \
+        --num-callers=30 --suppressions=tests/valgrind.supp "${options[@]}" "$exe"
 }
-run examples examples
-run bench-briefly env FAIRLOCK_SERVERS="$address" timeout 60 "$work/bench" --seconds 0.2
 
-while [ "$(jobs -rp | grep -vcx "$serving")" -gt 0 ]; do wait -n; done
-for name in "${jobs_run[@]}"; do
-    status=$(cat "$work/run_$name.status")
-    tests=$(grep -c '^ok ' "$work/run_$name.log")
-    [ "$status" = 0 ] && [ "$tests" -gt 1 ] && passed=$((passed + tests - 1))
-    verdict "$status" "$name$([ "$tests" -gt 0 ] && echo " ($tests tests)")"
-    # What the program says, and where valgrind saw the first fault.
-    [ "$status" = 0 ] || { grep -v '^==' "$work/run_$name.log"; grep -m 40 '^==' "$work/run_$name.log"; }
-    [ "$name" = bench-briefly ] && cat "$work/run_$name.log"
+# The server stops when the job exits and thereby closes its stdin.
+start_server() {
+    exe=$exe-server compile tests/programs/serve.c
+    coproc "$exe-server"
+    read -r FAIRLOCK_SERVERS <&"${COPROC[0]}"
+    export FAIRLOCK_SERVERS
+}
+
+example() {
+    start_server
+    native "$1" | sed -E 's/token [0-9]+/token N/' |
+        diff "../../examples/expected/$(basename "$1" .c).txt" -
+}
+
+# Runs the first C snippet in the README.
+readme() {
+    awk '/^```/ { inside = ($0 == "```c" && !seen++); next } inside' README.md >"$exe.c"
+    start_server
+    native "$exe.c"
+}
+
+bench() {
+    start_server
+    compile bench.c
+    timeout 60 "$exe" "$FAIRLOCK_SERVERS" 0.2
+}
+
+names=()
+job() { # NAME COMMAND...
+    [[ $1 =~ $filter ]] || return 0
+    while [ "$(jobs -rp | wc -l)" -ge "${JOBS:-2}" ]; do wait -n; done
+    names+=("$1")
+    (
+        set -e
+        exe=$tmp/$1
+        "${@:2}"
+        touch "$exe.passed"
+    ) >"$tmp/$1.log" 2>&1 &
+}
+
+for name in installed_files staged_install exported_symbols static_link readme bench; do
+    job "$name" "$name"
 done
-exec 3>&-
-wait "$serving" || verdict 1 "the server of the examples ends well"
-serving=
+for source in {locks,errors,callbacks,threads,fork,exit,tls,cluster}.c raii.cpp; do
+    job "${source%.*}" native "tests/programs/$source"
+    job "${source%.*}-valgrind" memcheck "tests/programs/$source"
+done
+job raii-c++20 native tests/programs/raii.cpp c++20
+for source in ../../examples/c/*.c; do
+    job "example-$(basename "$source" .c)" example "$source"
+done
+wait
 
+passed=0 failed=0
+for name in "${names[@]}"; do
+    log=$tmp/$name.log
+    # The library catches panics, so they may not affect the exit status.
+    if [ -e "$tmp/$name.passed" ] && ! grep -q 'panicked at' "$log"; then
+        count=$(grep -c '^ok ' "$log") || count=1
+        passed=$((passed + count))
+        echo "ok   $name ($count)"
+    else
+        failed=$((failed + 1))
+        echo "FAIL $name"
+        head -n 100 "$log"
+    fi
+done
 echo "c: $passed passed, $failed failed"
-[ $failed = 0 ]
+[ "$failed" = 0 ] && [ "$passed" -gt 0 ]

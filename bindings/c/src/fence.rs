@@ -1,78 +1,80 @@
-//! The fence of the protected resource.
+//! Fencing token checks for in-memory resources.
 
-use crate::argument::{borrow, bytes, take, token};
-use crate::report;
-use crate::status::fairlock_status;
-use fairlock::Fence;
+use crate::args::{self, bytes, required};
+use crate::error::{catch, catch_or_default};
+use crate::types::fairlock_status;
+use fairlock::{Fence, Token};
 use std::ffi::c_void;
-use std::ptr;
 
-/// Remembers the highest token seen of each key and refuses smaller ones; for the protected
-/// resource. It lives in memory: where the resource outlives the process, keep the mark in the
-/// resource itself, as examples/c/protected_resource.c does.
+/// Records the highest fencing token of each key and rejects lower ones.
+///
+/// A paused holder can resume after its lease has expired, and only the resource can stop it.
+/// Fencing a read-modify-write takes two calls to fairlock_fence_check():
+///
+/// 1. Check the token before reading. From then on, earlier holders cannot write.
+/// 2. Check it again atomically with the write, for example under the resource's mutex.
+///
+/// Checking only at the write loses updates. A fence is kept in memory; a persistent resource must
+/// store the token itself. See docs/fencing.md and examples/c/protected_resource.c.
 pub struct fairlock_fence(Fence);
 
-/// Makes a fence that has seen nothing. The caller frees it with fairlock_fence_free().
+/// Creates an empty fence. Free it with fairlock_fence_free().
 #[unsafe(no_mangle)]
-pub extern "C" fn fairlock_fence_new() -> *mut fairlock_fence {
-    report::value(ptr::null_mut(), || {
-        Ok(Box::into_raw(Box::new(fairlock_fence(Fence::new()))))
-    })
+pub extern "C" fn fairlock_fence_new() -> Option<Box<fairlock_fence>> {
+    catch_or_default(|| Ok(Some(Box::new(fairlock_fence(Fence::new())))))
 }
 
-/// Lets a token pass that is at least the highest one seen of the key, and remembers it.
+/// Accepts and records `token` unless a higher one was recorded for `key`.
 ///
-/// FAIRLOCK_STALE_TOKEN: a higher one has been seen; who comes with this one no longer holds the
-/// lock and must not write. FAIRLOCK_INVALID_ARGUMENT: NULL, 0 as a token, or a key that no lock can have.
+/// Errors: FAIRLOCK_STALE_TOKEN, or FAIRLOCK_INVALID_ARGUMENT if the key or token is out of range.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_fence_check(
-    fence: *const fairlock_fence,
+    fence: Option<&fairlock_fence>,
     key: *const c_void,
     key_length: usize,
     token: u64,
 ) -> fairlock_status {
-    report::call(|| {
-        // SAFETY: the handle and the bytes are the caller's, alive during this call.
-        let (fence, key) = unsafe { (borrow(fence, "fence")?, bytes(key, key_length, "key")?) };
-        Ok(fence.0.check(key, self::token(token)?)?)
+    catch(|| {
+        // SAFETY: the API contract.
+        let key = unsafe { bytes(key, key_length, "key") }?;
+        Ok(required(fence, "fence")?
+            .0
+            .check(key, args::token(token)?)?)
     })
 }
 
-/// The highest token seen of the key; 0 if none has been, or for NULL.
+/// Returns the highest token recorded for `key`, or 0 if there is none.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_fence_highest(
-    fence: *const fairlock_fence,
+    fence: Option<&fairlock_fence>,
     key: *const c_void,
     key_length: usize,
 ) -> u64 {
-    report::value(0, || {
-        // SAFETY: the handle and the bytes are the caller's, alive during this call.
-        let (fence, key) = unsafe { (borrow(fence, "fence")?, bytes(key, key_length, "key")?) };
-        Ok(fence.0.highest(key).map_or(0, |token| token.get()))
+    catch_or_default(|| {
+        // SAFETY: the API contract.
+        let key = unsafe { bytes(key, key_length, "key") }?;
+        let highest = required(fence, "fence")?.0.highest(key);
+        Ok(highest.map_or(0, Token::get))
     })
 }
 
-/// Forgets the key, for a resource that is gone. A token of it that comes later passes.
+/// Removes the record for a deleted resource. The next token for `key` is always accepted.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_fence_forget(
-    fence: *const fairlock_fence,
+    fence: Option<&fairlock_fence>,
     key: *const c_void,
     key_length: usize,
 ) -> fairlock_status {
-    report::call(|| {
-        // SAFETY: the handle and the bytes are the caller's, alive during this call.
-        let (fence, key) = unsafe { (borrow(fence, "fence")?, bytes(key, key_length, "key")?) };
-        fence.0.forget(key);
+    catch(|| {
+        // SAFETY: the API contract.
+        let key = unsafe { bytes(key, key_length, "key") }?;
+        required(fence, "fence")?.0.forget(key);
         Ok(())
     })
 }
 
-/// Frees a fence. Does nothing with NULL.
+/// Frees a fence. NULL is ignored.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_fence_free(fence: *mut fairlock_fence) {
-    report::value((), || {
-        // SAFETY: the caller gives the handle back.
-        drop(unsafe { take(fence) });
-        Ok(())
-    });
+pub extern "C" fn fairlock_fence_free(fence: Option<Box<fairlock_fence>>) {
+    drop(fence);
 }

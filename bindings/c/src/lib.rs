@@ -1,35 +1,42 @@
-//! The C interface: `fairlock.h`, `libfairlock.so` and `libfairlock.a`.
+//! The C API: `fairlock.h`, `libfairlock.so` and `libfairlock.a`.
 //!
-//! A function here converts its arguments, makes one call of the crate `fairlock` and converts the
-//! result; it decides nothing about locks, retries or time. What it adds is the border: NULL and
-//! wrong sizes become statuses, panics stay inside, handles are boxes that C owns, and callbacks
-//! come exactly once. Names are spelled as C sees them, and the comments of this crate are those of
-//! the header, which `tests/header.rs` writes.
+//! Each function validates its pointers, calls the `fairlock` crate and converts the result.
+//! cbindgen copies the doc comments of public items into the header (see `tests/header.rs`), so
+//! they are written for C programmers.
+//!
+//! # Safety
+//!
+//! `SAFETY` comments refer to the API contract at the top of the header: each pointer argument is
+//! NULL or valid. A handle is passed as a raw pointer, rather than `Option<&T>`, wherever a
+//! callback or another thread may free it before the function returns.
 
-// The border to C cannot be written without raw pointers; each block says why it holds.
-#![allow(unsafe_code)]
-// What C sees has the spelling of C.
-#![allow(non_camel_case_types)]
-// Public for C, not for another crate.
-#![allow(unreachable_pub)]
-// `cargo doc` is not how this crate is read: its documentation is the header.
-#![allow(clippy::missing_safety_doc)]
+// The public items are a C API, whose safety contract is stated once in the header.
+#![allow(
+    unsafe_code,
+    non_camel_case_types,
+    unreachable_pub,
+    clippy::missing_safety_doc
+)]
 
-mod argument;
+mod args;
 mod callback;
-mod client;
-mod fence;
-mod lock;
-mod operator;
+mod error;
 mod options;
-mod pending;
-mod report;
+mod types;
+
+// The header declares functions in the order of their modules.
+mod client;
+
+mod acquire;
+mod lock;
+
+mod admin;
+mod fence;
 mod server;
-mod status;
 
 use std::ffi::c_char;
 
-/// The version of the library, as in "0.1.0". The string lives as long as the library.
+/// Returns the version of the library as a static string, such as "0.1.0".
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_version() -> *const c_char {
     concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()

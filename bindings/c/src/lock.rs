@@ -1,346 +1,234 @@
-//! Locks: what is known of one, keeping it, being told of its loss, letting it go.
+//! The lock handle: accessors, renewal, loss notification and release.
 
-use crate::argument::{borrow, take};
-use crate::callback::{
-    self, Answer, Calls, Listener, Owed, fairlock_done_callback, fairlock_lost_callback,
+use crate::args::{output, required};
+use crate::callback::{CallbackGuard, LossListener, UserData, WaitGroup, block_on, in_callback};
+use crate::error::{Result, catch, catch_or_default};
+use crate::types::{
+    fairlock_done_callback, fairlock_lost_callback, fairlock_status, millis, nul_terminated,
 };
-use crate::client::fairlock_client;
-use crate::options::fairlock_options;
-use crate::report::{self, Failure, Outcome};
-use crate::status::fairlock_status;
-use fairlock::__internal::Block;
-use fairlock::{
-    __internal::fork_generation, Acquire, Call, Error, ErrorKind, Lock, LostReason, TryAcquire,
-};
+use fairlock::__internal::{Block, fork_generation};
+use fairlock::{Call, Lock, LostReason};
 use std::ffi::{c_char, c_int, c_void};
-use std::ptr;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// A lock that this process holds, or held. It belongs to no thread: any thread may use it and
-/// release it.
+/// An acquired lock. It is not tied to a thread or connection.
 ///
-/// In a process forked from the holder fairlock_lock_held() says 0, calls that would change the lock
-/// return FAIRLOCK_FORKED, and releasing it only frees the handle.
+/// The handle stays valid after the lock is lost or its client is closed. Free it with
+/// fairlock_release(), fairlock_release_async() or fairlock_lock_detach().
 pub struct fairlock_lock {
-    lock: Lock,
-    calls: Arc<Calls>,
-    listener: OnceLock<Arc<Listener>>,
-    /// The process that it was granted to.
-    generation: u32,
-    /// With a NUL behind it, for those who print keys.
-    key: OnceLock<Box<[u8]>>,
+    inner: Lock,
+    key: Vec<u8>,
+    listener: LossListener,
+    callbacks: WaitGroup,
+    fork_generation: u32,
 }
 
-/// What of an acquire goes into its lock.
-pub(crate) struct Wish {
-    calls: Arc<Calls>,
-    listener: Option<Arc<Listener>>,
-    generation: u32,
-}
-
-macro_rules! with_options {
-    ($builder:expr, $options:expr, $listener:expr) => {{
-        let mut builder = $builder.lease(Duration::from_millis($options.lease_ms));
-        if $options.keep_alive != 0 {
-            builder = builder.keep_alive();
-        }
-        if $options.max_hold_ms != 0 {
-            builder = builder.max_hold(Duration::from_millis($options.max_hold_ms));
-        }
-        if let Some(listener) = $listener.clone() {
-            builder = builder.on_lost(move |reason| listener.lost(reason.into()));
-        }
-        builder
-    }};
-}
-
-impl Wish {
-    pub(crate) fn new(client: &fairlock_client, options: &fairlock_options) -> Wish {
-        let listener = options.on_lost.is_some().then(|| {
-            let listener = Listener::new();
-            listener.replace(options.on_lost, options.on_lost_data);
-            listener
-        });
-        Wish {
-            calls: client.calls.clone(),
+impl fairlock_lock {
+    pub(crate) fn new(inner: Lock, listener: LossListener, callbacks: WaitGroup) -> Box<Self> {
+        Box::new(Self {
+            key: nul_terminated(inner.key()),
+            inner,
             listener,
-            generation: fork_generation(),
-        }
-    }
-
-    pub(crate) fn acquire(
-        &self,
-        client: &fairlock_client,
-        key: &[u8],
-        options: &fairlock_options,
-    ) -> Acquire {
-        with_options!(client.client.acquire(key), options, self.listener)
-            .wait(Duration::from_millis(options.wait_ms))
-    }
-
-    pub(crate) fn try_acquire(
-        &self,
-        client: &fairlock_client,
-        key: &[u8],
-        options: &fairlock_options,
-    ) -> TryAcquire {
-        with_options!(client.client.try_acquire(key), options, self.listener)
-    }
-
-    /// The handle of what was granted.
-    pub(crate) fn handle(self, lock: Lock) -> Box<fairlock_lock> {
-        Box::new(fairlock_lock {
-            lock,
-            calls: self.calls,
-            listener: self.listener.map(OnceLock::from).unwrap_or_default(),
-            generation: self.generation,
-            key: OnceLock::new(),
+            callbacks,
+            fork_generation: fork_generation(),
         })
     }
+
+    /// Takes ownership of a handle once its `on_lost` callback can no longer be using it.
+    ///
+    /// # Safety
+    ///
+    /// `lock` must be NULL or a valid handle that C does not use afterwards.
+    unsafe fn take(lock: *mut Self) -> Option<Box<Self>> {
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            lock.as_ref()?.listener.clear();
+            Some(Box::from_raw(lock))
+        }
+    }
+
+    fn renew(&self, lease_ms: u64) -> Call<()> {
+        match lease_ms {
+            0 => self.inner.renew(),
+            _ => self.inner.renew_for(Duration::from_millis(lease_ms)),
+        }
+    }
+
+    fn check_held(&self, held: bool) -> Result<()> {
+        if held {
+            return Ok(());
+        }
+        let reason = self.inner.lost_reason().unwrap_or(LostReason::Taken);
+        Err(fairlock::Error::lost(reason).into())
+    }
+
+    fn guard(&self, callback: fairlock_done_callback, data: UserData) -> Option<CallbackGuard<()>> {
+        let callback = callback?;
+        // SAFETY: the API contract.
+        let callback = move |status, ()| unsafe { callback(data.get(), status) };
+        Some(CallbackGuard::new(&self.callbacks, callback))
+    }
 }
 
-/// The key. `length`, which may be NULL, gets its length; a NUL stands behind its last byte. It
-/// belongs to the handle and lives as long. NULL for NULL.
+/// Returns the key, followed by a NUL, and stores its length unless `length` is NULL. The bytes
+/// are valid until the handle is freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_key(
-    lock: *const fairlock_lock,
+    lock: Option<&fairlock_lock>,
     length: *mut usize,
 ) -> *const c_char {
-    report::value(ptr::null(), || {
-        // SAFETY: the variable is the caller's; NULL is left alone.
-        if let Some(length) = unsafe { length.as_mut() } {
-            *length = 0;
+    catch_or_default(|| {
+        // SAFETY: the API contract.
+        let length = unsafe { output(length) };
+        let lock = required(lock, "lock")?;
+        if let Some(length) = length {
+            *length = lock.inner.key().len();
         }
-        // SAFETY: the handle is the caller's, alive during this call.
-        let lock = unsafe { borrow(lock, "lock")? };
-        let key = lock
-            .key
-            .get_or_init(|| [lock.lock.key(), b"\0"].concat().into());
-        // SAFETY: as above.
-        if let Some(length) = unsafe { length.as_mut() } {
-            *length = key.len() - 1;
-        }
-        Ok(key.as_ptr().cast())
+        Ok(lock.key.as_ptr().cast())
     })
 }
 
-/// The fencing token: of two locks of a key the later one has the higher token. Give it to what the
-/// lock protects, so that it can refuse an older one; see fairlock_fence_check(). 0 for NULL.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_lock_token(lock: *const fairlock_lock) -> u64 {
-    report::value(0, || {
-        // SAFETY: the handle is the caller's, alive during this call.
-        Ok(unsafe { borrow(lock, "lock")? }.lock.token().get())
-    })
-}
-
-/// The lease by which the lock ends: that of the acquire, or of the latest keep that has put its end
-/// off. 0 for NULL.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_lock_lease_ms(lock: *const fairlock_lock) -> u64 {
-    report::value(0, || {
-        // SAFETY: the handle is the caller's, alive during this call.
-        Ok(whole_ms(unsafe { borrow(lock, "lock")? }.lock.lease()))
-    })
-}
-
-/// How long the lock surely stays held without being kept, by a clock that goes on while the machine
-/// sleeps: never too long, 0 when it is lost. 0 for NULL.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_lock_remaining_ms(lock: *const fairlock_lock) -> u64 {
-    report::value(0, || {
-        // SAFETY: the handle is the caller's, alive during this call.
-        Ok(whole_ms(unsafe { borrow(lock, "lock")? }.lock.remaining()))
-    })
-}
-
-/// 1 while the lock is held, 0 when it is lost, or for NULL. A short look that asks no server.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_lock_held(lock: *const fairlock_lock) -> c_int {
-    report::value(0, || {
-        // SAFETY: the handle is the caller's, alive during this call.
-        Ok(unsafe { borrow(lock, "lock")? }.lock.is_held().into())
-    })
-}
-
-/// Renews the lease: it ends `lease_ms` from now, or later if it would have anyway; 0 stands for
-/// fairlock_lock_lease_ms(). Waits for the answer.
+/// Returns the fencing token, a positive number below 2^63. See `fairlock_fence` for its use.
 ///
-/// FAIRLOCK_LOCK_LOST: the lock was lost. FAIRLOCK_INVALID_ARGUMENT, FAIRLOCK_REFUSED,
-/// FAIRLOCK_FORKED. FAIRLOCK_WOULD_DEADLOCK: in a callback; fairlock_lock_keep_async() works there.
+/// A later grant of a key has a higher token. The exception is a network partition, in which both
+/// sides may grant: tokens are then unique (given equal peer lists) but not ordered in real time.
+/// See "Fencing tokens" in docs/semantics.md.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_lock_keep(
+pub extern "C" fn fairlock_lock_token(lock: Option<&fairlock_lock>) -> u64 {
+    catch_or_default(|| Ok(required(lock, "lock")?.inner.token().get()))
+}
+
+/// Returns the length of the lease: the one acquired, or the last one that extended the lock.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_lock_lease_ms(lock: Option<&fairlock_lock>) -> u64 {
+    catch_or_default(|| Ok(millis(required(lock, "lock")?.inner.lease())))
+}
+
+/// Returns a lower bound on the time until the lease expires, or 0 if the lock is not held.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_lock_remaining_ms(lock: Option<&fairlock_lock>) -> u64 {
+    catch_or_default(|| Ok(millis(required(lock, "lock")?.inner.remaining())))
+}
+
+/// Returns 1 if the lock is held, or 0 if it is known to be lost or was inherited through fork().
+/// Does not contact the server.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_lock_held(lock: Option<&fairlock_lock>) -> c_int {
+    catch_or_default(|| Ok(required(lock, "lock")?.inner.is_held().into()))
+}
+
+/// Renews the lock so that it expires no earlier than `lease_ms` from now. Pass 0 to use
+/// fairlock_lock_lease_ms(). Blocks until the renewal is confirmed or the lock is lost. See
+/// "Leases" in docs/semantics.md.
+///
+/// Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED and the request errors.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_lock_renew(
     lock: *const fairlock_lock,
     lease_ms: u64,
 ) -> fairlock_status {
-    report::call(|| {
-        // SAFETY: the handle is the caller's, alive during this call.
-        let lock = unsafe { borrow(lock, "lock")? };
-        callback::may_block()?;
-        Ok(lock.keep(lease_ms).block()?)
-    })
+    // SAFETY: the API contract.
+    catch(|| block_on(required(unsafe { lock.as_ref() }, "lock")?.renew(lease_ms)))
 }
 
-/// As fairlock_lock_keep(), without waiting: `callback` is told how it ended, under the rules of
-/// fairlock_acquire_async(). The handle may be released before.
+/// The asynchronous form of fairlock_lock_renew(). The lock may be released before `callback` runs.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_lock_keep_async(
+pub unsafe extern "C" fn fairlock_lock_renew_async(
     lock: *const fairlock_lock,
     lease_ms: u64,
     callback: fairlock_done_callback,
     data: *mut c_void,
 ) -> fairlock_status {
-    report::call(|| {
-        // SAFETY: the handle is the caller's, alive during this call.
-        let lock = unsafe { borrow(lock, "lock")? };
-        let callback = callback.ok_or_else(|| Failure::argument("`callback` is NULL"))?;
-        let owed = Owed::new(Answer::Done(callback), data, &lock.calls);
-        lock.keep(lease_ms)
-            .submit(move |kept| owed.pay(kept.map(|()| None).map_err(Failure::from)));
+    catch(|| {
+        // SAFETY: the API contract.
+        let lock = required(unsafe { lock.as_ref() }, "lock")?;
+        let mut guard = required(lock.guard(callback, UserData(data)), "callback")?;
+        lock.renew(lease_ms)
+            .submit(move |result| guard.complete(result.map_err(Into::into)));
         Ok(())
     })
 }
 
-/// Says whom to tell if the lock is lost before it is released, in place of whom it was before; NULL
-/// for nobody. If it has been lost already, `callback` is called before this returns, on this thread.
+/// Sets the callback that runs once if the lock is lost before it is released. It replaces the
+/// previous callback, and NULL removes it. If the lock is already lost, `callback` runs on this
+/// thread before the function returns.
 ///
-/// A callback comes once, at the latest when an eighth of the lease is left, so before anybody else can
-/// have the lock; with FAIRLOCK_LOST_CLOSED when the client is closed. For it the rules of
-/// fairlock_acquire_async() hold: it comes on the client's own thread, or on any thread that is inside
-/// a call of this library, so hold no mutex during such a call that it takes.
+/// Lease expiry is reported when an eighth of the lease remains, and so before the key is granted
+/// again, unless this process is paused. A forced release, lost server state and split brain are
+/// detected only afterwards. See "Leases" and "Failures" in docs/semantics.md.
 ///
-/// After this, or after fairlock_release(), has returned, the callback that was there before is not
-/// running and never will be: its data can be freed. Both therefore wait for one that is running.
-/// Called by the callback itself they do not wait.
+/// This function and those that free the lock wait for the previous callback if another thread is
+/// running it. Once they return, it is never called again and its data can be freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_on_lost(
     lock: *const fairlock_lock,
     callback: fairlock_lost_callback,
     data: *mut c_void,
 ) -> fairlock_status {
-    report::call(|| {
-        // SAFETY: the handle is the caller's, alive during this call.
-        let lock = unsafe { borrow(lock, "lock")? };
-        lock.listener().replace(callback, data);
+    catch(|| {
+        // SAFETY: the API contract.
+        let lock = required(unsafe { lock.as_ref() }, "lock")?;
+        // Cloned because the callback may free the handle.
+        let listener = lock.listener.clone();
+        listener.set(callback, UserData(data), lock.inner.lost_reason());
         Ok(())
     })
 }
 
-/// Releases a lock, waits for the answer, and frees the handle, whatever it returns. Does nothing
-/// with NULL and returns FAIRLOCK_OK.
+/// Releases a lock and frees the handle, even on failure. NULL is ignored.
 ///
-/// FAIRLOCK_LOCK_LOST: the lock had been lost before, fairlock_last_reason() says how.
-/// FAIRLOCK_RELEASE_UNCONFIRMED: no server answered for five seconds; its lease will free the lock.
-/// FAIRLOCK_FORKED: the lock is the parent's and stays held.
+/// Blocks until a server confirms the release, retrying every 200 ms for 5 s. In a callback it
+/// does not block: the release continues in the background, and FAIRLOCK_OK means only that the
+/// lock was not known to be lost.
 ///
-/// Inside a callback it does not wait for the answer: the release goes on in the background, and
-/// FAIRLOCK_OK says that the lock was held so far.
+/// Errors: FAIRLOCK_LOCK_LOST if the lock had been lost, FAIRLOCK_RELEASE_UNCONFIRMED,
+/// FAIRLOCK_REFUSED, or FAIRLOCK_FORKED if the lock belongs to the parent process, which keeps it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_release(lock: *mut fairlock_lock) -> fairlock_status {
-    report::call(|| {
-        // SAFETY: the caller gives the handle back.
-        let Some(lock) = (unsafe { take(lock) }) else {
+    catch(|| {
+        // SAFETY: the API contract.
+        let Some(lock) = (unsafe { fairlock_lock::take(lock) }) else {
             return Ok(());
         };
-        lock.deafen();
-        // In a child the answer is known, and nothing waits for it.
-        if callback::inside() && lock.generation == fork_generation() {
-            let held = lock.lock.is_held();
-            lock.lock.release().submit(drop);
-            return if held { Ok(()) } else { Err(lock.lost()) };
+        // Releasing an inherited lock fails without blocking.
+        if !in_callback() || lock.fork_generation != fork_generation() {
+            return lock.check_held(lock.inner.release().block()?);
         }
-        let released = lock.lock.release().block();
-        lock.released(released)
+        let held = lock.inner.is_held();
+        lock.inner.release().submit(drop);
+        lock.check_held(held)
     })
 }
 
-/// As fairlock_release(), without waiting: `callback`, which may be NULL, is told how it ended, under
-/// the rules of fairlock_acquire_async(). Frees the handle.
+/// The asynchronous form of fairlock_release(). `callback` may be NULL, but `lock` may not.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_release_async(
     lock: *mut fairlock_lock,
     callback: fairlock_done_callback,
     data: *mut c_void,
 ) -> fairlock_status {
-    report::call(|| {
-        // SAFETY: the caller gives the handle back.
-        let Some(lock) = (unsafe { take(lock) }) else {
-            return Err(Failure::argument("`lock` is NULL"));
-        };
-        lock.deafen();
-        let release = lock.lock.release();
-        match callback {
-            None => drop(release.submit(drop)),
-            Some(callback) => {
-                let owed = Owed::new(Answer::Done(callback), data, &lock.calls);
-                release.submit(move |released| owed.pay(lock.released(released).map(|()| None)));
+    catch(|| {
+        // SAFETY: the API contract.
+        let lock = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
+        let guard = lock.guard(callback, UserData(data));
+        lock.inner.release().submit(move |result| {
+            if let Some(mut guard) = guard {
+                let held = result.map_err(Into::into);
+                guard.complete(held.and_then(|held| lock.check_held(held)));
             }
-        }
+        });
         Ok(())
     })
 }
 
-/// Gives a lock up without releasing it, frees the handle and returns the token, with which somebody
-/// can release or keep the lock: fairlock_release_token(). It stays held until its lease ends and is
-/// no longer renewed. 0 for NULL.
+/// Stops renewing a lock, frees the handle and returns the token, without releasing the lock.
+///
+/// The key stays locked until the lease expires or the token is passed to fairlock_release_token().
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_detach(lock: *mut fairlock_lock) -> u64 {
-    report::value(0, || {
-        // SAFETY: the caller gives the handle back.
-        let Some(lock) = (unsafe { take(lock) }) else {
-            return Err(Failure::argument("`lock` is NULL"));
-        };
-        lock.deafen();
-        Ok(lock.lock.detach().get())
+    catch_or_default(|| {
+        // SAFETY: the API contract.
+        let lock = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
+        Ok(lock.inner.detach().get())
     })
-}
-
-impl fairlock_lock {
-    fn keep(&self, lease_ms: u64) -> Call<()> {
-        match lease_ms {
-            0 => self.lock.renew(),
-            _ => self.lock.renew_for(Duration::from_millis(lease_ms)),
-        }
-    }
-
-    /// Shared, because a callback may release the lock and with it the handle.
-    fn listener(&self) -> Arc<Listener> {
-        let listener = self.listener.get_or_init(|| {
-            let listener = Listener::new();
-            let told = listener.clone();
-            self.lock.on_lost(move |reason| told.lost(reason.into()));
-            listener
-        });
-        listener.clone()
-    }
-
-    /// From now on nobody is told of a loss.
-    fn deafen(&self) {
-        if let Some(listener) = self.listener.get() {
-            listener.replace(None, ptr::null_mut());
-        }
-    }
-
-    /// What became of a release.
-    fn released(&self, released: Result<bool, Error>) -> Outcome<()> {
-        match released {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(self.lost()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn lost(&self) -> Failure {
-        let reason = self.lock.lost_reason().unwrap_or(LostReason::Taken);
-        Error::new(
-            ErrorKind::LockLost { reason },
-            format!("the lock had been lost before it was released: {reason}"),
-        )
-        .into()
-    }
-}
-
-fn whole_ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,203 +1,195 @@
-//! Options of a client and of an acquire, as C writes them.
+//! Option structs. Each starts with its own size, so that it can grow without breaking the ABI.
+//!
+//! Append new fields, leave no trailing padding, and make zero their default. The INIT macros are
+//! in `cbindgen.toml`.
 
-use crate::argument::{sized, text};
-use crate::callback::fairlock_lost_callback;
-use crate::report::{Failure, Outcome};
+use crate::args;
+use crate::error::{Error, Result};
+use crate::types::fairlock_lost_callback;
 use fairlock::{Client, ClientBuilder, FollowRedirects};
 use std::ffi::{c_char, c_int, c_void};
-use std::ptr;
 use std::time::Duration;
+use std::{ptr, slice};
 
-/// The lease of a lock for which none is given.
+/// The default of `lease_ms`.
 pub const FAIRLOCK_DEFAULT_LEASE_MS: u64 = 30_000;
-
-/// How long one try of a connection may take unless the client is told otherwise.
+/// The default of `connect_timeout_ms`.
 pub const FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS: u64 = 3_000;
 
-/// `follow_redirects`: go to any address that a server names.
+/// Follow redirects to any address.
 pub const FAIRLOCK_FOLLOW_ANY: c_int = 0;
-
-/// `follow_redirects`: go only to addresses of the client's own list, compared as text.
+/// Follow redirects only to the configured servers. Addresses are compared as text.
 pub const FAIRLOCK_FOLLOW_LISTED: c_int = 1;
 
-/// `tls`: with TLS where `FAIRLOCK_TLS` is `true`, and as soon as one of the files or the name is
-/// given, here or in the environment.
+/// Use TLS if $FAIRLOCK_TLS is "true", or if any other TLS option or its variable is set.
 pub const FAIRLOCK_TLS_AUTO: c_int = 0;
-
-/// `tls`: with TLS.
+/// Always use TLS.
 pub const FAIRLOCK_TLS_ON: c_int = 1;
-
-/// `tls`: surely without TLS.
+/// Never use TLS.
 pub const FAIRLOCK_TLS_OFF: c_int = 2;
 
-/// What a client is told when it is made. Always begin with
-/// `fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;`. Strings are copied.
+/// A larger `size` is assumed to be uninitialized.
+const MAX_SIZE: usize = 4096;
+
+/// Options for fairlock_client_open(). Initialize them with FAIRLOCK_CLIENT_OPTIONS_INIT.
+///
+/// A NULL string selects the default. Changed TLS files are read again for new connections.
 #[repr(C)]
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct fairlock_client_options {
-    /// Set by the macro, so that later versions can add fields.
+    /// The size of this struct, set by the macro.
     pub size: usize,
-    /// Shown to operators who ask who holds a lock, 1 to 128 bytes. NULL: host name and process id.
+    /// The name shown for this client's locks, 1 to 128 bytes. Default: "hostname:pid".
     pub name: *const c_char,
-    /// What the servers want to hear before they serve: their secret, or `name:secret` of a user. NULL: `FAIRLOCK_SECRET`, if it is set.
+    /// The shared secret, or "user:password", for authentication. Default: $FAIRLOCK_SECRET.
     pub secret: *const c_char,
-    /// A file with the secret. NULL: `FAIRLOCK_SECRET_FILE`, if it is set.
+    /// A file to read the secret from instead. Default: $FAIRLOCK_SECRET_FILE.
     pub secret_file: *const c_char,
-    /// How long one try of a connection may take, and how long a call waits when none is up; it also waits
-    /// until each server has been tried once more, which is every three seconds.
+    /// The limit for each connection attempt, including TLS and authentication. Default: 3000.
+    ///
+    /// While the client is disconnected, a call waits this long for a connection, and until every
+    /// server has been tried once more. The client reconnects every 3 s.
     pub connect_timeout_ms: u64,
-    /// How long an acquire goes on trying after its tries are used up.
+    /// How long an acquire keeps retrying before it fails with FAIRLOCK_CONNECTION_FAILED.
+    /// Default: 0, which allows one attempt per connection.
     pub retry_for_ms: u64,
-    /// FAIRLOCK_FOLLOW_ANY or FAIRLOCK_FOLLOW_LISTED.
+    /// FAIRLOCK_FOLLOW_ANY (the default) or FAIRLOCK_FOLLOW_LISTED.
     pub follow_redirects: c_int,
-    /// FAIRLOCK_TLS_AUTO, FAIRLOCK_TLS_ON or FAIRLOCK_TLS_OFF.
+    /// FAIRLOCK_TLS_AUTO (the default), FAIRLOCK_TLS_ON or FAIRLOCK_TLS_OFF.
     pub tls: c_int,
-    /// A PEM file with the CAs that have to have signed the servers' certificates. NULL:
-    /// `FAIRLOCK_CA_FILE`, if it is set, and else the CAs that the system trusts.
+    /// The PEM file with the CAs that sign the servers' certificates.
+    /// Default: $FAIRLOCK_CA_FILE, or else the system's trust store.
     pub ca_file: *const c_char,
-    /// A PEM file with the certificate that this client shows where a server asks for one, and one
-    /// with its key. NULL: `FAIRLOCK_CERT_FILE` and `FAIRLOCK_KEY_FILE`, if they are set. All files
-    /// are read again for new connections when they have changed.
+    /// The PEM file with the client's certificate chain. Default: $FAIRLOCK_CERT_FILE.
     pub cert_file: *const c_char,
-    /// See `cert_file`.
+    /// The PEM file with the client's unencrypted key. Default: $FAIRLOCK_KEY_FILE.
     pub key_file: *const c_char,
-    /// The name that the servers' certificates have to be for. NULL: `FAIRLOCK_SERVER_NAME`, if it
-    /// is set, and else the host of each address.
+    /// The name that server certificates must match.
+    /// Default: $FAIRLOCK_SERVER_NAME, or else the host of each address.
     pub server_name: *const c_char,
 }
 
-const CLIENT_DEFAULTS: fairlock_client_options = fairlock_client_options {
-    size: size_of::<fairlock_client_options>(),
-    name: ptr::null(),
-    secret: ptr::null(),
-    secret_file: ptr::null(),
-    connect_timeout_ms: FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS,
-    retry_for_ms: 0,
-    follow_redirects: FAIRLOCK_FOLLOW_ANY,
-    tls: FAIRLOCK_TLS_AUTO,
-    ca_file: ptr::null(),
-    cert_file: ptr::null(),
-    key_file: ptr::null(),
-    server_name: ptr::null(),
-};
+/// Options for acquiring a lock. Initialize them with FAIRLOCK_OPTIONS_INIT.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+pub struct fairlock_options {
+    /// The size of this struct, set by the macro.
+    pub size: usize,
+    /// How long the lock lasts unless it is renewed, from 1 to the server's `max_lease`. If this
+    /// process dies, other clients wait until the lease expires. Default: 30000.
+    pub lease_ms: u64,
+    /// How long to wait for the lock. Default: 0, which means no limit. To avoid waiting, use
+    /// fairlock_try_acquire().
+    pub wait_ms: u64,
+    /// If nonzero, the lock is renewed in the background after every third of the lease. Requires
+    /// a `lease_ms` of at least 1000. Default: 0.
+    pub keep_alive: c_int,
+    /// Stops renewing this long after the grant, so that a hung thread cannot hold the lock
+    /// forever. Requires `keep_alive`. Default: 0, which means no limit.
+    pub max_hold_ms: u64,
+    /// Registered as with fairlock_lock_on_lost() when the lock is granted, so it may run before
+    /// the caller receives the handle. Default: NULL.
+    pub on_lost: fairlock_lost_callback,
+    /// The `data` argument of `on_lost`.
+    pub on_lost_data: *mut c_void,
+}
 
-/// The smallest size there has been: that of the first version.
-const CLIENT_LEAST: usize = size_of::<fairlock_client_options>();
-
-/// What a client is to be.
-///
 /// # Safety
-/// `servers` and the strings of the options are NULL or end with NUL; `options` is NULL or as
-/// [`sized`] wants it.
-pub(crate) unsafe fn client(
+///
+/// See [`read_versioned`].
+pub(crate) unsafe fn acquire_options(options: *const fairlock_options) -> Result<fairlock_options> {
+    let defaults = fairlock_options {
+        lease_ms: FAIRLOCK_DEFAULT_LEASE_MS,
+        ..Default::default()
+    };
+    // SAFETY: guaranteed by the caller.
+    unsafe { read_versioned(options, defaults) }
+}
+
+/// # Safety
+///
+/// See [`read_versioned`]. All strings must be NULL or NUL-terminated.
+pub(crate) unsafe fn client_builder(
     servers: *const c_char,
     options: *const fairlock_client_options,
-) -> Outcome<ClientBuilder> {
-    // SAFETY: as the caller promises.
-    let options = unsafe { sized(options, CLIENT_DEFAULTS, CLIENT_LEAST, "options")? };
-    // SAFETY: as the caller promises.
-    let (servers, name, secret, secret_file) = unsafe {
-        (
-            text(servers, "servers")?,
-            text(options.name, "name")?,
-            text(options.secret, "secret")?,
-            text(options.secret_file, "secret_file")?,
-        )
+) -> Result<ClientBuilder> {
+    let defaults = fairlock_client_options {
+        connect_timeout_ms: FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS,
+        ..Default::default()
     };
+    // SAFETY: guaranteed by the caller.
+    let options = unsafe { read_versioned(options, defaults) }?;
+    let invalid = |name, value| Error::invalid_argument(format!("invalid {name} value {value}"));
+
     let mut builder = Client::builder()
         .connect_timeout(Duration::from_millis(options.connect_timeout_ms))
         .retry_for(Duration::from_millis(options.retry_for_ms))
         .follow_redirects(match options.follow_redirects {
             FAIRLOCK_FOLLOW_ANY => FollowRedirects::Any,
             FAIRLOCK_FOLLOW_LISTED => FollowRedirects::Listed,
-            other => {
-                return Err(Failure::argument(format!(
-                    "`follow_redirects` cannot be {other}"
-                )));
-            }
+            other => return Err(invalid("follow_redirects", other)),
         });
-    if let Some(servers) = servers {
-        builder = builder.servers(servers);
-    }
-    if let Some(name) = name {
-        builder = builder.name(name);
-    }
-    if let Some(secret) = secret {
-        builder = builder.secret(secret);
-    }
-    if let Some(file) = secret_file {
-        builder = builder.secret_file(file);
-    }
-    builder = match options.tls {
-        FAIRLOCK_TLS_AUTO => builder,
-        FAIRLOCK_TLS_ON => builder.tls(true),
-        FAIRLOCK_TLS_OFF => builder.tls(false),
-        other => return Err(Failure::argument(format!("`tls` cannot be {other}"))),
-    };
-    // SAFETY: as the caller promises.
-    let (ca_file, cert_file, key_file, server_name) = unsafe {
+    let strings: [(_, _, fn(_, _) -> _); 8] = [
+        ("servers", servers, ClientBuilder::servers),
+        ("name", options.name, ClientBuilder::name),
+        ("secret", options.secret, ClientBuilder::secret),
         (
-            text(options.ca_file, "ca_file")?,
-            text(options.cert_file, "cert_file")?,
-            text(options.key_file, "key_file")?,
-            text(options.server_name, "server_name")?,
-        )
-    };
-    if let Some(file) = ca_file {
-        builder = builder.ca_file(file);
+            "secret_file",
+            options.secret_file,
+            ClientBuilder::secret_file,
+        ),
+        ("ca_file", options.ca_file, ClientBuilder::ca_file),
+        ("cert_file", options.cert_file, ClientBuilder::cert_file),
+        ("key_file", options.key_file, ClientBuilder::key_file),
+        (
+            "server_name",
+            options.server_name,
+            ClientBuilder::server_name,
+        ),
+    ];
+    for (name, pointer, set) in strings {
+        // SAFETY: guaranteed by the caller.
+        if let Some(value) = unsafe { args::string(pointer, name) }? {
+            builder = set(builder, value);
+        }
     }
-    if let Some(file) = cert_file {
-        builder = builder.cert_file(file);
+    match options.tls {
+        FAIRLOCK_TLS_AUTO => Ok(builder),
+        FAIRLOCK_TLS_ON => Ok(builder.tls(true)),
+        FAIRLOCK_TLS_OFF => Ok(builder.tls(false)),
+        other => Err(invalid("tls", other)),
     }
-    if let Some(file) = key_file {
-        builder = builder.key_file(file);
-    }
-    if let Some(name) = server_name {
-        builder = builder.server_name(name);
-    }
-    Ok(builder)
 }
 
-/// How a lock is asked for. Always begin with `fairlock_options options = FAIRLOCK_OPTIONS_INIT;`.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct fairlock_options {
-    /// Set by the macro, so that later versions can add fields.
-    pub size: usize,
-    /// How long the lock stays held if nobody keeps or releases it. Be generous, but no longer than a
-    /// dead client may block the others. Default: 30 s.
-    pub lease_ms: u64,
-    /// How long to wait for the lock; 0, the default, without limit. Not waiting at all is
-    /// fairlock_try_acquire(), which does not look at this.
-    pub wait_ms: u64,
-    /// Not 0: renew the lease in the background, at a third of it, until the lock is released. Needs
-    /// a lease of at least a second.
-    pub keep_alive: c_int,
-    /// The longest time that `keep_alive` goes on; 0, the default, without limit.
-    pub max_hold_ms: u64,
-    /// Told once if the lock is lost before it is released; see fairlock_lock_on_lost(). May be NULL.
-    pub on_lost: fairlock_lost_callback,
-    /// Given to `on_lost`.
-    pub on_lost_data: *mut c_void,
-}
-
-const DEFAULTS: fairlock_options = fairlock_options {
-    size: size_of::<fairlock_options>(),
-    lease_ms: FAIRLOCK_DEFAULT_LEASE_MS,
-    wait_ms: 0,
-    keep_alive: 0,
-    max_hold_ms: 0,
-    on_lost: None,
-    on_lost_data: ptr::null_mut(),
-};
-
-/// The smallest size there has been: that of the first version.
-const LEAST: usize = size_of::<fairlock_options>();
-
+/// Copies the caller's struct over the defaults in `options`. Fields that an older caller lacks
+/// keep their defaults, and a newer caller's additional fields must be zero.
+///
 /// # Safety
-/// `options` is NULL or as [`sized`] wants it.
-pub(crate) unsafe fn acquire(options: *const fairlock_options) -> Outcome<fairlock_options> {
-    // SAFETY: as the caller promises. Any bytes make these fields: numbers, a pointer, and a function
-    // pointer that may be NULL, for which the caller answers.
-    unsafe { sized(options, DEFAULTS, LEAST, "options") }
+///
+/// `pointer` must be NULL or point to some version of `T`, whose first field holds its size.
+unsafe fn read_versioned<T: Copy>(pointer: *const T, mut options: T) -> Result<T> {
+    if pointer.is_null() {
+        return Ok(options);
+    }
+    // SAFETY: guaranteed by the caller.
+    let size = unsafe { pointer.cast::<usize>().read() };
+    let word = size_of::<usize>();
+    if size <= word || size > MAX_SIZE || !size.is_multiple_of(word) {
+        return Err(Error::invalid_argument(format!(
+            "invalid options.size {size}; initialize the struct with its INIT macro"
+        )));
+    }
+    let source = pointer.cast::<u8>();
+    let known = size.min(size_of::<T>());
+    // SAFETY: `size` bytes are readable, and the first `known` have the same layout as `T`.
+    let unknown = unsafe {
+        ptr::copy_nonoverlapping(source, (&raw mut options).cast(), known);
+        slice::from_raw_parts(source.add(known), size - known)
+    };
+    if unknown.iter().any(|&byte| byte != 0) {
+        return Err(Error::invalid_argument(
+            "an option is set that requires a newer version of the library",
+        ));
+    }
+    Ok(options)
 }

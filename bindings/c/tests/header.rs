@@ -1,30 +1,43 @@
-//! The header that is checked in is what the sources say. `UPDATE=1` writes it anew.
+//! Checks the committed header. Run with `UPDATE=1` to regenerate it.
 
 use std::path::Path;
+use std::{env, fs};
 
 #[test]
-fn the_header_is_what_the_sources_say() {
+fn header_is_up_to_date() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let config =
-        cbindgen::Config::from_file(root.join("cbindgen.toml")).expect("a good cbindgen.toml");
-    let mut written = Vec::new();
+    let mut generated = Vec::new();
     cbindgen::Builder::new()
-        .with_config(config)
-        .with_crate(root)
+        .with_config(cbindgen::Config::from_file(root.join("cbindgen.toml")).unwrap())
+        .with_src(root.join("src/lib.rs"))
         .generate()
-        .expect("sources that cbindgen can read")
-        .write(&mut written);
-    let written = String::from_utf8(written)
-        .expect("a header is text")
+        .unwrap()
+        .write(&mut generated);
+    let generated = String::from_utf8(generated)
+        .unwrap()
         .replace("@VERSION@", env!("CARGO_PKG_VERSION"));
 
     let path = root.join("include/fairlock.h");
-    if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(&path, &written).expect("a folder that can be written");
+    if env::var_os("UPDATE").is_some() {
+        fs::write(&path, &generated).unwrap();
     }
-    let checked_in = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
-        written == checked_in,
-        "fairlock.h is not what the sources say; write it anew with\n    UPDATE=1 cargo test -p fairlock-c --test header"
+        generated == fs::read_to_string(&path).unwrap(),
+        "fairlock.h is out of date; run UPDATE=1 cargo test -p fairlock-c --test header"
     );
+}
+
+#[test]
+fn defaults_match_rust_client() {
+    let header = include_str!("../include/fairlock.h");
+    for (name, default) in [
+        ("LEASE", fairlock::DEFAULT_LEASE),
+        ("CONNECT_TIMEOUT", fairlock::DEFAULT_CONNECT_TIMEOUT),
+    ] {
+        let line = format!(
+            "#define FAIRLOCK_DEFAULT_{name}_MS {}\n",
+            default.as_millis()
+        );
+        assert!(header.contains(&line), "missing {line}");
+    }
 }

@@ -22,7 +22,7 @@ struct operation {
     struct context *context;
     char name[8];
     fairlock_lock *lock;
-    fairlock_pending *pending;
+    fairlock_cancel_handle *pending;
     int cancelled;
 };
 
@@ -253,7 +253,7 @@ static void execute(struct command *command) {
             released(operation, status, fairlock_last_reason());
         }
     } else if (strcmp(verb, "renew") == 0) {
-        fairlock_status status = fairlock_lock_keep(get_lock(command, 0), milliseconds(command, "lease", 0));
+        fairlock_status status = fairlock_lock_renew(get_lock(command, 0), milliseconds(command, "lease", 0));
         if (status == FAIRLOCK_OK) report(operation, "renewed");
         else report_status(operation, status, fairlock_last_reason());
     } else if (strcmp(verb, "remaining") == 0) {
@@ -317,7 +317,7 @@ static void *close_on_thread(void *client) {
 static void end(struct context *context) {
     /* The context is leaked on purpose: in-flight operations still refer to it. */
     for (int at = 0; at < context->count; at++) {
-        fairlock_pending_free(context->operations[at].pending);
+        fairlock_cancel_handle_free(context->operations[at].pending);
         context->operations[at].pending = NULL;
     }
     pthread_mutex_lock(&mutex);

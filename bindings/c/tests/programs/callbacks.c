@@ -1,146 +1,146 @@
-/* Calls with a callback: it comes exactly once, whatever happens, and may do what its comment allows. */
+/* Asynchronous calls: exactly-once callbacks, cancellation and reentrancy. */
 
 #define _XOPEN_SOURCE 700
-#include "check.h"
+#include "support.h"
 
-/* What a callback was told. */
-struct answer {
+/* Records the arguments of a callback. */
+struct outcome {
     struct event event;
     fairlock_status status;
     fairlock_lock *lock;
     char message[256];
 };
 
-#define ANSWER_INIT { EVENT_INIT, FAIRLOCK_OK, NULL, "" }
+#define OUTCOME_INIT {EVENT_INIT, FAIRLOCK_OK, NULL, ""}
 
-static void answered(void *data, fairlock_status status, fairlock_lock *lock)
+static void on_acquire(void *data, fairlock_status status, fairlock_lock *lock)
 {
-    struct answer *answer = data;
-    answer->status = status;
-    answer->lock = lock;
+    struct outcome *outcome = data;
+    outcome->status = status;
+    outcome->lock = lock;
     if (status != FAIRLOCK_OK)
-        snprintf(answer->message, sizeof answer->message, "%s", fairlock_last_error());
-    event_happens(&answer->event);
+        snprintf(outcome->message, sizeof outcome->message, "%s", fairlock_last_error());
+    event_signal(&outcome->event);
 }
 
-static void done(void *data, fairlock_status status)
+static void on_done(void *data, fairlock_status status)
 {
-    answered(data, status, NULL);
+    on_acquire(data, status, NULL);
 }
 
-static fairlock_options waits_at_most(uint64_t wait_ms)
+static fairlock_options options_with_wait(uint64_t wait_ms)
 {
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.wait_ms = wait_ms;
     return options;
 }
 
-static void a_callback_gets_the_lock(void)
+static void async_success(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct answer answer = ANSWER_INIT, second = ANSWER_INIT, release = ANSWER_INIT,
-                  keep = ANSWER_INIT;
+    struct outcome outcome = OUTCOME_INIT, second = OUTCOME_INIT, release = OUTCOME_INIT,
+                   renewal = OUTCOME_INIT;
     char key[] = "order:42";
 
-    OK(fairlock_acquire_async(client, key, 8, NULL, answered, &answer, NULL));
-    memset(key, 'x', 8); /* The call has its own copy. */
-    event_wait(&answer.event, 1);
-    CHECK(answer.status == FAIRLOCK_OK && answer.lock != NULL);
-    CHECK_TEXT("order:42", fairlock_lock_key(answer.lock, NULL));
+    OK(fairlock_acquire_async(client, key, 8, NULL, on_acquire, &outcome, NULL));
+    memset(key, 'x', 8); /* The library must have copied the key. */
+    event_wait(&outcome.event, 1);
+    CHECK(outcome.status == FAIRLOCK_OK && outcome.lock != NULL);
+    CHECK_STR("order:42", fairlock_lock_key(outcome.lock, NULL));
 
-    OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, answered, &second, NULL));
+    OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, on_acquire, &second, NULL));
     event_wait(&second.event, 1);
     CHECK(second.status == FAIRLOCK_OK && second.lock == NULL);
 
-    OK(fairlock_lock_keep_async(answer.lock, 40000, done, &keep));
-    event_wait(&keep.event, 1);
-    CHECK(keep.status == FAIRLOCK_OK && fairlock_lock_remaining_ms(answer.lock) > 30000);
+    OK(fairlock_lock_renew_async(outcome.lock, 40000, on_done, &renewal));
+    event_wait(&renewal.event, 1);
+    CHECK(renewal.status == FAIRLOCK_OK && fairlock_lock_remaining_ms(outcome.lock) > 30000);
 
-    OK(fairlock_release_async(answer.lock, done, &release));
+    OK(fairlock_release_async(outcome.lock, on_done, &release));
     event_wait(&release.event, 1);
     CHECK(release.status == FAIRLOCK_OK);
     CHECK(is_free(client, KEY("order:42")));
 
-    OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, answered, &second, NULL));
+    OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, on_acquire, &second, NULL));
     event_wait(&second.event, 2);
     CHECK(second.status == FAIRLOCK_OK && second.lock != NULL);
     OK(fairlock_release_async(second.lock, NULL, NULL));
-    await_free(client, KEY("order:42"));
+    wait_until_free(client, KEY("order:42"));
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void a_callback_gets_the_error(void)
+static void async_errors(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct answer answer = ANSWER_INIT;
-    fairlock_options options = waits_at_most(30);
+    struct outcome outcome = OUTCOME_INIT;
+    fairlock_options options = options_with_wait(30);
     fairlock_lock *lock;
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    OK(fairlock_acquire_async(client, KEY("k"), &options, answered, &answer, NULL));
-    event_wait(&answer.event, 1);
-    CHECK(answer.status == FAIRLOCK_WAIT_TIMEOUT && answer.lock == NULL);
-    CHECK(strlen(answer.message) > 0);
+    OK(fairlock_acquire_async(client, KEY("k"), &options, on_acquire, &outcome, NULL));
+    event_wait(&outcome.event, 1);
+    CHECK(outcome.status == FAIRLOCK_WAIT_TIMEOUT && outcome.lock == NULL);
+    CHECK(strlen(outcome.message) > 0);
 
-    /* What is wrong with the request itself comes to the callback too. */
-    OK(fairlock_acquire_async(client, "", 0, NULL, answered, &answer, NULL));
-    event_wait(&answer.event, 2);
-    CHECK(answer.status == FAIRLOCK_INVALID_ARGUMENT && answer.lock == NULL);
+    /* Validation errors also go to the callback. */
+    OK(fairlock_acquire_async(client, "", 0, NULL, on_acquire, &outcome, NULL));
+    event_wait(&outcome.event, 2);
+    CHECK(outcome.status == FAIRLOCK_INVALID_ARGUMENT && outcome.lock == NULL);
 
-    OK(fairlock_lock_keep_async(lock, UINT64_MAX, done, &answer));
-    event_wait(&answer.event, 3);
-    CHECK(answer.status == FAIRLOCK_INVALID_ARGUMENT);
+    OK(fairlock_lock_renew_async(lock, UINT64_MAX, on_done, &outcome));
+    event_wait(&outcome.event, 3);
+    CHECK(outcome.status == FAIRLOCK_INVALID_ARGUMENT);
 
     OK(fairlock_release_token(client, KEY("k"), fairlock_lock_token(lock)));
-    OK(fairlock_release_async(lock, done, &answer));
-    event_wait(&answer.event, 4);
-    CHECK(answer.status == FAIRLOCK_LOCK_LOST);
+    OK(fairlock_release_async(lock, on_done, &outcome));
+    event_wait(&outcome.event, 4);
+    CHECK(outcome.status == FAIRLOCK_LOCK_LOST);
 
     fairlock_client_close(client);
-    CHECK(event_times(&answer.event) == 4);
+    CHECK(event_count(&outcome.event) == 4);
     OK(fairlock_server_stop(server));
 }
 
-static void cancelling_leaves_nothing(void)
+static void cancel_dequeues(void)
 {
     enum { CALLS = 300 };
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *other = open_client(server);
-    static struct answer answers[CALLS];
-    fairlock_pending *pending[CALLS];
+    static struct outcome outcomes[CALLS];
+    fairlock_cancel_handle *pending[CALLS];
     fairlock_lock *lock;
 
     OK(fairlock_acquire(other, KEY("k"), NULL, &lock));
     for (int i = 0; i < CALLS; i++) {
-        struct answer fresh = ANSWER_INIT;
-        answers[i] = fresh;
-        OK(fairlock_acquire_async(client, KEY("k"), NULL, answered, &answers[i], &pending[i]));
+        struct outcome initial = OUTCOME_INIT;
+        outcomes[i] = initial;
+        OK(fairlock_acquire_async(client, KEY("k"), NULL, on_acquire, &outcomes[i], &pending[i]));
     }
-    await_waiting(other, KEY("k"), CALLS);
+    wait_for_queue(other, KEY("k"), CALLS);
     for (int i = 0; i < CALLS; i++)
         OK(fairlock_cancel(pending[i]));
     for (int i = 0; i < CALLS; i++) {
-        event_wait(&answers[i].event, 1);
-        CHECK(answers[i].status == FAIRLOCK_CANCELLED && answers[i].lock == NULL);
-        OK(fairlock_cancel(pending[i])); /* Once more does nothing. */
-        fairlock_pending_free(pending[i]);
+        event_wait(&outcomes[i].event, 1);
+        CHECK(outcomes[i].status == FAIRLOCK_CANCELLED && outcomes[i].lock == NULL);
+        OK(fairlock_cancel(pending[i])); /* Cancelling is idempotent. */
+        fairlock_cancel_handle_free(pending[i]);
     }
-    await_waiting(other, KEY("k"), 0);
+    wait_for_queue(other, KEY("k"), 0);
     OK(fairlock_release(lock));
-    await_free(other, KEY("k"));
+    wait_until_free(other, KEY("k"));
     fairlock_client_close(client);
     for (int i = 0; i < CALLS; i++)
-        CHECK(event_times(&answers[i].event) == 1);
+        CHECK(event_count(&outcomes[i].event) == 1);
     fairlock_client_close(other);
     OK(fairlock_server_stop(server));
 }
 
-/* Cancels in the very moment of the grant: the callback gets one or the other, and nothing stays. */
-static void cancelling_meets_the_grant(void)
+/* Either side may win, but the key must end up free. */
+static void cancel_races_grant(void)
 {
     enum { ROUNDS = 200 };
     fairlock_server *server = start_server();
@@ -148,60 +148,60 @@ static void cancelling_meets_the_grant(void)
     int granted = 0;
 
     for (int i = 0; i < ROUNDS; i++) {
-        struct answer answer = ANSWER_INIT;
-        fairlock_pending *pending;
-        OK(fairlock_acquire_async(client, KEY("k"), NULL, answered, &answer, &pending));
-        struct timespec moment = {0, (i % 40) * 5000L};
-        nanosleep(&moment, NULL);
+        struct outcome outcome = OUTCOME_INIT;
+        fairlock_cancel_handle *pending;
+        OK(fairlock_acquire_async(client, KEY("k"), NULL, on_acquire, &outcome, &pending));
+        struct timespec delay = {0, (i % 40) * 5000L};
+        nanosleep(&delay, NULL);
         OK(fairlock_cancel(pending));
-        event_wait(&answer.event, 1);
-        if (answer.status == FAIRLOCK_OK) {
+        event_wait(&outcome.event, 1);
+        if (outcome.status == FAIRLOCK_OK) {
             granted += 1;
-            OK(fairlock_release(answer.lock));
+            OK(fairlock_release(outcome.lock));
         } else {
-            CHECK(answer.status == FAIRLOCK_CANCELLED && answer.lock == NULL);
+            CHECK(outcome.status == FAIRLOCK_CANCELLED && outcome.lock == NULL);
         }
-        fairlock_pending_free(pending);
+        fairlock_cancel_handle_free(pending);
     }
-    await_free(other, KEY("k"));
-    CHECK(waiting(other, KEY("k")) == 0);
+    wait_until_free(other, KEY("k"));
+    CHECK(queue_length(other, KEY("k")) == 0);
     printf("   %d of %d were granted before they were cancelled\n", granted, ROUNDS);
     fairlock_client_close(client);
     fairlock_client_close(other);
     OK(fairlock_server_stop(server));
 }
 
-static void closing_calls_back(void)
+static void close_completes_calls(void)
 {
     enum { CALLS = 50 };
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *other = open_client(server);
-    struct answer answers[CALLS];
-    fairlock_pending *pending[CALLS];
+    struct outcome outcomes[CALLS];
+    fairlock_cancel_handle *pending[CALLS];
     fairlock_lock *lock;
 
     OK(fairlock_acquire(other, KEY("k"), NULL, &lock));
     for (int i = 0; i < CALLS; i++) {
-        struct answer fresh = ANSWER_INIT;
-        answers[i] = fresh;
-        OK(fairlock_acquire_async(client, KEY("k"), NULL, answered, &answers[i], &pending[i]));
+        struct outcome initial = OUTCOME_INIT;
+        outcomes[i] = initial;
+        OK(fairlock_acquire_async(client, KEY("k"), NULL, on_acquire, &outcomes[i], &pending[i]));
     }
     fairlock_client_close(client);
-    /* No wait here: they have come before it returned. */
+    /* All callbacks must have run before close returned. */
     for (int i = 0; i < CALLS; i++) {
-        CHECK(event_times(&answers[i].event) == 1);
-        CHECK(answers[i].status == FAIRLOCK_CLOSED && answers[i].lock == NULL);
-        OK(fairlock_cancel(pending[i])); /* Harmless after the end of its client. */
-        fairlock_pending_free(pending[i]);
+        CHECK(event_count(&outcomes[i].event) == 1);
+        CHECK(outcomes[i].status == FAIRLOCK_CLOSED && outcomes[i].lock == NULL);
+        OK(fairlock_cancel(pending[i])); /* The handle outlives its client. */
+        fairlock_cancel_handle_free(pending[i]);
     }
-    await_waiting(other, KEY("k"), 0);
+    wait_for_queue(other, KEY("k"), 0);
     OK(fairlock_release(lock));
     fairlock_client_close(other);
     OK(fairlock_server_stop(server));
 }
 
-/* Closes in the very moment of grants: every callback comes once, and its lock is not left behind. */
-static void closing_meets_grants(void)
+/* Each callback must run once, and no key may stay locked. */
+static void close_races_grants(void)
 {
     enum { ROUNDS = 20, CALLS = 20 };
     fairlock_server *server = start_server();
@@ -209,170 +209,176 @@ static void closing_meets_grants(void)
 
     for (int round = 0; round < ROUNDS; round++) {
         fairlock_client *client = open_client(server);
-        struct answer answers[CALLS];
-        OK(fairlock_client_connected(client));
+        struct outcome outcomes[CALLS];
+        OK(fairlock_client_wait_connected(client));
         for (int i = 0; i < CALLS; i++) {
             char key[2] = {(char)('a' + i), 0};
-            struct answer fresh = ANSWER_INIT;
-            answers[i] = fresh;
-            OK(fairlock_acquire_async(client, key, 1, NULL, answered, &answers[i], NULL));
+            struct outcome initial = OUTCOME_INIT;
+            outcomes[i] = initial;
+            OK(fairlock_acquire_async(client, key, 1, NULL, on_acquire, &outcomes[i], NULL));
         }
-        struct timespec moment = {0, round * 20000L};
-        nanosleep(&moment, NULL);
+        struct timespec delay = {0, round * 20000L};
+        nanosleep(&delay, NULL);
         fairlock_client_close(client);
         for (int i = 0; i < CALLS; i++) {
-            CHECK(event_times(&answers[i].event) == 1);
-            if (answers[i].status == FAIRLOCK_OK)
-                CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(answers[i].lock));
+            CHECK(event_count(&outcomes[i].event) == 1);
+            if (outcomes[i].status == FAIRLOCK_OK)
+                CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(outcomes[i].lock));
             else
-                CHECK(answers[i].status == FAIRLOCK_CLOSED);
+                CHECK(outcomes[i].status == FAIRLOCK_CLOSED);
             char key[2] = {(char)('a' + i), 0};
-            await_free(other, key, 1);
+            wait_until_free(other, key, 1);
         }
     }
     fairlock_client_close(other);
     OK(fairlock_server_stop(server));
 }
 
-/* What a callback does with what it was given. */
-struct inner {
-    struct answer answer;
-    fairlock_client *client, *closes;
-    fairlock_status waiting_calls[5], released;
+/* Records the results of calls made from a callback. */
+struct reentry {
+    struct outcome outcome;
+    fairlock_client *client, *to_close;
+    fairlock_status blocking_calls[5], released;
 };
 
-#define INNER_INIT { ANSWER_INIT, NULL, NULL, \
-    { FAIRLOCK_OK, FAIRLOCK_OK, FAIRLOCK_OK, FAIRLOCK_OK, FAIRLOCK_OK }, FAIRLOCK_INTERNAL }
+#define REENTRY_INIT                                                                               \
+    {OUTCOME_INIT,                                                                                 \
+     NULL,                                                                                         \
+     NULL,                                                                                         \
+     {FAIRLOCK_OK, FAIRLOCK_OK, FAIRLOCK_OK, FAIRLOCK_OK, FAIRLOCK_OK},                            \
+     FAIRLOCK_INTERNAL}
 
-static void calls_from_inside(void *data, fairlock_status status, fairlock_lock *lock)
+static void reenter(void *data, fairlock_status status, fairlock_lock *lock)
 {
-    struct inner *inner = data;
+    struct reentry *reentry = data;
     fairlock_lock *none;
-    fairlock_view *view;
+    fairlock_result *result;
     if (status == FAIRLOCK_OK) {
-        inner->waiting_calls[0] = fairlock_acquire(inner->client, KEY("other"), NULL, &none);
-        inner->waiting_calls[1] = fairlock_try_acquire(inner->client, KEY("other"), NULL, &none);
-        inner->waiting_calls[2] = fairlock_lock_keep(lock, 0);
-        inner->waiting_calls[3] = fairlock_inspect(inner->client, KEY("other"), &view);
-        inner->waiting_calls[4] = fairlock_client_connected(inner->client);
+        reentry->blocking_calls[0] = fairlock_acquire(reentry->client, KEY("other"), NULL, &none);
+        reentry->blocking_calls[1] =
+            fairlock_try_acquire(reentry->client, KEY("other"), NULL, &none);
+        reentry->blocking_calls[2] = fairlock_lock_renew(lock, 0);
+        reentry->blocking_calls[3] = fairlock_inspect(reentry->client, KEY("other"), &result);
+        reentry->blocking_calls[4] = fairlock_client_wait_connected(reentry->client);
         CHECK(fairlock_lock_held(lock));
-        CHECK_TEXT("k", fairlock_lock_key(lock, NULL));
-        inner->released = fairlock_release(lock);
+        CHECK_STR("k", fairlock_lock_key(lock, NULL));
+        reentry->released = fairlock_release(lock);
     }
-    if (inner->closes != NULL)
-        fairlock_client_close(inner->closes);
-    answered(&inner->answer, status, NULL);
+    if (reentry->to_close != NULL)
+        fairlock_client_close(reentry->to_close);
+    on_acquire(&reentry->outcome, status, NULL);
 }
 
-static void what_a_callback_may_do(void)
+static void blocking_in_callback(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct inner inner = INNER_INIT;
+    struct reentry reentry = REENTRY_INIT;
 
-    inner.client = client;
-    OK(fairlock_acquire_async(client, KEY("k"), NULL, calls_from_inside, &inner, NULL));
-    event_wait(&inner.answer.event, 1);
+    reentry.client = client;
+    OK(fairlock_acquire_async(client, KEY("k"), NULL, reenter, &reentry, NULL));
+    event_wait(&reentry.outcome.event, 1);
     for (int i = 0; i < 5; i++)
-        CHECK(inner.waiting_calls[i] == FAIRLOCK_WOULD_DEADLOCK);
-    CHECK(inner.released == FAIRLOCK_OK);
-    await_free(client, KEY("k"));
+        CHECK(reentry.blocking_calls[i] == FAIRLOCK_WOULD_DEADLOCK);
+    CHECK(reentry.released == FAIRLOCK_OK);
+    wait_until_free(client, KEY("k"));
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void a_callback_may_close_its_client(void)
+static void close_in_callback(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *other = open_client(server);
-    struct inner inner = INNER_INIT;
-    struct answer pending = ANSWER_INIT;
+    struct reentry reentry = REENTRY_INIT;
+    struct outcome pending = OUTCOME_INIT;
     fairlock_lock *lock;
 
     OK(fairlock_acquire(other, KEY("held"), NULL, &lock));
-    inner.client = inner.closes = open_client(server);
-    OK(fairlock_acquire_async(inner.client, KEY("held"), NULL, answered, &pending, NULL));
-    OK(fairlock_acquire_async(inner.client, KEY("k"), NULL, calls_from_inside, &inner, NULL));
-    event_wait(&inner.answer.event, 1);
-    CHECK(inner.answer.status == FAIRLOCK_OK);
+    reentry.client = reentry.to_close = open_client(server);
+    OK(fairlock_acquire_async(reentry.client, KEY("held"), NULL, on_acquire, &pending, NULL));
+    OK(fairlock_acquire_async(reentry.client, KEY("k"), NULL, reenter, &reentry, NULL));
+    event_wait(&reentry.outcome.event, 1);
+    CHECK(reentry.outcome.status == FAIRLOCK_OK);
     event_wait(&pending.event, 1);
     CHECK(pending.status == FAIRLOCK_CLOSED);
-    await_free(other, KEY("k"));
-    await_waiting(other, KEY("held"), 0);
+    wait_until_free(other, KEY("k"));
+    wait_for_queue(other, KEY("held"), 0);
     OK(fairlock_release(lock));
     fairlock_client_close(other);
     OK(fairlock_server_stop(server));
 }
 
-/* A chain: each callback releases its lock and asks for the next one. */
+/* Each callback releases its lock and acquires it again. */
 struct chain {
     struct event finished;
     fairlock_client *client;
-    int left;
+    int remaining;
 };
 
-static void next_link(void *data, fairlock_status status, fairlock_lock *lock)
+static void acquire_next(void *data, fairlock_status status, fairlock_lock *lock)
 {
     struct chain *chain = data;
     CHECK_STATUS(FAIRLOCK_OK, status);
     OK(fairlock_release(lock));
-    if (--chain->left == 0)
-        event_happens(&chain->finished);
+    if (--chain->remaining == 0)
+        event_signal(&chain->finished);
     else
-        OK(fairlock_acquire_async(chain->client, KEY("k"), NULL, next_link, chain, NULL));
+        OK(fairlock_acquire_async(chain->client, KEY("k"), NULL, acquire_next, chain, NULL));
 }
 
-static void callbacks_may_ask_again(void)
+static void chained_acquires(void)
 {
     fairlock_server *server = start_server();
     struct chain chain = {EVENT_INIT, open_client(server), 200};
 
-    OK(fairlock_acquire_async(chain.client, KEY("k"), NULL, next_link, &chain, NULL));
+    OK(fairlock_acquire_async(chain.client, KEY("k"), NULL, acquire_next, &chain, NULL));
     event_wait(&chain.finished, 1);
     fairlock_client_close(chain.client);
     OK(fairlock_server_stop(server));
 }
 
-/* Asks again whenever it is told that it was in vain. */
-struct stubborn {
+/* Resubmits a failing acquire from its callback. */
+struct retry {
     struct event finished;
     fairlock_client *client;
     size_t key_length;
-    int left, inside;
+    int remaining, depth;
     fairlock_status expected;
 };
 
-/* Of its first byte a key, of all of it none. */
-static const char stubborn_key[513] = "k";
+/* Valid with length 1, too long with length 513. */
+static const char retry_key[513] = "k";
 
-static void ask_again(void *data, fairlock_status status, fairlock_lock *lock)
+static void retry_acquire(void *data, fairlock_status status, fairlock_lock *lock)
 {
-    struct stubborn *stubborn = data;
-    CHECK_STATUS((int)stubborn->expected, status);
+    struct retry *retry = data;
+    CHECK_STATUS((int)retry->expected, status);
     CHECK(lock == NULL);
-    CHECK(stubborn->inside++ == 0);
-    if (--stubborn->left == 0)
-        event_happens(&stubborn->finished);
+    CHECK(retry->depth++ == 0);
+    if (--retry->remaining == 0)
+        event_signal(&retry->finished);
     else
-        OK(fairlock_acquire_async(stubborn->client, stubborn_key, stubborn->key_length, NULL, ask_again,
-                                  stubborn, NULL));
-    stubborn->inside--;
+        OK(fairlock_acquire_async(retry->client, retry_key, retry->key_length, NULL, retry_acquire,
+                                  retry, NULL));
+    retry->depth--;
 }
 
-/* With many tries there would be no stack left, if each of them came inside the one before. */
-static void callbacks_never_come_inside_each_other(void)
+/* Nested callbacks would overflow the stack. */
+static void callbacks_do_not_nest(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct stubborn refused = {EVENT_INIT, client, 513, 100000, 0, FAIRLOCK_INVALID_ARGUMENT};
-    struct stubborn closed = {EVENT_INIT, client, 1, 100000, 0, FAIRLOCK_CLOSED};
+    struct retry invalid = {EVENT_INIT, client, 513, 100000, 0, FAIRLOCK_INVALID_ARGUMENT};
+    struct retry closed = {EVENT_INIT, client, 1, 100000, 0, FAIRLOCK_CLOSED};
     fairlock_lock *lock;
 
-    OK(fairlock_acquire_async(client, stubborn_key, refused.key_length, NULL, ask_again, &refused, NULL));
-    event_wait(&refused.finished, 1);
+    OK(fairlock_acquire_async(client, retry_key, invalid.key_length, NULL, retry_acquire, &invalid,
+                              NULL));
+    event_wait(&invalid.finished, 1);
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    OK(fairlock_acquire_async(client, KEY("k"), NULL, ask_again, &closed, NULL));
+    OK(fairlock_acquire_async(client, KEY("k"), NULL, retry_acquire, &closed, NULL));
     fairlock_client_close(client);
     event_wait(&closed.finished, 1);
     fairlock_release(lock);
@@ -382,19 +388,19 @@ static void callbacks_never_come_inside_each_other(void)
 struct lost {
     struct event event;
     fairlock_lock *lock;
-    fairlock_status released, kept;
+    fairlock_status released, renewed;
 };
 
-static void release_what_is_lost(void *data, fairlock_lost_reason reason)
+static void release_on_lost(void *data, fairlock_lost_reason reason)
 {
     struct lost *lost = data;
     CHECK(reason == FAIRLOCK_LOST_EXPIRED);
-    lost->kept = fairlock_lock_keep(lost->lock, 0);
+    lost->renewed = fairlock_lock_renew(lost->lock, 0);
     lost->released = fairlock_release(lost->lock);
-    event_happens(&lost->event);
+    event_signal(&lost->event);
 }
 
-static void a_lost_callback_may_release(void)
+static void release_in_on_lost(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -403,29 +409,29 @@ static void a_lost_callback_may_release(void)
 
     options.lease_ms = 300;
     OK(fairlock_acquire(client, KEY("k"), &options, &lost.lock));
-    OK(fairlock_lock_on_lost(lost.lock, release_what_is_lost, &lost));
+    OK(fairlock_lock_on_lost(lost.lock, release_on_lost, &lost));
     event_wait(&lost.event, 1);
-    CHECK(lost.kept == FAIRLOCK_WOULD_DEADLOCK);
+    CHECK(lost.renewed == FAIRLOCK_WOULD_DEADLOCK);
     CHECK(lost.released == FAIRLOCK_LOCK_LOST);
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
 struct slow {
-    struct event begun, ended;
+    struct event started, finished;
 };
 
-static void slow_loss(void *data, fairlock_lost_reason reason)
+static void slow_on_lost(void *data, fairlock_lost_reason reason)
 {
     struct slow *slow = data;
     (void)reason;
-    event_happens(&slow->begun);
-    pause_ms(200);
-    event_happens(&slow->ended);
+    event_signal(&slow->started);
+    sleep_ms(200);
+    event_signal(&slow->finished);
 }
 
-/* After a release has returned the callback is not running, so its data can go. */
-static void a_release_waits_for_the_lost_callback(void)
+/* The caller may free the callback's data as soon as release returns. */
+static void release_waits_for_on_lost(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -434,55 +440,55 @@ static void a_release_waits_for_the_lost_callback(void)
     fairlock_lock *lock;
 
     options.lease_ms = 300;
-    options.on_lost = slow_loss;
+    options.on_lost = slow_on_lost;
     options.on_lost_data = &slow;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    event_wait(&slow.begun, 1);
+    event_wait(&slow.started, 1);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK(event_times(&slow.ended) == 1);
+    CHECK(event_count(&slow.finished) == 1);
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void slow_answer(void *data, fairlock_status status, fairlock_lock *lock)
+static void slow_on_acquire(void *data, fairlock_status status, fairlock_lock *lock)
 {
     struct slow *slow = data;
     (void)status;
-    event_happens(&slow->begun);
-    pause_ms(200);
+    event_signal(&slow->started);
+    sleep_ms(200);
     fairlock_release(lock);
-    event_happens(&slow->ended);
+    event_signal(&slow->finished);
 }
 
-static void closing_waits_for_a_running_callback(void)
+static void close_waits_for_callback(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     struct slow slow = {EVENT_INIT, EVENT_INIT};
 
-    OK(fairlock_acquire_async(client, KEY("k"), NULL, slow_answer, &slow, NULL));
-    event_wait(&slow.begun, 1);
+    OK(fairlock_acquire_async(client, KEY("k"), NULL, slow_on_acquire, &slow, NULL));
+    event_wait(&slow.started, 1);
     fairlock_client_close(client);
-    CHECK(event_times(&slow.ended) == 1);
+    CHECK(event_count(&slow.finished) == 1);
     OK(fairlock_server_stop(server));
 }
 
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        {"a_callback_gets_the_lock", a_callback_gets_the_lock},
-        {"a_callback_gets_the_error", a_callback_gets_the_error},
-        {"cancelling_leaves_nothing", cancelling_leaves_nothing},
-        {"cancelling_meets_the_grant", cancelling_meets_the_grant},
-        {"closing_calls_back", closing_calls_back},
-        {"closing_meets_grants", closing_meets_grants},
-        {"what_a_callback_may_do", what_a_callback_may_do},
-        {"a_callback_may_close_its_client", a_callback_may_close_its_client},
-        {"callbacks_may_ask_again", callbacks_may_ask_again},
-        {"callbacks_never_come_inside_each_other", callbacks_never_come_inside_each_other},
-        {"a_lost_callback_may_release", a_lost_callback_may_release},
-        {"a_release_waits_for_the_lost_callback", a_release_waits_for_the_lost_callback},
-        {"closing_waits_for_a_running_callback", closing_waits_for_a_running_callback},
+        TEST(async_success),
+        TEST(async_errors),
+        TEST(cancel_dequeues),
+        TEST(cancel_races_grant),
+        TEST(close_completes_calls),
+        TEST(close_races_grants),
+        TEST(blocking_in_callback),
+        TEST(close_in_callback),
+        TEST(chained_acquires),
+        TEST(callbacks_do_not_nest),
+        TEST(release_in_on_lost),
+        TEST(release_waits_for_on_lost),
+        TEST(close_waits_for_callback),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

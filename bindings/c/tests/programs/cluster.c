@@ -1,45 +1,45 @@
-/* Three nodes inside the process: what a client notices when they go. */
+/* Failover in an embedded three-node cluster. */
 
 #define _XOPEN_SOURCE 700
-#include "check.h"
+#include "support.h"
 
 enum { NODES = 3 };
 
 struct cluster {
-    char addresses[NODES][FAIRLOCK_FREE_ADDRESS_SIZE];
-    /* All of them, with commas between them: what nodes and clients take. */
-    char list[NODES * FAIRLOCK_FREE_ADDRESS_SIZE];
+    char addresses[NODES][FAIRLOCK_ADDRESS_SIZE];
+    /* The comma-separated addresses. */
+    char list[NODES * FAIRLOCK_ADDRESS_SIZE];
     fairlock_server *nodes[NODES];
 };
 
-/* Whether the node at `address` is active and has that many standbys. */
-static int serves(const char *address, int standbys)
+/* Returns whether the node is active and has exactly `standbys` standbys. */
+static int is_active(const char *address, int standbys)
 {
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     options.connect_timeout_ms = 1000;
     fairlock_client *client;
-    fairlock_view *view;
-    int does = 0;
+    fairlock_result *result;
+    int active = 0;
     OK(fairlock_client_open(address, &options, &client));
-    if (fairlock_server_status(client, &view) == FAIRLOCK_OK) {
-        const fairlock_node_status *node = fairlock_view_node(view);
+    if (fairlock_server_status(client, &result) == FAIRLOCK_OK) {
+        const fairlock_node_status *node = fairlock_result_node(result);
         int count = node->standbys[0] != '\0';
-        for (const char *at = node->standbys; *at != '\0'; at++)
-            count += *at == ',';
-        does = strcmp(node->role, "active") == 0 && count == standbys;
-        fairlock_view_free(view);
+        for (const char *c = node->standbys; *c != '\0'; c++)
+            count += *c == ',';
+        active = strcmp(node->role, "active") == 0 && count == standbys;
+        fairlock_result_free(result);
     }
     fairlock_client_close(client);
-    return does;
+    return active;
 }
 
-static void await_serving(const char *address, int standbys)
+static void wait_until_active(const char *address, int standbys)
 {
-    double limit = seconds_now() + LIMIT_SECONDS;
-    while (!serves(address, standbys)) {
-        CHECK(seconds_now() < limit);
-        pause_ms(1);
+    double deadline = seconds_now() + TIMEOUT_SECONDS;
+    while (!is_active(address, standbys)) {
+        CHECK(seconds_now() < deadline);
+        sleep_ms(1);
     }
 }
 
@@ -47,21 +47,24 @@ static void start_cluster(struct cluster *cluster)
 {
     cluster->list[0] = '\0';
     for (int i = 0; i < NODES; i++) {
-        OK(fairlock_server_free_address(cluster->addresses[i]));
+        OK(fairlock_server_reserve_address(cluster->addresses[i]));
         if (i > 0)
             strcat(cluster->list, ",");
         strcat(cluster->list, cluster->addresses[i]);
     }
     for (int i = 0; i < NODES; i++) {
-        /* Under valgrind a node can be silent for longer than others would wait. */
+        /* Long timeouts prevent spurious failovers under valgrind. */
         const fairlock_setting settings[] = {
-            {"peers", cluster->list}, {"node", cluster->addresses[i]},
-            {"failure_timeout", "30"}, {"discovery_timeout", "30"}, {NULL, NULL},
+            {"peers", cluster->list},
+            {"node", cluster->addresses[i]},
+            {"failure_timeout", "30"},
+            {"discovery_timeout", "30"},
+            {NULL, NULL},
         };
         OK(fairlock_server_start(NULL, settings, &cluster->nodes[i]));
-        CHECK_TEXT(cluster->addresses[i], fairlock_server_address(cluster->nodes[i]));
+        CHECK_STR(cluster->addresses[i], fairlock_server_address(cluster->nodes[i]));
     }
-    await_serving(cluster->addresses[0], NODES - 1);
+    wait_until_active(cluster->addresses[0], NODES - 1);
 }
 
 struct granted {
@@ -74,11 +77,11 @@ static void on_granted(void *data, fairlock_status status, fairlock_lock *lock)
     struct granted *granted = data;
     CHECK_STATUS(FAIRLOCK_OK, status);
     granted->lock = lock;
-    event_happens(&granted->event);
+    event_signal(&granted->event);
 }
 
-/* A lock and its queue outlive the active node, which ends in this way. */
-static void outlive(fairlock_status (*end)(fairlock_server *))
+/* A lock and its queue must survive stopping the active node with `stop`. */
+static void check_failover(fairlock_status (*stop)(fairlock_server *))
 {
     struct cluster cluster;
     struct granted granted = {NULL, EVENT_INIT};
@@ -90,14 +93,14 @@ static void outlive(fairlock_status (*end)(fairlock_server *))
     OK(fairlock_acquire(client, KEY("order:42"), NULL, &lock));
     uint64_t token = fairlock_lock_token(lock);
     OK(fairlock_acquire_async(other, KEY("order:42"), NULL, on_granted, &granted, NULL));
-    await_waiting(client, KEY("order:42"), 1);
-    await_serving(cluster.addresses[0], NODES - 1);
+    wait_for_queue(client, KEY("order:42"), 1);
+    wait_until_active(cluster.addresses[0], NODES - 1);
 
-    OK(end(cluster.nodes[0]));
-    await_serving(cluster.addresses[1], NODES - 2);
+    OK(stop(cluster.nodes[0]));
+    wait_until_active(cluster.addresses[1], NODES - 2);
     CHECK(fairlock_lock_held(lock) == 1);
-    CHECK(waiting(client, KEY("order:42")) == 1);
-    CHECK(event_times(&granted.event) == 0);
+    CHECK(queue_length(client, KEY("order:42")) == 1);
+    CHECK(event_count(&granted.event) == 0);
     OK(fairlock_release(lock));
     event_wait(&granted.event, 1);
     CHECK(fairlock_lock_token(granted.lock) > token);
@@ -109,11 +112,17 @@ static void outlive(fairlock_status (*end)(fairlock_server *))
     OK(fairlock_server_stop(cluster.nodes[1]));
 }
 
-static void the_active_node_stops_in_order(void) { outlive(fairlock_server_stop); }
+static void graceful_handoff(void)
+{
+    check_failover(fairlock_server_stop);
+}
 
-static void the_active_node_is_killed(void) { outlive(fairlock_server_kill); }
+static void failover_after_crash(void)
+{
+    check_failover(fairlock_server_kill);
+}
 
-static void settings_of_a_cluster_are_checked(void)
+static void invalid_cluster_settings(void)
 {
     static const fairlock_setting cases[][3] = {
         {{"peers", "a:1,b:1"}, {"node", "c:1"}, {NULL, NULL}},
@@ -126,16 +135,16 @@ static void settings_of_a_cluster_are_checked(void)
         CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, cases[i], &server));
         CHECK(server == NULL);
     }
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_free_address(NULL));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(NULL));
     OK(fairlock_server_kill(NULL));
 }
 
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        {"the_active_node_stops_in_order", the_active_node_stops_in_order},
-        {"the_active_node_is_killed", the_active_node_is_killed},
-        {"settings_of_a_cluster_are_checked", settings_of_a_cluster_are_checked},
+        TEST(graceful_handoff),
+        TEST(failover_after_crash),
+        TEST(invalid_cluster_settings),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -1,7 +1,7 @@
-/* Every row of the table of errors, and every argument that cannot be used. */
+/* Error statuses, messages and argument validation. */
 
 #define _XOPEN_SOURCE 700
-#include "scripted.h"
+#include "mock_server.h"
 
 static void wait_timeout(void)
 {
@@ -12,21 +12,20 @@ static void wait_timeout(void)
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     options.wait_ms = 50;
-    double begun = seconds_now();
+    double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
-    CHECK(seconds_now() - begun >= 0.05);
+    CHECK(seconds_now() - started >= 0.05);
     CHECK(none == NULL);
     CHECK(strlen(fairlock_last_error()) > 0);
-    CHECK_TEXT("", fairlock_last_reason());
+    CHECK_STR("", fairlock_last_reason());
     OK(fairlock_release(lock));
-    CHECK(waiting(client, KEY("k")) == 0 && is_free(client, KEY("k")));
+    CHECK(queue_length(client, KEY("k")) == 0 && is_free(client, KEY("k")));
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-/* An address where nobody listens. */
-static void dead_address(char *address, size_t size)
+static void unused_address(char *address, size_t size)
 {
     fairlock_server *server = start_server();
     snprintf(address, size, "%s", fairlock_server_address(server));
@@ -40,45 +39,45 @@ static void connection_failed(void)
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     fairlock_lock *lock;
 
-    dead_address(address, sizeof address);
+    unused_address(address, sizeof address);
     options.connect_timeout_ms = 500;
     OK(fairlock_client_open(address, &options, &client));
-    double begun = seconds_now();
+    double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK(lock == NULL);
-    CHECK(seconds_now() - begun < LIMIT_SECONDS);
+    CHECK(seconds_now() - started < TIMEOUT_SECONDS);
     CHECK(strstr(fairlock_last_error(), address) != NULL);
-    CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_client_connected(client));
+    CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_client_wait_connected(client));
     fairlock_client_close(client);
 }
 
-static void answer_refuse(FILE *out, char op, const char *key, const char *tag)
+static void reply_error(FILE *out, char op, const char *key, const char *tag)
 {
-    /* The key names the code. */
-    fprintf(out, "E %c %s %s %s because the test wants it\n", op, key, key, tag);
+    /* The key selects the error code. */
+    fprintf(out, "E %c %s %s %s injected error\n", op, key, key, tag);
 }
 
 static void refused(void)
 {
-    struct scripted server;
+    struct mock_server server;
     fairlock_client *client;
     fairlock_lock *lock;
     static const char *const codes[] = {"denied", "busy", "internal", "syntax", "quota"};
 
-    scripted_start(&server, answer_refuse);
+    mock_start(&server, reply_error);
     client = open_client_at(server.address);
     for (size_t i = 0; i < sizeof codes / sizeof *codes; i++) {
         CHECK_STATUS(FAIRLOCK_REFUSED,
                      fairlock_acquire(client, codes[i], strlen(codes[i]), NULL, &lock));
-        CHECK_TEXT(codes[i], fairlock_last_reason());
-        CHECK(strstr(fairlock_last_error(), "because the test wants it") != NULL);
+        CHECK_STR(codes[i], fairlock_last_reason());
+        CHECK(strstr(fairlock_last_error(), "injected error") != NULL);
     }
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("lease"), NULL, &lock));
     fairlock_client_close(client);
-    scripted_stop(&server);
+    mock_stop(&server);
 }
 
-static void refused_for_the_secret(void)
+static void wrong_secret(void)
 {
     static const fairlock_setting settings[] = {{"secret", "right"}, {NULL, NULL}};
     fairlock_server *server;
@@ -88,7 +87,7 @@ static void refused_for_the_secret(void)
 
     OK(fairlock_server_start(NULL, settings, &server));
     options.secret = "right";
-    options.connect_timeout_ms = LIMIT_SECONDS * 1000;
+    options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     OK(fairlock_release(lock));
@@ -97,12 +96,12 @@ static void refused_for_the_secret(void)
     options.secret = "wrong";
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
     CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("k"), NULL, &lock));
-    CHECK_TEXT("auth", fairlock_last_reason());
+    CHECK_STR("auth", fairlock_last_reason());
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void answer_grant_only(FILE *out, char op, const char *key, const char *tag)
+static void reply_to_acquire_only(FILE *out, char op, const char *key, const char *tag)
 {
     if (op == 'A')
         fprintf(out, "A %s 7 %s\n", key, tag);
@@ -110,22 +109,22 @@ static void answer_grant_only(FILE *out, char op, const char *key, const char *t
 
 static void release_unconfirmed(void)
 {
-    struct scripted server;
+    struct mock_server server;
     fairlock_client *client;
     fairlock_lock *lock;
 
-    scripted_start(&server, answer_grant_only);
+    mock_start(&server, reply_to_acquire_only);
     client = open_client_at(server.address);
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK(fairlock_lock_token(lock) == 7);
-    double begun = seconds_now();
+    double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_RELEASE_UNCONFIRMED, fairlock_release(lock));
-    CHECK(seconds_now() - begun >= 4.9);
+    CHECK(seconds_now() - started >= 4.9);
     fairlock_client_close(client);
-    scripted_stop(&server);
+    mock_stop(&server);
 }
 
-static void answer_stale(FILE *out, char op, const char *key, const char *tag)
+static void reply_stale(FILE *out, char op, const char *key, const char *tag)
 {
     if (op == 'A')
         fprintf(out, "A %s 7 %s\n", key, tag);
@@ -135,21 +134,21 @@ static void answer_stale(FILE *out, char op, const char *key, const char *tag)
 
 static void lock_lost(void)
 {
-    struct scripted server;
+    struct mock_server server;
     fairlock_client *client;
     fairlock_lock *lock;
 
-    scripted_start(&server, answer_stale);
+    mock_start(&server, reply_stale);
     client = open_client_at(server.address);
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_TEXT("taken", fairlock_last_reason());
+    CHECK_STR("taken", fairlock_last_reason());
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_keep(lock, 0));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK(!fairlock_lock_held(lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
     fairlock_client_close(client);
-    scripted_stop(&server);
+    mock_stop(&server);
 }
 
 static void stale_token(void)
@@ -178,10 +177,10 @@ static void closed(void)
 
     OK(fairlock_acquire(holder, KEY("k"), NULL, &lock));
     pthread_create(&thread, NULL, closed_while_waiting, client);
-    await_waiting(holder, KEY("k"), 1);
+    wait_for_queue(holder, KEY("k"), 1);
     fairlock_client_close(client);
     pthread_join(thread, NULL);
-    await_waiting(holder, KEY("k"), 0);
+    wait_for_queue(holder, KEY("k"), 0);
     OK(fairlock_release(lock));
     fairlock_client_close(holder);
     OK(fairlock_server_stop(server));
@@ -197,27 +196,27 @@ static void server_failed(void)
     OK(fairlock_server_stop(server));
 }
 
-static void settings_of_a_server(void)
+static void server_settings(void)
 {
     fairlock_server *server;
     fairlock_client *client;
     fairlock_lock *lock;
     static const fairlock_setting unknown[] = {{"colour", "blue"}, {NULL, NULL}};
-    static const fairlock_setting wrong[] = {{"max_lease", "-1"}, {NULL, NULL}};
+    static const fairlock_setting invalid[] = {{"max_lease", "-1"}, {NULL, NULL}};
     static const fairlock_setting none[] = {{"max_lease", NULL}, {NULL, NULL}};
     static const fairlock_setting empty[] = {{NULL, NULL}};
     static const fairlock_setting short_lease[] = {{"max_lease", "60"}, {NULL, NULL}};
 
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, unknown, &server));
     CHECK(strstr(fairlock_last_error(), "colour") != NULL);
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, wrong, &server));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, invalid, &server));
     CHECK(strstr(fairlock_last_error(), "max_lease") != NULL);
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, none, &server));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start("nonsense", NULL, &server));
     OK(fairlock_server_start(NULL, empty, &server));
     OK(fairlock_server_stop(server));
 
-    /* A setting counts: this server allows no lease of more than a minute. */
+    /* Settings take effect. */
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     OK(fairlock_server_start(NULL, short_lease, &server));
     client = open_client(server);
@@ -230,35 +229,35 @@ static void settings_of_a_server(void)
     OK(fairlock_server_stop(server));
 }
 
-static void never_told(void *data, fairlock_status status, fairlock_lock *lock)
+static void unexpected_acquire(void *data, fairlock_status status, fairlock_lock *lock)
 {
     (void)data, (void)status, (void)lock;
-    CHECK(!"a callback after a call that was refused");
+    CHECK(!"unexpected callback");
 }
 
-static void done_never(void *data, fairlock_status status)
+static void unexpected_done(void *data, fairlock_status status)
 {
     (void)data, (void)status;
-    CHECK(!"a callback after a call that was refused");
+    CHECK(!"unexpected callback");
 }
 
 #define INVALID(call) CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, call)
 
-static void null_everywhere(void)
+static void null_arguments(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *no_client = client;
     fairlock_fence *fence = fairlock_fence_new();
     fairlock_lock *lock, *none;
-    fairlock_view *view;
-    fairlock_pending *pending;
+    fairlock_result *result;
+    fairlock_cancel_handle *pending;
     size_t length = 99;
     OK(fairlock_acquire(client, KEY("held"), NULL, &lock));
 
     INVALID(fairlock_client_open("127.0.0.1:1", NULL, NULL));
     INVALID(fairlock_client_open("", NULL, &no_client));
     CHECK(no_client == NULL);
-    INVALID(fairlock_client_connected(NULL));
+    INVALID(fairlock_client_wait_connected(NULL));
     fairlock_client_close(NULL);
 
     INVALID(fairlock_acquire(NULL, KEY("k"), NULL, &none));
@@ -268,15 +267,15 @@ static void null_everywhere(void)
     INVALID(fairlock_try_acquire(NULL, KEY("k"), NULL, &none));
     INVALID(fairlock_try_acquire(client, NULL, 1, NULL, &none));
     INVALID(fairlock_try_acquire(client, KEY("k"), NULL, NULL));
-    INVALID(fairlock_acquire_async(NULL, KEY("k"), NULL, never_told, NULL, &pending));
+    INVALID(fairlock_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL, &pending));
     CHECK(pending == NULL);
-    INVALID(fairlock_acquire_async(client, NULL, 1, NULL, never_told, NULL, &pending));
+    INVALID(fairlock_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL, &pending));
     INVALID(fairlock_acquire_async(client, KEY("k"), NULL, NULL, NULL, &pending));
-    INVALID(fairlock_try_acquire_async(NULL, KEY("k"), NULL, never_told, NULL, NULL));
-    INVALID(fairlock_try_acquire_async(client, NULL, 1, NULL, never_told, NULL, NULL));
+    INVALID(fairlock_try_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL, NULL));
+    INVALID(fairlock_try_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL, NULL));
     INVALID(fairlock_try_acquire_async(client, KEY("k"), NULL, NULL, NULL, NULL));
     INVALID(fairlock_cancel(NULL));
-    fairlock_pending_free(NULL);
+    fairlock_cancel_handle_free(NULL);
 
     CHECK(fairlock_lock_key(NULL, &length) == NULL && length == 0);
     CHECK(fairlock_lock_key(NULL, NULL) == NULL);
@@ -285,45 +284,45 @@ static void null_everywhere(void)
     CHECK(fairlock_lock_remaining_ms(NULL) == 0);
     CHECK(fairlock_lock_held(NULL) == 0);
     CHECK(fairlock_lock_detach(NULL) == 0);
-    INVALID(fairlock_lock_keep(NULL, 0));
-    INVALID(fairlock_lock_keep_async(NULL, 0, done_never, NULL));
-    INVALID(fairlock_lock_keep_async(lock, 0, NULL, NULL));
+    INVALID(fairlock_lock_renew(NULL, 0));
+    INVALID(fairlock_lock_renew_async(NULL, 0, unexpected_done, NULL));
+    INVALID(fairlock_lock_renew_async(lock, 0, NULL, NULL));
     INVALID(fairlock_lock_on_lost(NULL, NULL, NULL));
     OK(fairlock_release(NULL));
-    INVALID(fairlock_release_async(NULL, done_never, NULL));
+    INVALID(fairlock_release_async(NULL, unexpected_done, NULL));
 
-    INVALID(fairlock_inspect(NULL, KEY("k"), &view));
-    CHECK(view == NULL);
-    INVALID(fairlock_inspect(client, NULL, 1, &view));
+    INVALID(fairlock_inspect(NULL, KEY("k"), &result));
+    CHECK(result == NULL);
+    INVALID(fairlock_inspect(client, NULL, 1, &result));
     INVALID(fairlock_inspect(client, KEY("k"), NULL));
-    INVALID(fairlock_waiters(NULL, KEY("k"), 1, &view));
-    INVALID(fairlock_waiters(client, NULL, 1, 1, &view));
+    INVALID(fairlock_waiters(NULL, KEY("k"), 1, &result));
+    INVALID(fairlock_waiters(client, NULL, 1, 1, &result));
     INVALID(fairlock_waiters(client, KEY("k"), 1, NULL));
-    INVALID(fairlock_waiters(client, KEY("k"), 0, &view));
-    INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, 1, &view));
-    INVALID(fairlock_locks(client, NULL, 1, NULL, 0, 1, &view));
+    INVALID(fairlock_waiters(client, KEY("k"), 0, &result));
+    INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, 1, &result));
+    INVALID(fairlock_locks(client, NULL, 1, NULL, 0, 1, &result));
     INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 1, NULL));
-    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 100001, &view));
-    INVALID(fairlock_server_status(NULL, &view));
+    INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 100001, &result));
+    INVALID(fairlock_server_status(NULL, &result));
     INVALID(fairlock_server_status(client, NULL));
-    CHECK(fairlock_view_lock(NULL, 0) == NULL);
-    CHECK(fairlock_view_waiter(NULL, 0) == NULL);
-    CHECK(fairlock_view_waiting(NULL) == 0);
-    CHECK(fairlock_view_node(NULL) == NULL);
-    CHECK(fairlock_view_next(NULL, &length) == NULL);
-    OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &view));
-    CHECK(fairlock_view_next(view, NULL) == NULL);
-    CHECK(fairlock_view_next(view, &length) == NULL && length == 0);
-    fairlock_view_free(view);
-    fairlock_view_free(NULL);
+    CHECK(fairlock_result_lock(NULL, 0) == NULL);
+    CHECK(fairlock_result_waiter(NULL, 0) == NULL);
+    CHECK(fairlock_result_waiting(NULL) == 0);
+    CHECK(fairlock_result_node(NULL) == NULL);
+    CHECK(fairlock_result_next(NULL, &length) == NULL);
+    OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
+    CHECK(fairlock_result_next(result, NULL) == NULL);
+    CHECK(fairlock_result_next(result, &length) == NULL && length == 0);
+    fairlock_result_free(result);
+    fairlock_result_free(NULL);
     INVALID(fairlock_release_token(NULL, KEY("k"), 1));
     INVALID(fairlock_release_token(client, NULL, 1, 1));
     INVALID(fairlock_release_token(client, KEY("k"), 0));
     INVALID(fairlock_release_token(client, KEY("k"), UINT64_MAX));
-    INVALID(fairlock_keep_token(NULL, KEY("k"), 1, 1000));
-    INVALID(fairlock_keep_token(client, NULL, 1, 1, 1000));
-    INVALID(fairlock_keep_token(client, KEY("k"), 0, 1000));
-    INVALID(fairlock_keep_token(client, KEY("k"), 1, 0));
+    INVALID(fairlock_renew_token(NULL, KEY("k"), 1, 1000));
+    INVALID(fairlock_renew_token(client, NULL, 1, 1, 1000));
+    INVALID(fairlock_renew_token(client, KEY("k"), 0, 1000));
+    INVALID(fairlock_renew_token(client, KEY("k"), 1, 0));
 
     INVALID(fairlock_fence_check(NULL, KEY("k"), 1));
     INVALID(fairlock_fence_check(fence, NULL, 1, 1));
@@ -344,7 +343,7 @@ static void null_everywhere(void)
     OK(fairlock_server_stop(server));
 }
 
-static void options_that_cannot_be_used(void)
+static void invalid_options(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *none;
@@ -360,46 +359,48 @@ static void options_that_cannot_be_used(void)
     static const struct {
         uint64_t lease_ms, wait_ms, max_hold_ms;
         int keep_alive;
-    } wrong[] = {
+    } invalid[] = {
         {0, 0, 0, 0},
         {UINT64_MAX, 0, 0, 0},
         {999, 0, 0, 1},
         {30000, UINT64_MAX, 0, 0},
         {30000, 31536000001u, 0, 0},
         {30000, 0, UINT64_MAX, 0},
+        {30000, 0, 1000, 0},
     };
-    static const char *const said[] = {
-        "lease_ms is 0; give a time from a millisecond to a year",
-        "lease_ms is 18446744073709551615; give a time from a millisecond to a year",
-        "lease_ms is 999; give at least a second, or no keep_alive",
-        "wait_ms is 18446744073709551615; give a time from a millisecond to a year, or 0 to wait without limit",
-        "wait_ms is 31536000001; give a time from a millisecond to a year, or 0 to wait without limit",
-        "max_hold_ms is 18446744073709551615; give a time from a millisecond to a year",
+    static const char *const messages[] = {
+        "lease_ms must be between 1 ms and 1 year, got 0",
+        "lease_ms must be between 1 ms and 1 year, got 18446744073709551615",
+        "lease_ms must be at least 1 s with keep_alive, got 999",
+        "wait_ms must be 0 (no limit) or between 1 ms and 1 year, got 18446744073709551615",
+        "wait_ms must be 0 (no limit) or between 1 ms and 1 year, got 31536000001",
+        "max_hold_ms must be between 1 ms and 1 year, got 18446744073709551615",
+        "max_hold requires keep_alive",
     };
-    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
+    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
         fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-        options.lease_ms = wrong[i].lease_ms;
-        options.wait_ms = wrong[i].wait_ms;
-        options.max_hold_ms = wrong[i].max_hold_ms;
-        options.keep_alive = wrong[i].keep_alive;
+        options.lease_ms = invalid[i].lease_ms;
+        options.wait_ms = invalid[i].wait_ms;
+        options.max_hold_ms = invalid[i].max_hold_ms;
+        options.keep_alive = invalid[i].keep_alive;
         INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
-        CHECK_TEXT(said[i], fairlock_last_error());
+        CHECK_STR(messages[i], fairlock_last_error());
         CHECK(lock == NULL && strlen(fairlock_last_error()) > 0);
     }
 
-    /* Options without the macro, and options of a later version. */
+    /* A zeroed struct, then a struct from a newer header. */
     fairlock_options zero;
     memset(&zero, 0, sizeof zero);
     INVALID(fairlock_acquire(client, KEY("k"), &zero, &lock));
     CHECK(strstr(fairlock_last_error(), "size") != NULL);
     struct {
         fairlock_options known;
-        uint64_t later;
+        uint64_t new_field;
     } newer = {FAIRLOCK_OPTIONS_INIT, 0};
     newer.known.size = sizeof newer;
     OK(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
     OK(fairlock_release(lock));
-    newer.later = 1;
+    newer.new_field = 1;
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
     newer.known.size = SIZE_MAX;
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
@@ -436,19 +437,66 @@ static void options_that_cannot_be_used(void)
     OK(fairlock_server_stop(server));
 }
 
-static void servers_from_the_environment(void)
+/* A program that was built before a field was added passes a shorter struct. */
+static void older_options(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client;
+    fairlock_lock *lock;
+
+    /* The fields beyond `size` are invalid, so reading them would fail the call. */
+    fairlock_client_options client_options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    client_options.size = offsetof(fairlock_client_options, server_name);
+    client_options.server_name = "\xff";
+    client_options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
+    OK(fairlock_client_open(fairlock_server_address(server), &client_options, &client));
+
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    options.size = offsetof(fairlock_options, max_hold_ms);
+    options.max_hold_ms = UINT64_MAX;
+    options.lease_ms = 45000;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    CHECK(fairlock_lock_lease_ms(lock) == 45000);
+    OK(fairlock_release(lock));
+
+    /* Reject a size that splits a field, and the size of a pointer. */
+    options.size -= 1;
+    INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
+    options.size = sizeof &options;
+    INVALID(fairlock_acquire(client, KEY("k"), &options, &lock));
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void password_is_not_echoed(void)
+{
+    static const char *const addresses[] = {
+        "user:hunter2@host:7420",          "fairlock://user:hunter2@host",
+        "a:7420,user:hunter2,more@b:7420", "host:7420?password=hunter2",
+        "user:hunter2\xff@host",
+    };
+    for (size_t i = 0; i < sizeof addresses / sizeof *addresses; i++) {
+        fairlock_client *client;
+        INVALID(fairlock_client_open(addresses[i], NULL, &client));
+        CHECK(strstr(fairlock_last_error(), "server") != NULL);
+        CHECK(strstr(fairlock_last_error(), "hunter2") == NULL);
+    }
+}
+
+static void servers_from_env(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client;
     CHECK(setenv("FAIRLOCK_SERVERS", fairlock_server_address(server), 1) == 0);
     OK(fairlock_client_open(NULL, NULL, &client));
-    OK(fairlock_client_connected(client));
+    OK(fairlock_client_wait_connected(client));
     CHECK(unsetenv("FAIRLOCK_SERVERS") == 0);
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void what_the_environment_says_is_never_passed_over(void)
+static void invalid_env(void)
 {
     fairlock_client *none;
     CHECK(setenv("FAIRLOCK_TLS", "perhaps", 1) == 0);
@@ -461,10 +509,10 @@ static void what_the_environment_says_is_never_passed_over(void)
     CHECK(unsetenv("FAIRLOCK_SERVER") == 0);
 }
 
-/* Programs in C leave SIGPIPE as it is, and a library must not end them by it. */
-static void a_broken_connection_is_no_signal(void)
+/* SIGPIPE is fatal by default in C programs, so the library must not raise it. */
+static void no_sigpipe(void)
 {
-    struct scripted scripted;
+    struct mock_server mock;
     fairlock_client *client;
     fairlock_lock *lock;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
@@ -472,12 +520,12 @@ static void a_broken_connection_is_no_signal(void)
     static const char requests[] = "A k 30 0 #1\nA k 30 0 #2\nS\nS\nS\n";
     CHECK(signal(SIGPIPE, SIG_DFL) != SIG_ERR);
 
-    /* The client writes to a server that has gone. */
+    /* The client writes to a closed connection. */
     options.connect_timeout_ms = 1000;
-    scripted_start(&scripted, answer_grant_only);
-    OK(fairlock_client_open(scripted.address, &options, &client));
+    mock_start(&mock, reply_to_acquire_only);
+    OK(fairlock_client_open(mock.address, &options, &client));
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    scripted_stop(&scripted);
+    mock_stop(&mock);
     for (int i = 0; i < 3; i++) {
         fairlock_lock *none;
         CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_acquire(client, KEY("j"), NULL, &none));
@@ -485,7 +533,7 @@ static void a_broken_connection_is_no_signal(void)
     OK(fairlock_release_async(lock, NULL, NULL));
     fairlock_client_close(client);
 
-    /* The server writes to a client that has gone. */
+    /* The server writes to a reset connection. */
     fairlock_server *server = start_server();
     const char *colon = strrchr(fairlock_server_address(server), ':');
     memset(&address, 0, sizeof address);
@@ -494,38 +542,38 @@ static void a_broken_connection_is_no_signal(void)
     address.sin_port = htons((uint16_t)atoi(colon + 1));
     for (int i = 0; i < 20; i++) {
         struct linger reset = {1, 0};
-        int gone = socket(AF_INET, SOCK_STREAM, 0);
-        CHECK(connect(gone, (struct sockaddr *)&address, sizeof address) == 0);
-        CHECK(setsockopt(gone, SOL_SOCKET, SO_LINGER, &reset, sizeof reset) == 0);
-        CHECK(write(gone, requests, sizeof requests - 1) > 0);
-        close(gone);
+        int fd = socket(AF_INET, SOCK_STREAM, 0);
+        CHECK(connect(fd, (struct sockaddr *)&address, sizeof address) == 0);
+        CHECK(setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset) == 0);
+        CHECK(write(fd, requests, sizeof requests - 1) > 0);
+        close(fd);
     }
     client = open_client(server);
-    OK(fairlock_client_connected(client));
+    OK(fairlock_client_wait_connected(client));
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void *own_message(void *unused)
+static void *fail_on_new_thread(void *unused)
 {
-    CHECK_TEXT("", fairlock_last_error());
-    CHECK_TEXT("", fairlock_last_reason());
+    CHECK_STR("", fairlock_last_error());
+    CHECK_STR("", fairlock_last_reason());
     fairlock_cancel(NULL);
-    CHECK(strstr(fairlock_last_error(), "pending") != NULL);
+    CHECK(strstr(fairlock_last_error(), "handle") != NULL);
     return unused;
 }
 
-static void messages_belong_to_a_thread(void)
+static void last_error_is_thread_local(void)
 {
     pthread_t thread;
-    fairlock_client_connected(NULL);
+    fairlock_client_wait_connected(NULL);
     CHECK(strstr(fairlock_last_error(), "client") != NULL);
-    pthread_create(&thread, NULL, own_message, NULL);
+    pthread_create(&thread, NULL, fail_on_new_thread, NULL);
     pthread_join(thread, NULL);
     CHECK(strstr(fairlock_last_error(), "client") != NULL);
 }
 
-static void names_of_numbers(void)
+static void status_strings(void)
 {
     static const struct {
         int status;
@@ -549,35 +597,37 @@ static void names_of_numbers(void)
         {11, "FAIRLOCK_UNKNOWN"},
     };
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
-        CHECK_TEXT(names[i].name, fairlock_status_string(names[i].status));
-    CHECK_TEXT("expired", fairlock_lost_reason_string(FAIRLOCK_LOST_EXPIRED));
-    CHECK_TEXT("taken", fairlock_lost_reason_string(FAIRLOCK_LOST_TAKEN));
-    CHECK_TEXT("unconfirmed", fairlock_lost_reason_string(FAIRLOCK_LOST_UNCONFIRMED));
-    CHECK_TEXT("closed", fairlock_lost_reason_string(FAIRLOCK_LOST_CLOSED));
-    CHECK_TEXT("unknown", fairlock_lost_reason_string(0));
-    CHECK_TEXT(FAIRLOCK_VERSION, fairlock_version());
+        CHECK_STR(names[i].name, fairlock_status_string(names[i].status));
+    CHECK_STR("expired", fairlock_lost_reason_string(FAIRLOCK_LOST_EXPIRED));
+    CHECK_STR("taken", fairlock_lost_reason_string(FAIRLOCK_LOST_TAKEN));
+    CHECK_STR("unconfirmed", fairlock_lost_reason_string(FAIRLOCK_LOST_UNCONFIRMED));
+    CHECK_STR("closed", fairlock_lost_reason_string(FAIRLOCK_LOST_CLOSED));
+    CHECK_STR("unknown", fairlock_lost_reason_string(0));
+    CHECK_STR(FAIRLOCK_VERSION, fairlock_version());
 }
 
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        {"messages_belong_to_a_thread", messages_belong_to_a_thread},
-        {"names_of_numbers", names_of_numbers},
-        {"wait_timeout", wait_timeout},
-        {"connection_failed", connection_failed},
-        {"refused", refused},
-        {"refused_for_the_secret", refused_for_the_secret},
-        {"release_unconfirmed", release_unconfirmed},
-        {"lock_lost", lock_lost},
-        {"stale_token", stale_token},
-        {"closed", closed},
-        {"server_failed", server_failed},
-        {"settings_of_a_server", settings_of_a_server},
-        {"null_everywhere", null_everywhere},
-        {"options_that_cannot_be_used", options_that_cannot_be_used},
-        {"servers_from_the_environment", servers_from_the_environment},
-        {"what_the_environment_says_is_never_passed_over", what_the_environment_says_is_never_passed_over},
-        {"a_broken_connection_is_no_signal", a_broken_connection_is_no_signal},
+        TEST(last_error_is_thread_local),
+        TEST(status_strings),
+        TEST(wait_timeout),
+        TEST(connection_failed),
+        TEST(refused),
+        TEST(wrong_secret),
+        TEST(release_unconfirmed),
+        TEST(lock_lost),
+        TEST(stale_token),
+        TEST(closed),
+        TEST(server_failed),
+        TEST(server_settings),
+        TEST(null_arguments),
+        TEST(invalid_options),
+        TEST(older_options),
+        TEST(password_is_not_echoed),
+        TEST(servers_from_env),
+        TEST(invalid_env),
+        TEST(no_sigpipe),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

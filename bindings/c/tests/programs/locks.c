@@ -1,20 +1,20 @@
-/* Locks by blocking calls: what a handle says, keeping, losing, releasing, looking. */
+/* The blocking API: acquire, renew, loss, release and queries. */
 
 #define _XOPEN_SOURCE 700
-#include "check.h"
+#include "support.h"
 
-static void a_first_lock(void)
+static void acquire_and_release(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     fairlock_lock *lock;
     size_t length = 99;
 
-    OK(fairlock_client_connected(client));
+    OK(fairlock_client_wait_connected(client));
     OK(fairlock_acquire(client, KEY("order:42"), NULL, &lock));
-    CHECK_TEXT("order:42", fairlock_lock_key(lock, &length));
+    CHECK_STR("order:42", fairlock_lock_key(lock, &length));
     CHECK(length == 8);
-    CHECK_TEXT("order:42", fairlock_lock_key(lock, NULL));
+    CHECK_STR("order:42", fairlock_lock_key(lock, NULL));
     CHECK(fairlock_lock_token(lock) > 0 && fairlock_lock_token(lock) < (uint64_t)1 << 63);
     CHECK(fairlock_lock_lease_ms(lock) == FAIRLOCK_DEFAULT_LEASE_MS);
     CHECK(fairlock_lock_remaining_ms(lock) > 20000);
@@ -27,7 +27,7 @@ static void a_first_lock(void)
     OK(fairlock_server_stop(server));
 }
 
-static void tokens_rise(void)
+static void tokens_increase(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -43,7 +43,7 @@ static void tokens_rise(void)
     OK(fairlock_server_stop(server));
 }
 
-static void keys_are_any_bytes(void)
+static void binary_keys(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -59,7 +59,7 @@ static void keys_are_any_bytes(void)
     enum { KEYS = sizeof keys / sizeof *keys };
     fairlock_lock *locks[KEYS];
 
-    /* All at once: each is a key of its own. */
+    /* Holding all keys at once shows that they are distinct. */
     for (int i = 0; i < KEYS; i++) {
         size_t length;
         OK(fairlock_try_acquire(client, keys[i].key, keys[i].length, NULL, &locks[i]));
@@ -75,7 +75,7 @@ static void keys_are_any_bytes(void)
     OK(fairlock_server_stop(server));
 }
 
-static void a_try_does_not_wait(void)
+static void try_acquire(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -92,7 +92,7 @@ static void a_try_does_not_wait(void)
     OK(fairlock_server_stop(server));
 }
 
-static void keeping_by_hand(void)
+static void manual_renewal(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -101,27 +101,27 @@ static void keeping_by_hand(void)
 
     options.lease_ms = 20000;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    OK(fairlock_lock_keep(lock, 0));
+    OK(fairlock_lock_renew(lock, 0));
     CHECK(fairlock_lock_remaining_ms(lock) <= 20000);
-    OK(fairlock_lock_keep(lock, 50000));
+    OK(fairlock_lock_renew(lock, 50000));
     CHECK(fairlock_lock_remaining_ms(lock) > 30000);
-    /* The lease by which it ends: a shorter one does not put the end off. */
+    /* A renewal never shortens the lease. */
     CHECK(fairlock_lock_lease_ms(lock) == 50000);
-    OK(fairlock_lock_keep(lock, 1000));
+    OK(fairlock_lock_renew(lock, 1000));
     CHECK(fairlock_lock_lease_ms(lock) == 50000);
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_keep(lock, UINT64_MAX));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(lock, UINT64_MAX));
 
-    /* By its token, as somebody else would. */
-    OK(fairlock_keep_token(client, KEY("k"), fairlock_lock_token(lock), 60000));
+    /* Renew by token. */
+    OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 60000));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST,
-                 fairlock_keep_token(client, KEY("k"), fairlock_lock_token(lock) - 1, 1000));
+                 fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock) - 1, 1000));
     OK(fairlock_release(lock));
 
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
-static void keep_alive_outlives_the_lease(void)
+static void keep_alive_renews(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *other = open_client(server);
@@ -131,7 +131,7 @@ static void keep_alive_outlives_the_lease(void)
     options.lease_ms = 1000;
     options.keep_alive = 1;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    pause_ms(1600);
+    sleep_ms(1600);
     CHECK(fairlock_lock_held(lock));
     OK(fairlock_try_acquire(other, KEY("k"), NULL, &none));
     CHECK(none == NULL);
@@ -142,7 +142,7 @@ static void keep_alive_outlives_the_lease(void)
     OK(fairlock_server_stop(server));
 }
 
-static void max_hold_ends_keep_alive(void)
+static void max_hold_stops_renewal(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *other = open_client(server);
@@ -156,7 +156,7 @@ static void max_hold_ends_keep_alive(void)
     OK(fairlock_acquire(other, KEY("k"), NULL, &next));
     CHECK(!fairlock_lock_held(lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_TEXT("expired", fairlock_last_reason());
+    CHECK_STR("expired", fairlock_last_reason());
     OK(fairlock_release(next));
 
     fairlock_client_close(other);
@@ -169,24 +169,24 @@ struct loss {
     int reason;
 };
 
-static void note_loss(void *data, fairlock_lost_reason reason)
+static void record_loss(void *data, fairlock_lost_reason reason)
 {
     struct loss *loss = data;
     loss->reason = (int)reason;
-    event_happens(&loss->event);
+    event_signal(&loss->event);
 }
 
-static void a_loss_is_told_once(void)
+static void on_lost_runs_once(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct loss from_options = {EVENT_INIT, 0}, expired = {EVENT_INIT, 0}, late = {EVENT_INIT, 0};
+    struct loss taken = {EVENT_INIT, 0}, expired = {EVENT_INIT, 0}, late = {EVENT_INIT, 0};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
-    /* The lease ends. */
+    /* Lease expiry. */
     options.lease_ms = 300;
-    options.on_lost = note_loss;
+    options.on_lost = record_loss;
     options.on_lost_data = &expired;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     event_wait(&expired.event, 1);
@@ -194,63 +194,63 @@ static void a_loss_is_told_once(void)
     CHECK(!fairlock_lock_held(lock));
     CHECK(fairlock_lock_remaining_ms(lock) == 0);
 
-    /* Who asks afterwards is told at once, and each only once. */
-    OK(fairlock_lock_on_lost(lock, note_loss, &late));
-    CHECK(event_times(&late.event) == 1 && late.reason == FAIRLOCK_LOST_EXPIRED);
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_keep(lock, 0));
+    /* A callback that is registered after the loss runs immediately. */
+    OK(fairlock_lock_on_lost(lock, record_loss, &late));
+    CHECK(event_count(&late.event) == 1 && late.reason == FAIRLOCK_LOST_EXPIRED);
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_TEXT("expired", fairlock_last_reason());
-    CHECK(event_times(&expired.event) == 1 && event_times(&late.event) == 1);
+    CHECK_STR("expired", fairlock_last_reason());
+    CHECK(event_count(&expired.event) == 1 && event_count(&late.event) == 1);
 
-    /* An operator takes it; a renewal finds out. */
+    /* The next renewal detects a forced release. */
     options.lease_ms = 1000;
     options.keep_alive = 1;
-    options.on_lost_data = &from_options;
+    options.on_lost_data = &taken;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_release_token(client, KEY("k"), fairlock_lock_token(lock)));
-    event_wait(&from_options.event, 1);
-    CHECK(from_options.reason == FAIRLOCK_LOST_TAKEN);
+    event_wait(&taken.event, 1);
+    CHECK(taken.reason == FAIRLOCK_LOST_TAKEN);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_TEXT("taken", fairlock_last_reason());
+    CHECK_STR("taken", fairlock_last_reason());
 
     fairlock_client_close(client);
-    CHECK(event_times(&from_options.event) == 1);
+    CHECK(event_count(&taken.event) == 1);
     OK(fairlock_server_stop(server));
 }
 
-static void only_the_last_listener_is_told(void)
+static void on_lost_is_replaceable(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     struct loss first = {EVENT_INIT, 0}, second = {EVENT_INIT, 0}, never = {EVENT_INIT, 0};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lock *lock, *released, *deaf;
+    fairlock_lock *lock, *released, *cleared;
 
     options.lease_ms = 400;
-    options.on_lost = note_loss;
+    options.on_lost = record_loss;
     options.on_lost_data = &first;
     OK(fairlock_acquire(client, KEY("a"), &options, &lock));
-    OK(fairlock_lock_on_lost(lock, note_loss, &second));
+    OK(fairlock_lock_on_lost(lock, record_loss, &second));
 
     options.on_lost_data = &never;
     OK(fairlock_acquire(client, KEY("b"), &options, &released));
     OK(fairlock_release(released));
-    OK(fairlock_acquire(client, KEY("c"), &options, &deaf));
-    OK(fairlock_lock_on_lost(deaf, NULL, NULL));
+    OK(fairlock_acquire(client, KEY("c"), &options, &cleared));
+    OK(fairlock_lock_on_lost(cleared, NULL, NULL));
 
     event_wait(&second.event, 1);
-    while (fairlock_lock_held(deaf))
-        pause_ms(1);
-    CHECK(event_times(&first.event) == 0);
+    while (fairlock_lock_held(cleared))
+        sleep_ms(1);
+    CHECK(event_count(&first.event) == 0);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(deaf));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(cleared));
     fairlock_client_close(client);
-    CHECK(event_times(&first.event) == 0 && event_times(&second.event) == 1);
-    CHECK(event_times(&never.event) == 0);
+    CHECK(event_count(&first.event) == 0 && event_count(&second.event) == 1);
+    CHECK(event_count(&never.event) == 0);
     OK(fairlock_server_stop(server));
 }
 
-static void closing_tells_locks(void)
+static void close_reports_loss(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *other = open_client(server);
@@ -258,26 +258,26 @@ static void closing_tells_locks(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
-    options.on_lost = note_loss;
+    options.on_lost = record_loss;
     options.on_lost_data = &loss;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     fairlock_client_close(client);
     event_wait(&loss.event, 1);
     CHECK(loss.reason == FAIRLOCK_LOST_CLOSED);
     CHECK(!fairlock_lock_held(lock));
-    await_free(other, KEY("k"));
+    wait_until_free(other, KEY("k"));
     /* The handle outlives its client. */
-    CHECK_TEXT("k", fairlock_lock_key(lock, NULL));
+    CHECK_STR("k", fairlock_lock_key(lock, NULL));
     CHECK(fairlock_lock_token(lock) != 0);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_TEXT("closed", fairlock_last_reason());
-    CHECK(event_times(&loss.event) == 1);
+    CHECK_STR("closed", fairlock_last_reason());
+    CHECK(event_count(&loss.event) == 1);
 
     fairlock_client_close(other);
     OK(fairlock_server_stop(server));
 }
 
-static void a_lock_can_be_left_held(void)
+static void detach(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -303,18 +303,18 @@ static void *wait_for_lock(void *data)
     return NULL;
 }
 
-static void what_operators_see(void)
+static void queries(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client;
     fairlock_client_options named = FAIRLOCK_CLIENT_OPTIONS_INIT;
     named.name = "operator";
-    named.connect_timeout_ms = LIMIT_SECONDS * 1000;
+    named.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
     OK(fairlock_client_open(fairlock_server_address(server), &named, &client));
 
     enum { LOCKS = 5, PAGE = 2 };
     fairlock_lock *locks[LOCKS];
-    fairlock_view *view;
+    fairlock_result *result;
     for (int i = 0; i < LOCKS; i++) {
         char key[] = "page:0";
         key[5] = (char)('0' + i);
@@ -322,56 +322,56 @@ static void what_operators_see(void)
     }
     pthread_t waiter;
     pthread_create(&waiter, NULL, wait_for_lock, client);
-    await_waiting(client, KEY("page:0"), 1);
+    wait_for_queue(client, KEY("page:0"), 1);
 
-    OK(fairlock_inspect(client, KEY("page:0"), &view));
-    const fairlock_held_lock *held = fairlock_view_lock(view, 0);
-    CHECK(held != NULL && fairlock_view_lock(view, 1) == NULL);
-    CHECK_TEXT("page:0", held->key);
+    OK(fairlock_inspect(client, KEY("page:0"), &result));
+    const fairlock_held_lock *held = fairlock_result_lock(result, 0);
+    CHECK(held != NULL && fairlock_result_lock(result, 1) == NULL);
+    CHECK_STR("page:0", held->key);
     CHECK(held->key_length == 6 && held->token == fairlock_lock_token(locks[0]));
     CHECK(held->remaining_ms > 20000 && held->waiters == 1);
-    CHECK_TEXT("operator", held->name);
+    CHECK_STR("operator", held->name);
     CHECK(strncmp(held->address, "127.0.0.1:", 10) == 0);
-    CHECK(fairlock_view_waiter(view, 0) == NULL && fairlock_view_node(view) == NULL);
-    fairlock_view_free(view);
+    CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_node(result) == NULL);
+    fairlock_result_free(result);
 
-    OK(fairlock_waiters(client, KEY("page:0"), 10, &view));
-    const fairlock_waiter *first = fairlock_view_waiter(view, 0);
-    CHECK(first != NULL && fairlock_view_waiter(view, 1) == NULL);
-    CHECK(first->position == 1 && first->waited_ms < LIMIT_SECONDS * 1000);
-    CHECK_TEXT("operator", first->name);
-    CHECK(fairlock_view_waiting(view) == 1);
-    fairlock_view_free(view);
+    OK(fairlock_waiters(client, KEY("page:0"), 10, &result));
+    const fairlock_waiter *first = fairlock_result_waiter(result, 0);
+    CHECK(first != NULL && fairlock_result_waiter(result, 1) == NULL);
+    CHECK(first->position == 1 && first->waited_ms < TIMEOUT_SECONDS * 1000);
+    CHECK_STR("operator", first->name);
+    CHECK(fairlock_result_waiting(result) == 1);
+    fairlock_result_free(result);
 
     int seen = 0, pages = 0;
     char after[512];
     size_t after_length = 0;
     do {
         OK(fairlock_locks(client, KEY("page:"), pages == 0 ? NULL : after, after_length, PAGE,
-                          &view));
-        for (size_t i = 0; fairlock_view_lock(view, i) != NULL; i++) {
+                          &result));
+        for (size_t i = 0; fairlock_result_lock(result, i) != NULL; i++) {
             CHECK(i < PAGE);
             seen += 1;
         }
         pages += 1;
         CHECK(pages <= LOCKS);
-        const void *next = fairlock_view_next(view, &after_length);
+        const void *next = fairlock_result_next(result, &after_length);
         if (next != NULL)
             memcpy(after, next, after_length);
         else
             after_length = 0;
-        fairlock_view_free(view);
+        fairlock_result_free(result);
     } while (after_length > 0);
     CHECK(seen == LOCKS && pages >= 3);
 
-    OK(fairlock_server_status(client, &view));
-    const fairlock_node_status *node = fairlock_view_node(view);
+    OK(fairlock_server_status(client, &result));
+    const fairlock_node_status *node = fairlock_result_node(result);
     CHECK(node != NULL && node->held == LOCKS && node->waiting == 1 && node->connections >= 1);
-    CHECK_TEXT("active", node->role);
-    CHECK_TEXT(fairlock_server_address(server), node->node);
-    CHECK_TEXT("", node->standbys);
-    CHECK_TEXT(node->node, node->peers);
-    fairlock_view_free(view);
+    CHECK_STR("active", node->role);
+    CHECK_STR(fairlock_server_address(server), node->node);
+    CHECK_STR("", node->standbys);
+    CHECK_STR(node->node, node->peers);
+    fairlock_result_free(result);
 
     for (int i = 0; i < LOCKS; i++)
         OK(fairlock_release(locks[i]));
@@ -380,7 +380,7 @@ static void what_operators_see(void)
     OK(fairlock_server_stop(server));
 }
 
-static void a_fence_refuses_older_tokens(void)
+static void fence_rejects_stale_tokens(void)
 {
     fairlock_fence *fence = fairlock_fence_new();
     CHECK(fence != NULL);
@@ -398,19 +398,19 @@ static void a_fence_refuses_older_tokens(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        {"a_first_lock", a_first_lock},
-        {"tokens_rise", tokens_rise},
-        {"keys_are_any_bytes", keys_are_any_bytes},
-        {"a_try_does_not_wait", a_try_does_not_wait},
-        {"keeping_by_hand", keeping_by_hand},
-        {"keep_alive_outlives_the_lease", keep_alive_outlives_the_lease},
-        {"max_hold_ends_keep_alive", max_hold_ends_keep_alive},
-        {"a_loss_is_told_once", a_loss_is_told_once},
-        {"only_the_last_listener_is_told", only_the_last_listener_is_told},
-        {"closing_tells_locks", closing_tells_locks},
-        {"a_lock_can_be_left_held", a_lock_can_be_left_held},
-        {"what_operators_see", what_operators_see},
-        {"a_fence_refuses_older_tokens", a_fence_refuses_older_tokens},
+        TEST(acquire_and_release),
+        TEST(tokens_increase),
+        TEST(binary_keys),
+        TEST(try_acquire),
+        TEST(manual_renewal),
+        TEST(keep_alive_renews),
+        TEST(max_hold_stops_renewal),
+        TEST(on_lost_runs_once),
+        TEST(on_lost_is_replaceable),
+        TEST(close_reports_loss),
+        TEST(detach),
+        TEST(queries),
+        TEST(fence_rejects_stale_tokens),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -1,6 +1,6 @@
-// The header in C++: handles in owners of their own, callbacks to lambdas, exceptions of the caller.
+// Using the header from C++: smart pointers, lambdas and exceptions.
 
-#include "check.h"
+#include "support.h"
 
 #include <atomic>
 #include <functional>
@@ -13,21 +13,39 @@
 
 namespace {
 
-struct Free {
-    void operator()(fairlock_client *client) const { fairlock_client_close(client); }
-    void operator()(fairlock_lock *lock) const { fairlock_release(lock); }
-    void operator()(fairlock_pending *pending) const { fairlock_pending_free(pending); }
-    void operator()(fairlock_server *server) const { fairlock_server_stop(server); }
-    void operator()(fairlock_fence *fence) const { fairlock_fence_free(fence); }
-    void operator()(fairlock_view *view) const { fairlock_view_free(view); }
+struct Deleter {
+    void operator()(fairlock_client *client) const
+    {
+        fairlock_client_close(client);
+    }
+    void operator()(fairlock_lock *lock) const
+    {
+        fairlock_release(lock);
+    }
+    void operator()(fairlock_cancel_handle *pending) const
+    {
+        fairlock_cancel_handle_free(pending);
+    }
+    void operator()(fairlock_server *server) const
+    {
+        fairlock_server_stop(server);
+    }
+    void operator()(fairlock_fence *fence) const
+    {
+        fairlock_fence_free(fence);
+    }
+    void operator()(fairlock_result *result) const
+    {
+        fairlock_result_free(result);
+    }
 };
 
-using Client = std::unique_ptr<fairlock_client, Free>;
-using Lock = std::unique_ptr<fairlock_lock, Free>;
-using Pending = std::unique_ptr<fairlock_pending, Free>;
-using Server = std::unique_ptr<fairlock_server, Free>;
-using Fence = std::unique_ptr<fairlock_fence, Free>;
-using View = std::unique_ptr<fairlock_view, Free>;
+using Client = std::unique_ptr<fairlock_client, Deleter>;
+using Lock = std::unique_ptr<fairlock_lock, Deleter>;
+using CancelHandle = std::unique_ptr<fairlock_cancel_handle, Deleter>;
+using Server = std::unique_ptr<fairlock_server, Deleter>;
+using Fence = std::unique_ptr<fairlock_fence, Deleter>;
+using Result = std::unique_ptr<fairlock_result, Deleter>;
 
 struct Error : std::runtime_error {
     fairlock_status status;
@@ -65,32 +83,32 @@ Lock acquire(const Client &client, const std::string &key,
 
 bool is_held(const Client &client, const std::string &key)
 {
-    fairlock_view *view = nullptr;
-    throw_unless_ok(fairlock_inspect(client.get(), key.data(), key.size(), &view));
-    View owned(view);
-    return fairlock_view_lock(view, 0) != nullptr;
+    fairlock_result *result = nullptr;
+    throw_unless_ok(fairlock_inspect(client.get(), key.data(), key.size(), &result));
+    Result owned(result);
+    return fairlock_result_lock(result, 0) != nullptr;
 }
 
-// A function as a callback, freed by its only call.
-using Answer = std::function<void(fairlock_status, Lock)>;
+// Callbacks run exactly once, so the trampoline can free the closure.
+using Callback = std::function<void(fairlock_status, Lock)>;
 
-extern "C" void call_answer(void *data, fairlock_status status, fairlock_lock *lock)
+extern "C" void trampoline(void *data, fairlock_status status, fairlock_lock *lock)
 {
-    std::unique_ptr<Answer> answer(static_cast<Answer *>(data));
-    (*answer)(status, Lock(lock));
+    std::unique_ptr<Callback> callback(static_cast<Callback *>(data));
+    (*callback)(status, Lock(lock));
 }
 
-Pending acquire_async(const Client &client, const std::string &key, Answer answer)
+CancelHandle acquire_async(const Client &client, const std::string &key, Callback callback)
 {
-    std::unique_ptr<Answer> data(new Answer(std::move(answer)));
-    fairlock_pending *pending = nullptr;
-    throw_unless_ok(fairlock_acquire_async(client.get(), key.data(), key.size(), nullptr, call_answer,
-                                           data.get(), &pending));
-    data.release(); // The callback has it now.
-    return Pending(pending);
+    std::unique_ptr<Callback> data(new Callback(std::move(callback)));
+    fairlock_cancel_handle *pending = nullptr;
+    throw_unless_ok(fairlock_acquire_async(client.get(), key.data(), key.size(), nullptr,
+                                           trampoline, data.get(), &pending));
+    data.release(); // Now owned by the trampoline.
+    return CancelHandle(pending);
 }
 
-void a_scope_releases()
+void scope_exit_releases()
 {
     Server server = start();
     Client client = open(server);
@@ -102,20 +120,20 @@ void a_scope_releases()
     CHECK(!is_held(client, "order:42"));
 }
 
-void an_exception_releases()
+void exception_releases()
 {
     Server server = start();
     Client client = open(server);
     try {
         Lock lock = acquire(client, "order:42");
-        throw std::logic_error("the work went wrong");
+        throw std::logic_error("task failed");
     } catch (const std::logic_error &error) {
-        CHECK_TEXT("the work went wrong", error.what());
+        CHECK_STR("task failed", error.what());
     }
     CHECK(!is_held(client, "order:42"));
 }
 
-void a_status_becomes_an_exception()
+void status_as_exception()
 {
     Server server = start();
     Client client = open(server);
@@ -131,40 +149,41 @@ void a_status_becomes_an_exception()
     }
 }
 
-void a_lambda_is_called_back()
+void lambda_callback()
 {
     Server server = start();
     Client client = open(server);
     std::promise<Lock> promise;
-    Pending pending = acquire_async(client, std::string("a\0b", 3), [&](fairlock_status status, Lock lock) {
-        CHECK_STATUS(FAIRLOCK_OK, status);
-        promise.set_value(std::move(lock));
-    });
+    CancelHandle pending =
+        acquire_async(client, std::string("a\0b", 3), [&](fairlock_status status, Lock lock) {
+            CHECK_STATUS(FAIRLOCK_OK, status);
+            promise.set_value(std::move(lock));
+        });
     Lock lock = promise.get_future().get();
     std::size_t length = 0;
     const char *key = fairlock_lock_key(lock.get(), &length);
     CHECK(std::string(key, length) == std::string("a\0b", 3));
 }
 
-void a_cancelled_lambda_is_freed()
+void cancel_frees_lambda()
 {
     Server server = start();
     Client client = open(server);
     Lock lock = acquire(client, "k");
-    std::vector<Pending> pending;
+    std::vector<CancelHandle> pending;
     std::atomic<int> cancelled{0};
     for (int i = 0; i < 50; i++)
         pending.push_back(acquire_async(client, "k", [&](fairlock_status status, Lock) {
             CHECK_STATUS(FAIRLOCK_CANCELLED, status);
             cancelled++;
         }));
-    for (const Pending &one : pending)
-        throw_unless_ok(fairlock_cancel(one.get()));
-    client.reset(); // Waits for all of them.
+    for (const CancelHandle &handle : pending)
+        throw_unless_ok(fairlock_cancel(handle.get()));
+    client.reset(); // Waits for all callbacks.
     CHECK(cancelled == 50);
 }
 
-void threads_take_turns()
+void mutual_exclusion()
 {
     Server server = start();
     Client client = open(server);
@@ -182,13 +201,13 @@ void threads_take_turns()
     CHECK(counter == 100);
 }
 
-void a_fence_in_an_owner()
+void owned_fence()
 {
     Fence fence(fairlock_fence_new());
     throw_unless_ok(fairlock_fence_check(fence.get(), KEY("k"), 2));
     try {
         throw_unless_ok(fairlock_fence_check(fence.get(), KEY("k"), 1));
-        CHECK(!"an older token passed");
+        CHECK(!"stale token accepted");
     } catch (const Error &error) {
         CHECK(error.status == FAIRLOCK_STALE_TOKEN);
     }
@@ -199,14 +218,10 @@ void a_fence_in_an_owner()
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        {"a_scope_releases", a_scope_releases},
-        {"an_exception_releases", an_exception_releases},
-        {"a_status_becomes_an_exception", a_status_becomes_an_exception},
-        {"a_lambda_is_called_back", a_lambda_is_called_back},
-        {"a_cancelled_lambda_is_freed", a_cancelled_lambda_is_freed},
-        {"threads_take_turns", threads_take_turns},
-        {"a_fence_in_an_owner", a_fence_in_an_owner},
-        {NULL, NULL},
+        TEST(scope_exit_releases), TEST(exception_releases),
+        TEST(status_as_exception), TEST(lambda_callback),
+        TEST(cancel_frees_lambda), TEST(mutual_exclusion),
+        TEST(owned_fence),         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);
 }

@@ -1,4 +1,4 @@
-/* Serves until its standard input ends; for the examples. Prints where. */
+/* Runs a server for the examples. Prints its address and stops when stdin is closed. */
 
 #include <fairlock.h>
 #include <stdio.h>

@@ -1,16 +1,16 @@
-/* Many threads share one client; locks move between threads. */
+/* Sharing clients and locks between threads. */
 
 #define _XOPEN_SOURCE 700
-#include "check.h"
+#include "support.h"
 
 enum { THREADS = 8, ROUNDS = 50 };
 
 struct shared {
     fairlock_client *client;
-    long counter; /* Guarded by the lock alone. */
+    long counter; /* Protected only by the distributed lock. */
 };
 
-static void *count(void *data)
+static void *increment(void *data)
 {
     struct shared *shared = data;
     for (int i = 0; i < ROUNDS; i++) {
@@ -18,21 +18,21 @@ static void *count(void *data)
         OK(fairlock_acquire(shared->client, KEY("counter"), NULL, &lock));
         long seen = shared->counter;
         if (i % 8 == 0)
-            pause_ms(1);
+            sleep_ms(1);
         shared->counter = seen + 1;
         OK(fairlock_release(lock));
     }
     return NULL;
 }
 
-static void one_holder_at_a_time(void)
+static void mutual_exclusion(void)
 {
     fairlock_server *server = start_server();
     struct shared shared = {open_client(server), 0};
     pthread_t threads[THREADS];
 
     for (int i = 0; i < THREADS; i++)
-        pthread_create(&threads[i], NULL, count, &shared);
+        pthread_create(&threads[i], NULL, increment, &shared);
     for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
     CHECK(shared.counter == THREADS * ROUNDS);
@@ -42,13 +42,13 @@ static void one_holder_at_a_time(void)
     OK(fairlock_server_stop(server));
 }
 
-static void *release_it(void *lock)
+static void *release_lock(void *lock)
 {
     OK(fairlock_release(lock));
     return NULL;
 }
 
-static void another_thread_releases(void)
+static void release_from_other_thread(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -56,8 +56,8 @@ static void another_thread_releases(void)
     pthread_t thread;
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    pthread_create(&thread, NULL, release_it, lock);
-    /* This one waits while the other one, on the same client, lets go. */
+    pthread_create(&thread, NULL, release_lock, lock);
+    /* Blocking here must not prevent the other thread from using the same client. */
     fairlock_lock *next;
     OK(fairlock_acquire(client, KEY("k"), NULL, &next));
     pthread_join(thread, NULL);
@@ -70,17 +70,17 @@ static void another_thread_releases(void)
 static void *read_lock(void *lock)
 {
     for (int i = 0; i < 200; i++) {
-        CHECK_TEXT("shared", fairlock_lock_key(lock, NULL));
+        CHECK_STR("shared", fairlock_lock_key(lock, NULL));
         CHECK(fairlock_lock_token(lock) != 0);
         CHECK(fairlock_lock_held(lock));
         CHECK(fairlock_lock_remaining_ms(lock) > 0);
         if (i % 50 == 0)
-            OK(fairlock_lock_keep(lock, 0));
+            OK(fairlock_lock_renew(lock, 0));
     }
     return NULL;
 }
 
-static void threads_share_a_lock(void)
+static void shared_lock_handle(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
@@ -113,7 +113,7 @@ static void *open_and_close(void *server)
     return NULL;
 }
 
-static void clients_come_and_go(void)
+static void concurrent_open_close(void)
 {
     fairlock_server *server = start_server();
     pthread_t threads[4];
@@ -127,10 +127,10 @@ static void clients_come_and_go(void)
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        {"one_holder_at_a_time", one_holder_at_a_time},
-        {"another_thread_releases", another_thread_releases},
-        {"threads_share_a_lock", threads_share_a_lock},
-        {"clients_come_and_go", clients_come_and_go},
+        TEST(mutual_exclusion),
+        TEST(release_from_other_thread),
+        TEST(shared_lock_handle),
+        TEST(concurrent_open_close),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

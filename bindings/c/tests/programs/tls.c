@@ -1,22 +1,22 @@
-/* TLS through the real library, with the certificates in the folder that FAIRLOCK_TEST_CERTIFICATES names: what
- * the options do is proved in the core, here that they arrive. */
+/* TLS options. The certificates are in the directory $FAIRLOCK_TEST_CERTIFICATES. */
 
 #define _XOPEN_SOURCE 700
-#include "check.h"
+#include "support.h"
 
-/* The path of a file in the folder, in one of a few places that are used in turn. */
-static const char *file(const char *name)
+/* The result is valid until the eighth next call. */
+static const char *cert_path(const char *name)
 {
     static char paths[8][1024];
     static int next;
     char *path = paths[next++ % 8];
-    const char *folder = getenv("FAIRLOCK_TEST_CERTIFICATES");
-    CHECK(folder != NULL);
-    CHECK(snprintf(path, sizeof paths[0], "%s/%s", folder, name) < (int)sizeof paths[0]);
+    const char *directory = getenv("FAIRLOCK_TEST_CERTIFICATES");
+    CHECK(directory != NULL);
+    CHECK(snprintf(path, sizeof paths[0], "%s/%s", directory, name) < (int)sizeof paths[0]);
     return path;
 }
 
-static fairlock_server *start_with(const char *certificate, const char *key, const char *client_ca)
+static fairlock_server *start_tls_server(const char *certificate, const char *key,
+                                         const char *client_ca)
 {
     fairlock_server *server;
     fairlock_setting settings[4] = {
@@ -29,33 +29,34 @@ static fairlock_server *start_with(const char *certificate, const char *key, con
     return server;
 }
 
-/* Why a client cannot connect. */
-static fairlock_status connects(const fairlock_server *server, fairlock_client_options options,
-                                const char *words)
+/* Connects and, unless `expected` is NULL, checks that the last error contains it. */
+static fairlock_status try_connect(const fairlock_server *server, fairlock_client_options options,
+                                   const char *expected)
 {
     fairlock_client *client;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
-    fairlock_status status = fairlock_client_connected(client);
-    if (words != NULL)
-        check(strstr(fairlock_last_error(), words) != NULL, fairlock_last_error(), __FILE__,
+    fairlock_status status = fairlock_client_wait_connected(client);
+    if (expected != NULL)
+        check(strstr(fairlock_last_error(), expected) != NULL, fairlock_last_error(), __FILE__,
               __LINE__);
     fairlock_client_close(client);
     return status;
 }
 
-static fairlock_client_options trusting(const char *ca)
+static fairlock_client_options options_with_ca(const char *ca)
 {
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     options.ca_file = ca;
-    /* Valgrind takes seconds to begin. */
-    options.connect_timeout_ms = LIMIT_SECONDS * 1000;
+    /* Valgrind starts slowly. */
+    options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
     return options;
 }
 
-static void a_lock_over_tls(void)
+static void acquire_over_tls(void)
 {
-    fairlock_server *server = start_with(file("server.pem"), file("server.key"), NULL);
-    fairlock_client_options options = trusting(file("ca.pem"));
+    fairlock_server *server =
+        start_tls_server(cert_path("server.pem"), cert_path("server.key"), NULL);
+    fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
     options.server_name = "localhost";
     fairlock_client *client;
     fairlock_lock *lock;
@@ -69,63 +70,62 @@ static void a_lock_over_tls(void)
     OK(fairlock_server_stop(server));
 }
 
-static void both_sides_show_a_certificate(void)
+static void mutual_tls(void)
 {
     fairlock_server *server =
-        start_with(file("server.pem"), file("server.key"), file("ca.pem"));
-    fairlock_client_options options = trusting(file("ca.pem"));
-    options.cert_file = file("client.pem");
-    options.key_file = file("client.key");
-    OK(connects(server, options, NULL));
-    options = trusting(file("ca.pem"));
+        start_tls_server(cert_path("server.pem"), cert_path("server.key"), cert_path("ca.pem"));
+    fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
+    options.cert_file = cert_path("client.pem");
+    options.key_file = cert_path("client.key");
+    OK(try_connect(server, options, NULL));
+    options = options_with_ca(cert_path("ca.pem"));
     options.connect_timeout_ms = 3000;
-    CHECK(connects(server, options, "") == FAIRLOCK_CONNECTION_FAILED);
+    CHECK(try_connect(server, options, "") == FAIRLOCK_CONNECTION_FAILED);
     OK(fairlock_server_stop(server));
 }
 
-static void wrong_partners_are_told_apart(void)
+static void handshake_errors(void)
 {
-    fairlock_server *stranger = start_with(file("stranger.pem"), file("stranger.key"), NULL);
-    fairlock_client_options options = trusting(file("ca.pem"));
+    fairlock_server *untrusted =
+        start_tls_server(cert_path("stranger.pem"), cert_path("stranger.key"), NULL);
+    fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
     options.connect_timeout_ms = 3000;
-    CHECK(connects(stranger, options, "no CA that is known here has signed it") ==
+    CHECK(try_connect(untrusted, options, "not signed by a trusted CA") ==
           FAIRLOCK_CONNECTION_FAILED);
-    options = trusting(NULL);
+    options = options_with_ca(NULL);
     options.tls = FAIRLOCK_TLS_OFF;
-    CHECK(connects(stranger, options, "this port speaks TLS") == FAIRLOCK_REFUSED);
-    OK(fairlock_server_stop(stranger));
+    CHECK(try_connect(untrusted, options, "this port speaks TLS") == FAIRLOCK_REFUSED);
+    OK(fairlock_server_stop(untrusted));
     fairlock_server *plain = start_server();
-    options = trusting(file("ca.pem"));
+    options = options_with_ca(cert_path("ca.pem"));
     options.connect_timeout_ms = 3000;
-    CHECK(connects(plain, options, "does not speak TLS") == FAIRLOCK_CONNECTION_FAILED);
+    CHECK(try_connect(plain, options, "does not use TLS") == FAIRLOCK_CONNECTION_FAILED);
     OK(fairlock_server_stop(plain));
 }
 
-static void files_that_cannot_be_used_are_named(void)
+static void invalid_tls_options(void)
 {
     fairlock_client *client;
-    fairlock_client_options options = trusting(file("no-such.pem"));
+    fairlock_client_options options = options_with_ca(cert_path("no-such.pem"));
     CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
     CHECK(strstr(fairlock_last_error(), "no-such.pem") != NULL);
-    options = trusting(NULL);
+    options = options_with_ca(NULL);
     options.tls = 7;
     CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
-    CHECK(strstr(fairlock_last_error(), "`tls`") != NULL);
+    CHECK(strstr(fairlock_last_error(), "invalid tls value 7") != NULL);
     fairlock_server *server;
-    fairlock_setting settings[] = {
-        {"tls_cert", file("expired.pem")}, {"tls_key", file("expired.key")}, {NULL, NULL}};
+    fairlock_setting settings[] = {{"tls_cert", cert_path("expired.pem")},
+                                   {"tls_key", cert_path("expired.key")},
+                                   {NULL, NULL}};
     CHECK(fairlock_server_start(NULL, settings, &server) == FAIRLOCK_SERVER_FAILED);
-    CHECK(strstr(fairlock_last_error(), "it expired") != NULL);
+    CHECK(strstr(fairlock_last_error(), "certificate: expired") != NULL);
 }
 
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
-        {"a_lock_over_tls", a_lock_over_tls},
-        {"both_sides_show_a_certificate", both_sides_show_a_certificate},
-        {"wrong_partners_are_told_apart", wrong_partners_are_told_apart},
-        {"files_that_cannot_be_used_are_named", files_that_cannot_be_used_are_named},
-        {NULL, NULL},
+        TEST(acquire_over_tls),    TEST(mutual_tls), TEST(handshake_errors),
+        TEST(invalid_tls_options), {NULL, NULL},
     };
     return run_tests(tests, argc, argv);
 }

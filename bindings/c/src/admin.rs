@@ -1,0 +1,367 @@
+//! Queries about locks and nodes, and operations by token.
+
+use crate::args::{self, bytes, output, required};
+use crate::callback::block_on;
+use crate::client::fairlock_client;
+use crate::error::{Result, catch, catch_or_default};
+use crate::types::{fairlock_status, millis, nul_terminated};
+use fairlock::{HeldLock, KeyState, LostReason, Status, Waiter};
+use std::ffi::{c_char, c_void};
+use std::ptr;
+use std::time::Duration;
+
+/// A held lock, as reported by the server.
+#[repr(C)]
+pub struct fairlock_held_lock {
+    /// The key, followed by a NUL.
+    pub key: *const c_char,
+    /// The length of the key in bytes, without the NUL.
+    pub key_length: usize,
+    /// The holder's fencing token.
+    pub token: u64,
+    /// The time until the lease expires.
+    pub remaining_ms: u64,
+    /// The number of requests queued for the key.
+    pub waiters: u64,
+    /// The holder's client name, or NULL if it sent none.
+    pub name: *const c_char,
+    /// The holder's "ip:port", as seen by the server.
+    pub address: *const c_char,
+}
+
+/// A queued acquire request.
+#[repr(C)]
+pub struct fairlock_waiter {
+    /// The position in the queue, starting at 1.
+    pub position: u64,
+    /// The time spent in the queue so far.
+    pub waited_ms: u64,
+    /// The waiter's client name, or NULL if it sent none.
+    pub name: *const c_char,
+    /// The waiter's "ip:port", as seen by the server.
+    pub address: *const c_char,
+}
+
+/// The status of a node.
+#[repr(C)]
+pub struct fairlock_node_status {
+    /// "starting", "standby", "active" or "leaving".
+    pub role: *const c_char,
+    /// The node's address.
+    pub node: *const c_char,
+    /// The active node's address, or NULL if it is unknown.
+    pub active: *const c_char,
+    /// The comma-separated addresses of the standbys that replicate this node.
+    pub standbys: *const c_char,
+    /// The comma-separated addresses of all nodes in the cluster, highest priority first.
+    pub peers: *const c_char,
+    /// The current term, which forms the upper 32 bits of new fencing tokens.
+    pub term: u32,
+    /// The number of held keys.
+    pub held: u64,
+    /// The number of queued acquire requests.
+    pub waiting: u64,
+    /// The number of client connections.
+    pub connections: u64,
+}
+
+/// The immutable result of a query. It owns all structs and strings that are obtained from it.
+/// Free it with fairlock_result_free().
+#[derive(Default)]
+pub struct fairlock_result {
+    locks: Vec<fairlock_held_lock>,
+    waiters: Vec<fairlock_waiter>,
+    waiting: u64,
+    node: Option<fairlock_node_status>,
+    next: Option<Vec<u8>>,
+    /// Storage for the strings in the other fields.
+    strings: Vec<Vec<u8>>,
+}
+
+impl fairlock_result {
+    fn store(&mut self, string: impl AsRef<[u8]>) -> *const c_char {
+        let string = nul_terminated(string);
+        let pointer = string.as_ptr().cast();
+        self.strings.push(string);
+        pointer
+    }
+
+    fn push_lock(&mut self, lock: HeldLock) {
+        let lock = fairlock_held_lock {
+            key: self.store(&lock.key),
+            key_length: lock.key.len(),
+            token: lock.token.get(),
+            remaining_ms: millis(lock.remaining),
+            waiters: lock.waiters,
+            name: lock.name.map_or(ptr::null(), |name| self.store(name)),
+            address: self.store(lock.address),
+        };
+        self.locks.push(lock);
+    }
+
+    fn push_waiter(&mut self, waiter: Waiter) {
+        let waiter = fairlock_waiter {
+            position: waiter.position,
+            waited_ms: millis(waiter.waited),
+            name: waiter.name.map_or(ptr::null(), |name| self.store(name)),
+            address: self.store(waiter.address),
+        };
+        self.waiters.push(waiter);
+    }
+
+    fn set_node(&mut self, status: Status) {
+        self.node = Some(fairlock_node_status {
+            role: self.store(status.role.as_str()),
+            node: self.store(status.node),
+            active: status.active.map_or(ptr::null(), |node| self.store(node)),
+            standbys: self.store(status.standbys.join(",")),
+            peers: self.store(status.peers.join(",")),
+            term: status.term,
+            held: status.held,
+            waiting: status.waiting,
+            connections: status.connections,
+        });
+    }
+}
+
+/// Lets `fill` populate a new result, and stores it in `out` on success.
+fn query(
+    out: Option<&mut *mut fairlock_result>,
+    fill: impl FnOnce(&mut fairlock_result) -> Result<()>,
+) -> Result<()> {
+    let out = required(out, "result")?;
+    let mut result = Box::<fairlock_result>::default();
+    fill(&mut result)?;
+    *out = Box::into_raw(result);
+    Ok(())
+}
+
+/// Queries the state of a key. fairlock_result_lock() returns its holder, if any, at index 0, and
+/// fairlock_result_waiting() returns the length of its queue.
+///
+/// Errors: the request errors.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_inspect(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    result: *mut *mut fairlock_result,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: the API contract.
+        let (out, client, key) = unsafe {
+            (
+                output(result),
+                client.as_ref(),
+                bytes(key, key_length, "key")?,
+            )
+        };
+        let call = required(client, "client")?.inner.inspect(key);
+        query(out, |result| {
+            match block_on(call)? {
+                KeyState::Free { waiters } => result.waiting = waiters,
+                KeyState::Held(lock) => {
+                    result.waiting = lock.waiters;
+                    result.push_lock(lock);
+                }
+                other => unreachable!("unsupported key state {other:?}"),
+            }
+            Ok(())
+        })
+    })
+}
+
+/// Lists the first `limit` waiters (1 to 100,000) for a key. fairlock_result_waiter() returns them
+/// in queue order, and fairlock_result_waiting() returns the length of the whole queue.
+///
+/// Errors: the request errors.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_waiters(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    limit: u32,
+    result: *mut *mut fairlock_result,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: the API contract.
+        let (out, client, key) = unsafe {
+            (
+                output(result),
+                client.as_ref(),
+                bytes(key, key_length, "key")?,
+            )
+        };
+        let call = required(client, "client")?.inner.waiters(key, limit);
+        query(out, |result| {
+            let waiters = block_on(call)?;
+            result.waiting = waiters.count;
+            for waiter in waiters.first {
+                result.push_waiter(waiter);
+            }
+            Ok(())
+        })
+    })
+}
+
+/// Lists up to `limit` held locks (1 to 100,000) whose keys start with `prefix`.
+/// fairlock_result_lock() returns them in unspecified order.
+///
+/// An empty prefix matches all keys and may be NULL. `after` is NULL for the first page, and the
+/// cursor from fairlock_result_next() for each further page.
+///
+/// Errors: the request errors.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_locks(
+    client: *const fairlock_client,
+    prefix: *const c_void,
+    prefix_length: usize,
+    after: *const c_void,
+    after_length: usize,
+    limit: u32,
+    result: *mut *mut fairlock_result,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: the API contract.
+        let (out, client, prefix, after) = unsafe {
+            (
+                output(result),
+                required(client.as_ref(), "client")?,
+                (prefix_length != 0).then(|| bytes(prefix, prefix_length, "prefix")),
+                (!after.is_null()).then(|| bytes(after, after_length, "after")),
+            )
+        };
+        let prefix = prefix.transpose()?.unwrap_or_default();
+        let call = client.inner.locks(prefix, after.transpose()?, limit);
+        query(out, |result| {
+            let page = block_on(call)?;
+            result.next = page.next;
+            for lock in page.locks {
+                result.push_lock(lock);
+            }
+            Ok(())
+        })
+    })
+}
+
+/// Queries the status of the node that serves this client. fairlock_result_node() returns it.
+///
+/// Errors: the request errors.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_server_status(
+    client: *const fairlock_client,
+    result: *mut *mut fairlock_result,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: the API contract.
+        let (out, client) = unsafe { (output(result), client.as_ref()) };
+        let call = required(client, "client")?.inner.status();
+        query(out, |result| {
+            block_on(call).map(|status| result.set_node(status))
+        })
+    })
+}
+
+/// Returns the lock at the zero-based `index`, or NULL if the index is out of range.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_result_lock(
+    result: Option<&fairlock_result>,
+    index: usize,
+) -> Option<&fairlock_held_lock> {
+    catch_or_default(|| Ok(required(result, "result")?.locks.get(index)))
+}
+
+/// Returns the waiter at the zero-based `index`, or NULL if the index is out of range.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_result_waiter(
+    result: Option<&fairlock_result>,
+    index: usize,
+) -> Option<&fairlock_waiter> {
+    catch_or_default(|| Ok(required(result, "result")?.waiters.get(index)))
+}
+
+/// Returns the length of the queue from fairlock_inspect() or fairlock_waiters().
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_result_waiting(result: Option<&fairlock_result>) -> u64 {
+    catch_or_default(|| Ok(required(result, "result")?.waiting))
+}
+
+/// Returns the status from fairlock_server_status(), or NULL for the result of another query.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_result_node(
+    result: Option<&fairlock_result>,
+) -> Option<&fairlock_node_status> {
+    catch_or_default(|| Ok(required(result, "result")?.node.as_ref()))
+}
+
+/// Returns the cursor for the next page of fairlock_locks() and stores its length in `length`.
+/// Returns NULL on the last page.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_result_next(
+    result: Option<&fairlock_result>,
+    length: *mut usize,
+) -> *const c_void {
+    catch_or_default(|| {
+        // SAFETY: the API contract.
+        let length = required(unsafe { output(length) }, "length")?;
+        let Some(next) = &required(result, "result")?.next else {
+            return Ok(ptr::null());
+        };
+        *length = next.len();
+        Ok(next.as_ptr().cast())
+    })
+}
+
+/// Frees a result and everything obtained from it. NULL is ignored.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_result_free(result: Option<Box<fairlock_result>>) {
+    drop(result);
+}
+
+/// Releases a lock by its token, and blocks until a server confirms it. The lock may belong to
+/// another client; see "Authorization" in docs/semantics.md.
+///
+/// Errors: FAIRLOCK_LOCK_LOST if `token` does not hold `key`, FAIRLOCK_RELEASE_UNCONFIRMED if the
+/// request was sent but no server replied, and the request errors.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_release_token(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    token: u64,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: the API contract.
+        let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")?) };
+        let (client, token) = (required(client, "client")?, args::token(token)?);
+        check_held(block_on(client.inner.release(key, token))?)
+    })
+}
+
+/// Renews a lock by its token, so that it expires no earlier than `lease_ms` (at least 1) from
+/// now. Blocks until a server confirms it.
+///
+/// Errors: FAIRLOCK_LOCK_LOST if `token` does not hold `key`, and the request errors.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_renew_token(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    token: u64,
+    lease_ms: u64,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: the API contract.
+        let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")?) };
+        let (client, token) = (required(client, "client")?, args::token(token)?);
+        let lease = Duration::from_millis(lease_ms);
+        check_held(block_on(client.inner.renew(key, token, lease))?)
+    })
+}
+
+fn check_held(held: bool) -> Result<()> {
+    if held {
+        return Ok(());
+    }
+    Err(fairlock::Error::lost(LostReason::Taken).into())
+}

@@ -1,0 +1,58 @@
+//! Validates C arguments. `name` identifies the argument in the error message.
+
+use crate::error::{Error, Result};
+use fairlock::Token;
+use std::ffi::{CStr, c_char, c_void};
+use std::ptr::NonNull;
+use std::slice;
+
+pub(crate) fn required<T>(value: Option<T>, name: &str) -> Result<T> {
+    value.ok_or_else(|| Error::invalid_argument(format!("{name} must not be NULL")))
+}
+
+/// Borrows an output parameter and clears it, so that it is 0 or NULL if the call fails.
+///
+/// # Safety
+///
+/// `pointer` must be NULL or exclusively writable for `'a`. Its target may be uninitialized.
+pub(crate) unsafe fn output<'a, T: Default>(pointer: *mut T) -> Option<&'a mut T> {
+    let mut pointer = NonNull::new(pointer)?;
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        pointer.write(T::default());
+        Some(pointer.as_mut())
+    }
+}
+
+/// # Safety
+///
+/// `pointer` must be NULL or point to `length` bytes that are readable for `'a`.
+pub(crate) unsafe fn bytes<'a>(
+    pointer: *const c_void,
+    length: usize,
+    name: &str,
+) -> Result<&'a [u8]> {
+    required(NonNull::new(pointer.cast_mut()), name)?;
+    if isize::try_from(length).is_err() {
+        return Err(Error::invalid_argument(format!(
+            "invalid {name}_length {length}"
+        )));
+    }
+    // SAFETY: guaranteed by the caller and the checks above.
+    Ok(unsafe { slice::from_raw_parts(pointer.cast(), length) })
+}
+
+/// # Safety
+///
+/// `pointer` must be NULL or a NUL-terminated string that is readable for `'a`.
+pub(crate) unsafe fn string<'a>(pointer: *const c_char, name: &str) -> Result<Option<&'a str>> {
+    // SAFETY: guaranteed by the caller.
+    let string = (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) });
+    let string = string.map(CStr::to_str).transpose();
+    string.map_err(|_| Error::invalid_argument(format!("{name} is not valid UTF-8")))
+}
+
+pub(crate) fn token(value: u64) -> Result<Token> {
+    Token::new(value)
+        .ok_or_else(|| Error::invalid_argument(format!("invalid fencing token {value}")))
+}

@@ -1,0 +1,167 @@
+//! Converts errors and panics to a status and a thread-local message.
+
+use crate::types::fairlock_status::{self, *};
+use fairlock::{ErrorKind, ServerError};
+use std::any::Any;
+use std::cell::Cell;
+use std::ffi::c_char;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+const MESSAGE_SIZE: usize = 2048;
+const REASON_SIZE: usize = 64;
+
+thread_local! {
+    // Fixed buffers need no destructor, so they remain accessible in `atexit` handlers and in
+    // other thread-local destructors.
+    static MESSAGE: Cell<[u8; MESSAGE_SIZE]> = const { Cell::new([0; MESSAGE_SIZE]) };
+    static REASON: Cell<[u8; REASON_SIZE]> = const { Cell::new([0; REASON_SIZE]) };
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+pub(crate) struct Error {
+    status: fairlock_status,
+    message: String,
+    reason: String,
+}
+
+impl Error {
+    pub(crate) fn new(status: fairlock_status, message: impl ToString) -> Self {
+        Self {
+            status,
+            message: message.to_string(),
+            reason: String::new(),
+        }
+    }
+
+    pub(crate) fn invalid_argument(message: impl ToString) -> Self {
+        Self::new(FAIRLOCK_INVALID_ARGUMENT, message)
+    }
+
+    fn from_panic(payload: Box<dyn Any + Send>) -> Self {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or(payload.downcast_ref::<&str>().copied());
+        let message = message.unwrap_or("unknown panic");
+        Self::new(FAIRLOCK_INTERNAL, format!("internal error: {message}"))
+    }
+
+    /// Stores this as the thread's last error and returns its status.
+    pub(crate) fn set_last(self) -> fairlock_status {
+        MESSAGE.set(to_buffer(&self.message));
+        REASON.set(to_buffer(&self.reason));
+        self.status
+    }
+}
+
+impl From<fairlock::Error> for Error {
+    fn from(error: fairlock::Error) -> Self {
+        let status = match error.kind() {
+            ErrorKind::WaitTimeout => FAIRLOCK_WAIT_TIMEOUT,
+            ErrorKind::ConnectionFailed => FAIRLOCK_CONNECTION_FAILED,
+            ErrorKind::InvalidArgument => FAIRLOCK_INVALID_ARGUMENT,
+            ErrorKind::Refused { .. } => FAIRLOCK_REFUSED,
+            ErrorKind::LockLost { .. } => FAIRLOCK_LOCK_LOST,
+            ErrorKind::ReleaseUnconfirmed => FAIRLOCK_RELEASE_UNCONFIRMED,
+            ErrorKind::StaleToken => FAIRLOCK_STALE_TOKEN,
+            ErrorKind::Closed => FAIRLOCK_CLOSED,
+            ErrorKind::Forked => FAIRLOCK_FORKED,
+            ErrorKind::Cancelled => FAIRLOCK_CANCELLED,
+            _ => FAIRLOCK_INTERNAL,
+        };
+        let message = match error.as_invalid_duration() {
+            Some(invalid) => {
+                invalid.message(format!("{}_ms", invalid.option), invalid.value.as_millis())
+            }
+            None => error.to_string(),
+        };
+        let reason = match error.kind() {
+            ErrorKind::LockLost { reason } => reason.as_str(),
+            _ => error.code().unwrap_or_default(),
+        };
+        Self {
+            status,
+            message,
+            reason: reason.to_owned(),
+        }
+    }
+}
+
+impl From<ServerError> for Error {
+    fn from(error: ServerError) -> Self {
+        match error {
+            ServerError::Setting(_) => Self::invalid_argument(error),
+            ServerError::Forked => Self::new(FAIRLOCK_FORKED, error),
+            _ => Self::new(FAIRLOCK_SERVER_FAILED, error),
+        }
+    }
+}
+
+/// Converts text to a C string, skipping NULs and truncating at a character boundary.
+pub(crate) fn to_buffer<const N: usize>(text: &str) -> [u8; N] {
+    let mut buffer = [0; N];
+    let mut len = 0;
+    for c in text.chars().filter(|&c| c != '\0') {
+        if len + c.len_utf8() >= N {
+            break;
+        }
+        len += c.encode_utf8(&mut buffer[len..]).len();
+    }
+    buffer
+}
+
+/// Runs the body of an exported function that returns a status.
+pub(crate) fn catch(body: impl FnOnce() -> Result<()>) -> fairlock_status {
+    catch_panic(body).map_or_else(Error::set_last, |()| FAIRLOCK_OK)
+}
+
+/// Runs the body of an exported function that returns a value, or 0 or NULL on failure.
+pub(crate) fn catch_or_default<T: Default>(body: impl FnOnce() -> Result<T>) -> T {
+    catch_panic(body)
+        .map_err(Error::set_last)
+        .unwrap_or_default()
+}
+
+fn catch_panic<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch_unwind(AssertUnwindSafe(body)).map_err(Error::from_panic)?
+}
+
+/// Returns the message of this thread's last error, truncated to 2047 bytes, or "" if there is
+/// none. In a callback that receives an error status, this is the message of that error.
+///
+/// The string belongs to the thread, and the next error overwrites it. Success does not clear it.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_last_error() -> *const c_char {
+    MESSAGE.with(Cell::as_ptr).cast()
+}
+
+/// Returns a machine-readable reason for this thread's last error, or "" if it has none.
+///
+/// For FAIRLOCK_REFUSED this is the server's error code, such as "auth", "denied" or "busy". For
+/// FAIRLOCK_LOCK_LOST it is "expired", "taken", "unconfirmed" or "closed". The string has the same
+/// lifetime as that of fairlock_last_error().
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_last_reason() -> *const c_char {
+    REASON.with(Cell::as_ptr).cast()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catches_panics() {
+        let formatted = || std::panic::panic_any(String::from("first"));
+        assert_eq!(catch(formatted), FAIRLOCK_INTERNAL);
+        assert!(MESSAGE.get().starts_with(b"internal error: first\0"));
+        assert_eq!(catch(|| std::panic::panic_any(7)), FAIRLOCK_INTERNAL);
+        assert_eq!(catch_or_default::<u64>(|| panic!("second")), 0);
+        assert!(MESSAGE.get().starts_with(b"internal error: second\0"));
+    }
+
+    #[test]
+    fn messages_are_valid_c_strings() {
+        assert_eq!(&to_buffer("a\0b"), b"ab\0\0");
+        assert_eq!(&to_buffer("abcd"), b"abc\0");
+        assert_eq!(&to_buffer("abé"), b"ab\0\0");
+    }
+}

@@ -1,0 +1,189 @@
+/* Calls the whole API after a thread's thread-local destructors have run. */
+
+#define _XOPEN_SOURCE 700
+#include "support.h"
+
+static fairlock_server *server;
+static fairlock_client *client;
+static fairlock_lock *held;
+static struct event callbacks = EVENT_INIT;
+
+static void on_done(void *data, fairlock_status status)
+{
+    OK(status);
+    event_signal(data);
+}
+
+static void on_acquire(void *data, fairlock_status status, fairlock_lock *lock)
+{
+    OK(status);
+    OK(fairlock_release_async(lock, on_done, data));
+}
+
+static void on_cancelled(void *data, fairlock_status status, fairlock_lock *lock)
+{
+    CHECK(status == FAIRLOCK_CANCELLED && lock == NULL);
+    CHECK_STR("operation cancelled", fairlock_last_error());
+    CHECK_STATUS(FAIRLOCK_WOULD_DEADLOCK, fairlock_lock_renew(held, 0));
+    event_signal(data);
+}
+
+static void on_lost(void *data, fairlock_lost_reason reason)
+{
+    CHECK_STR("closed", fairlock_lost_reason_string(reason));
+    event_signal(data);
+}
+
+static void use_locks(void)
+{
+    fairlock_lock *lock;
+    OK(fairlock_try_acquire(client, KEY("k"), NULL, &lock));
+    CHECK_STR("k", fairlock_lock_key(lock, NULL));
+    CHECK(fairlock_lock_held(lock));
+    CHECK(fairlock_lock_remaining_ms(lock) > 0 && fairlock_lock_lease_ms(lock) > 0);
+    OK(fairlock_lock_renew(lock, 0));
+    OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 1000));
+    OK(fairlock_release_token(client, KEY("k"), fairlock_lock_detach(lock)));
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+    OK(fairlock_release(lock));
+}
+
+static void use_callbacks(void)
+{
+    int before = event_count(&callbacks);
+    fairlock_cancel_handle *cancel;
+    OK(fairlock_acquire_async(client, KEY("held"), NULL, on_cancelled, &callbacks, &cancel));
+    OK(fairlock_cancel(cancel));
+    fairlock_cancel_handle_free(cancel);
+    OK(fairlock_try_acquire_async(client, KEY("k"), NULL, on_acquire, &callbacks, NULL));
+    OK(fairlock_lock_renew_async(held, 0, on_done, &callbacks));
+    event_wait(&callbacks, before + 3);
+}
+
+static void use_queries(void)
+{
+    fairlock_result *result;
+    size_t length;
+    OK(fairlock_waiters(client, KEY("k"), 1, &result));
+    CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_waiting(result) == 0);
+    fairlock_result_free(result);
+    OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
+    CHECK(fairlock_result_lock(result, 0) != NULL && fairlock_result_next(result, &length) == NULL);
+    fairlock_result_free(result);
+    OK(fairlock_server_status(client, &result));
+    CHECK(fairlock_result_node(result)->held == 1);
+    fairlock_result_free(result);
+}
+
+static void use_fence(void)
+{
+    fairlock_fence *fence = fairlock_fence_new();
+    OK(fairlock_fence_check(fence, KEY("k"), 2));
+    CHECK(fairlock_fence_highest(fence, KEY("k")) == 2);
+    OK(fairlock_fence_forget(fence, KEY("k")));
+    fairlock_fence_free(fence);
+}
+
+static void use_new_server(void)
+{
+    char address[FAIRLOCK_ADDRESS_SIZE];
+    fairlock_server *new_server;
+    OK(fairlock_server_reserve_address(address));
+    OK(fairlock_server_start(address, NULL, &new_server));
+    fairlock_client *new_client = open_client(new_server);
+    OK(fairlock_client_wait_connected(new_client));
+    fairlock_client_close(new_client);
+    OK(fairlock_server_kill(new_server));
+}
+
+static void use_api(void)
+{
+    CHECK_STR(FAIRLOCK_VERSION, fairlock_version());
+    CHECK_STR("FAIRLOCK_OK", fairlock_status_string(FAIRLOCK_OK));
+    use_locks();
+    use_callbacks();
+    use_queries();
+    use_fence();
+    use_new_server();
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(NULL, 0));
+}
+
+/* Thread-locals are initialized lazily, and only initialized ones are destroyed. */
+static void setup(void)
+{
+    server = start_server();
+    client = open_client(server);
+    OK(fairlock_acquire(client, KEY("held"), NULL, &held));
+    use_api();
+}
+
+static void cleanup(void)
+{
+    /* The last error of setup() is still available. */
+    CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
+    use_api();
+
+    int before = event_count(&callbacks);
+    fairlock_client *observer = open_client(server);
+    OK(fairlock_lock_on_lost(held, on_lost, &callbacks));
+    fairlock_client_close(client);
+    /* A failure in close would have replaced the last error. */
+    CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
+    CHECK(is_free(observer, KEY("held")));
+    CHECK(event_count(&callbacks) == before + 1);
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(held));
+    CHECK_STR("closed", fairlock_last_reason());
+    fairlock_client_close(observer);
+    OK(fairlock_server_stop(server));
+
+    /* No client is open, so this restarts the background thread. */
+    use_new_server();
+}
+
+static void exit_with_handler(void *unused)
+{
+    (void)unused;
+    setup();
+    CHECK(atexit(cleanup) == 0);
+    exit(0);
+}
+
+static void atexit_handler(void)
+{
+    in_child(exit_with_handler, NULL);
+}
+
+static void destroy_key(void *finished)
+{
+    cleanup();
+    event_signal(finished);
+}
+
+static void *return_with_destructor(void *finished)
+{
+    setup();
+    /* Created last, so that it is destroyed after the library's own keys. */
+    pthread_key_t key;
+    CHECK(pthread_key_create(&key, destroy_key) == 0);
+    CHECK(pthread_setspecific(key, finished) == 0);
+    return NULL;
+}
+
+static void thread_destructor(void)
+{
+    struct event finished = EVENT_INIT;
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, return_with_destructor, &finished) == 0);
+    pthread_join(thread, NULL);
+    CHECK(event_count(&finished) == 1);
+}
+
+int main(int argc, char **argv)
+{
+    static const struct test tests[] = {
+        TEST(atexit_handler),
+        TEST(thread_destructor),
+        {NULL, NULL},
+    };
+    return run_tests(tests, argc, argv);
+}

@@ -1,0 +1,237 @@
+/* Fork safety: a child can use the library without affecting its parent. */
+
+#define _XOPEN_SOURCE 700
+#include "support.h"
+
+struct fixture {
+    fairlock_server *server;
+    char address[64];
+    fairlock_client *client;
+    fairlock_lock *lock;
+    fairlock_cancel_handle *pending;
+    struct event completed;
+};
+
+static void count_completion(void *data, fairlock_status status, fairlock_lock *lock)
+{
+    struct fixture *fixture = data;
+    (void)status;
+    fairlock_release(lock);
+    event_signal(&fixture->completed);
+}
+
+static void setup(struct fixture *fixture)
+{
+    struct event initial = EVENT_INIT;
+    fixture->server = start_server();
+    snprintf(fixture->address, sizeof fixture->address, "%s",
+             fairlock_server_address(fixture->server));
+    fixture->client = open_client(fixture->server);
+    fixture->completed = initial;
+    OK(fairlock_acquire(fixture->client, KEY("parent"), NULL, &fixture->lock));
+    OK(fairlock_acquire_async(fixture->client, KEY("parent"), NULL, count_completion, fixture,
+                              &fixture->pending));
+    wait_for_queue(fixture->client, KEY("parent"), 1);
+}
+
+/* Also checks that the parent's lock and queued request are intact. */
+static void teardown(struct fixture *fixture)
+{
+    CHECK(fairlock_lock_held(fixture->lock));
+    CHECK(queue_length(fixture->client, KEY("parent")) == 1);
+    CHECK(event_count(&fixture->completed) == 0);
+    OK(fairlock_release(fixture->lock));
+    event_wait(&fixture->completed, 1);
+    fairlock_cancel_handle_free(fixture->pending);
+    fairlock_client_close(fixture->client);
+    CHECK(event_count(&fixture->completed) == 1);
+    OK(fairlock_server_stop(fixture->server));
+}
+
+static void use_new_client(void *data)
+{
+    struct fixture *fixture = data;
+    fairlock_client *client = open_client_at(fixture->address);
+    fairlock_lock *lock, *none;
+    OK(fairlock_acquire(client, KEY("child"), NULL, &lock));
+    OK(fairlock_try_acquire(client, KEY("parent"), NULL, &none));
+    CHECK(none == NULL);
+    OK(fairlock_release(lock));
+    fairlock_client_close(client);
+}
+
+static void child_opens_client(void)
+{
+    struct fixture fixture;
+    setup(&fixture);
+    in_child(use_new_client, &fixture);
+    teardown(&fixture);
+}
+
+static void use_inherited_client(void *data)
+{
+    struct fixture *fixture = data;
+    fairlock_lock *lock, *none;
+    OK(fairlock_acquire(fixture->client, KEY("child"), NULL, &lock));
+    OK(fairlock_try_acquire(fixture->client, KEY("parent"), NULL, &none));
+    CHECK(none == NULL);
+    OK(fairlock_release(lock));
+    OK(fairlock_acquire_async(fixture->client, KEY("child"), NULL, count_completion, fixture,
+                              NULL));
+    event_wait(&fixture->completed, 1);
+    fairlock_client_close(fixture->client);
+    CHECK(event_count(&fixture->completed) == 1);
+}
+
+static void child_reuses_client(void)
+{
+    struct fixture fixture;
+    setup(&fixture);
+    in_child(use_inherited_client, &fixture);
+    teardown(&fixture);
+}
+
+static void use_inherited_handles(void *data)
+{
+    struct fixture *fixture = data;
+    CHECK_STR("parent", fairlock_lock_key(fixture->lock, NULL));
+    CHECK(fairlock_lock_token(fixture->lock) != 0);
+    CHECK(!fairlock_lock_held(fixture->lock));
+    CHECK(fairlock_lock_remaining_ms(fixture->lock) == 0);
+    CHECK_STATUS(FAIRLOCK_FORKED, fairlock_lock_renew(fixture->lock, 0));
+    OK(fairlock_cancel(fixture->pending));
+    fairlock_cancel_handle_free(fixture->pending);
+    CHECK_STATUS(FAIRLOCK_FORKED, fairlock_release(fixture->lock));
+    fairlock_client_close(fixture->client);
+    CHECK(event_count(&fixture->completed) == 0);
+    CHECK_STATUS(FAIRLOCK_FORKED, fairlock_server_stop(fixture->server));
+}
+
+static void child_cannot_use_locks(void)
+{
+    struct fixture fixture;
+    setup(&fixture);
+    in_child(use_inherited_handles, &fixture);
+    teardown(&fixture);
+}
+
+static void noop(void *data)
+{
+    (void)data;
+}
+
+static void exit_in_child(void *data)
+{
+    (void)data;
+    exit(0); /* Unlike _exit(), this runs exit handlers. */
+}
+
+static void child_exit_keeps_locks(void)
+{
+    struct fixture fixture;
+    setup(&fixture);
+    for (int i = 0; i < 10; i++) {
+        in_child(noop, NULL);
+        in_child(exit_in_child, NULL);
+    }
+    teardown(&fixture);
+}
+
+static void *generate_load(void *data)
+{
+    struct fixture *fixture = data;
+    while (event_count(&fixture->completed) == 0) {
+        fairlock_lock *lock;
+        OK(fairlock_acquire(fixture->client, KEY("busy"), NULL, &lock));
+        OK(fairlock_release(lock));
+    }
+    return NULL;
+}
+
+/* Forks while other threads may hold the library's mutexes. */
+static void fork_under_load(void)
+{
+    struct fixture fixture;
+    struct event initial = EVENT_INIT;
+    pthread_t threads[2];
+    fixture.server = start_server();
+    snprintf(fixture.address, sizeof fixture.address, "%s",
+             fairlock_server_address(fixture.server));
+    fixture.client = open_client(fixture.server);
+    fixture.completed = initial;
+    OK(fairlock_acquire(fixture.client, KEY("parent"), NULL, &fixture.lock));
+    for (int i = 0; i < 2; i++)
+        pthread_create(&threads[i], NULL, generate_load, &fixture);
+    for (int i = 0; i < 20; i++)
+        in_child(use_new_client, &fixture);
+    event_signal(&fixture.completed);
+    for (int i = 0; i < 2; i++)
+        pthread_join(threads[i], NULL);
+    CHECK(fairlock_lock_held(fixture.lock));
+    OK(fairlock_release(fixture.lock));
+    fairlock_client_close(fixture.client);
+    OK(fairlock_server_stop(fixture.server));
+}
+
+struct fork_state {
+    struct event forked, completed;
+    pid_t child;
+};
+
+static void fork_and_return(void *data, fairlock_status status, fairlock_lock *lock)
+{
+    struct fork_state *fork_state = data;
+    CHECK_STATUS(FAIRLOCK_OK, status);
+    fflush(stdout);
+    pid_t child = fork();
+    CHECK(child >= 0);
+    if (child == 0) {
+        alarm(TIMEOUT_SECONDS);
+        CHECK_STATUS(FAIRLOCK_FORKED, fairlock_release(lock));
+        return;
+    }
+    OK(fairlock_release(lock));
+    fork_state->child = child;
+    event_signal(&fork_state->forked);
+}
+
+static void release_on_acquire(void *data, fairlock_status status, fairlock_lock *lock)
+{
+    struct fork_state *fork_state = data;
+    CHECK_STATUS(FAIRLOCK_OK, status);
+    OK(fairlock_release(lock));
+    event_signal(&fork_state->completed);
+}
+
+/* The child must not resume the background runtime, which would consume the parent's events. */
+static void fork_in_callback(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    struct fork_state fork_state = {EVENT_INIT, EVENT_INIT, 0};
+    int result;
+    OK(fairlock_acquire_async(client, KEY("k"), NULL, fork_and_return, &fork_state, NULL));
+    event_wait(&fork_state.forked, 1);
+    for (int i = 1; i <= 100; i++) {
+        OK(fairlock_acquire_async(client, KEY("k"), NULL, release_on_acquire, &fork_state, NULL));
+        event_wait(&fork_state.completed, i);
+    }
+    CHECK(waitpid(fork_state.child, &result, 0) == fork_state.child);
+    CHECK(WIFEXITED(result) && WEXITSTATUS(result) == 0);
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+int main(int argc, char **argv)
+{
+    static const struct test tests[] = {
+        TEST(child_opens_client),
+        TEST(child_reuses_client),
+        TEST(child_cannot_use_locks),
+        TEST(child_exit_keeps_locks),
+        TEST(fork_under_load),
+        TEST(fork_in_callback),
+        {NULL, NULL},
+    };
+    return run_tests(tests, argc, argv);
+}
