@@ -181,7 +181,12 @@ mod imp {
 
     impl Drop for CloseOnFork {
         fn drop(&mut self) {
-            sockets().retain(|&fd| fd != self.0);
+            let mut sockets = sockets();
+            sockets.retain(|&fd| fd != self.0);
+            // Leak checkers would otherwise report the empty list at exit.
+            if sockets.is_empty() {
+                sockets.shrink_to_fit();
+            }
         }
     }
 }
