@@ -1,21 +1,21 @@
 #!/usr/bin/env bash
-# Builds the wheel, installs it as a user would, and runs the tests. Arguments go to pytest.
-# With --install it only installs, and says with which interpreter the package can be used.
+# Lints the sources, builds and installs the wheel, and tests it. Arguments are passed to pytest.
+# With --install, only installs the wheel and prints the path of the interpreter.
 #
-# FAIRLOCK_VENV             the environment to use          (default: ${XDG_CACHE_HOME:-~/.cache}/fairlock/venv)
-# FAIRLOCK_PYTHON           the interpreter to make it with (default: python3)
-# FAIRLOCK_PYTHON_PROFILE   dev or release                  (default: dev, which checks all invariants)
-# FAIRLOCK_BIN              the real server binary, for tests that kill it (default: built)
+# FAIRLOCK_PROFILE   Cargo profile of the wheel: release (default) or dev
+# FAIRLOCK_VENV      virtual environment (default: ${XDG_CACHE_HOME:-~/.cache}/fairlock/venv)
+# FAIRLOCK_PYTHON    interpreter that creates the environment (default: python3)
+# FAIRLOCK_BIN       server binary for the fault tests (default: built from source)
 set -euo pipefail
 cd "$(dirname "$0")"
 ROOT="$(cd ../.. && pwd)"
 
 CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/fairlock"
 VENV="${FAIRLOCK_VENV:-$CACHE/venv}"
-PROFILE="${FAIRLOCK_PYTHON_PROFILE:-dev}"
+PROFILE="${FAIRLOCK_PROFILE:-release}"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CACHE/target}"
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=line-tables-only
-# Without cargo on PATH maturin would fetch a toolchain of its own.
+# Prevents maturin from downloading a Rust toolchain if cargo is missing.
 export MATURIN_NO_INSTALL_RUST=1
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
 
@@ -26,7 +26,12 @@ if ! cmp -s requirements.txt "$VENV/requirements.txt"; then
 fi
 PYTHON="$VENV/bin/python"
 
-# The wheel is made anew only when something that goes into it has changed: by content, since a clone has no old times.
+if [ "${1:-}" != --install ]; then
+    "$PYTHON" -m ruff check --no-cache
+    "$PYTHON" -m ruff format --no-cache --check
+fi
+
+# Rebuild only if the inputs changed. Compare contents, because a checkout resets timestamps.
 STAMP="$(cd "$ROOT" && {
     echo "$PROFILE" && cat rust-toolchain.toml 2>/dev/null || :
     git ls-files -z --cached --others --exclude-standard -- Cargo.toml Cargo.lock .cargo core bindings/python |

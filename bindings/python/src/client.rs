@@ -1,362 +1,167 @@
-//! The client whose calls block.
+//! The client handle behind `fairlock.Client` and `fairlock.AsyncClient`.
 
-use crate::arguments::{
-    self, ConnectTimeout, Key, Lease, Limit, MaxHold, Moves, Name, RetryFor, Secret, ServerName,
-    Servers, TokenNumber, Wait,
-};
-use crate::border::{blocking, guard};
-use crate::bridge::Bridge;
+use crate::call::Call;
+use crate::convert::{self, duration};
 use crate::error;
-use crate::lock::{Lock, OnLost};
-use crate::options::Options;
-use crate::scope::LockScope;
-use crate::view;
-use fairlock::ClientBuilder;
+use crate::lock::Lock;
+use fairlock::{Acquire, ClientBuilder, FollowRedirects};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use std::convert::identity;
 use std::path::PathBuf;
 
-/// A client of a fairlock server or cluster. May be used from any thread.
-#[pyclass(frozen, weakref, module = "fairlock")]
-pub(crate) struct Client {
-    pub(crate) core: fairlock::Client,
-}
+#[pyclass(frozen, module = "fairlock._native")]
+pub(crate) struct Client(fairlock::Client);
 
 #[pymethods]
 impl Client {
     #[new]
-    #[pyo3(signature = (servers=None, *, name=None, secret=None, secret_file=None, connect_timeout=None, retry_for=None, follow_redirects=None, tls=None, ca_file=None, cert_file=None, key_file=None, server_name=None))]
-    #[expect(clippy::too_many_arguments, reason = "the options of a client")]
-    fn new(
-        py: Python<'_>,
-        servers: Option<Servers>,
-        name: Option<Name>,
-        secret: Option<Secret>,
-        secret_file: Option<PathBuf>,
-        connect_timeout: Option<ConnectTimeout>,
-        retry_for: Option<RetryFor>,
-        follow_redirects: Option<Moves>,
-        #[pyo3(from_py_with = arguments::tls)] tls: Option<bool>,
-        ca_file: Option<PathBuf>,
-        cert_file: Option<PathBuf>,
-        key_file: Option<PathBuf>,
-        server_name: Option<ServerName>,
-    ) -> PyResult<Client> {
-        let builder = builder(
-            servers,
-            name,
-            secret,
-            secret_file,
-            connect_timeout,
-            retry_for,
-            follow_redirects,
-        )?;
-        let tls = Tls {
-            tls,
-            ca_file,
-            cert_file,
-            key_file,
-            server_name,
-        };
-        Client::build(py, tls.add_to(builder))
+    fn new(py: Python<'_>, options: ClientOptions) -> PyResult<Self> {
+        let builder = options.into_builder()?;
+        error::catch_panic(py, || builder.build())?
+            .map(Self)
+            .map_err(|error| error::from_client(py, &error))
     }
 
-    /// Waits until a connection is up, at most for the connect time-out.
-    fn connect(&self, py: Python<'_>) -> PyResult<()> {
-        blocking(py, |every, go_on| {
-            self.core.connected().call_checking(every, go_on)
-        })
+    fn connect(&self) -> Call {
+        Call::new(self.0.connected(), identity)
     }
 
-    /// A scope that holds the lock: `with client.lock("order:42") as lock: …`
-    #[pyo3(signature = (key, *, lease=None, wait=None, keep_alive=false, max_hold=None, on_lost=None))]
-    fn lock(
-        &self,
-        key: Key<'_>,
-        lease: Option<Lease>,
-        wait: Option<Wait>,
-        #[pyo3(from_py_with = arguments::keep_alive)] keep_alive: bool,
-        max_hold: Option<MaxHold>,
-        on_lost: Option<OnLost>,
-    ) -> LockScope {
-        let options = Options {
-            lease,
-            wait,
-            keep_alive,
-            max_hold,
-            on_lost,
-        };
-        LockScope::new(self.core.clone(), key.into(), options)
+    fn acquire(&self, key: &[u8], options: LeaseOptions, wait: Option<f64>) -> PyResult<Call> {
+        let mut acquire = options.apply(self.0.acquire(key))?;
+        if let Some(wait) = wait {
+            acquire = acquire.wait(duration(wait)?);
+        }
+        Ok(Call::new(acquire.into(), Lock))
     }
 
-    /// Locks `key`, waiting in line for it.
-    #[pyo3(signature = (key, *, lease=None, wait=None, keep_alive=false, max_hold=None, on_lost=None))]
-    #[expect(clippy::too_many_arguments, reason = "the options of an acquire")]
-    fn acquire(
-        &self,
-        py: Python<'_>,
-        key: Key<'_>,
-        lease: Option<Lease>,
-        wait: Option<Wait>,
-        #[pyo3(from_py_with = arguments::keep_alive)] keep_alive: bool,
-        max_hold: Option<MaxHold>,
-        on_lost: Option<OnLost>,
-    ) -> PyResult<Lock> {
-        let options = Options {
-            lease,
-            wait,
-            keep_alive,
-            max_hold,
-            on_lost,
-        };
-        let call = options.acquire(&self.core, &key)?;
-        let lock = blocking(py, |every, go_on| call.call_checking(every, go_on))?;
-        Ok(Lock::new(py, lock, key.into(), options.on_lost))
+    fn try_acquire(&self, key: &[u8], options: LeaseOptions) -> PyResult<Call> {
+        let acquire = options.apply(self.0.try_acquire(key))?;
+        Ok(Call::new(acquire.into(), |lock: Option<_>| lock.map(Lock)))
     }
 
-    /// Locks `key` if it is free at this moment; `None` if it is not.
-    #[pyo3(signature = (key, *, lease=None, keep_alive=false, max_hold=None, on_lost=None))]
-    fn try_acquire(
-        &self,
-        py: Python<'_>,
-        key: Key<'_>,
-        lease: Option<Lease>,
-        #[pyo3(from_py_with = arguments::keep_alive)] keep_alive: bool,
-        max_hold: Option<MaxHold>,
-        on_lost: Option<OnLost>,
-    ) -> PyResult<Option<Lock>> {
-        let options = Options {
-            lease,
-            wait: None,
-            keep_alive,
-            max_hold,
-            on_lost,
-        };
-        let call = options.try_acquire(&self.core, &key)?;
-        let lock = blocking(py, |every, go_on| call.call_checking(every, go_on))?;
-        Ok(lock.map(|lock| Lock::new(py, lock, key.into(), options.on_lost)))
+    fn release(&self, key: &[u8], token: u64) -> PyResult<Call> {
+        let call = self.0.release(key, convert::token(token)?);
+        Ok(Call::new(call, identity))
     }
 
-    /// Releases whatever holds `key` with `token`, also a lock of another client: for operators.
-    fn release(&self, py: Python<'_>, key: Key<'_>, token: TokenNumber) -> PyResult<bool> {
-        let call = self.core.release(key.bytes()?, token.0);
-        blocking(py, |every, go_on| call.call_checking(every, go_on))
+    fn renew(&self, key: &[u8], token: u64, lease: f64) -> PyResult<Call> {
+        let call = self.0.renew(key, convert::token(token)?, duration(lease)?);
+        Ok(Call::new(call, identity))
     }
 
-    /// Lets the lease of whatever holds `key` with `token` end no earlier than `lease` from now.
-    fn keep(
-        &self,
-        py: Python<'_>,
-        key: Key<'_>,
-        token: TokenNumber,
-        lease: Lease,
-    ) -> PyResult<bool> {
-        let call = self.core.keep(key.bytes()?, token.0, lease.0);
-        blocking(py, |every, go_on| call.call_checking(every, go_on))
+    fn inspect(&self, key: &[u8]) -> Call {
+        Call::new(self.0.inspect(key), convert::key_state)
     }
 
-    /// Whether `key` is held, and by whom.
-    fn inspect<'py>(&self, py: Python<'py>, key: Key<'py>) -> PyResult<Bound<'py, PyAny>> {
-        let call = self.core.inspect(key.bytes()?);
-        view::key_state(
-            py,
-            blocking(py, |every, go_on| call.call_checking(every, go_on))?,
-        )
+    fn waiters(&self, key: &[u8], limit: u32) -> Call {
+        Call::new(self.0.waiters(key, limit), convert::waiters)
     }
 
-    /// Who waits for `key`: the first `limit` of them, and how many there are in all.
-    #[pyo3(signature = (key, *, limit=Limit(view::ROWS)), text_signature = "($self, key, *, limit=1000)")]
-    fn waiters<'py>(
-        &self,
-        py: Python<'py>,
-        key: Key<'py>,
-        limit: Limit,
-    ) -> PyResult<Bound<'py, PyAny>> {
-        let call = self.core.waiters(key.bytes()?, limit.0);
-        view::waiters(
-            py,
-            blocking(py, |every, go_on| call.call_checking(every, go_on))?,
-        )
+    fn locks(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> Call {
+        Call::new(self.0.locks(prefix, after, limit), convert::lock_page)
     }
 
-    /// Held keys that begin with `prefix`, at most `limit`, from behind the key `after`.
-    #[pyo3(signature = (prefix=None, *, after=None, limit=Limit(view::ROWS)), text_signature = "($self, prefix=None, *, after=None, limit=1000)")]
-    fn locks<'py>(
-        &self,
-        py: Python<'py>,
-        prefix: Option<Key<'py>>,
-        after: Option<Key<'py>>,
-        limit: Limit,
-    ) -> PyResult<Bound<'py, PyAny>> {
-        let call = self.locks_call(prefix.as_ref(), after.as_ref(), limit.0)?;
-        view::lock_page(
-            py,
-            blocking(py, |every, go_on| call.call_checking(every, go_on))?,
-        )
+    fn status(&self) -> Call {
+        Call::new(self.0.status(), convert::status)
     }
 
-    /// What the node that serves this client says of itself.
-    fn status<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        let call = self.core.status();
-        view::status(
-            py,
-            blocking(py, |every, go_on| call.call_checking(every, go_on))?,
-        )
-    }
-
-    /// Ends what is under way with `ClientClosed`, and releases the locks that are still held.
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
-        blocking(py, |every, go_on| {
-            self.core.close().call_checking(every, go_on)
-        })
-    }
-
-    fn __enter__(slf: Bound<'_, Self>) -> Bound<'_, Self> {
-        slf
-    }
-
-    fn __exit__(
-        &self,
-        py: Python<'_>,
-        _class: &Bound<'_, PyAny>,
-        _error: &Bound<'_, PyAny>,
-        _traceback: &Bound<'_, PyAny>,
-    ) -> PyResult<()> {
-        self.close(py)
+    fn close(&self) -> Call {
+        Call::new(self.0.close(), identity)
     }
 
     fn __repr__(&self) -> String {
-        format!("<fairlock.{:?}>", self.core)
+        format!("{:?}", self.0)
     }
 }
 
-impl Client {
-    fn build(py: Python<'_>, builder: ClientBuilder) -> PyResult<Client> {
-        guard(py, || {
-            let core = builder
-                .build()
-                .map_err(|error| error::to_python(py, &error))?;
-            Ok(Client { core })
-        })
-    }
+/// The tuple `(lease, keep_alive, max_hold)`.
+#[derive(FromPyObject)]
+struct LeaseOptions(Option<f64>, bool, Option<f64>);
 
-    pub(crate) fn locks_call(
-        &self,
-        prefix: Option<&Key<'_>>,
-        after: Option<&Key<'_>>,
-        limit: u32,
-    ) -> PyResult<fairlock::Call<fairlock::LockPage>> {
-        let prefix = prefix.map_or(Ok(&b""[..]), Key::bytes)?;
-        let after = after.map(Key::bytes).transpose()?;
-        Ok(self.core.locks(prefix, after, limit))
+impl LeaseOptions {
+    fn apply<T: Send + 'static>(self, mut acquire: Acquire<T>) -> PyResult<Acquire<T>> {
+        let Self(lease, keep_alive, max_hold) = self;
+        if let Some(lease) = lease {
+            acquire = acquire.lease(duration(lease)?);
+        }
+        if keep_alive {
+            acquire = acquire.keep_alive();
+        }
+        if let Some(max_hold) = max_hold {
+            acquire = acquire.max_hold(duration(max_hold)?);
+        }
+        Ok(acquire)
     }
 }
 
-/// A client that is read by the event loop of `bridge`.
-#[pyfunction]
-#[expect(clippy::too_many_arguments, reason = "the options of a client")]
-pub(crate) fn client_of_loop(
-    py: Python<'_>,
-    bridge: Option<&Bound<'_, Bridge>>,
-    servers: Option<Servers>,
-    name: Option<Name>,
-    secret: Option<Secret>,
+/// The arguments of `fairlock.Client` as a dict. `None` selects the Rust client's default.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct ClientOptions {
+    servers: Option<Vec<String>>,
+    name: Option<String>,
+    secret: Option<Vec<u8>>,
     secret_file: Option<PathBuf>,
-    connect_timeout: Option<ConnectTimeout>,
-    retry_for: Option<RetryFor>,
-    follow_redirects: Option<Moves>,
-    #[pyo3(from_py_with = arguments::tls)] tls: Option<bool>,
-    ca_file: Option<PathBuf>,
-    cert_file: Option<PathBuf>,
-    key_file: Option<PathBuf>,
-    server_name: Option<ServerName>,
-) -> PyResult<Client> {
-    let builder = builder(
-        servers,
-        name,
-        secret,
-        secret_file,
-        connect_timeout,
-        retry_for,
-        follow_redirects,
-    )?;
-    let tls = Tls {
-        tls,
-        ca_file,
-        cert_file,
-        key_file,
-        server_name,
-    };
-    let builder = tls.add_to(builder);
-    let event_loop = bridge.and_then(|bridge| bridge.get().event_loop());
-    Client::build(
-        py,
-        match event_loop {
-            Some(event_loop) => builder.event_loop(event_loop),
-            None => builder,
-        },
-    )
-}
-
-fn builder(
-    servers: Option<Servers>,
-    name: Option<Name>,
-    secret: Option<Secret>,
-    secret_file: Option<PathBuf>,
-    connect_timeout: Option<ConnectTimeout>,
-    retry_for: Option<RetryFor>,
-    follow_redirects: Option<Moves>,
-) -> PyResult<ClientBuilder> {
-    let mut builder = fairlock::Client::builder();
-    if let Some(servers) = servers {
-        builder = builder.servers(Vec::from(servers));
-    }
-    if let Some(Name(name)) = name {
-        builder = builder.name(name);
-    }
-    if let Some(secret) = secret {
-        builder = builder.secret(Vec::from(secret));
-    }
-    if let Some(file) = secret_file {
-        builder = builder.secret_file(file);
-    }
-    if let Some(ConnectTimeout(time)) = connect_timeout {
-        builder = builder.connect_timeout(time);
-    }
-    if let Some(RetryFor(time)) = retry_for {
-        builder = builder.retry_for(time);
-    }
-    if let Some(text) = follow_redirects {
-        builder = builder.follow_redirects(arguments::follow_redirects(&text)?);
-    }
-    Ok(builder)
-}
-
-/// How connections are secured.
-struct Tls {
+    connect_timeout: Option<f64>,
+    retry_for: Option<f64>,
+    follow_redirects: Option<String>,
     tls: Option<bool>,
     ca_file: Option<PathBuf>,
     cert_file: Option<PathBuf>,
     key_file: Option<PathBuf>,
-    server_name: Option<ServerName>,
+    server_name: Option<String>,
 }
 
-impl Tls {
-    fn add_to(self, mut builder: ClientBuilder) -> ClientBuilder {
-        if let Some(wanted) = self.tls {
-            builder = builder.tls(wanted);
+impl ClientOptions {
+    fn into_builder(self) -> PyResult<ClientBuilder> {
+        let mut builder = fairlock::Client::builder();
+        if let Some(servers) = self.servers {
+            builder = builder.servers(servers);
         }
-        if let Some(file) = self.ca_file {
-            builder = builder.ca_file(file);
+        if let Some(name) = self.name {
+            builder = builder.name(name);
         }
-        if let Some(file) = self.cert_file {
-            builder = builder.cert_file(file);
+        if let Some(secret) = self.secret {
+            builder = builder.secret(secret);
         }
-        if let Some(file) = self.key_file {
-            builder = builder.key_file(file);
+        if let Some(path) = self.secret_file {
+            builder = builder.secret_file(path);
         }
-        if let Some(ServerName(name)) = self.server_name {
+        if let Some(seconds) = self.connect_timeout {
+            builder = builder.connect_timeout(duration(seconds)?);
+        }
+        if let Some(seconds) = self.retry_for {
+            builder = builder.retry_for(duration(seconds)?);
+        }
+        if let Some(policy) = self.follow_redirects {
+            builder = builder.follow_redirects(redirect_policy(&policy)?);
+        }
+        if let Some(enabled) = self.tls {
+            builder = builder.tls(enabled);
+        }
+        if let Some(path) = self.ca_file {
+            builder = builder.ca_file(path);
+        }
+        if let Some(path) = self.cert_file {
+            builder = builder.cert_file(path);
+        }
+        if let Some(path) = self.key_file {
+            builder = builder.key_file(path);
+        }
+        if let Some(name) = self.server_name {
             builder = builder.server_name(name);
         }
-        builder
+        Ok(builder)
+    }
+}
+
+fn redirect_policy(name: &str) -> PyResult<FollowRedirects> {
+    match name {
+        "any" => Ok(FollowRedirects::Any),
+        "listed" => Ok(FollowRedirects::Listed),
+        _ => Err(PyValueError::new_err(format!(
+            "follow_redirects must be 'any' or 'listed', got '{name}'"
+        ))),
     }
 }

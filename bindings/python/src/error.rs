@@ -1,57 +1,78 @@
-//! The core's errors as the classes of `fairlock._errors`.
+//! Converts Rust errors and panics to the exceptions in `fairlock._errors`.
 
-use crate::outward;
 use fairlock::{ErrorKind, ServerError};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyModule, PyTuple};
+use std::panic::{self, AssertUnwindSafe};
 
-/// The Python exception of an error of the core: the class stands in the core's own table.
-pub(crate) fn to_python(py: Python<'_>, error: &fairlock::Error) -> PyErr {
-    let text = match error.time_out_of_limits() {
-        Some(wrong) => wrong.sentence(wrong.option, format_args!("{} s", wrong.time.as_secs_f64())),
+pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
+    let message = match error.as_invalid_duration() {
+        Some(invalid) => invalid.message(invalid.option, invalid.value.as_secs_f64()),
         None => error.to_string(),
     };
-    match error.kind() {
-        ErrorKind::InvalidArgument => PyValueError::new_err(text),
-        ErrorKind::Refused { code } => raise(py, "Refused", (text, code.as_ref())),
-        ErrorKind::LockLost { reason } => raise(py, "LockLost", (text, reason.as_str())),
-        // Only who gave up hears it, and has an exception of its own by then.
-        ErrorKind::Cancelled => raise(py, "Error", (text,)),
-        kind => raise(py, kind.row().python, (text,)),
-    }
+    let (class, attribute) = match error.kind() {
+        ErrorKind::InvalidArgument => return PyValueError::new_err(message),
+        ErrorKind::WaitTimeout => ("WaitTimeout", None),
+        ErrorKind::ConnectionFailed => ("ConnectionFailed", None),
+        ErrorKind::Refused { .. } => ("Refused", Some(("code", error.code().unwrap_or_default()))),
+        ErrorKind::LockLost { reason } => ("LockLost", Some(("reason", reason.as_str()))),
+        ErrorKind::ReleaseUnconfirmed => ("ReleaseUnconfirmed", None),
+        ErrorKind::StaleToken => ("StaleToken", None),
+        ErrorKind::Closed => ("ClientClosed", None),
+        ErrorKind::Forked => ("ForkedClient", None),
+        // Includes `Cancelled`, whose caller sees `CancelledError` or `KeyboardInterrupt` instead.
+        _ => ("Error", None),
+    };
+    new_exception(py, class, &message, |exception| {
+        exception.setattr("is_retryable", error.is_retryable())?;
+        attribute.map_or(Ok(()), |(name, value)| exception.setattr(name, value))
+    })
 }
 
-/// A bug of ours.
-pub(crate) fn internal(py: Python<'_>, text: &str) -> PyErr {
-    raise(py, "InternalError", (text,))
-}
-
-/// Why the embedded server could not be started, or stopped.
-pub(crate) fn server(py: Python<'_>, error: &ServerError) -> PyErr {
-    let text = error.to_string();
+pub(crate) fn from_server(py: Python<'_>, error: &ServerError) -> PyErr {
+    let message = error.to_string();
     match error {
-        ServerError::Setting(_) => PyValueError::new_err(text),
-        ServerError::Forked => raise(py, "ForkedClient", (text,)),
-        _ => raise(py, "ServerFailed", (text,)),
+        ServerError::Setting(_) => PyValueError::new_err(message),
+        ServerError::Forked => new_exception(py, "ForkedClient", &message, |_| Ok(())),
+        _ => new_exception(py, "ServerFailed", &message, |_| Ok(())),
     }
 }
 
-fn raise<'py, A>(py: Python<'py>, class: &str, arguments: A) -> PyErr
-where
-    A: IntoPyObject<'py, Target = PyTuple, Output = Bound<'py, PyTuple>, Error = PyErr>,
-{
-    static ERRORS: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
-    let made = ERRORS
-        .get_or_try_init(py, || py.import("fairlock._errors").map(Bound::unbind))
-        .and_then(|errors| errors.bind(py).getattr(class))
-        .and_then(|class| outward::call(&class, arguments));
-    made.map_or_else(|error| error, PyErr::from_value)
+pub(crate) fn internal(py: Python<'_>, message: &str) -> PyErr {
+    new_exception(py, "InternalError", message, |_| Ok(()))
 }
 
-/// Writes down in the error of a scope's body what failed when the scope was left.
-pub(crate) fn note(error: &Bound<'_, PyAny>, failed: &PyErr) {
-    // Python 3.10 knows no notes; the error itself is what matters.
-    let _ = error.call_method1("add_note", (format!("and then: {failed}"),));
+/// Converts a panic to `InternalError`. PyO3's `PanicException` would bypass `except Exception`.
+pub(crate) fn catch_panic<T>(py: Python<'_>, f: impl FnOnce() -> T) -> PyResult<T> {
+    panic::catch_unwind(AssertUnwindSafe(f)).map_err(|payload| {
+        let message = payload
+            .downcast_ref::<&str>()
+            .copied()
+            .or_else(|| payload.downcast_ref::<String>().map(String::as_str));
+        internal(py, message.unwrap_or("panic without a message"))
+    })
+}
+
+/// Returns the module that defines the exception classes.
+pub(crate) fn exceptions(py: Python<'_>) -> PyResult<&Bound<'_, PyModule>> {
+    static MODULE: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
+    let module = MODULE.get_or_try_init(py, || py.import("fairlock._errors").map(Bound::unbind))?;
+    Ok(module.bind(py))
+}
+
+fn new_exception(
+    py: Python<'_>,
+    class: &str,
+    message: &str,
+    init: impl FnOnce(&Bound<'_, PyAny>) -> PyResult<()>,
+) -> PyErr {
+    let create = || {
+        let class = exceptions(py)?.getattr(class)?;
+        // Skips `__init__`, which may be Python code. See the crate documentation.
+        let exception = class.call_method1("__new__", (&class, message))?;
+        init(&exception)?;
+        Ok(PyErr::from_value(exception))
+    };
+    create().unwrap_or_else(|error| error)
 }

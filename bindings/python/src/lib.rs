@@ -1,47 +1,82 @@
-//! fairlock for Python. Everything that is decided about locks, retries and time is decided in the core; here
-//! arguments are converted, one call is made, and its result is converted.
+//! `fairlock._native`, the private extension module behind the Python package.
+//!
+//! Every operation returns a `Call`, which the package runs in one of two ways:
 //!
 //! ```text
-//! caller ──▶ Client, Lock ─────────────▶ border::blocking ──▶ core          the thread waits, without the GIL
-//! caller ──▶ AsyncClient (_asyncio.py) ─▶ start::start_*  ──▶ core ──▶ bridge ──▶ future
+//! Client      -> Call.block()  -> Rust client        the thread waits with the GIL released
+//! AsyncClient -> Call.submit() -> Rust client -> CompletionQueue -> event loop
 //! ```
+//!
+//! This crate must not call Python functions. Python code can release the GIL at any point, and
+//! before 3.14 CPython kills a thread that reacquires it during shutdown by unwinding its stack.
+//! That aborts the process if the stack has Rust frames. The package therefore converts arguments
+//! to built-in types and dispatches callbacks itself. Signal handlers are exempt, because they run
+//! only on the main thread.
+//!
+//! No class here refers to a Python object, so none needs to support garbage collection.
 
-mod arguments;
-mod border;
-mod bridge;
+#![forbid(unsafe_code)]
+
+mod blocking;
+mod call;
 mod client;
+mod convert;
 mod error;
 mod fence;
 mod lock;
-mod options;
-mod outward;
+mod queue;
 mod scope;
 mod server;
-mod start;
-mod teller;
-mod view;
+mod wakeup;
 
-/// The native half of the package `fairlock`, which is what users import.
+/// Private bindings to the Rust client and server.
 #[pyo3::pymodule]
-mod _fairlock {
-    #[cfg(debug_assertions)]
-    #[pymodule_export]
-    use crate::border::_panic;
+mod _native {
+    use pyo3::prelude::*;
+
     #[pymodule_export]
     use crate::{
-        bridge::Bridge,
-        client::{Client, client_of_loop},
-        fence::Fence,
-        lock::Lock,
-        scope::LockScope,
-        server::Server,
-        start::{
-            Operation, abandon, start_acquire, start_close, start_connect, start_inspect,
-            start_keep, start_keep_token, start_locks, start_lost, start_release,
-            start_release_token, start_status, start_try_acquire, start_waiters,
-        },
+        call::Call, client::Client, fence::Fence, lock::Lock, queue::CompletionQueue,
+        scope::ReleaseOnExit, server::Server,
     };
+
     #[pymodule_export]
-    #[allow(non_upper_case_globals)]
-    const __version__: &str = env!("CARGO_PKG_VERSION");
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+    #[pymodule_export]
+    const DEFAULT_ROWS: u32 = fairlock::__internal::DEFAULT_ROWS;
+
+    #[pymodule_init]
+    fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        // An import can run Python code, so it must not be left until the first error.
+        crate::error::exceptions(module.py()).map(drop)
+    }
+
+    /// Buffers the requests that this thread submits until `uncork` or a short timeout.
+    #[pyfunction]
+    fn cork() {
+        fairlock::__internal::cork();
+    }
+
+    /// Writes the requests buffered since `cork`.
+    #[pyfunction]
+    fn uncork() {
+        fairlock::__internal::uncork();
+    }
+
+    /// Returns a number that changes in the child after a fork.
+    #[pyfunction]
+    fn fork_generation() -> u32 {
+        fairlock::__internal::fork_generation()
+    }
+
+    /// Lets the tests check that a panic becomes an `InternalError`.
+    #[pyfunction]
+    fn panic_for_test(py: Python<'_>, while_blocking: bool) -> PyResult<()> {
+        if while_blocking {
+            crate::blocking::run(py, |_| panic!("test panic"))
+        } else {
+            crate::error::catch_panic(py, || panic!("test panic"))
+        }
+    }
 }

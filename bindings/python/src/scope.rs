@@ -1,109 +1,68 @@
-//! `with client.lock(key) as lock:`
+//! `__exit__` for the blocking context managers.
+//!
+//! An `__exit__` written in Python can receive `KeyboardInterrupt` before its first statement,
+//! which would leave the lock held. A native method always starts the release.
 
-use crate::arguments::KeyObject;
-use crate::border::{blocking, lock};
-use crate::lock::{Lock, OnLost};
-use crate::options::Options;
-use pyo3::exceptions::{PyAttributeError, PyRuntimeError};
-use pyo3::gc::{PyTraverseError, PyVisit};
+use crate::call::Call;
+use crate::lock::Lock;
+use pyo3::exceptions::{PyBaseException, PyException, PyRuntimeError};
 use pyo3::prelude::*;
-use std::sync::Mutex;
+use pyo3::types::PyTuple;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Acquires when it is entered, and releases when it is left, whatever ends it.
-#[pyclass(frozen, module = "fairlock")]
-pub(crate) struct LockScope {
-    core: fairlock::Client,
-    key: KeyObject,
-    options: Options,
-    stage: Mutex<Stage>,
+/// Base class of `fairlock.Lock` and `fairlock.LockScope`, whose `__enter__` calls `_push`.
+#[pyclass(frozen, subclass, module = "fairlock._native")]
+#[derive(Default)]
+pub(crate) struct ReleaseOnExit {
+    releases: Mutex<Vec<Call>>,
 }
 
-/// A scope is entered once at a time: two threads in one scope could not tell their locks apart.
-enum Stage {
-    Out,
-    Entering,
-    In(Py<Lock>),
-}
-
-impl LockScope {
-    pub(crate) fn new(core: fairlock::Client, key: KeyObject, options: Options) -> LockScope {
-        LockScope {
-            core,
-            key,
-            options,
-            stage: Mutex::new(Stage::Out),
-        }
-    }
-
-    fn acquire(&self, py: Python<'_>) -> PyResult<Py<Lock>> {
-        let call = self.options.acquire(&self.core, &self.key.bind(py))?;
-        let core = blocking(py, |every, go_on| call.call_checking(every, go_on))?;
-        let on_lost = self
-            .options
-            .on_lost
-            .as_ref()
-            .map(|callback| callback.clone_ref(py));
-        Py::new(py, Lock::new(py, core, self.key.clone_ref(py), on_lost))
+impl ReleaseOnExit {
+    fn releases(&self) -> MutexGuard<'_, Vec<Call>> {
+        self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[pymethods]
-impl LockScope {
-    fn __enter__(&self, py: Python<'_>) -> PyResult<Py<Lock>> {
-        let mut stage = lock(&self.stage);
-        if !matches!(*stage, Stage::Out) {
-            return Err(PyRuntimeError::new_err(
-                "this scope has been entered already; call client.lock() for each use",
-            ));
-        }
-        *stage = Stage::Entering;
-        drop(stage);
-        let acquired = self.acquire(py);
-        *lock(&self.stage) = match &acquired {
-            Ok(held) => Stage::In(held.clone_ref(py)),
-            Err(_) => Stage::Out,
-        };
-        acquired
+impl ReleaseOnExit {
+    /// Ignores the arguments, which are meant for the subclass's `__init__`.
+    #[new]
+    #[pyo3(signature = (*_args))]
+    fn new(_args: &Bound<'_, PyTuple>) -> Self {
+        Self::default()
     }
 
+    #[getter(_entered)]
+    fn entered(&self) -> bool {
+        !self.releases().is_empty()
+    }
+
+    /// Makes the next `__exit__` release `lock`.
+    fn _push(&self, lock: &Lock) {
+        self.releases().push(lock.release());
+    }
+
+    #[pyo3(signature = (_exc_type, exc, _traceback, /))]
     fn __exit__(
         &self,
         py: Python<'_>,
-        class: &Bound<'_, PyAny>,
-        error: &Bound<'_, PyAny>,
-        traceback: &Bound<'_, PyAny>,
+        _exc_type: &Bound<'_, PyAny>,
+        exc: Option<&Bound<'_, PyAny>>,
+        _traceback: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let mut stage = lock(&self.stage);
-        match std::mem::replace(&mut *stage, Stage::Out) {
-            Stage::In(held) => {
-                drop(stage);
-                held.get().__exit__(py, class, error, traceback)
+        let release = self.releases().pop();
+        let release =
+            release.ok_or_else(|| PyRuntimeError::new_err("scope has not been entered"))?;
+        match (release.block(py), exc) {
+            // A failed release must not replace the body's exception.
+            (Err(error), Some(exc)) if error.is_instance_of::<PyException>(py) => {
+                let note = format!("releasing the lock also failed: {}", error.value(py));
+                // Bypasses overrides written in Python. Fails on 3.10, which has no notes.
+                let base = py.get_type::<PyBaseException>();
+                let _ = base.call_method1("add_note", (exc, note));
+                Ok(())
             }
-            other => {
-                *stage = other;
-                Err(PyRuntimeError::new_err("this scope has not been entered"))
-            }
+            (result, _) => result.map(drop),
         }
-    }
-
-    /// What a lock has, a scope has not. Asked only for names that are not found.
-    fn __getattr__(&self, name: &str) -> PyResult<Py<PyAny>> {
-        Err(PyAttributeError::new_err(format!(
-            "'LockScope' object has no attribute '{name}': it is a scope and no lock yet; use `with client.lock(…) as lock:`, or client.acquire(…)"
-        )))
-    }
-
-    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.key.0)?;
-        if let Some(OnLost(callback)) = &self.options.on_lost {
-            visit.call(callback)?;
-        }
-        // Held by somebody else only for a moment; the next round of collection will see it.
-        if let Ok(stage) = self.stage.try_lock()
-            && let Stage::In(held) = &*stage
-        {
-            visit.call(held)?;
-        }
-        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-"""What the tests share: a client, a way to wait for an event, scripts in processes of their own, a scripted server."""
+"""Shared fixtures and helpers."""
 
 import os
 import signal
@@ -14,13 +14,15 @@ import pytest
 
 import fairlock
 
-KEPT = {"FAIRLOCK_BIN", "FAIRLOCK_TEST_CERTIFICATES"}
-# Only what a test says itself counts.
-for name in [name for name in os.environ if name.startswith("FAIRLOCK_") and name not in KEPT]:
+TEST_VARIABLES = {"FAIRLOCK_BIN", "FAIRLOCK_TEST_CERTIFICATES"}
+# Isolate the tests from the developer's client configuration.
+for name in [
+    name for name in os.environ if name.startswith("FAIRLOCK_") and name not in TEST_VARIABLES
+]:
     del os.environ[name]
 
 
-# Who runs the tests in the background may have them ignore Ctrl+C, and their children with them.
+# Background jobs start with SIGINT ignored, and subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
@@ -31,22 +33,22 @@ def address(fairlock_server: fairlock.Server) -> str:
 
 @pytest.fixture
 def client(address: str) -> Iterator[fairlock.Client]:
-    with fairlock.Client(address, name="the client of the test") as client:
+    with fairlock.Client(address, name="test client") as client:
         yield client
 
 
 @pytest.fixture
 def other(address: str) -> Iterator[fairlock.Client]:
-    """A second client, which sees what the first one leaves."""
-    with fairlock.Client(address, name="the other client") as client:
+    """A second client, for observing and competing with the first."""
+    with fairlock.Client(address, name="other client") as client:
         yield client
 
 
-def until(condition: Callable[[], object], limit: float = 20) -> None:
-    """Waits for an event, and fails if it does not come."""
-    end = time.monotonic() + limit
+def until(condition: Callable[[], object], timeout: float = 20) -> None:
+    """Poll until `condition` is true."""
+    deadline = time.monotonic() + timeout
     while not condition():
-        assert time.monotonic() < end, "the event did not come"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(0.005)
 
 
@@ -54,17 +56,17 @@ def run(
     source: str,
     address: str = "",
     *arguments: str,
-    limit: float = 30,
+    timeout: float = 30,
     strict: bool = True,
 ) -> subprocess.CompletedProcess[str]:
-    """Runs a script in a process of its own. `strict` is not for forks, of which newer Pythons warn."""
+    """Run a script in a subprocess. `strict` turns warnings into errors."""
     process = start(source, address, *arguments, strict=strict)
     try:
-        out, error = process.communicate(timeout=limit)
+        out, error = process.communicate(timeout=timeout)
     except subprocess.TimeoutExpired:
         process.kill()
         out, error = process.communicate()
-        pytest.fail(f"the script hangs\n{out}\n{error}")
+        pytest.fail(f"script timed out\n{out}\n{error}")
     return subprocess.CompletedProcess(process.args, process.returncode, out, error)
 
 
@@ -82,23 +84,26 @@ def start(
     )
 
 
-def said(process: "subprocess.Popen[str]", line: str) -> None:
-    """Waits until a script has printed this line."""
+def expect_line(process: "subprocess.Popen[str]", line: str) -> None:
+    """Read the next line of output and check that it is `line`."""
     assert process.stdout is not None and process.stderr is not None
-    heard = process.stdout.readline().rstrip("\n")
-    if heard != line:
+    actual = process.stdout.readline().rstrip("\n")
+    if actual != line:
         process.kill()
-        pytest.fail(f"heard {heard!r}, not {line!r}\n{process.stdout.read()}{process.stderr.read()}")
+        pytest.fail(
+            f"expected {line!r}, got {actual!r}\n{process.stdout.read()}{process.stderr.read()}"
+        )
 
 
-class Scripted:
-    """A server that answers as a test wants: `answer` gets the fields of a line and gives lines, or none.
+class FakeServer:
+    """A server whose replies are scripted by the test.
 
-    Hellos and probes are answered unless the test answers them itself.
+    `respond` receives the fields of a request. It returns a reply, "" for no reply, or `None` for
+    the default, which handles only handshakes, pings and cancellations.
     """
 
-    def __init__(self, answer: Callable[[list[str]], str | None]) -> None:
-        self.answer = answer
+    def __init__(self, respond: Callable[[list[str]], str | None]) -> None:
+        self.respond = respond
         self.lines: list[str] = []
         self.listener = socket.create_server(("127.0.0.1", 0))
         host, port = self.listener.getsockname()
@@ -124,18 +129,19 @@ class Scripted:
                 for line in lines:
                     fields = line.decode().split()
                     self.lines.append(line.decode().rstrip())
-                    answer = self.answer(fields)
-                    if answer is None:
-                        answer = self.usual(fields)
-                    if answer:
-                        connection.sendall(f"{answer}\n".encode())
+                    reply = self.respond(fields)
+                    if reply is None:
+                        reply = self.default_reply(fields)
+                    if reply:
+                        connection.sendall(f"{reply}\n".encode())
             except OSError:
                 return
 
-    def usual(self, fields: list[str]) -> str:
+    def default_reply(self, fields: list[str]) -> str:
         match fields:
             case ["H", *_]:
-                return f"H 1 role=active node={self.address} active={self.address} peers={self.address} server=0"
+                node = self.address
+                return f"H 1 role=active node={node} active={node} peers={node} server=0"
             case ["P", *tag]:
                 return " ".join(["P", *tag])
             case ["C", key, tag]:
@@ -143,7 +149,7 @@ class Scripted:
         return ""
 
     def close(self) -> None:
-        # A closed listener wakes nobody who accepts; one that is shut down does.
+        # Unlike close(), shutdown() interrupts a blocked accept().
         self.listener.shutdown(socket.SHUT_RDWR)
         self.listener.close()
         self.threads[0].join()
@@ -157,11 +163,11 @@ class Scripted:
 
 
 @pytest.fixture
-def scripted() -> Iterator[Callable[[Callable[[list[str]], str | None]], Scripted]]:
-    servers: list[Scripted] = []
+def fake_server() -> Iterator[Callable[[Callable[[list[str]], str | None]], FakeServer]]:
+    servers: list[FakeServer] = []
 
-    def make(answer: Callable[[list[str]], str | None]) -> Scripted:
-        servers.append(Scripted(answer))
+    def make(respond: Callable[[list[str]], str | None]) -> FakeServer:
+        servers.append(FakeServer(respond))
         return servers[-1]
 
     yield make

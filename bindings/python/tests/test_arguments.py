@@ -1,4 +1,4 @@
-"""What is wrong with an argument is said in Python's own words, before anything is sent."""
+"""Argument validation. Invalid calls must fail before a request is sent."""
 
 import asyncio
 import inspect
@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import Scripted
+from conftest import FakeServer
 
 
 @pytest.fixture
-def silent(scripted: Any) -> Iterator[Scripted]:
-    """A server that notices every request."""
-    server = scripted(lambda fields: None)
+def idle_server(fake_server: Any) -> Iterator[FakeServer]:
+    """A server that fails the test if it receives anything but handshakes and pings."""
+    server = fake_server(lambda fields: None)
     yield server
     assert [line for line in server.lines if line[0] not in "HP"] == []
 
@@ -24,7 +24,7 @@ async def _never_awaited(reason: str) -> None:
     raise AssertionError(reason)
 
 
-WRONG_KEYS = [
+INVALID_KEYS = [
     ("", ValueError),
     (b"", ValueError),
     ("k" * 513, ValueError),
@@ -35,7 +35,7 @@ WRONG_KEYS = [
     (["key"], TypeError),
     (bytearray(b"key"), TypeError),
 ]
-WRONG_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
+INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"lease": math.nan}, ValueError),
     ({"lease": -1}, ValueError),
     ({"lease": math.inf}, ValueError),
@@ -56,16 +56,16 @@ WRONG_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"wait": "5"}, TypeError),
     ({"max_hold": math.nan}, ValueError),
     ({"max_hold": -1}, ValueError),
-    ({"max_hold": 0}, ValueError),
+    ({"max_hold": 0, "keep_alive": True}, ValueError),
+    ({"max_hold": 10}, ValueError),
     ({"keep_alive": True, "lease": 0.5}, ValueError),
     ({"keep_alive": "yes"}, TypeError),
     ({"on_lost": 1}, TypeError),
-    # It is called and not awaited: nothing of it would ever run.
     ({"on_lost": _never_awaited}, TypeError),
     ({"lesae": 30}, TypeError),
     ({"timeout": 30}, TypeError),
 ]
-WRONG_CLIENTS: list[tuple[dict[str, Any], type[Exception]]] = [
+INVALID_CLIENTS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"servers": ""}, ValueError),
     ({"servers": []}, ValueError),
     ({"servers": "host:notaport"}, ValueError),
@@ -89,10 +89,15 @@ WRONG_CLIENTS: list[tuple[dict[str, Any], type[Exception]]] = [
 ]
 
 
-@pytest.mark.parametrize(("key", "error"), WRONG_KEYS)
-def test_wrong_keys(silent: Scripted, key: Any, error: type[Exception]) -> None:
-    client = fairlock.Client(silent.address)
-    calls: list[Callable[[Any], object]] = [client.acquire, client.try_acquire, client.inspect, client.waiters]
+@pytest.mark.parametrize(("key", "error"), INVALID_KEYS)
+def test_invalid_key(idle_server: FakeServer, key: Any, error: type[Exception]) -> None:
+    client = fairlock.Client(idle_server.address)
+    calls: list[Callable[[Any], object]] = [
+        client.acquire,
+        client.try_acquire,
+        client.inspect,
+        client.waiters,
+    ]
     for call in calls:
         with pytest.raises(error):
             call(key)
@@ -101,10 +106,10 @@ def test_wrong_keys(silent: Scripted, key: Any, error: type[Exception]) -> None:
     with pytest.raises(error):
         client.release(key, 1)
     with pytest.raises(error):
-        client.keep(key, 1, 30)
+        client.renew(key, 1, 30)
 
-    async def awaited() -> None:
-        async with fairlock.AsyncClient(silent.address) as client:
+    async def main() -> None:
+        async with fairlock.AsyncClient(idle_server.address) as client:
             calls: list[Callable[[Any], Awaitable[object]]] = [
                 client.acquire,
                 client.try_acquire,
@@ -118,12 +123,14 @@ def test_wrong_keys(silent: Scripted, key: Any, error: type[Exception]) -> None:
                 async with client.lock(key):
                     pass
 
-    asyncio.run(awaited())
+    asyncio.run(main())
 
 
-@pytest.mark.parametrize(("options", "error"), WRONG_OPTIONS)
-def test_wrong_options(silent: Scripted, options: dict[str, Any], error: type[Exception]) -> None:
-    client = fairlock.Client(silent.address)
+@pytest.mark.parametrize(("options", "error"), INVALID_OPTIONS)
+def test_invalid_acquire_option(
+    idle_server: FakeServer, options: dict[str, Any], error: type[Exception]
+) -> None:
+    client = fairlock.Client(idle_server.address)
     with pytest.raises(error):
         client.acquire("key", **options)
     with pytest.raises(error), client.lock("key", **options):
@@ -131,31 +138,31 @@ def test_wrong_options(silent: Scripted, options: dict[str, Any], error: type[Ex
     with pytest.raises(error if "wait" not in options else TypeError):
         client.try_acquire("key", **options)
 
-    async def awaited() -> None:
-        async with fairlock.AsyncClient(silent.address) as client:
+    async def main() -> None:
+        async with fairlock.AsyncClient(idle_server.address) as client:
             with pytest.raises(error):
                 await client.acquire("key", **options)
             with pytest.raises(error):
                 async with client.lock("key", **options):
                     pass
 
-    asyncio.run(awaited())
+    asyncio.run(main())
 
 
-@pytest.mark.parametrize(("options", "error"), WRONG_CLIENTS)
-def test_wrong_options_of_a_client(options: dict[str, Any], error: type[Exception]) -> None:
+@pytest.mark.parametrize(("options", "error"), INVALID_CLIENTS)
+def test_invalid_client_option(options: dict[str, Any], error: type[Exception]) -> None:
     for client in [fairlock.Client, fairlock.AsyncClient]:
         with pytest.raises(error):
             client(**options)
 
 
 @pytest.mark.parametrize("token", [0, 2**63, -1, 2**64])
-def test_wrong_tokens(silent: Scripted, token: int) -> None:
-    client = fairlock.Client(silent.address)
+def test_invalid_token(idle_server: FakeServer, token: int) -> None:
+    client = fairlock.Client(idle_server.address)
     with pytest.raises(ValueError):
         client.release("key", token)
     with pytest.raises(ValueError):
-        client.keep("key", token, 30)
+        client.renew("key", token, 30)
     with pytest.raises(ValueError):
         fairlock.Fence().check("key", token)
     with pytest.raises(TypeError):
@@ -163,8 +170,8 @@ def test_wrong_tokens(silent: Scripted, token: int) -> None:
 
 
 @pytest.mark.parametrize("limit", [0, 100_001, -1])
-def test_wrong_limits(silent: Scripted, limit: int) -> None:
-    client = fairlock.Client(silent.address)
+def test_invalid_limit(idle_server: FakeServer, limit: int) -> None:
+    client = fairlock.Client(idle_server.address)
     with pytest.raises(ValueError):
         client.waiters("key", limit=limit)
     with pytest.raises(ValueError):
@@ -180,121 +187,130 @@ def test_wrong_limits(silent: Scripted, limit: int) -> None:
         ({"no_such_setting": 1}, TypeError),
     ],
 )
-def test_wrong_settings_of_a_server(settings: dict[str, Any], error: type[Exception]) -> None:
+def test_invalid_server_setting(settings: dict[str, Any], error: type[Exception]) -> None:
     with pytest.raises(error):
         fairlock.Server(**settings)
 
 
-WRONG_ARGUMENTS: list[tuple[Callable[[fairlock.Client], object], type[Exception], str]] = [
+INVALID_ARGUMENTS: list[tuple[Callable[[fairlock.Client], object], type[Exception], str]] = [
     (
         lambda client: fairlock.Client(7420),  # type: ignore[arg-type]
         TypeError,
-        "servers takes an address as str, 'host:port', or a list of such, not int",
+        "servers must be a 'host:port' string or a list of them, not int",
     ),
     (
         lambda client: fairlock.Client(("127.0.0.1", 7420)),  # type: ignore[arg-type]
         TypeError,
-        "servers takes an address as str, 'host:port', or a list of such, not a tuple with int in it",
+        "each item of servers must be a 'host:port' string, not int",
     ),
     (
         lambda client: fairlock.AsyncClient(("127.0.0.1", 7420)),  # type: ignore[arg-type]
         TypeError,
-        "servers takes an address as str, 'host:port', or a list of such, not a tuple with int in it",
+        "each item of servers must be a 'host:port' string, not int",
     ),
     (
         lambda client: fairlock.Client(secret=5),  # type: ignore[arg-type]
         TypeError,
-        "secret takes a str or bytes, not int",
+        "secret must be str or bytes, not int",
     ),
     (
         lambda client: fairlock.Client(name=5),  # type: ignore[arg-type]
         TypeError,
-        "name takes a str, not int",
+        "name must be str, not int",
     ),
     (
         lambda client: fairlock.Client(tls=1),  # type: ignore[arg-type]
         TypeError,
-        "tls takes True or False, not int",
+        "tls must be bool, not int",
     ),
     (
         lambda client: fairlock.Client(connect_timeout=0),
         ValueError,
-        "connect_timeout is 0 s; give a time from a millisecond to a year",
+        "connect_timeout must be between 1 ms and 1 year, got 0",
     ),
     (
         lambda client: client.acquire("key", lease="30"),  # type: ignore[arg-type]
         TypeError,
-        "lease takes a number of seconds, not str",
+        "lease must be a number of seconds, not str",
     ),
     (
         lambda client: client.acquire("key", keep_alive=1),  # type: ignore[arg-type]
         TypeError,
-        "keep_alive takes True or False, not int",
+        "keep_alive must be bool, not int",
     ),
     (
         lambda client: client.acquire("key", lease=-1),
         ValueError,
-        "lease is -1.0; give a number of seconds",
+        "lease must not be negative, got -1",
     ),
     (
         lambda client: client.acquire("key", lease=0),
         ValueError,
-        "lease is 0 s; give a time from a millisecond to a year",
+        "lease must be between 1 ms and 1 year, got 0",
     ),
     (
         lambda client: client.acquire("key", lease=0.5, keep_alive=True),
         ValueError,
-        "lease is 0.5 s; give at least a second, or no keep_alive",
+        "lease must be at least 1 s with keep_alive, got 0.5",
     ),
     (
         lambda client: client.acquire("key", wait=-1),
         ValueError,
-        "wait is -1.0; give a number of seconds, or 0 to wait without limit",
+        "wait must not be negative, got -1 (use 0 to wait without limit)",
     ),
     (
         lambda client: client.acquire("key", max_hold=10**400),
         ValueError,
-        "max_hold is out of its limits; give a number of seconds",
+        "max_hold is out of range",
     ),
     (
         lambda client: client.release("key", "5"),  # type: ignore[arg-type]
         TypeError,
-        "token takes the token of a lock, an int from 1 to 2**63 - 1, not str",
+        "token must be int, not str",
     ),
     (
         lambda client: client.release("key", -1),
         ValueError,
-        "token is out of its limits; give the token of a lock, an int from 1 to 2**63 - 1",
+        "token must be between 1 and 9223372036854775807, got -1",
     ),
     (
         lambda client: fairlock.Server(max_laese=60),
         TypeError,
-        "Server() has no setting 'max_laese'; did you mean max_lease?",
+        "unknown server setting 'max_laese'; did you mean 'max_lease'?",
     ),
 ]
 
 
-@pytest.mark.parametrize(("call", "error", "text"), WRONG_ARGUMENTS)
-def test_a_wrong_argument_is_named_with_what_it_takes(
-    silent: Scripted, call: Callable[[fairlock.Client], object], error: type[Exception], text: str
+@pytest.mark.parametrize(("call", "error", "text"), INVALID_ARGUMENTS)
+def test_error_message(
+    idle_server: FakeServer,
+    call: Callable[[fairlock.Client], object],
+    error: type[Exception],
+    text: str,
 ) -> None:
     with pytest.raises(error) as caught:
-        call(fairlock.Client(silent.address))
+        call(fairlock.Client(idle_server.address))
     assert str(caught.value) == text
 
 
-def test_a_scope_that_is_taken_for_a_lock_says_what_it_is(silent: Scripted) -> None:
+def test_scope_attribute_error_has_hint(idle_server: FakeServer) -> None:
     for name in ["acquire", "release", "token"]:
-        with pytest.raises(AttributeError, match=r"'LockScope' .* use `with client\.lock.*client\.acquire"):
-            getattr(fairlock.Client(silent.address).lock("key"), name)
-        with pytest.raises(AttributeError, match=r"'AsyncLockScope' .* use `async with client\.lock.*await client\.acquire"):
-            getattr(fairlock.AsyncClient(silent.address).lock("key"), name)
+        with pytest.raises(
+            AttributeError, match=r"'LockScope' .* use `with client\.lock.*client\.acquire"
+        ):
+            getattr(fairlock.Client(idle_server.address).lock("key"), name)
+        with pytest.raises(
+            AttributeError,
+            match=r"'AsyncLockScope' .* use `async with client\.lock.*await client\.acquire",
+        ):
+            getattr(fairlock.AsyncClient(idle_server.address).lock("key"), name)
 
 
 @pytest.mark.parametrize(
-    ("variable", "named"), [("FAIRLOCK_TLS", "FAIRLOCK_TLS"), ("FAIRLOCK_SERVER", "FAIRLOCK_SERVERS")]
+    ("variable", "named"),
+    [("FAIRLOCK_TLS", "FAIRLOCK_TLS"), ("FAIRLOCK_SERVER", "FAIRLOCK_SERVERS")],
 )
-def test_what_the_environment_says_is_never_passed_over(
+def test_invalid_environment_is_rejected(
     variable: str, named: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("FAIRLOCK_SERVERS", raising=False)
@@ -304,32 +320,55 @@ def test_what_the_environment_says_is_never_passed_over(
             client()
 
 
-def test_wait_zero_waits_without_limit_and_numbers_may_be_whole(client: fairlock.Client) -> None:
+@pytest.mark.parametrize(
+    "url", ["fairlock://user:hunter2@host:7420", "user:hunter2@host", "user:hunter2,x@host:7420"]
+)
+def test_password_in_address_is_redacted(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FAIRLOCK_SERVERS", url)
+    for client in [fairlock.Client, fairlock.AsyncClient]:
+        for servers in (url, ["localhost", url], None):
+            with pytest.raises(ValueError) as caught:
+                client(servers)
+            assert "hunter2" not in str(caught.value)
+
+
+def test_integer_durations(client: fairlock.Client) -> None:
     with client.lock("key", wait=0, lease=30):
         pass
-    with client.lock("key", wait=5, lease=86400, max_hold=3):
+    with client.lock("key", wait=5, lease=86400, keep_alive=True, max_hold=3):
         pass
 
 
-def test_options_come_from_the_environment(fairlock_server: fairlock.Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_servers_from_environment(
+    fairlock_server: fairlock.Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("FAIRLOCK_SERVERS", fairlock_server.address)
     with fairlock.Client() as client, client.lock("key"):
         pass
 
 
-def test_both_clients_take_the_same_options() -> None:
-    for name in ["acquire", "try_acquire", "lock", "release", "keep", "inspect", "waiters", "locks", "status", "close"]:
-        here = list(inspect.signature(getattr(fairlock.Client, name)).parameters.values())
-        there = list(inspect.signature(getattr(fairlock.AsyncClient, name)).parameters.values())
-        strip = [(parameter.name, parameter.kind, parameter.default) for parameter in here]
-        # `self` of the native method is positional only.
-        assert strip[1:] == [(parameter.name, parameter.kind, parameter.default) for parameter in there][1:], name
+def test_client_signatures_match() -> None:
+    for name in [
+        "acquire",
+        "try_acquire",
+        "lock",
+        "release",
+        "renew",
+        "inspect",
+        "waiters",
+        "locks",
+        "status",
+        "close",
+    ]:
+        blocking = inspect.signature(getattr(fairlock.Client, name))
+        asynchronous = inspect.signature(getattr(fairlock.AsyncClient, name))
+        assert list(blocking.parameters.values()) == list(asynchronous.parameters.values()), name
     assert [p for p in inspect.signature(fairlock.Client).parameters] == [
         p for p in inspect.signature(fairlock.AsyncClient).parameters
     ]
 
 
-def test_classes_cannot_be_changed_from_outside(client: fairlock.Client) -> None:
+def test_attributes_are_read_only(client: fairlock.Client) -> None:
     with pytest.raises(AttributeError):
         client.servers = "elsewhere"  # type: ignore[attr-defined]
     with client.lock("key") as lock, pytest.raises(AttributeError):

@@ -1,4 +1,4 @@
-"""The client for asyncio: the same calls, cancelling, and event loops that come and go."""
+"""The asyncio client: operations, cancellation and event loop lifetimes."""
 
 import asyncio
 import concurrent.futures
@@ -16,17 +16,28 @@ import uvloop
 
 import fairlock
 from conftest import run, until
-from fairlock._asyncio import _bridge_of
+from fairlock import _native
 
-Main = Callable[..., Coroutine[Any, Any, Any]]
-LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
+
+class NoReaderLoop(asyncio.SelectorEventLoop):
+    """Like Windows' proactor loop, supports sock_recv() but not add_reader()."""
+
+    def add_reader(self, *args: object) -> None:  # type: ignore[override]
+        raise NotImplementedError
+
+
+LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
+    "asyncio": asyncio.new_event_loop,
+    "uvloop": uvloop.new_event_loop,
+    "no_add_reader": NoReaderLoop,
+}
 
 
 @pytest.fixture(params=LOOPS)
-def loops(request: pytest.FixtureRequest) -> Callable[[Coroutine[Any, Any, Any]], Any]:
-    """`asyncio.run` with each kind of loop."""
+def run_loop(request: pytest.FixtureRequest) -> Callable[[Coroutine[Any, Any, Any]], Any]:
+    """Runs a coroutine on a new event loop of each type."""
 
-    def run(main: Coroutine[Any, Any, Any]) -> Any:
+    def run_on_new_loop(main: Coroutine[Any, Any, Any]) -> Any:
         loop = LOOPS[request.param]()
         try:
             return loop.run_until_complete(main)
@@ -34,10 +45,10 @@ def loops(request: pytest.FixtureRequest) -> Callable[[Coroutine[Any, Any, Any]]
             loop.run_until_complete(loop.shutdown_asyncgens())
             loop.close()
 
-    return run
+    return run_on_new_loop
 
 
-async def event(condition: Callable[[], Coroutine[Any, Any, object]]) -> None:
+async def eventually(condition: Callable[[], Coroutine[Any, Any, object]]) -> None:
     async with timeout():
         while not await condition():
             await asyncio.sleep(0.002)
@@ -54,7 +65,7 @@ def timeout(limit: float = 20) -> Any:
     return NoLimit()
 
 
-def test_a_scope_holds_the_lock_and_releases_it(loops: Any, address: str) -> None:
+def test_lock_lifecycle(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             await client.connect()
@@ -69,24 +80,24 @@ def test_a_scope_holds_the_lock_and_releases_it(loops: Any, address: str) -> Non
             assert not lock.held
             assert not (await client.inspect("order:42")).held
             async with await client.acquire("order:42") as lock:
-                await lock.keep(60)
+                await lock.renew(60)
                 assert lock.lease == 60
             assert await lock.release() is True
             lock_or_none = await client.try_acquire("order:42")
             assert lock_or_none is not None
-            assert await client.keep("order:42", lock_or_none.token, 70) is True
+            assert await client.renew("order:42", lock_or_none.token, 70) is True
             assert await client.release("order:42", lock_or_none.token) is True
             assert await lock_or_none.release() is False
 
-    loops(main())
+    run_loop(main())
 
 
-def test_operators_calls(address: str) -> None:
+def test_admin_queries(address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address, name="me") as client:
             lock = await client.acquire(b"\xff")
             waiting = asyncio.create_task(client.acquire(b"\xff"))
-            await event(lambda: inspected(client, b"\xff", waiters=1))
+            await eventually(lambda: has_state(client, b"\xff", waiters=1))
             waiters = await client.waiters(b"\xff", limit=5)
             assert (waiters.total, waiters.first[0].name) == (1, "me")
             page = await client.locks(b"\xff")
@@ -97,37 +108,39 @@ def test_operators_calls(address: str) -> None:
     asyncio.run(main())
 
 
-async def inspected(client: fairlock.AsyncClient, key: str | bytes, **expected: object) -> bool:
+async def has_state(client: fairlock.AsyncClient, key: str | bytes, **expected: object) -> bool:
     state = await client.inspect(key)
     return all(getattr(state, name) == value for name, value in expected.items())
 
 
-def test_a_scope_releases_after_an_error_and_never_hides_it(loops: Any, address: str) -> None:
+def test_scope_releases_on_exception(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             with pytest.raises(ZeroDivisionError):
                 async with client.lock("key"):
                     1 / 0  # noqa: B018
-            assert await inspected(client, "key", held=False)
+            assert await has_state(client, "key", held=False)
             scope = client.lock("key")
             for _ in range(2):
                 async with scope:
-                    with pytest.raises(RuntimeError, match="entered already"):
+                    with pytest.raises(RuntimeError, match="already in use"):
                         await scope.__aenter__()
             with pytest.raises(RuntimeError, match="not been entered"):
                 await scope.__aexit__(None, None, None)
 
-    loops(main())
+    run_loop(main())
 
 
-def test_three_hundred_cancelled_acquires_leave_nothing(loops: Any, address: str, client: fairlock.Client) -> None:
-    """Cancelled before the first step, while waiting, and just when the grant comes."""
+def test_cancelled_acquires_leave_no_state(
+    run_loop: Any, address: str, client: fairlock.Client
+) -> None:
+    """Cancels before the task starts, while it is queued, and as the grant arrives."""
 
     async def main() -> None:
-        async with fairlock.AsyncClient(address) as us:
+        async with fairlock.AsyncClient(address) as async_client:
             for number in range(300):
-                held = await us.acquire("key") if number % 3 else None
-                task = asyncio.create_task(us.acquire("key"))
+                held = await async_client.acquire("key") if number % 3 else None
+                task = asyncio.create_task(async_client.acquire("key"))
                 for _ in range(number % 7):
                     await asyncio.sleep(0)
                 if held and number % 3 == 1:
@@ -141,28 +154,30 @@ def test_three_hundred_cancelled_acquires_leave_nothing(loops: Any, address: str
                     await lock.release()
                 if held and number % 3 == 2:
                     await held.release()
-            await event(lambda: inspected(us, "key", held=False, waiters=0))
+            await eventually(lambda: has_state(async_client, "key", held=False, waiters=0))
 
-    loops(main())
+    run_loop(main())
     assert client.status()[4:6] == (0, 0)
 
 
-def test_a_grant_that_nobody_takes_is_released_at_once(address: str, client: fairlock.Client) -> None:
-    """Cancelled after the result was set, before the task ran; its traceback keeps every object alive."""
+def test_cancel_after_grant_releases(address: str, client: fairlock.Client) -> None:
+    """The task is cancelled after its future resolves, and the traceback keeps the lock alive."""
 
     async def main() -> None:
-        async with fairlock.AsyncClient(address) as us:
-            task = asyncio.create_task(us.acquire("key"))
+        async with fairlock.AsyncClient(address) as async_client:
+            task = asyncio.create_task(async_client.acquire("key"))
             await asyncio.sleep(0)
-            # The loop is blocked until the grant is there, so future and cancelling meet in one turn.
+            # Block the loop until the grant is queued, then cancel just after it is dispatched.
             until(lambda: client.inspect("key").held)
             time.sleep(0.05)
-            asyncio.get_running_loop().call_soon(lambda: asyncio.get_running_loop().call_soon(task.cancel))
+            asyncio.get_running_loop().call_soon(
+                lambda: asyncio.get_running_loop().call_soon(task.cancel)
+            )
             try:
                 lock = await task
-            except asyncio.CancelledError as kept:
-                await event(lambda: inspected(us, "key", held=False))
-                del kept
+            except asyncio.CancelledError as error:
+                await eventually(lambda: has_state(async_client, "key", held=False))
+                del error
             else:
                 await lock.release()
 
@@ -170,20 +185,20 @@ def test_a_grant_that_nobody_takes_is_released_at_once(address: str, client: fai
         asyncio.run(main())
 
 
-def test_wait_for(loops: Any, address: str) -> None:
+def test_wait_for(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             async with client.lock("key"):
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
                     await asyncio.wait_for(client.acquire("key"), 0.05)
-                await event(lambda: inspected(client, "key", waiters=0))
+                await eventually(lambda: has_state(client, "key", waiters=0))
             lock = await asyncio.wait_for(client.acquire("key"), 5)
             await lock.release()
 
-    loops(main())
+    run_loop(main())
 
 
-def test_a_cancelled_scope_releases(loops: Any, address: str) -> None:
+def test_cancelled_scope_releases(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             entered = asyncio.Event()
@@ -198,12 +213,12 @@ def test_a_cancelled_scope_releases(loops: Any, address: str) -> None:
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            assert await inspected(client, "key", held=False)
+            assert await has_state(client, "key", held=False)
 
-    loops(main())
+    run_loop(main())
 
 
-def test_cancelling_a_release_does_not_stop_it(loops: Any, address: str) -> None:
+def test_cancelled_release_continues(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             lock = await client.acquire("key")
@@ -212,12 +227,12 @@ def test_cancelling_a_release_does_not_stop_it(loops: Any, address: str) -> None
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            await event(lambda: inspected(client, "key", held=False))
+            await eventually(lambda: has_state(client, "key", held=False))
 
-    loops(main())
+    run_loop(main())
 
 
-def test_three_runs_in_one_process_keep_no_descriptor(address: str) -> None:
+def test_closed_loops_leak_no_descriptors(address: str) -> None:
     client = fairlock.AsyncClient(address)
 
     async def main() -> None:
@@ -245,14 +260,13 @@ def test_three_runs_in_one_process_keep_no_descriptor(address: str) -> None:
     asyncio.run(client.close())
 
 
-def test_a_forgotten_loop_takes_its_waiting_tasks_along(address: str, client: fairlock.Client) -> None:
-    """Not even cancelled, just dropped, as a program does that stops its loop in the middle."""
-    us = fairlock.AsyncClient(address)
+def test_collected_loop_cancels_its_calls(address: str, client: fairlock.Client) -> None:
+    async_client = fairlock.AsyncClient(address)
     held = client.acquire("key")
 
     def use() -> "weakref.ref[asyncio.AbstractEventLoop]":
         loop = asyncio.new_event_loop()
-        task = loop.create_task(us.acquire("key"))
+        task = loop.create_task(async_client.acquire("key"))
         while not client.inspect("key").waiters:
             loop.run_until_complete(asyncio.sleep(0.002))
         task._log_destroy_pending = False  # type: ignore[attr-defined]
@@ -266,12 +280,11 @@ def test_a_forgotten_loop_takes_its_waiting_tasks_along(address: str, client: fa
     held.release()
 
 
-def test_a_grant_for_a_closed_loop_is_released(address: str, client: fairlock.Client) -> None:
-    """Nobody runs who could take it, though the task is still there."""
-    us = fairlock.AsyncClient(address)
+def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client) -> None:
+    async_client = fairlock.AsyncClient(address)
     held = client.acquire("key")
     loop = asyncio.new_event_loop()
-    task = loop.create_task(us.acquire("key"))
+    task = loop.create_task(async_client.acquire("key"))
     while not client.inspect("key").waiters:
         loop.run_until_complete(asyncio.sleep(0.002))
     loop.close()
@@ -281,11 +294,10 @@ def test_a_grant_for_a_closed_loop_is_released(address: str, client: fairlock.Cl
     task._log_destroy_pending = False  # type: ignore[attr-defined]
     del task
     gc.collect()
-    asyncio.run(us.close())
+    asyncio.run(async_client.close())
 
 
-def test_a_client_outlives_the_loop_that_it_was_made_on(loops: Any, address: str) -> None:
-    """That loop read its sockets; from now on the client's own thread does, and no answer waits for a dead loop."""
+def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
 
     async def make() -> fairlock.AsyncClient:
         client = fairlock.AsyncClient(address)
@@ -293,45 +305,48 @@ def test_a_client_outlives_the_loop_that_it_was_made_on(loops: Any, address: str
             return client
 
     async def use() -> float:
-        begun = time.monotonic()
+        start_time = time.monotonic()
         for _ in range(100):
             async with client.lock("key"):
                 pass
-        return time.monotonic() - begun
+        return time.monotonic() - start_time
 
-    client = loops(make())
+    client = run_loop(make())
     for _ in range(2):
-        assert loops(use()) < 2
-    loops(client.close())
+        assert run_loop(use()) < 2
+    run_loop(client.close())
 
 
-def test_a_release_does_not_wait_for_the_end_of_a_long_turn(loops: Any, address: str, client: fairlock.Client) -> None:
-    """What tasks ask for in one turn of the loop leaves together at its end, but a task that blocks holds up nobody."""
-    got: list[float] = []
+def test_corked_release_is_sent_while_loop_blocks(
+    run_loop: Any, address: str, client: fairlock.Client
+) -> None:
+    acquired: list[float] = []
 
     def wait() -> None:
         with client.lock("key"):
-            got.append(time.monotonic())
+            acquired.append(time.monotonic())
 
     async def main() -> None:
-        async with fairlock.AsyncClient(address) as us:
-            await us.connect()
-            lock = await us.acquire("key")
+        async with fairlock.AsyncClient(address) as async_client:
+            await async_client.connect()
+            lock = await async_client.acquire("key")
             thread = threading.Thread(target=wait)
             thread.start()
-            await event(lambda: inspected(us, "key", waiters=1))
+            await eventually(lambda: has_state(async_client, "key", waiters=1))
+            _native.cork()
             release = lock.release()
             release.send(None)
-            begun = time.monotonic()
+            start_time = time.monotonic()
             time.sleep(2)
             thread.join()
-            assert got[0] - begun < 1.5
+            assert acquired[0] - start_time < 1.5
             release.close()
+            _native.uncork()
 
-    loops(main())
+    run_loop(main())
 
 
-def test_two_loops_in_two_threads_share_a_client(address: str) -> None:
+def test_threads_with_own_loops_share_client(address: str) -> None:
     client = fairlock.AsyncClient(address)
     counter = 0
 
@@ -351,34 +366,37 @@ def test_two_loops_in_two_threads_share_a_client(address: str) -> None:
     assert counter == 200
 
 
-def test_lost_is_told_to_all_who_wait_and_none_after_a_release(loops: Any, address: str) -> None:
+def test_wait_lost(run_loop: Any, address: str) -> None:
     async def main() -> None:
-        async with fairlock.AsyncClient(address) as client, fairlock.AsyncClient(address) as operator:
-            told: list[str] = []
-            lock = await client.acquire("key", lease=1, keep_alive=True, on_lost=told.append)
-            waiting = [asyncio.create_task(lock.lost()) for _ in range(3)]
+        async with (
+            fairlock.AsyncClient(address) as client,
+            fairlock.AsyncClient(address) as operator,
+        ):
+            reasons: list[str] = []
+            lock = await client.acquire("key", lease=1, keep_alive=True, on_lost=reasons.append)
+            waiting = [asyncio.create_task(lock.wait_lost()) for _ in range(3)]
             for _ in range(3):
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
-                    await asyncio.wait_for(lock.lost(), 0.01)
+                    await asyncio.wait_for(lock.wait_lost(), 0.01)
             await operator.release("key", lock.token)
             assert await asyncio.gather(*waiting) == ["taken"] * 3
-            assert await lock.lost() == "taken"
-            assert told == ["taken"]
+            assert await lock.wait_lost() == "taken"
+            assert reasons == ["taken"]
             assert await lock.release() is False
 
-            lock = await client.acquire("key", on_lost=told.append)
-            waiter = asyncio.create_task(lock.lost())
+            lock = await client.acquire("key", on_lost=reasons.append)
+            waiter = asyncio.create_task(lock.wait_lost())
             await asyncio.sleep(0)
             await lock.release()
             assert await waiter is None
-            assert told == ["taken"]
+            assert await lock.wait_lost() is None and lock.lost_reason is None
+            assert reasons == ["taken"]
 
-    loops(main())
+    run_loop(main())
 
 
 @pytest.mark.parametrize("lost", [True, False])
-def test_lost_is_told_on_every_loop_that_waits(address: str, lost: bool) -> None:
-    """A lock may be waited for on several event loops, each in a thread of its own; all hear of its end, whichever came first."""
+def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
     loops = [asyncio.new_event_loop() for _ in range(3)]
     threads = [threading.Thread(target=loop.run_forever) for loop in loops]
     for thread in threads:
@@ -387,7 +405,7 @@ def test_lost_is_told_on_every_loop_that_waits(address: str, lost: bool) -> None
     def on(loop: asyncio.AbstractEventLoop, work: Any) -> "concurrent.futures.Future[Any]":
         return asyncio.run_coroutine_threadsafe(work, loop)
 
-    async def none() -> None:
+    async def noop() -> None:
         pass
 
     with fairlock.Client(address) as operator:
@@ -395,48 +413,78 @@ def test_lost_is_told_on_every_loop_that_waits(address: str, lost: bool) -> None
         lock = on(loops[0], client.acquire("key")).result(20)
         waiting = []
         for loop in [*loops, *loops]:
-            waiting.append(on(loop, lock.lost()))
-            # It waits once the loop has done something that came later.
-            on(loop, none()).result(20)
+            waiting.append(on(loop, lock.wait_lost()))
+            # Tasks start in order, so the wait has begun once this returns.
+            on(loop, noop()).result(20)
         if lost:
             assert operator.release("key", lock.token)
-            # Told when the client asks for it the next time.
+            # The client detects a forced release at its next renewal.
             with pytest.raises(fairlock.LockLost):
-                on(loops[2], lock.keep()).result(20)
+                on(loops[2], lock.renew()).result(20)
         else:
             assert on(loops[2], lock.release()).result(20) is True
         expected = "taken" if lost else None
         assert [waiter.result(20) for waiter in waiting] == [expected] * 6
-        assert on(loops[1], lock.lost()).result(20) == expected
+        assert on(loops[1], lock.wait_lost()).result(20) == expected
         on(loops[0], client.close()).result(20)
-    for loop, thread in zip(loops, threads):
+    for loop, thread in zip(loops, threads, strict=True):
         loop.call_soon_threadsafe(loop.stop)
         thread.join(20)
         loop.close()
 
 
-def test_on_lost_is_called_on_the_loop(address: str) -> None:
+def test_on_lost_runs_on_loop(address: str) -> None:
     async def main() -> None:
-        told = asyncio.Event()
+        called = asyncio.Event()
         thread = threading.get_ident()
 
         def on_lost(reason: str) -> None:
             assert asyncio.get_running_loop() is loop and threading.get_ident() == thread
-            told.set()
+            called.set()
 
         loop = asyncio.get_running_loop()
         async with fairlock.AsyncClient(address) as client:
             lock = await client.acquire("key", lease=0.2, on_lost=on_lost)
-            await told.wait()
+            await called.wait()
             assert not lock.held
 
     asyncio.run(main())
 
 
-def test_keep_alive_goes_on_while_the_loop_is_blocked(address: str, client: fairlock.Client) -> None:
+def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> None:
+    def fail(reason: str) -> None:
+        raise ArithmeticError(reason)
+
     async def main() -> None:
-        async with fairlock.AsyncClient(address) as us:
-            async with us.lock("key", lease=1, keep_alive=True) as lock:
+        reported: list[type] = []
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
+        async with timeout(), fairlock.AsyncClient(address) as client:
+            locks = [await client.acquire(f"key:{n}", lease=0.5, on_lost=fail) for n in range(3)]
+            waiters = asyncio.gather(*(lock.wait_lost() for lock in locks))
+            await asyncio.sleep(0)
+            # Block the loop so that all results arrive in one batch.
+            until(lambda: all(lock.lost_reason for lock in locks))
+            assert await waiters == ["expired"] * 3
+        assert reported == [ArithmeticError] * 3
+
+    run_loop(main())
+
+
+def test_client_creates_no_tasks(run_loop: Any, address: str) -> None:
+    """Applications cancel or await `all_tasks()` at shutdown."""
+
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client, client.lock("key"):
+            assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    run_loop(main())
+
+
+def test_keep_alive_while_loop_blocks(address: str, client: fairlock.Client) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as async_client:
+            async with async_client.lock("key", lease=1, keep_alive=True) as lock:
                 time.sleep(2.5)
                 assert lock.held
                 assert client.inspect("key").token == lock.token
@@ -444,10 +492,10 @@ def test_keep_alive_goes_on_while_the_loop_is_blocked(address: str, client: fair
     asyncio.run(main())
 
 
-def test_keep_alive_goes_on_while_calls_are_started_and_the_loop_that_read_runs_no_more(address: str) -> None:
+def test_keep_alive_after_first_loop_stops(address: str) -> None:
     first = asyncio.new_event_loop()
 
-    async def made() -> fairlock.AsyncClient:
+    async def connect() -> fairlock.AsyncClient:
         client = fairlock.AsyncClient(address)
         await client.connect()
         for _ in range(20):
@@ -457,56 +505,34 @@ def test_keep_alive_goes_on_while_calls_are_started_and_the_loop_that_read_runs_
 
     async def main(client: fairlock.AsyncClient) -> None:
         async with client, client.lock("key", lease=1, keep_alive=True) as lock:
-            end = time.monotonic() + 2.5
-            tries = []
-            while time.monotonic() < end:
-                tries.append(asyncio.create_task(client.try_acquire("key")))
+            deadline = time.monotonic() + 2.5
+            attempts = []
+            while time.monotonic() < deadline:
+                attempts.append(asyncio.create_task(client.try_acquire("key")))
                 await asyncio.sleep(0.01)
-            answered = sum(task.done() for task in tries)
+            completed = sum(task.done() for task in attempts)
             assert lock.held
-            # The latest of them need not have been answered.
-            assert answered > len(tries) / 2
+            # The most recent calls may still be in flight.
+            assert completed > len(attempts) / 2
             async with timeout():
-                assert await asyncio.gather(*tries) == [None] * len(tries)
+                assert await asyncio.gather(*attempts) == [None] * len(attempts)
 
-    client = first.run_until_complete(made())
+    client = first.run_until_complete(connect())
     asyncio.run(main(client))
     first.close()
 
 
-def test_a_panic_while_the_loop_reads_keeps_no_answer_back(loops: Any, address: str) -> None:
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        reported: list[dict[str, Any]] = []
-        loop.set_exception_handler(lambda _, context: reported.append(context))
-        async with fairlock.AsyncClient(address) as client:
-            await client.connect()
-            bridge = _bridge_of(loop)
-            panic = getattr(bridge, "_panic", None)
-            if panic is None:
-                pytest.skip("a release build has no way to panic")
-            for _ in range(20):
-                panic()
-                async with timeout(2):
-                    async with client.lock("key"):
-                        pass
-        assert all(isinstance(context["exception"], fairlock.InternalError) for context in reported)
-        assert reported
-
-    loops(main())
-
-
-def test_a_dropped_lock_is_released(loops: Any, address: str) -> None:
+def test_dropped_lock_is_released(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             lock = await client.acquire("key")
             del lock
-            await event(lambda: inspected(client, "key", held=False))
+            await eventually(lambda: has_state(client, "key", held=False))
 
-    loops(main())
+    run_loop(main())
 
 
-def test_waiters_are_served_in_order(loops: Any, address: str) -> None:
+def test_waiters_are_fifo(run_loop: Any, address: str) -> None:
     async def main() -> None:
         order = []
         async with fairlock.AsyncClient(address) as client:
@@ -519,24 +545,27 @@ def test_waiters_are_served_in_order(loops: Any, address: str) -> None:
             tasks = []
             for number in range(20):
                 tasks.append(asyncio.create_task(work(number)))
-                await event(lambda number=number: inspected(client, "key", waiters=number + 1))  # type: ignore[misc]
+                await eventually(lambda number=number: has_state(client, "key", waiters=number + 1))  # type: ignore[misc]
             await first.release()
             await asyncio.gather(*tasks)
         assert order == list(range(20))
 
-    loops(main())
+    run_loop(main())
 
 
-def test_a_call_that_is_never_awaited_sends_nothing(address: str, client: fairlock.Client) -> None:
+def test_unawaited_call_sends_nothing(address: str, client: fairlock.Client) -> None:
     async def main() -> None:
-        us = fairlock.AsyncClient(address)
-        us.acquire("key").close()
-        await us.close()
+        async_client = fairlock.AsyncClient(address)
+        async_client.acquire("key").close()
+        await async_client.close()
 
     asyncio.run(main())
     assert not client.inspect("key").held
 
 
-def test_importing_the_package_does_not_import_asyncio() -> None:
-    result = run("import sys, fairlock; print('asyncio' in sys.modules); fairlock.AsyncClient; print('asyncio' in sys.modules)")
+def test_asyncio_is_imported_lazily() -> None:
+    result = run(
+        "import sys, fairlock; print('asyncio' in sys.modules); "
+        "fairlock.AsyncClient; print('asyncio' in sys.modules)"
+    )
     assert result.stdout.split() == ["False", "True"], result.stderr

@@ -1,4 +1,4 @@
-"""Three nodes inside the test process: what a client notices when they go."""
+"""Failover in an embedded cluster."""
 
 import threading
 
@@ -9,8 +9,8 @@ from conftest import until
 from fairlock.testing import Cluster
 
 
-class Waiting:
-    """One who waits for a key in a thread of his own."""
+class BackgroundAcquire:
+    """Acquires a key on a separate thread."""
 
     def __init__(self, client: fairlock.Client, key: str) -> None:
         self.lock: fairlock.Lock | None = None
@@ -26,17 +26,20 @@ class Waiting:
         return self.lock
 
 
-@pytest.mark.parametrize("way", ["stop", "kill"])
-def test_a_lock_and_its_queue_outlive_the_active_node(fairlock_cluster: Cluster, way: str) -> None:
+@pytest.mark.parametrize("method", ["stop", "kill"])
+def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str) -> None:
     first = fairlock_cluster.active()
     assert first == fairlock_cluster.addresses[0]
-    with fairlock.Client(fairlock_cluster.addresses) as client, fairlock.Client(fairlock_cluster.addresses[2]) as other:
+    with (
+        fairlock.Client(fairlock_cluster.addresses) as client,
+        fairlock.Client(fairlock_cluster.addresses[2]) as other,
+    ):
         assert client.status().peers == fairlock_cluster.addresses
         lock = client.acquire("order:42")
-        waiting = Waiting(other, "order:42")
+        waiting = BackgroundAcquire(other, "order:42")
         until(lambda: client.waiters("order:42").total == 1)
         fairlock_cluster.settle()
-        getattr(fairlock_cluster, way)(first)
+        getattr(fairlock_cluster, method)(first)
         assert fairlock_cluster.settle() == fairlock_cluster.addresses[1]
         assert lock.held
         assert client.inspect("order:42").token == lock.token
@@ -45,7 +48,7 @@ def test_a_lock_and_its_queue_outlive_the_active_node(fairlock_cluster: Cluster,
         assert waiting.granted().token > lock.token
 
 
-def test_a_node_comes_back_to_its_place() -> None:
+def test_restarted_node_preempts() -> None:
     with Cluster(2, preempt_delay=0.1) as cluster, fairlock.Client(cluster.addresses) as client:
         first, second = cluster.addresses
         lock = client.acquire("order:42")
@@ -56,17 +59,22 @@ def test_a_node_comes_back_to_its_place() -> None:
         assert lock.release()
 
 
-def test_free_addresses_differ_and_nobody_is_there() -> None:
+def test_free_addresses_are_unique_and_closed() -> None:
     addresses = {fairlock.Server.free_address() for _ in range(20)}
     assert len(addresses) == 20
-    with fairlock.Client(addresses.pop(), connect_timeout=0.1) as client, pytest.raises(fairlock.ConnectionFailed):
+    with (
+        fairlock.Client(addresses.pop(), connect_timeout=0.1) as client,
+        pytest.raises(fairlock.ConnectionFailed),
+    ):
         client.status()
 
 
-def test_settings_of_a_cluster_are_checked() -> None:
+def test_invalid_cluster_settings() -> None:
     address = fairlock.Server.free_address()
     for peers in (["a:1", "b:1"], "a:1,b:1"):
-        with pytest.raises(ValueError, match=r"`node` is `c:1`: must be one of `peers` \(a:1,b:1\)"):
+        with pytest.raises(
+            ValueError, match=r"`node` is `c:1`: must be one of `peers` \(a:1,b:1\)"
+        ):
             fairlock.Server(peers=peers, node="c:1")
     with pytest.raises(ValueError, match="appears twice"):
         fairlock.Server(peers=[address, address], node=address)

@@ -1,8 +1,9 @@
-"""Every row of the table of errors, blocking and with asyncio, and what each class is besides."""
+"""The exceptions raised by both clients."""
 
 import asyncio
 import pickle
 import socket
+import sys
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -10,22 +11,22 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import Scripted
+from conftest import FakeServer
 
-Answer = Callable[[list[str]], "str | None"]
-MakeServer = Callable[[Answer], Scripted]
+Responder = Callable[[list[str]], "str | None"]
+MakeServer = Callable[[Responder], FakeServer]
 Call = Callable[[Any], Any]
 
 
-def both(call: Call, *servers: str, **options: Any) -> list[BaseException]:
-    """What the same call raises in both clients."""
+def raised_by(call: Call, *servers: str, **options: Any) -> list[BaseException]:
+    """Return the exceptions that `call` raises with the blocking and the asyncio client."""
     raised: list[BaseException] = []
     with fairlock.Client(servers, **options) as client:
         with pytest.raises(Exception) as error:
             call(client)
         raised.append(error.value)
 
-    async def awaited() -> None:
+    async def main() -> None:
         async with fairlock.AsyncClient(servers, **options) as client:
             with pytest.raises(Exception) as error:
                 result = call(client)
@@ -33,62 +34,74 @@ def both(call: Call, *servers: str, **options: Any) -> list[BaseException]:
                 await result
             raised.append(error.value)
 
-    asyncio.run(awaited())
+    asyncio.run(main())
     return raised
 
 
-def refusing(code: str) -> Answer:
-    def answer(fields: list[str]) -> str | None:
-        return f"E A {fields[1]} {code} {fields[-1]} because of {code}" if fields[0] == "A" else None
+def refusing(code: str) -> Responder:
+    def respond(fields: list[str]) -> str | None:
+        return (
+            f"E A {fields[1]} {code} {fields[-1]} because of {code}" if fields[0] == "A" else None
+        )
 
-    return answer
+    return respond
 
 
 def test_wait_timeout(client: fairlock.Client, address: str) -> None:
     with client.lock("key"):
-        begun = time.monotonic()
-        for error in both(lambda client: client.acquire("key", wait=0.2), address):
+        start_time = time.monotonic()
+        for error in raised_by(lambda client: client.acquire("key", wait=0.2), address):
             assert type(error) is fairlock.WaitTimeout and isinstance(error, TimeoutError)
-        assert time.monotonic() - begun >= 0.4
+            assert error.is_retryable
+        assert time.monotonic() - start_time >= 0.4
         assert client.inspect("key").waiters == 0
 
 
-def test_connection_failed_names_the_addresses() -> None:
+def test_connection_failed_lists_addresses() -> None:
     with socket.create_server(("127.0.0.1", 0)) as closed:
         port = closed.getsockname()[1]
-    begun = time.monotonic()
-    for error in both(lambda client: client.acquire("key"), f"127.0.0.1:{port}", connect_timeout=0.5):
+    start_time = time.monotonic()
+    for error in raised_by(
+        lambda client: client.acquire("key"), f"127.0.0.1:{port}", connect_timeout=0.5
+    ):
         assert type(error) is fairlock.ConnectionFailed and isinstance(error, ConnectionError)
         assert f"127.0.0.1:{port}" in str(error)
-    for error in both(lambda client: client.connect(), f"127.0.0.1:{port}", connect_timeout=0.5):
+    for error in raised_by(
+        lambda client: client.connect(), f"127.0.0.1:{port}", connect_timeout=0.5
+    ):
         assert type(error) is fairlock.ConnectionFailed
-    assert time.monotonic() - begun < 10
+    assert time.monotonic() - start_time < 10
 
 
-def test_no_active_node(scripted: MakeServer) -> None:
-    server = scripted(refusing("unavailable"))
-    for error in both(lambda client: client.acquire("key"), server.address):
+def test_no_active_node(fake_server: MakeServer) -> None:
+    server = fake_server(refusing("unavailable"))
+    for error in raised_by(lambda client: client.acquire("key"), server.address):
         assert type(error) is fairlock.ConnectionFailed
 
 
 @pytest.mark.parametrize("code", ["denied", "busy", "internal", "syntax", "toolong", "quota"])
-def test_refused(scripted: MakeServer, code: str) -> None:
-    server = scripted(refusing(code))
-    for error in both(lambda client: client.acquire("key"), server.address):
+def test_refused(fake_server: MakeServer, code: str) -> None:
+    server = fake_server(refusing(code))
+    for error in raised_by(lambda client: client.acquire("key"), server.address):
         assert type(error) is fairlock.Refused and error.code == code
         assert f"because of {code}" in str(error)
+        assert error.is_retryable == (code == "busy")
 
 
 @pytest.mark.parametrize("code", ["auth", "version"])
-def test_refused_at_the_hello(scripted: MakeServer, code: str) -> None:
-    server = scripted(lambda fields: f"E H - {code} because of {code}" if fields[0] == "H" else "")
-    for error in both(lambda client: client.acquire("key"), server.address, connect_timeout=1):
+def test_refused_handshake(fake_server: MakeServer, code: str) -> None:
+    server = fake_server(
+        lambda fields: f"E H - {code} because of {code}" if fields[0] == "H" else ""
+    )
+    for error in raised_by(lambda client: client.acquire("key"), server.address, connect_timeout=1):
         assert type(error) is fairlock.Refused and error.code == code
 
 
-def test_a_secret_is_asked_for() -> None:
+def test_authentication() -> None:
     with fairlock.Server(secret="open sesame") as server:
-        for error in both(lambda client: client.acquire("key"), server.address, secret="guess", connect_timeout=1):
+        for error in raised_by(
+            lambda client: client.acquire("key"), server.address, secret="guess", connect_timeout=1
+        ):
             assert type(error) is fairlock.Refused and error.code == "auth"
             assert "guess" not in str(error) and "sesame" not in str(error)
         secrets: list[str | bytes] = ["open sesame", b"open sesame"]
@@ -98,15 +111,15 @@ def test_a_secret_is_asked_for() -> None:
 
 
 @pytest.mark.parametrize("code", ["key", "lease", "wait"])
-def test_invalid_argument_found_by_the_node(scripted: MakeServer, code: str) -> None:
-    server = scripted(refusing(code))
-    for error in both(lambda client: client.acquire("key"), server.address):
+def test_server_rejects_argument(fake_server: MakeServer, code: str) -> None:
+    server = fake_server(refusing(code))
+    for error in raised_by(lambda client: client.acquire("key"), server.address):
         assert type(error) is ValueError
 
 
-def test_the_longest_lease_of_a_node() -> None:
+def test_lease_above_max_lease() -> None:
     with fairlock.Server(max_lease=10) as server:
-        for error in both(lambda client: client.acquire("key", lease=11), server.address):
+        for error in raised_by(lambda client: client.acquire("key", lease=11), server.address):
             assert type(error) is ValueError
 
 
@@ -114,29 +127,31 @@ def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str
     lock = client.acquire("key")
     other.release("key", lock.token)
     with pytest.raises(fairlock.LockLost) as error:
-        lock.keep()
+        lock.renew()
     assert error.value.reason == "taken"
+    restored = pickle.loads(pickle.dumps(error.value))
+    assert (restored.reason, str(restored)) == ("taken", str(error.value))
 
-    async def awaited() -> None:
+    async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             lock = await client.acquire("key", lease=0.2)
-            assert await lock.lost() == "expired"
+            assert await lock.wait_lost() == "expired"
             with pytest.raises(fairlock.LockLost) as error:
-                await lock.keep()
+                await lock.renew()
             assert error.value.reason == "expired"
 
-    asyncio.run(awaited())
+    asyncio.run(main())
 
 
-def test_release_unconfirmed(scripted: MakeServer) -> None:
-    def answer(fields: list[str]) -> str | None:
+def test_release_unconfirmed(fake_server: MakeServer) -> None:
+    def respond(fields: list[str]) -> str | None:
         if fields[0] == "A":
             return f"A {fields[1]} 77 {fields[-1]}"
         return "" if fields[0] == "R" else None
 
-    server = scripted(answer)
+    server = fake_server(respond)
 
-    async def awaited() -> None:
+    async def main() -> None:
         client = fairlock.AsyncClient(server.address)
         lock = await client.acquire("key")
         with pytest.raises(fairlock.ReleaseUnconfirmed):
@@ -144,13 +159,22 @@ def test_release_unconfirmed(scripted: MakeServer) -> None:
         with pytest.raises(ZeroDivisionError) as error:
             async with client.lock("other"):
                 1 / 0  # noqa: B018
-        assert "and then" in str(getattr(error.value, "__notes__", "and then"))
+        if sys.version_info >= (3, 11):
+            assert "releasing the lock also failed" in error.value.__notes__[0]
 
-    begun = time.monotonic()
-    asyncio.run(awaited())
-    assert time.monotonic() - begun >= 10
+    start_time = time.monotonic()
+    asyncio.run(main())
+    assert time.monotonic() - start_time >= 10
     releases = [line for line in server.lines if line.startswith("R key ")]
     assert 20 <= len(releases) <= 30
+
+
+def test_failed_release_keeps_body_exception(fake_server: MakeServer) -> None:
+    server = fake_server(lambda fields: f"A key 77 {fields[-1]}" if fields[0] == "A" else None)
+    with pytest.raises(ArithmeticError) as error, fairlock.Client(server.address).lock("key"):
+        raise ArithmeticError
+    if sys.version_info >= (3, 11):
+        assert "releasing the lock also failed" in error.value.__notes__[0]
 
 
 def test_stale_token() -> None:
@@ -178,7 +202,7 @@ def test_client_closed(address: str) -> None:
         with pytest.raises(fairlock.ClientClosed):
             call()
 
-    async def awaited() -> None:
+    async def main() -> None:
         client = fairlock.AsyncClient(address)
         held = await client.acquire("key")
         waiting = asyncio.create_task(client.acquire("key"))
@@ -188,14 +212,14 @@ def test_client_closed(address: str) -> None:
             await client.close()
             with pytest.raises(fairlock.ClientClosed):
                 await waiting
-            assert await held.lost() == "closed"
+            assert await held.wait_lost() == "closed"
             state = await other.inspect("key")
             assert (state.held, state.waiters) == (False, 0)
 
-    asyncio.run(awaited())
+    asyncio.run(main())
 
 
-def test_a_server_that_cannot_start(fairlock_server: fairlock.Server) -> None:
+def test_server_failed(fairlock_server: fairlock.Server) -> None:
     with pytest.raises(fairlock.ServerFailed):
         fairlock.Server(fairlock_server.address)
 
@@ -215,14 +239,16 @@ def test_a_server_that_cannot_start(fairlock_server: fairlock.Server) -> None:
         ("InternalError", ()),
     ],
 )
-def test_classes(name: str, bases: tuple[type, ...]) -> None:
+def test_exception_hierarchy(name: str, bases: tuple[type, ...]) -> None:
     error = getattr(fairlock, name)
-    assert issubclass(error, (fairlock.Error, *bases)) and all(issubclass(error, base) for base in bases)
-    made = error("text")
-    again = pickle.loads(pickle.dumps(made))
-    assert type(again) is error and str(again) == "text"
+    assert issubclass(error, (fairlock.Error, *bases)) and all(
+        issubclass(error, base) for base in bases
+    )
+    original = error("text")
+    restored = pickle.loads(pickle.dumps(original))
+    assert type(restored) is error and str(restored) == "text"
 
 
-def test_details_survive_a_process_border() -> None:
+def test_attributes_survive_pickling() -> None:
     assert pickle.loads(pickle.dumps(fairlock.Refused("text", "busy"))).code == "busy"
     assert pickle.loads(pickle.dumps(fairlock.LockLost("text", "taken"))).reason == "taken"

@@ -1,4 +1,4 @@
-"""A client never keeps a process from ending, and never makes it end badly."""
+"""A client must not delay or crash interpreter shutdown."""
 
 import os
 import signal
@@ -11,26 +11,35 @@ from conftest import run, start, until
 
 PREAMBLE = "import asyncio, os, sys, threading, time, fairlock\n"
 
-# What Python clears up last takes its time, and lets other threads run meanwhile.
-SLOW_END = """
+# A finalizer that releases the GIL, so that daemon threads wake up during shutdown.
+SLOW_SHUTDOWN = """
 class Slow:
     def __del__(self, sleep=time.sleep): sleep(0.1)
 sys.slow = Slow()
-told = threading.Event()
-def tell(reason):
-    told.set()
+started = threading.Event()
+def on_lost(reason):
+    started.set()
     time.sleep(0.03)
 """
 
-# How a script can end: name, what it does.
-ENDINGS = {
+# Scripts, keyed by the state in which they exit.
+SCENARIOS = {
     "idle": "client = fairlock.Client(); client.connect()",
     "never connected": "client = fairlock.Client()",
     "holding": "client = fairlock.Client(); lock = client.acquire(sys.argv[1])",
-    "holding with keep-alive": "client = fairlock.Client(); lock = client.acquire(sys.argv[1], lease=1, keep_alive=True)",
-    "holding with on_lost": "client = fairlock.Client(); lock = client.acquire(sys.argv[1], on_lost=print)",
+    "holding with keep-alive": """
+client = fairlock.Client()
+lock = client.acquire(sys.argv[1], lease=1, keep_alive=True)
+""",
+    "holding with on_lost": """
+client = fairlock.Client()
+lock = client.acquire(sys.argv[1], on_lost=print)
+""",
     "inside a scope": "scope = fairlock.Client().lock(sys.argv[1]); lock = scope.__enter__()",
-    "held by a cycle": "class Box: pass\nbox = Box(); box.box = box; box.lock = fairlock.Client().acquire(sys.argv[1])",
+    "held by a cycle": """
+class Box: pass
+box = Box(); box.box = box; box.lock = fairlock.Client().acquire(sys.argv[1])
+""",
     "waiting in a daemon thread": """
 client = fairlock.Client()
 threading.Thread(target=client.acquire, args=("blocked",), daemon=True).start()
@@ -59,7 +68,7 @@ async def main():
     while not (await client.inspect("blocked")).waiters: await asyncio.sleep(0.002)
 asyncio.run(main())
 """,
-    "asyncio, a loop left lying about": """
+    "asyncio, closed loop with a pending task": """
 loop = asyncio.new_event_loop()
 client = fairlock.AsyncClient()
 async def main():
@@ -70,23 +79,24 @@ loop.run_until_complete(main())
 task._log_destroy_pending = False
 loop.close()
 """,
-    # A callback gives up the GIL, and the process ends before it has it back.
-    "in the middle of being told of losses": SLOW_END
+    # The interpreter shuts down while these callbacks have released the GIL.
+    "inside on_lost": SLOW_SHUTDOWN
     + """
 client = fairlock.Client()
-locks = [client.acquire(f"{sys.argv[1]}:{n}", lease=0.1, on_lost=tell) for n in range(9)]
-told.wait()
+locks = [client.acquire(f"{sys.argv[1]}:{n}", lease=0.1, on_lost=on_lost) for n in range(9)]
+started.wait()
 """,
-    "in the middle of being told of losses on an event loop": SLOW_END
+    "inside on_lost on an event loop": SLOW_SHUTDOWN
     + """
 async def main():
     client = fairlock.AsyncClient()
-    locks = [await client.acquire(f"{sys.argv[1]}:{n}", lease=0.1, on_lost=tell) for n in range(9)]
+    keys = [f"{sys.argv[1]}:{n}" for n in range(9)]
+    locks = [await client.acquire(key, lease=0.1, on_lost=on_lost) for key in keys]
     await asyncio.sleep(60)
 threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
-told.wait()
+started.wait()
 """,
-    "in the middle of settling a future": SLOW_END
+    "resolving a future": SLOW_SHUTDOWN
     + """
 class Loop(asyncio.SelectorEventLoop):
     def call_soon(self, callback, *arguments, context=None):
@@ -95,51 +105,89 @@ class Loop(asyncio.SelectorEventLoop):
 async def main():
     client = fairlock.AsyncClient()
     while True:
-        async with client.lock(sys.argv[1]): told.set()
+        async with client.lock(sys.argv[1]): started.set()
 threading.Thread(target=lambda: Loop().run_until_complete(main()), daemon=True).start()
-told.wait()
+started.wait()
 """,
-    "a running server": "server = fairlock.Server(); client = fairlock.Client(server.address); lock = client.acquire('key')",
+    "a running server": """
+server = fairlock.Server()
+client = fairlock.Client(server.address)
+lock = client.acquire("key")
+""",
+    "inside wait_lost": SLOW_SHUTDOWN
+    + """
+lock = fairlock.Client().acquire(sys.argv[1])
+threading.Thread(target=lock.wait_lost, daemon=True).start()
+time.sleep(0.05)
+""",
+    "converting an argument": SLOW_SHUTDOWN
+    + """
+class Lease:
+    def __float__(self):
+        while True: on_lost(None)
+threading.Thread(target=lambda: fairlock.Client().acquire("k", lease=Lease()), daemon=True).start()
+started.wait()
+""",
 }
 
 
-@pytest.mark.parametrize("ending", ENDINGS)
-def test_a_script_ends_at_once_with_code_0(address: str, client: fairlock.Client, ending: str) -> None:
-    count = int(os.environ.get("FAIRLOCK_TEST_EXITS", "60")) // len(ENDINGS) + 1
-    script = TIMED.format(script=PREAMBLE + ENDINGS[ending])
-    took = []
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenario: str) -> None:
+    count = int(os.environ.get("FAIRLOCK_TEST_EXITS", "60")) // len(SCENARIOS) + 1
+    script = TIMED.format(script=PREAMBLE + SCENARIOS[scenario])
+    durations = []
     with client.lock("blocked", lease=600), ThreadPoolExecutor(2) as pool:
-        for result in pool.map(lambda number: run(script, address, f"key:{number}", strict=not number), range(count)):
+        for result in pool.map(
+            lambda number: run(script, address, f"key:{number}", strict=not number), range(count)
+        ):
             assert (result.returncode, result.stderr) == (0, "")
-            took.append(float(result.stdout))
-    # Well under a second, but for what a busy machine does to one of them.
-    assert sorted(took)[len(took) // 2] < 1 and max(took) < 5, took
+            durations.append(float(result.stdout))
+    # The median tolerates outliers on a busy machine.
+    assert sorted(durations)[len(durations) // 2] < 1 and max(durations) < 5, durations
 
 
-# Each script is watched by another one: what counts is the time from its last line to its end.
+# Runs a script and prints the time from its last statement to its exit.
 TIMED = """
 import subprocess, sys, time
 script = {script!r} + "\\nprint(end='x', flush=True)"
 flags = [flag for option in sys.warnoptions for flag in ("-W", option)]
-process = subprocess.Popen([sys.executable, *flags, "-c", script, *sys.argv[1:]], stdout=subprocess.PIPE)
+command = [sys.executable, *flags, "-c", script, *sys.argv[1:]]
+process = subprocess.Popen(command, stdout=subprocess.PIPE)
 process.stdout.read(1)
-begun = time.monotonic()
+start_time = time.monotonic()
 code = process.wait(20)
-print(time.monotonic() - begun)
+print(time.monotonic() - start_time)
 process.stdout.close()
 sys.exit(code)
 """
 
 
-def test_locks_of_a_script_that_ended_are_released(address: str, client: fairlock.Client) -> None:
-    """Python clears up the objects of a script, and dropping a lock sends its release at once."""
-    result = run("import fairlock; lock = fairlock.Client().acquire('key', lease=600)", address)
+def test_exit_during_endless_callback(address: str) -> None:
+    """If Rust invoked the callback, this would abort the process in a release build."""
+    source = """
+        import threading, time, fairlock
+        running = threading.Event()
+        def on_lost(reason):
+            running.set()
+            while True: time.sleep(0.001)
+        lock = fairlock.Client().acquire("key", lease=0.2, on_lost=on_lost)
+        running.wait()
+    """
+    for _ in range(5):
+        result = run(source, address)
+        assert (result.returncode, result.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("on_lost", ["None", "lambda reason: None"])
+def test_exit_releases_locks(address: str, client: fairlock.Client, on_lost: str) -> None:
+    source = f"lock = fairlock.Client().acquire('key', lease=600, on_lost={on_lost})"
+    result = run(PREAMBLE + source, address)
     assert (result.returncode, result.stderr) == (0, "")
     with client.lock("key", wait=10):
         pass
 
 
-def test_a_waiting_main_thread_is_ended_by_sigterm(address: str, client: fairlock.Client) -> None:
+def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> None:
     with client.lock("key"):
         process = start("import fairlock; fairlock.Client().acquire('key')", address)
         until(lambda: client.inspect("key").waiters == 1)

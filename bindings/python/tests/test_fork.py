@@ -1,6 +1,7 @@
-"""fork: the child works with connections of its own, never touches what is its parent's, and nothing hangs.
+"""Fork safety.
 
-All in scripts of their own, without `-W error`: newer Pythons warn of every fork of a process that has threads.
+Each test runs in a subprocess without `-W error`, because Python 3.12 and later warn when a
+multi-threaded process forks.
 """
 
 import os
@@ -8,15 +9,15 @@ import os
 import pytest
 
 import fairlock
-from conftest import run
+from conftest import expect_line, run, start, until
 
 PREAMBLE = """
 import asyncio, gc, multiprocessing, os, sys, threading, time, warnings
 import fairlock
 warnings.simplefilter("ignore", DeprecationWarning)
 
-def child(work):
-    '''Runs work in a fork; the child has to end well, with everything that Python does at an exit.'''
+def fork(work):
+    '''Run `work` in a forked child, followed by a normal interpreter shutdown.'''
     pid = os.fork()
     if pid == 0:
         try:
@@ -30,23 +31,23 @@ def child(work):
         sys.exit(0)
     return pid
 
-def joined(pid, limit=10):
-    end = time.monotonic() + limit
+def join(pid, timeout=10):
+    deadline = time.monotonic() + timeout
     while True:
         done, status = os.waitpid(pid, os.WNOHANG)
         if done:
-            assert status == 0, f"the child ended with {status}"
+            assert status == 0, f"child exited with status {status}"
             return
-        if time.monotonic() > end:
+        if time.monotonic() > deadline:
             os.kill(pid, 9)
             os.waitpid(pid, 0)
-            raise AssertionError("the child hangs")
+            raise AssertionError("child timed out")
         time.sleep(0.002)
 
 def until(condition):
-    end = time.monotonic() + 10
+    deadline = time.monotonic() + 10
     while not condition():
-        assert time.monotonic() < end
+        assert time.monotonic() < deadline
         time.sleep(0.002)
 
 def raises(error, call):
@@ -58,17 +59,16 @@ def raises(error, call):
 """
 
 
-def check(source: str, address: str, limit: float = 30) -> None:
-    result = run(PREAMBLE + source + "\nprint('done')\n", address, limit=limit, strict=False)
-    # A child that ends by sys.exit has no part in what its parent prints later.
+def check(source: str, address: str, timeout: float = 30) -> None:
+    result = run(PREAMBLE + source + "\nprint('done')\n", address, timeout=timeout, strict=False)
     assert (result.returncode, result.stderr) == (0, ""), result.stderr
     assert result.stdout.endswith("done\n")
 
 
-def test_the_parents_client_works_in_the_child_as_somebody_else(address: str) -> None:
+def test_inherited_client_reconnects(address: str) -> None:
     check(
         """
-client = fairlock.Client(name="the family")
+client = fairlock.Client(name="shared-name")
 lock = client.acquire("parent")
 parent_address = client.inspect("parent").address
 
@@ -79,7 +79,7 @@ def work():
         with fairlock.Client().lock("new client of the child"):
             pass
 
-joined(child(work))
+join(fork(work))
 assert lock.held and client.inspect("parent").token == lock.token
 assert lock.release() is True
 with client.lock("child"): pass
@@ -88,41 +88,44 @@ with client.lock("child"): pass
     )
 
 
-def test_the_child_is_told_of_its_own_losses_while_the_parents_teller_is_busy(address: str) -> None:
+def test_child_has_own_callback_thread(address: str) -> None:
     check(
         """
-told, go_on = [], threading.Event()
+reasons, resume = [], threading.Event()
 def on_lost(reason):
-    told.append((reason, os.getpid()))
-    assert go_on.wait(10)
+    reasons.append((reason, os.getpid()))
+    assert resume.wait(10)
 
 def lose(count):
     with fairlock.Client() as client:
-        locks = [client.acquire(f"{os.getpid()}:{nth}", on_lost=on_lost) for nth in range(count)]
+        locks = [client.acquire(f"{os.getpid()}:{n}", on_lost=on_lost) for n in range(count)]
     return locks
 
 def work():
-    go_on.set()
-    told.clear()
-    mine = lose(2)
-    until(lambda: told == [("closed", os.getpid())] * 2)
+    resume.set()
+    reasons.clear()
+    own = lose(2)
+    until(lambda: reasons == [("closed", os.getpid())] * 2)
 
 locks = lose(2)
-until(lambda: told)
-joined(child(work))
-assert len(told) == 1
-go_on.set()
-until(lambda: told == [("closed", os.getpid())] * 2)
+until(lambda: reasons)
+join(fork(work))
+assert len(reasons) == 1
+resume.set()
+until(lambda: reasons == [("closed", os.getpid())] * 2)
 """,
         address,
     )
 
 
-def test_the_child_never_releases_its_parents_locks(address: str) -> None:
+def test_child_never_releases_parent_locks(address: str) -> None:
     check(
         """
 client = fairlock.Client()
-locks = {"lock": client.acquire("parent", on_lost=print), "alive": client.acquire("alive", lease=1, keep_alive=True)}
+locks = {
+    "lock": client.acquire("parent", on_lost=print),
+    "alive": client.acquire("alive", lease=1, keep_alive=True),
+}
 scope = client.lock("scope")
 inner = scope.__enter__()
 tokens = [lock.token for lock in (*locks.values(), inner)]
@@ -132,7 +135,7 @@ def work():
     assert not lock.held and lock.remaining == 0
     assert (lock.key, lock.token) == ("parent", tokens[0])
     raises(fairlock.ForkedClient, lock.release)
-    raises(fairlock.ForkedClient, lock.keep)
+    raises(fairlock.ForkedClient, lock.renew)
     raises(fairlock.ForkedClient, lambda: scope.__exit__(None, None, None))
     del lock
     locks.clear()
@@ -141,10 +144,10 @@ def work():
     client.close()
 
 for _ in range(3):
-    joined(child(work))
-    joined(child(lambda: os._exit(0)))
-    joined(child(lambda: None))
-    joined(child(client.close))
+    join(fork(work))
+    join(fork(lambda: os._exit(0)))
+    join(fork(lambda: None))
+    join(fork(client.close))
 time.sleep(1.2)
 assert all(lock.held for lock in locks.values())
 assert [client.inspect(key).token for key in ("parent", "alive", "scope")] == tokens
@@ -153,31 +156,31 @@ assert [client.inspect(key).token for key in ("parent", "alive", "scope")] == to
     )
 
 
-def test_a_call_that_waits_in_the_parent_is_not_disturbed(address: str, client: fairlock.Client) -> None:
+def test_parent_waiter_is_unaffected(address: str, client: fairlock.Client) -> None:
     lock = client.acquire("key")
     check(
         """
 client = fairlock.Client()
-got = []
-thread = threading.Thread(target=lambda: got.append(client.acquire("waiting")))
+acquired = []
+thread = threading.Thread(target=lambda: acquired.append(client.acquire("waiting")))
 held = fairlock.Client().acquire("waiting")
 thread.start()
 until(lambda: client.inspect("waiting").waiters == 1)
 for _ in range(5):
-    joined(child(lambda: fairlock.Client().lock("child").__enter__().release()))
-    joined(child(lambda: client.lock("child").__enter__().release()))
+    join(fork(lambda: fairlock.Client().lock("child").__enter__().release()))
+    join(fork(lambda: client.lock("child").__enter__().release()))
 assert client.inspect("waiting").waiters == 1
 held.release()
 thread.join()
-assert got[0].held
+assert acquired[0].held
 """,
         address,
     )
     lock.release()
 
 
-def test_a_fork_inside_a_waiting_call_of_another_thread(address: str) -> None:
-    """Two hundred forks under load: threads that wait, threads that work, keep-alive, garbage."""
+def test_fork_under_load(address: str) -> None:
+    """Forks while other threads acquire, wait and release."""
     count = int(os.environ.get("FAIRLOCK_TEST_FORKS", "40"))
     check(
         f"""
@@ -196,17 +199,17 @@ def work():
     gc.collect()
 
 for number in range({count}):
-    joined(child(work), 20)
+    join(fork(work), 20)
 stop = True
 for thread in threads: thread.join()
 assert client.locks().locks == []
 """,
         address,
-        limit=300,
+        timeout=300,
     )
 
 
-def test_a_grandchild(address: str) -> None:
+def test_grandchild(address: str) -> None:
     check(
         """
 client = fairlock.Client()
@@ -217,47 +220,48 @@ def grandchild():
     with client.lock("grandchild"): pass
 
 def work():
-    mine = client.acquire("child")
-    joined(child(grandchild))
-    joined(child(lambda: raises(fairlock.ForkedClient, mine.release)))
-    assert mine.release() is True
+    own = client.acquire("child")
+    join(fork(grandchild))
+    join(fork(lambda: raises(fairlock.ForkedClient, own.release)))
+    assert own.release() is True
 
-joined(child(work))
+join(fork(work))
 assert lock.release() is True
 """,
         address,
     )
 
 
-def test_a_fork_while_an_event_loop_runs(address: str) -> None:
+def test_fork_inside_event_loop(address: str) -> None:
     check(
         """
-us = fairlock.AsyncClient()
+async_client = fairlock.AsyncClient()
 
-async def in_the_child(read_by_loop):
-    async with us.lock("child"), read_by_loop.lock("other"):
+async def child_main(second_client):
+    async with async_client.lock("child"), second_client.lock("other"):
         pass
-    async with fairlock.AsyncClient() as mine, mine.lock("child"):
+    async with fairlock.AsyncClient() as own, own.lock("child"):
         pass
 
 async def main():
-    read_by_loop = fairlock.AsyncClient()
-    async with us.lock("parent", lease=1, keep_alive=True) as lock, read_by_loop.lock("too"):
-        waiting = asyncio.create_task(us.acquire("parent"))
-        while not (await us.inspect("parent")).waiters:
+    second_client = fairlock.AsyncClient()
+    scope = async_client.lock("parent", lease=1, keep_alive=True)
+    async with scope as lock, second_client.lock("too"):
+        waiting = asyncio.create_task(async_client.acquire("parent"))
+        while not (await async_client.inspect("parent")).waiters:
             await asyncio.sleep(0.002)
         for _ in range(5):
-            # What a forked worker does: it runs a loop of its own, and never goes back into the one that it came from.
+            # Like a prefork worker, start a new loop and never return to the inherited one.
             def work():
                 asyncio._set_running_loop(None)
-                asyncio.run(in_the_child(read_by_loop))
+                asyncio.run(child_main(second_client))
                 gc.collect()
                 os._exit(0)
-            pid = child(work)
-            await asyncio.to_thread(joined, pid)
+            pid = fork(work)
+            await asyncio.to_thread(join, pid)
             assert lock.held
-            assert (await us.inspect("parent")).waiters == 1
-            async with read_by_loop.lock("child"):
+            assert (await async_client.inspect("parent")).waiters == 1
+            async with second_client.lock("child"):
                 pass
     await (await waiting).release()
 
@@ -300,27 +304,31 @@ if __name__ == "__main__":
     print("done")
 """
         )
-    source = f"import runpy, sys; sys.argv = [{script!r}, {script + '.txt'!r}]; runpy.run_path({script!r}, run_name='__main__')"
-    if method != "fork":
-        source = f"import subprocess, sys; sys.exit(subprocess.call([sys.executable, {script!r}, {script + '.txt'!r}]))"
-    result = run(source, address, limit=60, strict=False)
+    argv = [script, script + ".txt"]
+    if method == "fork":
+        source = (
+            f"import runpy, sys; sys.argv = {argv}; runpy.run_path({script!r}, {{}}, '__main__')"
+        )
+    else:
+        source = f"import subprocess, sys; sys.exit(subprocess.call([sys.executable, *{argv}]))"
+    result = run(source, address, timeout=60, strict=False)
     assert (result.returncode, result.stdout, result.stderr) == (0, "done\n", "")
 
 
-def test_the_childs_last_breath_does_not_touch_the_parents_connections(address: str) -> None:
-    """The parent's connections must still be up, not merely made anew: its waiting call keeps its place."""
+def test_child_exit_keeps_parent_connections(address: str) -> None:
+    """An unchanged source port shows that the parent did not have to reconnect."""
     check(
         """
 client = fairlock.Client(name="parent")
 other = fairlock.Client(name="other")
 held = other.acquire("key")
-before = client.status().connections
+client.connect()
 thread = threading.Thread(target=lambda: client.acquire("key").release())
 thread.start()
 until(lambda: other.waiters("key").total == 1)
 address = other.waiters("key").first[0].address
 for work in [client.close, lambda: sys.exit(0), lambda: os._exit(0), gc.collect]:
-    joined(child(work))
+    join(fork(work))
 assert other.waiters("key").first[0].address == address
 held.release()
 thread.join()
@@ -329,7 +337,50 @@ thread.join()
     )
 
 
-def test_a_server_of_the_parent_is_left_alone() -> None:
+def test_child_does_not_keep_dead_parent_queued(address: str, client: fairlock.Client) -> None:
+    """The server detects the parent's death only if the child has closed the inherited sockets."""
+    source = """
+        import os, fairlock
+        client = fairlock.Client()
+        while client.status().connections < 4: pass
+        if os.fork() == 0:
+            print("forked", flush=True)
+            os.read(0, 1)  # Outlives the parent, until the test closes stdin.
+            os._exit(0)
+        client.acquire("key", lease=600)
+    """
+    with client.lock("key", lease=600), start(source, address, strict=False) as parent:
+        try:
+            expect_line(parent, "forked")
+            until(lambda: client.inspect("key").waiters == 1)
+        finally:
+            parent.kill()
+        # Must be shorter than the server's idle timeout, which would also remove the waiter.
+        until(lambda: client.inspect("key").waiters == 0, timeout=5)
+
+
+def test_fork_inside_on_lost(address: str) -> None:
+    check(
+        """
+parent, children = os.getpid(), []
+def on_lost(reason):
+    if os.getpid() != parent:
+        os._exit(1)
+    pid = os.fork()
+    if pid == 0:
+        threading.Timer(0.3, os._exit, [0]).start()
+    children.append(pid)
+
+with fairlock.Client() as client:
+    locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(4)]
+until(lambda: len(children) == 4)
+for pid in children: join(pid)
+""",
+        address,
+    )
+
+
+def test_child_cannot_stop_parent_server() -> None:
     check(
         """
 server = fairlock.Server()
@@ -342,8 +393,8 @@ def work():
     del server
     gc.collect()
 
-joined(child(work))
-joined(child(lambda: None))
+join(fork(work))
+join(fork(lambda: None))
 assert client.inspect("key").held
 assert lock.release() is True
 server.stop()

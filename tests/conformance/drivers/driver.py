@@ -178,7 +178,7 @@ def sync_call(context: Context, command: Command) -> None:
                 released = context.locks[command.arguments[0]].release()
                 context.report(op, f"released {format_bool(released)}")
             case "renew":
-                context.locks[command.arguments[0]].keep(command.seconds("lease"))
+                context.locks[command.arguments[0]].renew(command.seconds("lease"))
                 context.report(op, "renewed")
             case "exit_scope":
                 with context.locks.pop(command.arguments[0]):
@@ -257,7 +257,7 @@ async def async_call(context: Context, command: Command) -> None:
                 released = await context.locks[command.arguments[0]].release()
                 context.report(op, f"released {format_bool(released)}")
             case "renew":
-                await context.locks[command.arguments[0]].keep(command.seconds("lease"))
+                await context.locks[command.arguments[0]].renew(command.seconds("lease"))
                 context.report(op, "renewed")
             case "exit_scope":
                 async with context.locks.pop(command.arguments[0]):

@@ -4,11 +4,13 @@
     with client.lock("order:42", lease=30, wait=5) as lock:
         write_order(lock.token)
 
-`AsyncClient` is the same for asyncio. All times are seconds. `Server` is a node inside this process, for tests.
+`AsyncClient` is the asyncio equivalent, and `Server` is an embedded server for tests. All durations
+are in seconds.
 """
 
 from typing import TYPE_CHECKING
 
+from ._blocking import Client, Lock, LockScope
 from ._errors import (
     ClientClosed,
     ConnectionFailed,
@@ -22,8 +24,10 @@ from ._errors import (
     StaleToken,
     WaitTimeout,
 )
-from ._fairlock import Client, Fence, Lock, LockScope, Server, __version__
-from ._views import HeldLock, KeyState, LockPage, Status, Waiter, Waiters
+from ._fence import Fence
+from ._native import VERSION as __version__
+from ._server import Server
+from ._types import HeldLock, KeyState, LockPage, Status, Waiter, Waiters
 
 if TYPE_CHECKING:
     from ._asyncio import AsyncClient, AsyncLock, AsyncLockScope
@@ -59,7 +63,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    # Who does not use asyncio does not pay for its import.
+    # Loaded lazily because asyncio is slow to import.
     if name in ("AsyncClient", "AsyncLock", "AsyncLockScope"):
         from . import _asyncio
 

@@ -1,399 +1,236 @@
-"""The client for asyncio: the same calls as `Client`, each of which can be awaited and cancelled.
+"""The asyncio API. It mirrors `_blocking`, which documents the arguments and errors."""
 
-Each call makes a future, hands it to a `start_…` function of the native half, which returns at once, and awaits
-it. One `Bridge` for each event loop settles the futures; it belongs to the loop's reader, so it ends with the loop.
-"""
+from __future__ import annotations
 
-import os
-from asyncio import AbstractEventLoop, Future, get_running_loop, shield
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
-from threading import Lock as ThreadLock
+from asyncio import Future, get_running_loop, shield
+from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Any, Literal, NoReturn
-from weakref import WeakKeyDictionary, ref
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
-from . import _fairlock as native
-from ._fairlock import Bridge, Client, Lock, Operation
-from ._views import KeyState, LockPage, Status, Waiters
-
-__all__ = ["AsyncClient", "AsyncLock", "AsyncLockScope"]
-
-# Weak on both sides: a bridge knows its loop through the futures under way, and must not keep it alive.
-_bridges: WeakKeyDictionary[AbstractEventLoop, ref[Bridge]] = WeakKeyDictionary()
-_latest: tuple[Callable[[], AbstractEventLoop | None], Callable[[], Bridge | None]]
-
-# Held for a moment by who begins to wait for a loss, because others may do so on other threads.
-_watching: ThreadLock
+from . import _convert, _native
+from ._base import BaseClient, BaseLock
+from ._dispatcher import Dispatcher
+from ._event_loop import get_dispatcher, lost_future, run
+from ._types import Key, KeyState, LockPage, OnLost, Status, Waiters
 
 
-def _forget_bridges() -> None:
-    """A forked process has its parent's loops in its memory, and its parent's bridges must not be rung by it."""
-    global _latest, _watching
-    # Another thread may have held it when this process was forked.
-    _watching = ThreadLock()
-    _bridges.clear()
-    _latest = (lambda: None), (lambda: None)
+class AsyncLock(BaseLock):
+    """A lock granted by `AsyncClient.acquire`. Any task on any event loop may use it.
 
-
-_forget_bridges()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget_bridges)
-
-
-def _bridge_of(loop: AbstractEventLoop) -> Bridge:
-    """The bridge of this loop; nearly always it is that of the call before."""
-    global _latest
-    latest_loop, latest_bridge = _latest
-    bridge = latest_bridge()
-    if bridge is not None and latest_loop() is loop:
-        return bridge
-    known = _bridges.get(loop)
-    bridge = known() if known is not None else None
-    if bridge is None:
-        bridge = Bridge()
-        loop.add_reader(bridge.fileno(), bridge.drain)
-        _bridges[loop] = ref(bridge)
-    _latest = ref(loop), ref(bridge)
-    return bridge
-
-
-def _reading_bridge() -> Bridge | None:
-    """The bridge of the running loop, which from now on reads for the clients that are made on it; none if none runs."""
-    try:
-        loop = get_running_loop()
-    except RuntimeError:
-        return None
-    bridge = _bridge_of(loop)
-    descriptor = bridge.watch()
-    if descriptor is not None:
-        loop.add_reader(descriptor, bridge.turn)
-    return bridge
-
-
-async def _run(start: Callable[..., Operation], subject: Client | Lock, *arguments: object) -> Any:
-    """One call from its start to its result. Given up, it leaves nothing behind."""
-    loop = get_running_loop()
-    future: Future[Any] = loop.create_future()
-    operation = start(subject, _bridge_of(loop), future, *arguments)
-    try:
-        return await future
-    except BaseException:
-        _give_up(operation, future)
-        raise
-
-
-def _give_up(operation: Operation, future: "Future[Any]") -> None:
-    """What a caller leaves that was cancelled, or whose loop is gone; nothing if the call has ended by itself."""
-    operation.cancel()
-    if future.done() and not future.cancelled() and future.exception() is None:
-        # The result had come, and nobody will take it.
-        lock = future.result()
-        if isinstance(lock, Lock):
-            native.abandon(lock)
-
-
-class AsyncLock:
-    """A held lock. Who has this object holds the lock, whatever task that is.
-
-    It can be used as a scope, `async with await client.acquire(…):`, which releases it. Dropped, it is released
-    in the background.
+    The lock is released by `release()`, at the end of `async with lock:`, or when this object is
+    garbage collected. Keep a reference for as long as you need the lock.
     """
 
-    __slots__ = ("__weakref__", "_lock", "_lost", "_released")
+    # Keyed by id(loop). The loop's dispatcher keeps a future alive until it is resolved.
+    _lost_futures: WeakValueDictionary[int, Future[str | None]] | None = None
 
-    def __init__(self, lock: Lock) -> None:
-        self._lock = lock
-        # One for each event loop on which somebody waits.
-        self._lost: dict[AbstractEventLoop, Future[str | None]] | None = None
-        self._released = False
-
-    @property
-    def key(self) -> str | bytes:
-        """What is locked, as it was given."""
-        return self._lock.key
-
-    @property
-    def token(self) -> int:
-        """The fencing token: greater than that of every grant before."""
-        return self._lock.token
-
-    @property
-    def lease(self) -> float:
-        """The lease by which the lock ends, in seconds: that of the acquire, or of the latest `keep` that has put its end off."""
-        return self._lock.lease
-
-    @property
-    def remaining(self) -> float:
-        """For how many seconds the lock is held at least; 0 if it is lost or released."""
-        return self._lock.remaining
-
-    @property
-    def held(self) -> bool:
-        """Whether the lock is held as far as this client knows."""
-        return self._lock.held
-
-    async def keep(self, lease: float | None = None) -> None:
-        """Renews the lock: the lease ends no earlier than its length from now.
-
-        Raises `LockLost` if it is no longer held.
-        """
-        await _run(native.start_keep, self._lock, lease)
+    async def renew(self, lease: float | None = None) -> None:
+        """Extend the lease, or raise `LockLost`. See `Lock.renew`."""
+        await run(self._handle.renew(_convert.optional_seconds(lease, "lease")))
 
     async def release(self) -> bool:
-        """Releases the lock. False if it had been lost before.
+        """Release the lock. Return `False` if it had already been lost. See `Lock.release`.
 
-        Repeated until a node confirms it, also when the task is cancelled meanwhile. Raises
-        `ReleaseUnconfirmed` if none does for five seconds.
+        If the task is cancelled, the release continues in the background.
         """
-        try:
-            return bool(await _run(native.start_release, self._lock))
-        finally:
-            # From the first try of a release on, nobody is told of a loss any more.
-            self._released = True
-            if self._lost is not None:
-                for loop, future in self._lost.items():
-                    # Nobody waits on a loop that is closed.
-                    with suppress(RuntimeError):
-                        loop.call_soon_threadsafe(self._tell_lost, future)
+        return await run(self._handle.release())
 
-    def _tell_lost(self, future: "Future[str | None]") -> None:
-        if not future.done():
-            future.set_result(self._lock.lost())
+    async def wait_lost(self) -> str | None:
+        """Wait until the lock is lost and return `lost_reason`, or `None` once it is released.
 
-    async def lost(self) -> str | None:
-        """Waits until the lock is lost: `expired`, `taken`, `unconfirmed` or `closed`; `None` once it is released."""
-        if self._released:
-            return self._lock.lost()
+        Cancelling the wait, for example with `asyncio.wait_for`, does not affect the lock.
+        """
+        # A loss listener cannot be removed, so all waits on one loop share one.
         loop = get_running_loop()
-        future = self._lost.get(loop) if self._lost is not None else None
+        if self._lost_futures is None:
+            self._lost_futures = WeakValueDictionary()
+        future = self._lost_futures.get(id(loop))
         if future is None:
-            future = loop.create_future()
-            native.start_lost(self._lock, _bridge_of(loop), future)
-            with _watching:
-                known = self._lost or {}
-                open_loops = {other: theirs for other, theirs in known.items() if not other.is_closed()}
-                # Another dictionary, because a release on another thread may be going through this one.
-                self._lost = {**open_loops, loop: future}
-            # A release that has begun meanwhile may have found the dictionary before.
-            if self._released:
-                self._tell_lost(future)
-        # One future for all who ask on this loop, however often they ask and give up.
+            future = self._lost_futures[id(loop)] = lost_future(loop, self._handle)
         return await shield(future)
 
-    async def __aenter__(self) -> "AsyncLock":
+    async def __aenter__(self) -> AsyncLock:
         return self
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
         try:
             await self.release()
-        except Exception as failed:
-            # The error of the body is what the caller has to see; that of the release goes with it.
-            if error is None:
+        except Exception as error:
+            # A failed release must not replace the body's exception.
+            if exc is None:
                 raise
-            if hasattr(error, "add_note"):
-                error.add_note(f"and then: {failed}")
+            if hasattr(exc, "add_note"):  # Python 3.11 and later
+                exc.add_note(f"releasing the lock also failed: {error}")
 
-    def __repr__(self) -> str:
-        return repr(self._lock).replace("fairlock.Lock", "fairlock.AsyncLock", 1)
+    def _get_dispatcher(self) -> Dispatcher:
+        return get_dispatcher(get_running_loop())
 
 
 class AsyncLockScope:
-    """`async with client.lock(key) as lock:` acquires when it is entered, and releases when it is left."""
+    """The context manager from `AsyncClient.lock`. Reusable, but not reentrant or shareable."""
 
-    __slots__ = ("_acquire", "_entered", "_lock")
-
-    def __init__(self, acquire: Callable[[], Coroutine[Any, Any, AsyncLock]]) -> None:
+    def __init__(self, acquire: Callable[[], Awaitable[AsyncLock]]) -> None:
         self._acquire = acquire
-        self._entered = False
+        self._acquiring = False
         self._lock: AsyncLock | None = None
 
-    def __getattr__(self, name: str) -> NoReturn:
-        # What a lock has, a scope has not. Asked only for names that are not found.
-        raise AttributeError(
-            f"'AsyncLockScope' object has no attribute {name!r}: it is a scope and no lock yet; "
-            "use `async with client.lock(…) as lock:`, or await client.acquire(…)"
-        )
-
     async def __aenter__(self) -> AsyncLock:
-        # Two tasks in one scope could not tell their locks apart.
-        if self._entered:
-            raise RuntimeError("this scope has been entered already; call client.lock() for each use")
-        self._entered = True
+        if self._acquiring or self._lock is not None:
+            raise RuntimeError("scope is already in use; call client.lock() for each use")
         try:
-            self._lock = lock = await self._acquire()
-        except BaseException:
-            self._entered = False
-            raise
-        return lock
+            self._acquiring = True
+            self._lock = await self._acquire()
+            return self._lock
+        finally:
+            self._acquiring = False
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
         lock, self._lock = self._lock, None
         if lock is None:
-            raise RuntimeError("this scope has not been entered")
-        self._entered = False
-        await lock.__aexit__(kind, error, traceback)
+            raise RuntimeError("scope has not been entered")
+        await lock.__aexit__(exc_type, exc, traceback)
+
+    if not TYPE_CHECKING:  # Type checkers would otherwise accept any attribute.
+
+        def __getattr__(self, name):
+            raise AttributeError(
+                f"'AsyncLockScope' object has no attribute {name!r}; to get a lock, "
+                "use `async with client.lock(...) as lock:` or `await client.acquire(...)`"
+            )
 
 
-class AsyncClient:
-    """A client of a fairlock server or cluster, for asyncio. The options are those of `Client`.
+class AsyncClient(BaseClient):
+    """An asyncio client with the same options, methods and errors as `Client`.
 
-    It can be used on any event loop, also on several; it is fastest on the one that runs when it is made. Making one does not wait for the network: connections
-    come up in the background, and the first call waits for them. `async with AsyncClient(…) as client:` closes
-    it at the end.
+        async with fairlock.AsyncClient("127.0.0.1:7420") as client:
+            async with client.lock("order:42", wait=5) as lock:
+                await write_order(lock.token)
+
+    The client is not bound to an event loop. I/O and automatic renewal run on a background thread
+    and continue while a loop is blocked.
     """
 
-    __slots__ = ("__weakref__", "_client")
-
-    def __init__(
-        self,
-        servers: str | Sequence[str] | None = None,
-        *,
-        name: str | None = None,
-        secret: str | bytes | None = None,
-        secret_file: "str | os.PathLike[str] | None" = None,
-        connect_timeout: float | None = None,
-        retry_for: float | None = None,
-        follow_redirects: Literal["any", "listed"] | None = None,
-        tls: bool | None = None,
-        ca_file: "str | os.PathLike[str] | None" = None,
-        cert_file: "str | os.PathLike[str] | None" = None,
-        key_file: "str | os.PathLike[str] | None" = None,
-        server_name: str | None = None,
-    ) -> None:
-        self._client = native.client_of_loop(
-            _reading_bridge(),
-            servers,
-            name,
-            secret,
-            secret_file,
-            connect_timeout,
-            retry_for,
-            follow_redirects,
-            tls,
-            ca_file,
-            cert_file,
-            key_file,
-            server_name,
-        )
+    __slots__ = ()
 
     async def connect(self) -> None:
-        """Waits until a connection is up, at most for the connect time-out; else raises `ConnectionFailed`."""
-        await _run(native.start_connect, self._client)
+        """Wait for a connection, or raise `ConnectionFailed`. Only needed to fail early."""
+        await run(self._handle.connect())
 
     def lock(
         self,
-        key: str | bytes,
+        key: Key,
         *,
         lease: float | None = None,
         wait: float | None = None,
         keep_alive: bool = False,
         max_hold: float | None = None,
-        on_lost: Callable[[str], object] | None = None,
+        on_lost: OnLost | None = None,
     ) -> AsyncLockScope:
-        """A scope that holds the lock: `async with client.lock("order:42") as lock: …`. Options as in `acquire`."""
+        """Return an `async with` context manager that holds the lock. See `Client.lock`."""
         return AsyncLockScope(
             lambda: self.acquire(
-                key, lease=lease, wait=wait, keep_alive=keep_alive, max_hold=max_hold, on_lost=on_lost
+                key,
+                lease=lease,
+                wait=wait,
+                keep_alive=keep_alive,
+                max_hold=max_hold,
+                on_lost=on_lost,
             )
         )
 
     async def acquire(
         self,
-        key: str | bytes,
+        key: Key,
         *,
         lease: float | None = None,
         wait: float | None = None,
         keep_alive: bool = False,
         max_hold: float | None = None,
-        on_lost: Callable[[str], object] | None = None,
+        on_lost: OnLost | None = None,
     ) -> AsyncLock:
-        """Locks `key`, waiting in line for it. Options and errors as in `Client.acquire`.
+        """Wait in the key's FIFO queue and return the lock. See `Client.acquire`.
 
-        `on_lost` is called on the event loop. A cancelled task leaves nothing in the queue, and a grant that was
-        already on its way is released.
+        A cancelled call leaves the queue, and a grant that is already in flight is released.
+        `on_lost` must be a regular function. It runs on the current event loop, and its exceptions
+        are passed to the loop's exception handler.
         """
-        return AsyncLock(
-            await _run(native.start_acquire, self._client, key, lease, wait, keep_alive, max_hold, on_lost)
+        if on_lost is not None:
+            _convert.check_on_lost(on_lost)
+        call = self._handle.acquire(
+            _convert.encode(key),
+            _convert.lease_options(lease, keep_alive, max_hold),
+            _convert.optional_seconds(wait, "wait"),
         )
+        return AsyncLock(await run(call), key, on_lost)
 
     async def try_acquire(
         self,
-        key: str | bytes,
+        key: Key,
         *,
         lease: float | None = None,
         keep_alive: bool = False,
         max_hold: float | None = None,
-        on_lost: Callable[[str], object] | None = None,
+        on_lost: OnLost | None = None,
     ) -> AsyncLock | None:
-        """Locks `key` if it is free at this moment; `None` if it is not."""
-        lock = await _run(native.start_try_acquire, self._client, key, lease, keep_alive, max_hold, on_lost)
-        return None if lock is None else AsyncLock(lock)
+        """Return the lock, or `None` if the key is not free. See `Client.try_acquire`."""
+        if on_lost is not None:
+            _convert.check_on_lost(on_lost)
+        options = _convert.lease_options(lease, keep_alive, max_hold)
+        handle = await run(self._handle.try_acquire(_convert.encode(key), options))
+        return None if handle is None else AsyncLock(handle, key, on_lost)
 
-    async def release(self, key: str | bytes, token: int) -> bool:
-        """Releases whatever holds `key` with `token`, also a lock of another client: for operators.
+    async def release(self, key: Key, token: int) -> bool:
+        """Release a lock by token. See `Client.release`."""
+        return await run(self._handle.release(_convert.encode(key), _convert.token(token)))
 
-        False if this token does not hold it.
-        """
-        return bool(await _run(native.start_release_token, self._client, key, token))
+    async def renew(self, key: Key, token: int, lease: float) -> bool:
+        """Extend a lease by token. See `Client.renew`."""
+        call = self._handle.renew(
+            _convert.encode(key), _convert.token(token), _convert.seconds(lease, "lease")
+        )
+        return await run(call)
 
-    async def keep(self, key: str | bytes, token: int, lease: float) -> bool:
-        """Lets the lease of whatever holds `key` with `token` end no earlier than `lease` seconds from now.
+    async def inspect(self, key: Key) -> KeyState:
+        """Return the key's holder and queue length."""
+        return KeyState(*await run(self._handle.inspect(_convert.encode(key))))
 
-        False if this token does not hold it.
-        """
-        return bool(await _run(native.start_keep_token, self._client, key, token, lease))
-
-    async def inspect(self, key: str | bytes) -> KeyState:
-        """Whether `key` is held, and by whom."""
-        state: KeyState = await _run(native.start_inspect, self._client, key)
-        return state
-
-    async def waiters(self, key: str | bytes, *, limit: int = 1000) -> Waiters:
-        """Who waits for `key`: the first `limit` of them, and how many there are in all."""
-        waiters: Waiters = await _run(native.start_waiters, self._client, key, limit)
-        return waiters
+    async def waiters(self, key: Key, *, limit: int = _native.DEFAULT_ROWS) -> Waiters:
+        """Return the key's queue length and its first `limit` waiters (default: 1000)."""
+        call = self._handle.waiters(_convert.encode(key), _convert.limit(limit))
+        return _convert.waiters(*await run(call))
 
     async def locks(
         self,
-        prefix: str | bytes | None = None,
+        prefix: Key | None = None,
         *,
-        after: str | bytes | None = None,
-        limit: int = 1000,
+        after: Key | None = None,
+        limit: int = _native.DEFAULT_ROWS,
     ) -> LockPage:
-        """Held keys that begin with `prefix`, at most `limit`, from behind the key `after`."""
-        page: LockPage = await _run(native.start_locks, self._client, prefix, after, limit)
-        return page
+        """Return a page of held locks whose keys start with `prefix`. See `Client.locks`."""
+        call = self._handle.locks(*_convert.page_options(prefix, after, limit))
+        return _convert.lock_page(*await run(call))
 
     async def status(self) -> Status:
-        """What the node that serves this client says of itself."""
-        status: Status = await _run(native.start_status, self._client)
-        return status
+        """Return the status of the node that serves this client."""
+        return Status(*await run(self._handle.status()))
 
     async def close(self) -> None:
-        """Ends what is under way with `ClientClosed`, and releases the locks that are still held."""
-        await _run(native.start_close, self._client)
+        """Release held locks, fail pending calls and disconnect. See `Client.close`."""
+        await run(self._handle.close())
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> AsyncClient:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         await self.close()
-
-    def __repr__(self) -> str:
-        return repr(self._client).replace("fairlock.Client", "fairlock.AsyncClient", 1)

@@ -1,36 +1,26 @@
-"""The errors of fairlock: which one comes when is decided in the core, never here."""
-
-__all__ = [
-    "ClientClosed",
-    "ConnectionFailed",
-    "Error",
-    "ForkedClient",
-    "InternalError",
-    "LockLost",
-    "Refused",
-    "ReleaseUnconfirmed",
-    "ServerFailed",
-    "StaleToken",
-    "WaitTimeout",
-]
+"""Exception classes. `src/error.rs` instantiates them by name, without calling `__init__`."""
 
 
 class Error(Exception):
-    """Every error of fairlock but wrong arguments, which are a `ValueError` or a `TypeError`."""
+    """Base class of fairlock's exceptions. Invalid arguments raise `ValueError` or `TypeError`."""
+
+    is_retryable: bool = False
+    """Whether the same call may succeed later."""
 
 
 class WaitTimeout(Error, TimeoutError):
-    """The lock was not had within `wait`. Nothing was granted, and nothing is left in the queue."""
+    """The lock was not granted within `wait`. The request has left the queue."""
 
 
 class ConnectionFailed(Error, ConnectionError):
-    """No node could be reached, or none is active. The text names the addresses and why each failed."""
+    """No active server could be reached. The message lists each address and its error."""
 
 
 class Refused(Error):
-    """The node refused the request. `code` says why: `auth`, `denied`, `busy`, `version` …"""
+    """The server rejected the request."""
 
     code: str
+    """The protocol error code, such as `auth`, `denied`, `busy` or `version`."""
 
     def __init__(self, message: str = "", code: str = "") -> None:
         super().__init__(message)
@@ -38,9 +28,10 @@ class Refused(Error):
 
 
 class LockLost(Error):
-    """The lock is no longer held. `reason` is `expired`, `taken`, `unconfirmed` or `closed`."""
+    """The lock is no longer held."""
 
     reason: str
+    """`expired`, `taken`, `unconfirmed` or `closed`. See `Lock.lost_reason`."""
 
     def __init__(self, message: str = "", reason: str = "") -> None:
         super().__init__(message)
@@ -48,24 +39,24 @@ class LockLost(Error):
 
 
 class ReleaseUnconfirmed(Error):
-    """No answer to a release for five seconds: the lock may stay held until its lease ends."""
+    """No server confirmed a release within 5 seconds. The lock may be held until it expires."""
 
 
 class StaleToken(Error):
-    """A `Fence` has seen a higher token of this key: whoever comes with this one has lost the lock."""
+    """A `Fence` has already seen a higher token for the key."""
 
 
 class ClientClosed(Error):
-    """The client was closed, before the call or under it."""
+    """The client was closed before or during the call."""
 
 
 class ForkedClient(Error):
-    """What was asked belongs to the process that this one was forked from: a lock, a call, an embedded server."""
+    """A forked child used a lock or an embedded server that belongs to its parent."""
 
 
 class ServerFailed(Error):
-    """The embedded server could not be started, or had ended before it was stopped."""
+    """The embedded server failed to start or stopped unexpectedly."""
 
 
 class InternalError(Error):
-    """A bug in fairlock. The text is worth a report."""
+    """A bug in fairlock. Please report it with the message."""

@@ -1,22 +1,22 @@
-"""The fixtures `fairlock_server` and `fairlock_cluster`: real nodes inside the test process, new for each test."""
+"""Pytest fixtures that start embedded servers for each test."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from . import Server
+from ._server import Server
 from .testing import Cluster
 
 
 @pytest.fixture
 def fairlock_server() -> Iterator[Server]:
-    """A running node on a free port of 127.0.0.1; `fairlock_server.address` is what clients take."""
+    """A server on a free loopback port. Connect to `fairlock_server.address`."""
     with Server() as server:
         yield server
 
 
 @pytest.fixture
 def fairlock_cluster() -> Iterator[Cluster]:
-    """Three running nodes; `fairlock_cluster.addresses` is what clients take."""
+    """A three-node cluster. Connect to `fairlock_cluster.addresses`."""
     with Cluster() as cluster:
         yield cluster

@@ -1,5 +1,6 @@
-"""A cluster inside the test process, whose nodes can be stopped, killed and started again.
+"""An embedded cluster for testing how an application handles failover.
 
+Example:
     with Cluster() as cluster, fairlock.Client(cluster.addresses) as client:
         lock = client.acquire("order:42")
         cluster.stop(cluster.active())
@@ -7,25 +8,26 @@
 """
 
 import time
-from types import TracebackType
 from typing import Any
 
+from ._blocking import Client
 from ._errors import ConnectionFailed
-from ._fairlock import Client, Server
+from ._server import Server
 
 __all__ = ["Cluster"]
 
 
 class Cluster:
-    """Nodes in this process, at addresses of 127.0.0.1 that stay theirs. All of them run and are settled to begin with.
+    """Starts a cluster on loopback addresses and waits until its standbys are in sync.
 
-    size: how many nodes.
-    settings: settings of every node, by the names that they have in the settings file.
+    Args:
+        size: Number of nodes.
+        settings: Settings for every node, as in `Server`.
     """
 
     def __init__(self, size: int = 3, **settings: Any) -> None:
         self.addresses = [Server.free_address() for _ in range(size)]
-        """All nodes in the order of their priority, running or not: what a client takes."""
+        """The addresses of all nodes in priority order, including stopped nodes."""
         self._settings = settings
         self._nodes: dict[str, Server] = {}
         try:
@@ -37,53 +39,48 @@ class Cluster:
             raise
 
     def start(self, address: str) -> None:
-        """Starts a node that does not run."""
+        """Start a stopped node."""
         if address in self._nodes:
-            raise ValueError(f"{address} runs")
+            raise ValueError(f"node {address} is already running")
         self._nodes[address] = Server(peers=self.addresses, node=address, **self._settings)
 
     def stop(self, address: str) -> None:
-        """Stops a node in order: if it is the active one, it hands over first."""
+        """Shut a node down gracefully. An active node hands off first."""
         self._nodes.pop(address).stop()
 
     def kill(self, address: str) -> None:
-        """Ends a node as if its process had been killed."""
+        """Stop a node immediately, to simulate a crash."""
         self._nodes.pop(address).kill()
 
-    def active(self, limit: float = 20) -> str:
-        """Waits until a node is active, and names it."""
-        return self._wait(0, limit)
+    def active(self, timeout: float = 20) -> str:
+        """Return the active node's address. Raise `TimeoutError` after `timeout` seconds."""
+        return self._wait(0, timeout)
 
-    def settle(self, limit: float = 20) -> str:
-        """Waits until a node is active and all others that run have a copy of its state, and names it."""
-        return self._wait(len(self._nodes) - 1, limit)
+    def settle(self, timeout: float = 20) -> str:
+        """Like `active`, but also wait until all running standbys are in sync."""
+        return self._wait(len(self._nodes) - 1, timeout)
 
     def close(self) -> None:
-        """Ends all nodes."""
+        """Kill all nodes."""
         while self._nodes:
             self._nodes.popitem()[1].kill()
 
-    def _wait(self, copies: int, limit: float) -> str:
-        end = time.monotonic() + limit
-        while time.monotonic() < end:
+    def _wait(self, standbys: int, timeout: float) -> str:
+        deadline = time.monotonic() + timeout
+        while time.monotonic() < deadline:
             for address in self._nodes:
                 try:
                     with Client(address, follow_redirects="listed", connect_timeout=1) as client:
                         status = client.status()
                 except ConnectionFailed:
                     continue
-                if status.role == "active" and len(status.standbys) >= copies:
+                if status.role == "active" and len(status.standbys) >= standbys:
                     return address
             time.sleep(0.005)
-        raise TimeoutError(f"after {limit} s no node is active with {copies} standbys")
+        raise TimeoutError(f"no active node with {standbys} standbys after {timeout}s")
 
     def __enter__(self) -> "Cluster":
         return self
 
-    def __exit__(
-        self,
-        _class: type[BaseException] | None,
-        _error: BaseException | None,
-        _traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.close()

@@ -1,4 +1,4 @@
-"""Ctrl+C ends a blocking call in well under half a second, and leaves nothing in the queue."""
+"""Signal handling during calls."""
 
 import signal
 import time
@@ -6,7 +6,7 @@ import time
 import pytest
 
 import fairlock
-from conftest import said, start, until
+from conftest import expect_line, run, start, until
 
 ACQUIRE = """
     import sys, time, fairlock
@@ -15,34 +15,33 @@ ACQUIRE = """
     print("ready", flush=True)
     try:
         with client.lock("key", **eval(sys.argv[1])):
-            print("got it", flush=True)
+            print("acquired", flush=True)
     except KeyboardInterrupt:
         print("interrupted", flush=True)
-        # The client works on.
         with client.lock("another key"):
-            print("and well", flush=True)
+            print("still usable", flush=True)
     sys.stdin.read()
 """
 
 
 @pytest.mark.parametrize("options", ["{}", "{'wait': 60}", "{'keep_alive': True}"])
-def test_control_c_ends_an_acquire(address: str, client: fairlock.Client, options: str) -> None:
+def test_sigint_cancels_acquire(address: str, client: fairlock.Client, options: str) -> None:
     with client.lock("key"):
         process = start(ACQUIRE, address, options)
-        said(process, "ready")
+        expect_line(process, "ready")
         until(lambda: client.inspect("key").waiters == 1)
-        begun = time.monotonic()
+        start_time = time.monotonic()
         process.send_signal(signal.SIGINT)
-        said(process, "interrupted")
-        assert time.monotonic() - begun < 0.5
-        said(process, "and well")
+        expect_line(process, "interrupted")
+        assert time.monotonic() - start_time < 0.5
+        expect_line(process, "still usable")
         until(lambda: client.inspect("key").waiters == 0)
     assert not client.inspect("key").held
     out, error = process.communicate(input="")
     assert (out, error, process.returncode) == ("", "", 0)
 
 
-def test_control_c_with_nobody_to_talk_to() -> None:
+def test_sigint_while_connecting() -> None:
     process = start(
         """
         import fairlock
@@ -54,40 +53,40 @@ def test_control_c_with_nobody_to_talk_to() -> None:
             print("interrupted", flush=True)
         """
     )
-    said(process, "ready")
-    # Long enough to be inside the call; there is no server to ask.
+    expect_line(process, "ready")
+    # Without a server, nothing indicates that the call has started.
     time.sleep(0.3)
-    begun = time.monotonic()
+    start_time = time.monotonic()
     process.send_signal(signal.SIGINT)
-    said(process, "interrupted")
-    assert time.monotonic() - begun < 0.5
+    expect_line(process, "interrupted")
+    assert time.monotonic() - start_time < 0.5
     assert process.communicate(timeout=10) == ("", "")
     assert process.returncode == 0
 
 
-def test_a_signal_handler_that_does_not_raise_ends_nothing(address: str, client: fairlock.Client) -> None:
+def test_handler_without_exception_keeps_waiting(address: str, client: fairlock.Client) -> None:
     lock = client.acquire("key")
     process = start(
         """
         import signal, fairlock
         signal.signal(signal.SIGUSR1, lambda *_: print("handled", flush=True))
         with fairlock.Client().lock("key"):
-            print("got it", flush=True)
+            print("acquired", flush=True)
         """,
         address,
     )
     until(lambda: client.inspect("key").waiters == 1)
     process.send_signal(signal.SIGUSR1)
-    said(process, "handled")
+    expect_line(process, "handled")
     assert client.inspect("key").waiters == 1
     lock.release()
-    said(process, "got it")
+    expect_line(process, "acquired")
     assert process.wait(10) == 0
     process.communicate()
 
 
-def test_control_c_a_hundred_times_just_when_the_lock_comes(address: str, client: fairlock.Client) -> None:
-    """Whenever the signal comes, the lock is either held by a scope, which releases it, or by nobody."""
+def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
+    """The lock must be released wherever the `with` statement is interrupted."""
     process = start(
         """
         import os, signal, sys, threading, time, fairlock
@@ -95,10 +94,13 @@ def test_control_c_a_hundred_times_just_when_the_lock_comes(address: str, client
         client.connect()
         interrupts = 0
         main = threading.main_thread().ident
-        begun = time.monotonic()
-        while interrupts < 100 and time.monotonic() - begun < 20:
+        start_time = time.monotonic()
+        while interrupts < 100 and time.monotonic() - start_time < 20:
             delay = (interrupts % 50) / 50000
-            timer = threading.Thread(target=lambda: (time.sleep(delay), signal.pthread_kill(main, signal.SIGINT)))
+            def interrupt():
+                time.sleep(delay)
+                signal.pthread_kill(main, signal.SIGINT)
+            timer = threading.Thread(target=interrupt)
             try:
                 try:
                     timer.start()
@@ -119,7 +121,40 @@ def test_control_c_a_hundred_times_just_when_the_lock_comes(address: str, client
     assert client.inspect("key").waiters == 0
 
 
-def test_asyncio_run_and_control_c(address: str, client: fairlock.Client) -> None:
+def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
+    """The variables outlive the statement, so garbage collection cannot hide a missed release."""
+    source = """
+        import signal, fairlock
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+        scope = fairlock.Client().lock("key", wait=10)
+        with scope as lock: pass
+        for n in range(1000):
+            try:
+                signal.setitimer(signal.ITIMER_REAL, (n + 1) / 1e6)
+                while True:
+                    with scope as lock: pass
+            except KeyboardInterrupt:
+                assert not lock.held
+    """
+    result = run(source, address)
+    assert (result.returncode, result.stderr) == (0, "")
+
+
+def test_signal_interrupts_wait_lost(address: str) -> None:
+    source = """
+        import signal, fairlock
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+        lock = fairlock.Client().acquire("key", lease=600)
+        try:
+            signal.setitimer(signal.ITIMER_REAL, 0.2)
+            lock.wait_lost()
+        except KeyboardInterrupt:
+            print(lock.held)
+    """
+    assert run(source, address).stdout == "True\n"
+
+
+def test_sigint_in_asyncio_run(address: str, client: fairlock.Client) -> None:
     with client.lock("key"):
         process = start(
             """
@@ -137,7 +172,7 @@ def test_asyncio_run_and_control_c(address: str, client: fairlock.Client) -> Non
         )
         until(lambda: client.inspect("key").waiters == 1)
         process.send_signal(signal.SIGINT)
-        said(process, "interrupted")
+        expect_line(process, "interrupted")
         assert process.wait(10) == 0
         assert process.communicate() == ("", "")
         assert client.inspect("key").waiters == 0

@@ -1,4 +1,4 @@
-"""Against the real binary, where the server is killed under its clients."""
+"""Crashes and pauses of a server process."""
 
 import asyncio
 import os
@@ -15,13 +15,13 @@ import fairlock
 from conftest import until
 
 BIN = os.environ.get("FAIRLOCK_BIN", "")
-pytestmark = pytest.mark.skipif(not BIN, reason="FAIRLOCK_BIN names no server")
+pytestmark = pytest.mark.skipif(not BIN, reason="FAIRLOCK_BIN is not set")
 
 
-class Process:
-    def __init__(self, folder: pathlib.Path, listen: str = "127.0.0.1:0") -> None:
+class ServerProcess:
+    def __init__(self, directory: pathlib.Path, listen: str = "127.0.0.1:0") -> None:
         self.process = subprocess.Popen(
-            [BIN, "serve", "--listen", listen, "--data-dir", folder],
+            [BIN, "serve", "--listen", listen, "--data-dir", directory],
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             text=True,
@@ -41,13 +41,13 @@ class Process:
 
 
 @pytest.fixture
-def server(tmp_path: pathlib.Path) -> Iterator[Process]:
-    process = Process(tmp_path)
+def server(tmp_path: pathlib.Path) -> Iterator[ServerProcess]:
+    process = ServerProcess(tmp_path)
     yield process
     process.kill()
 
 
-def test_a_killed_server_fails_a_waiting_call_and_the_client_comes_back(server: Process, tmp_path: pathlib.Path) -> None:
+def test_client_recovers_after_crash(server: ServerProcess, tmp_path: pathlib.Path) -> None:
     client = fairlock.Client(server.address, connect_timeout=0.5)
     lock = client.acquire("key", lease=60)
     errors: list[BaseException] = []
@@ -66,45 +66,45 @@ def test_a_killed_server_fails_a_waiting_call_and_the_client_comes_back(server: 
     assert [type(error) for error in errors] == [fairlock.ConnectionFailed]
     assert server.address in str(errors[0])
 
-    again = Process(tmp_path, server.address)
+    restarted = ServerProcess(tmp_path, server.address)
     try:
-        # The server has a data dir, so it knows the lock as before.
+        # The lock was recovered from the journal.
         lock.release()
         with fairlock.Client(server.address) as new, new.lock("key", wait=20) as later:
             assert later.token > lock.token
         with client.lock("other", wait=20):
             pass
     finally:
-        again.kill()
+        restarted.kill()
 
 
-def test_retry_for_outlives_a_restart(server: Process, tmp_path: pathlib.Path) -> None:
+def test_retry_for_spans_restart(server: ServerProcess, tmp_path: pathlib.Path) -> None:
     client = fairlock.Client(server.address, connect_timeout=0.5, retry_for=30)
     client.connect()
     server.kill()
-    got: list[fairlock.Lock] = []
-    thread = threading.Thread(target=lambda: got.append(client.acquire("key")))
+    acquired: list[fairlock.Lock] = []
+    thread = threading.Thread(target=lambda: acquired.append(client.acquire("key")))
     thread.start()
     time.sleep(0.2)
-    again = Process(tmp_path, server.address)
+    restarted = ServerProcess(tmp_path, server.address)
     try:
         thread.join(30)
-        assert got and got[0].held
+        assert acquired and acquired[0].held
         client.close()
     finally:
-        again.kill()
+        restarted.kill()
 
 
-def test_a_frozen_server_ends_keep_alive_before_the_lease_does(server: Process) -> None:
+def test_paused_server_loses_lock_before_expiry(server: ServerProcess) -> None:
     async def main() -> None:
         client = fairlock.AsyncClient(server.address)
         lock = await client.acquire("key", lease=2, keep_alive=True)
-        begun = time.monotonic()
+        start_time = time.monotonic()
         server.process.send_signal(signal.SIGSTOP)
         try:
-            assert await asyncio.wait_for(lock.lost(), 10) == "unconfirmed"
+            assert await asyncio.wait_for(lock.wait_lost(), 10) == "unconfirmed"
             assert not lock.held
-            assert time.monotonic() - begun < 3
+            assert time.monotonic() - start_time < 3
         finally:
             server.process.send_signal(signal.SIGCONT)
         await client.close()

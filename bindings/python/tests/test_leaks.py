@@ -1,4 +1,4 @@
-"""What is used once is given back: memory, descriptors, threads."""
+"""Leaks of memory, file descriptors and threads."""
 
 import asyncio
 import contextlib
@@ -6,6 +6,7 @@ import gc
 import os
 import pathlib
 import threading
+from collections.abc import Callable
 
 import fairlock
 from conftest import until
@@ -13,13 +14,13 @@ from conftest import until
 PAIRS = int(os.environ.get("FAIRLOCK_TEST_PAIRS", "20000"))
 
 
-def resident() -> int:
+def rss() -> int:
     with open("/proc/self/statm") as file:
         return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def threads() -> int:
-    """Threads of the client; the embedded node has others."""
+    """Count the client's background threads, excluding those of the embedded server."""
     names = []
     for thread in os.listdir("/proc/self/task"):
         with contextlib.suppress(OSError):
@@ -31,37 +32,36 @@ def descriptors() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-def grown(work: "object", rounds: int = 4) -> int:
-    """By how much the process grows over the later rounds; the first ones fill caches and pools."""
-    assert callable(work)
+def rss_growth(work: Callable[[], object], rounds: int = 4) -> int:
+    """Return the RSS growth in bytes, ignoring the first rounds, which warm up caches."""
     sizes = []
     for _ in range(rounds):
         work()
         gc.collect()
-        sizes.append(resident())
+        sizes.append(rss())
     return sizes[-1] - sizes[rounds // 2 - 1]
 
 
-def test_pairs_keep_no_memory(client: fairlock.Client) -> None:
+def test_acquire_release_memory(client: fairlock.Client) -> None:
     def work() -> None:
         for number in range(PAIRS // 4):
             with client.lock(f"key:{number}", on_lost=print):
                 pass
 
-    assert grown(work) < 4 << 20
+    assert rss_growth(work) < 4 << 20
 
 
-def test_failed_tries_keep_no_memory(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_failed_try_acquire_memory(client: fairlock.Client, other: fairlock.Client) -> None:
     with other.lock("key"):
 
         def work() -> None:
             for _ in range(PAIRS // 4):
                 assert client.try_acquire("key") is None
 
-        assert grown(work) < 4 << 20
+        assert rss_growth(work) < 4 << 20
 
 
-def test_asyncio_keeps_no_memory(address: str) -> None:
+def test_asyncio_memory(address: str) -> None:
     async def pairs(client: fairlock.AsyncClient, worker: int) -> None:
         for number in range(PAIRS // 64 // 4):
             async with client.lock(f"key:{worker}:{number}", on_lost=print):
@@ -71,25 +71,25 @@ def test_asyncio_keeps_no_memory(address: str) -> None:
         async with fairlock.AsyncClient(address) as client:
             await asyncio.gather(*(pairs(client, worker) for worker in range(64)))
 
-    assert grown(lambda: asyncio.run(main())) < 4 << 20
+    assert rss_growth(lambda: asyncio.run(main())) < 4 << 20
 
 
-def test_cancelled_calls_and_listeners_keep_no_memory(address: str) -> None:
+def test_cancelled_calls_memory(address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client, client.lock("key") as lock:
             for _ in range(PAIRS // 40):
-                for call in [client.acquire("key"), lock.lost()]:
+                for call in [client.acquire("key"), lock.wait_lost()]:
                     task = asyncio.ensure_future(call)
                     await asyncio.sleep(0)
                     task.cancel()
                     await asyncio.wait([task])
 
-    assert grown(lambda: asyncio.run(main())) < 4 << 20
+    assert rss_growth(lambda: asyncio.run(main())) < 4 << 20
 
 
-def test_clients_come_and_go_on_one_thread(address: str) -> None:
-    keeper = fairlock.Client(address)
-    keeper.connect()
+def test_clients_close_their_sockets(address: str) -> None:
+    long_lived = fairlock.Client(address)
+    long_lived.connect()
     open_before = descriptors()
     for _ in range(20):
         clients = [fairlock.Client(address) for _ in range(5)]
@@ -99,14 +99,14 @@ def test_clients_come_and_go_on_one_thread(address: str) -> None:
         assert threads() == 1
         for client in clients[:3]:
             client.close()
-        # The others are just dropped.
+        # The other two are garbage collected.
         del client, clients
         gc.collect()
     until(lambda: descriptors() <= open_before)
-    keeper.close()
+    long_lived.close()
 
 
-def test_one_background_thread_however_many_clients(address: str) -> None:
+def test_clients_share_one_thread(address: str) -> None:
     before = threading.active_count()
     clients = [fairlock.Client(address) for _ in range(20)]
     for client in clients:

@@ -1,0 +1,133 @@
+"""Converts arguments to the built-in types that `_native` accepts, and its results back.
+
+The Rust client enforces limits such as the key length and the minimum lease.
+"""
+
+import operator
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from ._types import HeldLock, Key, LockPage, OnLost, StrPath, Waiter, Waiters
+
+_CO_COROUTINE = 0x80  # inspect.CO_COROUTINE, without the cost of importing inspect
+
+
+def _type_error(name: str, expected: str, value: object) -> TypeError:
+    return TypeError(f"{name} must be {expected}, not {type(value).__name__}")
+
+
+def encode(value: str | bytes, name: str = "key") -> bytes:
+    if isinstance(value, str):
+        return value.encode()
+    if isinstance(value, bytes):
+        return value
+    raise _type_error(name, "str or bytes", value)
+
+
+def seconds(value: float, name: str) -> float:
+    if not hasattr(value, "__float__"):
+        raise _type_error(name, "a number of seconds", value)
+    try:
+        number = float(value)
+    except OverflowError:
+        raise ValueError(f"{name} is out of range") from None
+    if not 0 <= number < 2.0**63:
+        problem = "must not be negative" if number < 0 else "is out of range"
+        hint = " (use 0 to wait without limit)" if name == "wait" else ""
+        raise ValueError(f"{name} {problem}, got {value}{hint}")
+    # A tiny wait must not be rounded to zero, which means no limit.
+    return 1e-9 if 0 < number < 1e-9 else number
+
+
+def optional_seconds(value: float | None, name: str) -> float | None:
+    return None if value is None else seconds(value, name)
+
+
+def optional_str(value: str | None, name: str) -> str | None:
+    if value is None or isinstance(value, str):
+        return value
+    raise _type_error(name, "str", value)
+
+
+def optional_path(value: StrPath | None) -> str | None:
+    return None if value is None else os.fsdecode(value)
+
+
+def flag(value: bool, name: str) -> bool:
+    if not isinstance(value, bool):
+        raise _type_error(name, "bool", value)
+    return value
+
+
+def _positive_int(value: int, name: str, maximum: int) -> int:
+    try:
+        number = operator.index(value)
+    except TypeError:
+        raise _type_error(name, "int", value) from None
+    if not 1 <= number <= maximum:
+        raise ValueError(f"{name} must be between 1 and {maximum}, got {number}")
+    return number
+
+
+def token(value: int) -> int:
+    return _positive_int(value, "token", 2**63 - 1)
+
+
+def limit(value: int) -> int:
+    return _positive_int(value, "limit", 100_000)
+
+
+def addresses(value: str | Sequence[str], name: str) -> list[str]:
+    if isinstance(value, str):
+        return [value]
+    if isinstance(value, bytes) or not isinstance(value, Sequence):
+        raise _type_error(name, "a 'host:port' string or a list of them", value)
+    for address in value:
+        if not isinstance(address, str):
+            raise _type_error(f"each item of {name}", "a 'host:port' string", address)
+    return list(value)
+
+
+def lease_options(
+    lease: float | None, keep_alive: bool, max_hold: float | None
+) -> tuple[float | None, bool, float | None]:
+    return (
+        None if lease is None else seconds(lease, "lease"),
+        flag(keep_alive, "keep_alive"),
+        None if max_hold is None else seconds(max_hold, "max_hold"),
+    )
+
+
+def page_options(
+    prefix: Key | None, after: Key | None, rows: int
+) -> tuple[bytes, bytes | None, int]:
+    return (
+        b"" if prefix is None else encode(prefix, "prefix"),
+        None if after is None else encode(after, "after"),
+        limit(rows),
+    )
+
+
+def check_on_lost(callback: OnLost) -> None:
+    if not callable(callback):
+        raise _type_error("on_lost", "callable", callback)
+    code = getattr(callback, "__code__", None)
+    if getattr(code, "co_flags", 0) & _CO_COROUTINE:
+        raise TypeError("on_lost must not be a coroutine function, because it is never awaited")
+
+
+def _decode_key(key: bytes) -> Key:
+    try:
+        return key.decode()
+    except UnicodeDecodeError:
+        return key
+
+
+def waiters(total: int, rows: list[tuple[Any, ...]]) -> Waiters:
+    return Waiters(total, [Waiter(*row) for row in rows])
+
+
+def lock_page(rows: list[tuple[Any, ...]], next_key: bytes | None) -> LockPage:
+    locks = [HeldLock(_decode_key(key), *fields) for key, *fields in rows]
+    return LockPage(locks, None if next_key is None else _decode_key(next_key))

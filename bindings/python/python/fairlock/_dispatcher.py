@@ -1,0 +1,50 @@
+"""Routes results from a native completion queue to Python handlers.
+
+A consumer waits until it has read from `wakeup_rx`, then calls `collect` and `dispatch`. Anything
+that can wait on a socket can be a consumer: see `_event_loop` and `_callback_thread`.
+"""
+
+import itertools
+import socket
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from . import _native
+
+WAKEUP_READ_SIZE = 64
+
+
+class _WakeupSocket(socket.socket):
+    def __del__(self) -> None:
+        # Event loops have no close hook, so closing on collection is not worth a ResourceWarning.
+        self.close()
+
+
+class Dispatcher:
+    """A completion queue and the handlers that are waiting for its results."""
+
+    def __init__(self) -> None:
+        self.queue, fileno = _native.CompletionQueue.open()
+        self.wakeup_rx = _WakeupSocket(fileno=fileno)
+        self._ids = itertools.count()
+        self._handlers: dict[int, Callable[[Any], None]] = {}
+        self._ready: deque[tuple[int, object]] = deque()
+
+    def register(self, handler: Callable[[Any], None]) -> int:
+        """Return a new completion id whose value or exception will be passed to `handler`."""
+        completion_id = next(self._ids)
+        self._handlers[completion_id] = handler
+        return completion_id
+
+    def collect(self) -> int:
+        """Drain the queue and return the number of results that are ready to dispatch."""
+        self._ready.extend(self.queue.drain())
+        return len(self._ready)
+
+    def dispatch(self) -> None:
+        """Run the handlers of the collected results. If one raises, call again to run the rest."""
+        # A handler that forks also returns in the child, which must not run the parent's handlers.
+        while self._ready and not self.queue.inherited:
+            completion_id, result = self._ready.popleft()
+            self._handlers.pop(completion_id)(result)

@@ -1,0 +1,116 @@
+"""Delivers the results of native calls to asyncio, with one dispatcher per event loop.
+
+Only the loop holds a strong reference to its dispatcher. Closing the loop therefore drops the
+completion queue, which releases any lock that is later granted to one of its tasks. For that
+reason a coroutine must not keep a dispatcher in a variable across an `await`.
+"""
+
+import weakref
+from asyncio import AbstractEventLoop, Future, get_running_loop
+from collections.abc import Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from . import _native
+from ._dispatcher import WAKEUP_READ_SIZE, Dispatcher
+
+T = TypeVar("T")
+
+
+class _LoopDispatcher(Dispatcher):
+    def __init__(self, loop: AbstractEventLoop) -> None:
+        super().__init__()
+        self._loop = loop
+        self.wakeup_rx.setblocking(False)
+        try:
+            loop.add_reader(self.wakeup_rx.fileno(), self._on_readable)
+        except NotImplementedError:
+            # Windows' proactor loop. Other loops support sock_recv() too, but they register and
+            # unregister the socket on every call.
+            self._start_recv()
+
+    def _on_readable(self) -> None:
+        with suppress(BlockingIOError):
+            self.wakeup_rx.recv(WAKEUP_READ_SIZE)
+        self._run_batch()
+
+    def _start_recv(self) -> None:
+        self._step_recv(self._loop.sock_recv(self.wakeup_rx, WAKEUP_READ_SIZE))
+
+    def _step_recv(self, recv: Coroutine[Any, Any, bytes]) -> None:
+        # This is not a task because asyncio.run() cancels all tasks at shutdown, when the
+        # application's tasks still need the replies to their releases.
+        try:
+            future = recv.send(None)
+        except StopIteration:
+            self._loop.call_soon(self._run_batch)
+            self._loop.call_soon(self._start_recv)
+        else:
+            future.add_done_callback(lambda _: self._step_recv(recv))
+
+    def _run_batch(self) -> None:
+        # Corking combines the next requests of all resumed tasks into one write per connection.
+        corked = self.collect() > 1
+        if corked:
+            _native.cork()
+        try:
+            self.dispatch()
+        except BaseException:
+            # Let the loop report the exception, then finish the batch.
+            self._loop.call_soon(self._run_batch)
+            raise
+        finally:
+            if corked:
+                self._loop.call_soon(_native.uncork)
+
+
+# Keyed by id(loop). A dispatcher keeps its loop alive, so the id of a live entry is never reused.
+_dispatchers: weakref.WeakValueDictionary[int, Dispatcher] = weakref.WeakValueDictionary()
+
+
+def get_dispatcher(loop: AbstractEventLoop) -> Dispatcher:
+    """Return the dispatcher of the running loop `loop`, creating it on first use."""
+    dispatcher = _dispatchers.get(id(loop))
+    if dispatcher is None or dispatcher.queue.inherited:
+        dispatcher = _dispatchers[id(loop)] = _LoopDispatcher(loop)
+    return dispatcher
+
+
+async def run(call: _native.Call[T]) -> T:
+    """Submit `call` and wait for its result. Cancelling the task cancels the call."""
+    loop = get_running_loop()
+    future: Future[T] = loop.create_future()
+    try:
+        call.submit(*_register(loop, future))
+        return await future
+    except BaseException:
+        call.cancel()
+        if future.done() and not future.cancelled() and future.exception() is None:
+            # The task was cancelled after the result arrived. The traceback keeps the future
+            # alive, so a lock in it must be released explicitly.
+            result = future.result()
+            if isinstance(result, _native.Lock):
+                result.release_in_background()
+        raise
+
+
+def lost_future(loop: AbstractEventLoop, lock: _native.Lock) -> Future[str | None]:
+    """Return a future for the reason why `lock` was lost, or `None` if it was released."""
+    future: Future[str | None] = loop.create_future()
+    lock.notify_lost(*_register(loop, future))
+    return future
+
+
+def _register(loop: AbstractEventLoop, future: Future[T]) -> tuple[_native.CompletionQueue, int]:
+    dispatcher = get_dispatcher(loop)
+    return dispatcher.queue, dispatcher.register(partial(_resolve, future))
+
+
+def _resolve(future: Future[T], result: T | BaseException) -> None:
+    if future.done():
+        return  # Cancelled. If the result is a lock, dropping it releases it.
+    if isinstance(result, BaseException):
+        future.set_exception(result)
+    else:
+        future.set_result(result)

@@ -1,0 +1,36 @@
+"""Fencing for in-memory resources."""
+
+from . import _convert, _native
+from ._types import Key
+
+
+class Fence:
+    """Tracks the highest fencing token of each key and rejects lower ones.
+
+    The protected resource calls `check` before a read and again, atomically, with the write.
+    Checking only at the write loses updates. See "Fencing tokens" in docs/semantics.md.
+
+        with mutex:
+            fence.check(lock.key, lock.token)
+            balance = account.balance
+        with mutex:
+            fence.check(lock.key, lock.token)
+            account.balance = balance + 10
+
+    A `Fence` lives in memory. A persistent resource must store the token with its data.
+    """
+
+    def __init__(self) -> None:
+        self._handle = _native.Fence()
+
+    def check(self, key: Key, token: int) -> None:
+        """Record `token`, or raise `StaleToken` if a higher one was recorded for `key`."""
+        self._handle.check(_convert.encode(key), _convert.token(token))
+
+    def highest(self, key: Key) -> int | None:
+        """Return the highest token recorded for `key`, if any."""
+        return self._handle.highest(_convert.encode(key))
+
+    def forget(self, key: Key) -> None:
+        """Remove `key`, after which any token is accepted. Use it for deleted resources."""
+        self._handle.forget(_convert.encode(key))

@@ -1,0 +1,87 @@
+//! A client operation that Python can either block on or submit to a completion queue.
+
+use crate::blocking::{self, SIGNAL_INTERVAL, ShouldContinue};
+use crate::convert::{self, Outcome, Value};
+use crate::error;
+use crate::queue::{Completer, CompletionQueue};
+use fairlock::__internal::Block;
+use fairlock::CancelHandle;
+use pyo3::prelude::*;
+use std::sync::{Mutex, OnceLock};
+
+/// An operation that sends nothing until `block` or `submit` starts it.
+#[pyclass(frozen, generic, module = "fairlock._native")]
+pub(crate) struct Call {
+    operation: Mutex<Option<Box<dyn Operation>>>,
+    cancel_handle: OnceLock<CancelHandle>,
+}
+
+impl Call {
+    /// Wraps `call`. `map` turns its result into a value that Python can represent.
+    pub(crate) fn new<T: Send + 'static, V: Value>(
+        call: fairlock::Call<T>,
+        map: fn(T) -> V,
+    ) -> Self {
+        Self {
+            operation: Mutex::new(Some(Box::new(Mapped { call, map }))),
+            cancel_handle: OnceLock::new(),
+        }
+    }
+
+    fn take(&self, py: Python<'_>) -> PyResult<Box<dyn Operation>> {
+        let operation = self.operation.lock().ok().and_then(|mut slot| slot.take());
+        operation.ok_or_else(|| error::internal(py, "call was started twice"))
+    }
+}
+
+#[pymethods]
+impl Call {
+    /// Runs the call with the GIL released. An exception from a signal handler cancels it.
+    pub(crate) fn block(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let operation = self.take(py)?;
+        let outcome = blocking::run(py, |should_continue| operation.block(should_continue))?;
+        outcome(py)
+    }
+
+    /// Starts the call. `queue` receives exactly one result for `id`, even after `cancel`.
+    fn submit(&self, py: Python<'_>, queue: &CompletionQueue, id: u64) -> PyResult<()> {
+        let operation = self.take(py)?;
+        let fallback: Outcome =
+            Box::new(|py| Err(error::internal(py, "call ended without a result")));
+        let handle = error::catch_panic(py, || operation.submit(queue.completer(id, fallback)))?;
+        let _ = self.cancel_handle.set(handle);
+        Ok(())
+    }
+
+    /// Cancels a submitted call unless it has completed. A release continues in the background.
+    fn cancel(&self, py: Python<'_>) -> PyResult<()> {
+        match self.cancel_handle.get() {
+            Some(handle) => error::catch_panic(py, || handle.cancel()),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Erases the result type, because a Python class cannot have type parameters.
+trait Operation: Send {
+    fn block(self: Box<Self>, should_continue: ShouldContinue<'_>) -> Outcome;
+    fn submit(self: Box<Self>, completer: Completer) -> CancelHandle;
+}
+
+struct Mapped<T, V> {
+    call: fairlock::Call<T>,
+    map: fn(T) -> V,
+}
+
+impl<T: Send + 'static, V: Value> Operation for Mapped<T, V> {
+    fn block(self: Box<Self>, should_continue: ShouldContinue<'_>) -> Outcome {
+        let Self { call, map } = *self;
+        let result = call.block_interruptible(SIGNAL_INTERVAL, should_continue);
+        convert::outcome(result.map(map))
+    }
+
+    fn submit(self: Box<Self>, completer: Completer) -> CancelHandle {
+        let Self { call, map } = *self;
+        call.submit(move |result| completer.complete(convert::outcome(result.map(map))))
+    }
+}

@@ -1,0 +1,92 @@
+//! Converts values between Rust and Python. `fairlock._types` names the fields of the tuples.
+
+use crate::error;
+use fairlock::{HeldLock, KeyState, LockPage, Status, Token, Waiters};
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use std::time::Duration;
+
+/// A Rust value that can be sent to another thread and converted to a Python object there.
+pub(crate) trait Value: for<'py> IntoPyObject<'py> + Send + 'static {}
+
+impl<T: for<'py> IntoPyObject<'py> + Send + 'static> Value for T {}
+
+/// A result whose conversion is deferred to a thread that holds the GIL.
+pub(crate) type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+
+pub(crate) fn outcome(result: Result<impl Value, fairlock::Error>) -> Outcome {
+    Box::new(|py| match result {
+        Ok(value) => value.into_py_any(py),
+        Err(error) => Err(error::from_client(py, &error)),
+    })
+}
+
+pub(crate) fn duration(seconds: f64) -> PyResult<Duration> {
+    Duration::try_from_secs_f64(seconds).map_err(|error| PyValueError::new_err(error.to_string()))
+}
+
+pub(crate) fn token(number: u64) -> PyResult<Token> {
+    Token::new(number).ok_or_else(|| PyValueError::new_err(format!("invalid token {number}")))
+}
+
+pub(crate) fn key_state(state: KeyState) -> impl Value {
+    match state {
+        KeyState::Held(lock) => (
+            true,
+            lock.waiters,
+            Some(lock.token.get()),
+            Some(lock.remaining.as_secs_f64()),
+            client_name(lock.name),
+            Some(lock.address),
+        ),
+        KeyState::Free { waiters, .. } => (false, waiters, None, None, None, None),
+        _ => unreachable!("unhandled key state {state:?}"),
+    }
+}
+
+pub(crate) fn waiters(waiters: Waiters) -> impl Value {
+    let rows = waiters.first.into_iter().map(|waiter| {
+        (
+            waiter.position,
+            waiter.waited.as_secs_f64(),
+            client_name(waiter.name),
+            waiter.address,
+        )
+    });
+    (waiters.count, rows.collect::<Vec<_>>())
+}
+
+pub(crate) fn lock_page(page: LockPage) -> impl Value {
+    let rows: Vec<_> = page.locks.into_iter().map(held_lock).collect();
+    (rows, page.next)
+}
+
+pub(crate) fn status(status: Status) -> impl Value {
+    (
+        status.role.as_str(),
+        status.node,
+        status.active,
+        status.term,
+        status.held,
+        status.waiting,
+        status.connections,
+        status.standbys,
+        status.peers,
+    )
+}
+
+fn held_lock(lock: HeldLock) -> impl Value {
+    (
+        lock.key,
+        lock.token.get(),
+        lock.remaining.as_secs_f64(),
+        lock.waiters,
+        client_name(lock.name),
+        lock.address,
+    )
+}
+
+fn client_name(name: Option<Vec<u8>>) -> Option<String> {
+    name.map(|name| String::from_utf8_lossy(&name).into_owned())
+}

@@ -1,0 +1,420 @@
+"""The blocking client."""
+
+import asyncio
+import gc
+import signal
+import sys
+import threading
+import time
+import weakref
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+
+import fairlock
+from conftest import run, until
+
+
+def test_lock_lifecycle(client: fairlock.Client, other: fairlock.Client) -> None:
+    with client.lock("order:42", lease=20, wait=5) as lock:
+        assert isinstance(lock, fairlock.Lock)
+        assert (lock.key, lock.lease, lock.held, lock.lost_reason) == ("order:42", 20, True, None)
+        assert 15 < lock.remaining <= 20
+        state = other.inspect("order:42")
+        assert state.held and state.token == lock.token and state.name == "test client"
+        assert other.try_acquire("order:42") is None
+    assert not lock.held
+    assert lock.remaining == 0
+    assert not other.inspect("order:42").held
+
+
+def test_tokens_increase(client: fairlock.Client) -> None:
+    tokens = []
+    for _ in range(5):
+        with client.lock("key") as lock:
+            tokens.append(lock.token)
+    assert tokens == sorted(set(tokens))
+
+
+def test_lock_is_context_manager(client: fairlock.Client) -> None:
+    with client.acquire("key") as lock:
+        assert lock.held
+    assert not lock.held
+
+
+def test_release_result(client: fairlock.Client, other: fairlock.Client) -> None:
+    lock = client.acquire("key")
+    assert lock.release() is True
+    assert lock.release() is True
+    lock = client.acquire("key")
+    assert other.release("key", lock.token) is True
+    assert lock.release() is False
+
+
+def test_scope_exit_ignores_loss(client: fairlock.Client, other: fairlock.Client) -> None:
+    with client.lock("key") as lock:
+        assert other.release("key", lock.token)
+
+
+def test_waiters_are_fifo(client: fairlock.Client, other: fairlock.Client) -> None:
+    order: list[int] = []
+    first = client.acquire("key")
+
+    def wait(number: int) -> None:
+        with client.lock("key"):
+            order.append(number)
+
+    threads = [threading.Thread(target=wait, args=(number,)) for number in range(5)]
+    for number, thread in enumerate(threads):
+        thread.start()
+        until(lambda number=number: other.inspect("key").waiters == number + 1)  # type: ignore[misc]
+    first.release()
+    for thread in threads:
+        thread.join()
+    assert order == [0, 1, 2, 3, 4]
+
+
+def test_release_from_another_thread(client: fairlock.Client, other: fairlock.Client) -> None:
+    lock = client.acquire("key")
+    thread = threading.Thread(target=lock.release)
+    thread.start()
+    thread.join()
+    assert not other.inspect("key").held
+
+
+def test_key_type_is_preserved(client: fairlock.Client) -> None:
+    keys: list[str | bytes] = ["a", "ключ ☃", "with space\n%", b"a", b"\x00\xff", "k" * 512]
+    for key in keys:
+        with client.lock(key) as lock:
+            assert lock.key == key and type(lock.key) is type(key)
+    with client.lock("same") as lock:
+        assert client.inspect(b"same").token == lock.token
+
+
+def test_scope_releases_on_exception(client: fairlock.Client) -> None:
+    with pytest.raises(ZeroDivisionError):
+        with client.lock("key"):
+            1 / 0  # noqa: B018
+    assert not client.inspect("key").held
+
+
+def test_scope_is_reusable_but_not_reentrant(client: fairlock.Client) -> None:
+    scope = client.lock("key")
+    for _ in range(2):
+        with scope:
+            with pytest.raises(RuntimeError, match="already in use"):
+                scope.__enter__()
+    with pytest.raises(RuntimeError, match="not been entered"):
+        scope.__exit__(None, None, None)
+
+
+def test_dropped_lock_is_released(client: fairlock.Client, other: fairlock.Client) -> None:
+    lock = client.acquire("key")
+    reference = weakref.ref(lock)
+    del lock
+    assert reference() is None
+    until(lambda: not other.inspect("key").held)
+
+
+def test_renew(client: fairlock.Client) -> None:
+    lock = client.acquire("key", lease=5)
+    lock.renew(60)
+    assert lock.lease == 60
+    assert lock.remaining > 50
+    lock.renew()
+    remaining = client.inspect("key").remaining
+    assert remaining is not None and remaining > 50
+
+
+def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
+    lock = client.try_acquire("key", lease=10)
+    assert lock is not None and lock.lease == 10
+    assert other.try_acquire("key") is None
+    lock.release()
+    with other.try_acquire("key") or pytest.fail("the key is free"):
+        pass
+
+
+def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
+    locks = [client.acquire(f"job:{number}") for number in range(3)]
+    binary = client.acquire(b"\xff")
+    waiting = threading.Thread(target=lambda: other.acquire("job:0").release())
+    waiting.start()
+    until(lambda: client.inspect("job:0").waiters == 1)
+
+    waiters = client.waiters("job:0")
+    assert waiters.total == 1
+    assert [(waiter.position, waiter.name) for waiter in waiters.first] == [(1, "other client")]
+    page = client.locks("job:")
+    assert sorted((lock.key, lock.token, lock.waiters) for lock in page.locks) == [
+        (lock.key, lock.token, int(lock.key == "job:0")) for lock in locks
+    ]
+    assert page.next is None
+
+    keys: list[object] = []
+    after: str | bytes | None = None
+    while True:
+        page = client.locks(after=after, limit=1)
+        keys += [lock.key for lock in page.locks]
+        if page.next is None:
+            break
+        after = page.next
+    assert len(keys) == 4 and set(keys) == {"job:0", "job:1", "job:2", b"\xff"}
+
+    status = client.status()
+    assert (status.role, status.held, status.waiting) == ("active", 4, 1)
+    assert client.renew("job:1", locks[1].token, 90) is True
+    assert client.release("job:0", locks[0].token) is True
+    assert client.release("job:0", locks[0].token) is False
+    waiting.join()
+    binary.release()
+
+
+def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client) -> None:
+    reasons: list[str] = []
+    taken = client.acquire("key", lease=30, on_lost=reasons.append)
+    expired = client.acquire("short", lease=0.2, on_lost=reasons.append)
+    until(lambda: reasons == ["expired"])
+    assert not expired.held and expired.lost_reason == "expired"
+    other.release("key", taken.token)
+    with pytest.raises(fairlock.LockLost) as error:
+        taken.renew()
+    assert error.value.reason == "taken"
+    until(lambda: len(reasons) == 2)
+    client.acquire("key", on_lost=reasons.append)
+    client.close()
+    time.sleep(0.05)
+    assert reasons == ["expired", "taken"]
+
+
+def test_on_lost_has_application_signal_mask(client: fairlock.Client) -> None:
+    """The I/O thread blocks all signals. A callback's subprocesses must not inherit that mask."""
+    masks: SimpleQueue[Any] = SimpleQueue()
+    lock = client.acquire(
+        "key",
+        lease=0.1,
+        on_lost=lambda reason: masks.put(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
+    )
+    assert masks.get(timeout=10) == signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    assert not lock.held
+
+
+def test_close_releases_and_notifies(address: str, other: fairlock.Client) -> None:
+    reasons: list[str] = []
+    client = fairlock.Client(address)
+    lock = client.acquire("key", on_lost=reasons.append)
+    client.close()
+    until(lambda: reasons == ["closed"])
+    assert lock.lost_reason == "closed" and not lock.held
+    assert not other.inspect("key").held
+    client.close()
+
+
+def test_on_lost_is_not_called_after_release(client: fairlock.Client) -> None:
+    reasons: list[str] = []
+    with client.lock("key", lease=0.2, on_lost=reasons.append):
+        pass
+    time.sleep(0.3)
+    assert reasons == []
+
+
+def test_on_lost_exception_is_reported(
+    client: fairlock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reported: list[object] = []
+    monkeypatch.setattr("threading.excepthook", lambda args: reported.append(args.exc_type))
+
+    def fail(reason: str) -> None:
+        raise ArithmeticError(reason)
+
+    lock = client.acquire("key", lease=0.2, on_lost=fail)
+    until(lambda: reported == [ArithmeticError])
+    assert lock.release() is False
+    with client.lock("key"):
+        pass
+
+
+def test_callbacks_share_one_thread(address: str) -> None:
+    def callback_threads() -> int:
+        return [thread.name for thread in threading.enumerate()].count("fairlock-on-lost")
+
+    reasons: list[str] = []
+    first, resume = threading.Event(), threading.Event()
+
+    def on_lost(reason: str) -> None:
+        first.set()
+        assert resume.wait(20)
+        reasons.append(reason)
+
+    client = fairlock.Client(address)
+    locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(100)]
+    client.close()
+    assert first.wait(20)
+    assert all(lock.lost_reason == "closed" for lock in locks)
+    assert (callback_threads(), reasons) == (1, [])
+    resume.set()
+    until(lambda: reasons == ["closed"] * 100)
+    with fairlock.Client(address) as second:
+        lock = second.acquire("key", on_lost=on_lost)
+    until(lambda: len(reasons) == 101)
+    assert callback_threads() == 1
+    assert lock.lost_reason == "closed"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
+def test_on_lost_when_threads_are_exhausted(address: str) -> None:
+    source = """
+    import resource, time
+    import fairlock
+
+    reasons = []
+    client = fairlock.Client()
+    locks = [client.acquire(f"key:{n}", on_lost=reasons.append) for n in range(3)]
+    with open("/proc/self/statm") as statm:
+        pages = int(statm.read().split()[0])
+    # Leave too little address space for another thread stack.
+    resource.setrlimit(resource.RLIMIT_AS, (pages * resource.getpagesize() + (1 << 20),) * 2)
+    client.close()
+    deadline = time.monotonic() + 20
+    while len(reasons) < 3:
+        assert time.monotonic() < deadline, reasons
+        time.sleep(0.01)
+    assert reasons == ["closed"] * 3, reasons
+    print("done")
+    """
+    result = run(source, address)
+    assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
+
+
+def test_default_row_limit(fake_server: Any) -> None:
+    server = fake_server(
+        lambda fields: " ".join([*fields[:2], "0", fields[-1]]) if fields[0] in "WL" else None
+    )
+
+    async def query() -> None:
+        async with fairlock.AsyncClient(server.address) as client:
+            await client.waiters("key")
+            await client.locks()
+
+    with fairlock.Client(server.address) as client:
+        client.waiters("key")
+        client.locks()
+    asyncio.run(query())
+    requests = [line.rsplit(" ", 1)[0] for line in server.lines if line[0] in "WL"]
+    assert requests == ["W key 1000", "L - 1000"] * 2
+
+
+def test_wait_lost_returns_reason(client: fairlock.Client) -> None:
+    lock = client.acquire("key", lease=0.2)
+    assert lock.wait_lost() == "expired"
+    assert lock.wait_lost(0) == lock.lost_reason == "expired"
+
+
+def test_wait_lost_timeout(client: fairlock.Client) -> None:
+    with client.lock("key") as lock:
+        assert lock.wait_lost(0) is None
+        start_time = time.monotonic()
+        assert lock.wait_lost(timeout=0.25) is None
+        assert time.monotonic() - start_time >= 0.25
+        assert lock.held
+
+
+def test_wait_lost_ends_on_release(client: fairlock.Client) -> None:
+    lock = client.acquire("key", lease=600)
+    timer = threading.Timer(0.1, lock.release)
+    timer.start()
+    assert lock.wait_lost() is None
+    assert not lock.held
+    timer.join()
+    assert lock.wait_lost() is None
+
+
+def test_on_lost_in_scope_without_variable(client: fairlock.Client) -> None:
+    reasons: list[str] = []
+    with client.lock("key", lease=0.2, on_lost=reasons.append):
+        until(lambda: reasons == ["expired"])
+
+
+def test_on_lost_can_use_client(client: fairlock.Client) -> None:
+    acquired: list[fairlock.Lock] = []
+    lock = client.acquire(
+        "key", lease=0.2, on_lost=lambda _: acquired.append(client.acquire("key"))
+    )
+    until(lambda: acquired)
+    assert acquired[0].token > lock.token
+
+
+def test_keep_alive_while_gil_is_held(client: fairlock.Client, other: fairlock.Client) -> None:
+    reasons: list[str] = []
+    with client.lock("key", lease=1, keep_alive=True, on_lost=reasons.append) as lock:
+        deadline = time.monotonic() + 2.5
+        while time.monotonic() < deadline:
+            # sum() holds the GIL for the whole call.
+            sum(range(1_000_000))
+        assert lock.held
+        assert other.inspect("key").token == lock.token
+    assert reasons == []
+
+
+def test_max_hold_stops_renewal(client: fairlock.Client) -> None:
+    reasons: list[str] = []
+    lock = client.acquire("key", lease=1, keep_alive=True, max_hold=0.1, on_lost=reasons.append)
+    until(lambda: reasons == ["expired"])
+    assert not lock.held
+
+
+def test_on_lost_cycle_is_collected(client: fairlock.Client, other: fairlock.Client) -> None:
+    class Work:
+        def __init__(self) -> None:
+            self.lock = client.acquire("key", on_lost=self.stop)
+
+        def stop(self, reason: str) -> None: ...
+
+    reference = weakref.ref(Work())
+    gc.collect()
+    assert reference() is None
+    until(lambda: not other.inspect("key").held)
+
+
+def test_threads_share_client(client: fairlock.Client) -> None:
+    counter = 0
+
+    def work() -> None:
+        nonlocal counter
+        for _ in range(50):
+            with client.lock("counter"):
+                before = counter
+                time.sleep(0)
+                counter = before + 1
+
+    threads = [threading.Thread(target=work) for _ in range(8)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert counter == 400
+
+
+def test_waiting_releases_gil(client: fairlock.Client, other: fairlock.Client) -> None:
+    lock = client.acquire("key")
+    acquired: list[fairlock.Lock] = []
+    thread = threading.Thread(target=lambda: acquired.append(client.acquire("key")))
+    thread.start()
+    until(lambda: other.inspect("key").waiters == 1)
+    lock.release()
+    thread.join()
+    assert acquired[0].token > lock.token
+
+
+def test_connect(client: fairlock.Client) -> None:
+    client.connect()
+
+
+def test_repr(client: fairlock.Client, fairlock_server: fairlock.Server) -> None:
+    lock = client.acquire("key")
+    assert repr(lock) == f"<fairlock.Lock 'key' token {lock.token} held>"
+    lock.release()
+    assert "not held" in repr(lock)
+    assert fairlock_server.address in repr(client)
+    assert fairlock_server.address in repr(fairlock_server)
