@@ -22,7 +22,7 @@ from fairlock import _native
 class NoReaderLoop(asyncio.SelectorEventLoop):
     """Like Windows' proactor loop, supports sock_recv() but not add_reader()."""
 
-    def add_reader(self, *args: object) -> None:  # type: ignore[override]
+    def add_reader(self, *args: object) -> None:
         raise NotImplementedError
 
 
