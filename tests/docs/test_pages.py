@@ -51,3 +51,10 @@ def test_book_builds(tmp_path):
     command = ["mdbook", "build", ROOT / "docs", "--dest-dir", tmp_path]
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 0 and "WARN" not in result.stderr, result.stderr
+
+
+def test_architecture_paths_exist():
+    text = (ROOT / "docs/architecture.md").read_text()
+    paths = re.findall(r"`((?:core|server|bindings|tests)/[^`]+)`", text)
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
