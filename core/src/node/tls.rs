@@ -151,7 +151,7 @@ async fn open(
         Ok(_) if first[0] != HANDSHAKE_RECORD[0] => return Err(Unopened::Plain),
         Ok(_) => {}
     }
-    let mut channel = Box::new(Channel::accept(&acceptor).map_err(Unopened::Failed)?);
+    let mut channel = Box::new(Channel::accept(acceptor).map_err(Unopened::Failed)?);
     in_turns(node, &mut channel, socket)
         .await
         .map_err(|error| Unopened::Failed(error.to_string()))?;
