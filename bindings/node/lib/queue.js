@@ -4,14 +4,18 @@
 // their own instance of this module, and so have their own queue.
 
 const { nextTick } = require('node:process')
+const { setImmediate } = require('node:timers')
 const { onAbort, throwIfAborted } = require('./abort')
 const { convertErrors, fromNative } = require('./errors')
 const native = require('./native')
+
+const WAKEUPS_PER_YIELD = 8
 
 /** The `(error, value)` callbacks of pending operations, by call id. */
 const callbacks = new Map()
 let nextId = 0
 let queue
+let wakeups = 0
 
 /** The number of pending calls and running servers that keep the event loop alive. */
 let refCount = 0
@@ -20,7 +24,7 @@ let referenced = false
 let inBatch = false
 
 function getQueue() {
-  queue ??= new (native().CompletionQueue)(drain)
+  queue ??= new (native().CompletionQueue)(onReady)
   return queue
 }
 
@@ -40,6 +44,14 @@ function updateReference() {
   if (inBatch || referenced === needed) return
   referenced = needed
   queue.setReferenced(needed)
+}
+
+function onReady() {
+  // Node dispatches up to 1,000 consecutive wake-ups without running timers or I/O. Deferring a
+  // drain ends that run, because a non-empty queue sends no further wake-ups.
+  wakeups = (wakeups + 1) % WAKEUPS_PER_YIELD
+  if (wakeups === 0) setImmediate(drain)
+  else drain()
 }
 
 function drain() {

@@ -578,3 +578,17 @@ test('onLost can start new calls', async (t) => {
     assert.equal(lock.held, false)
   }
 })
+
+test('a stream of results does not starve timers', async (t) => {
+  const client = newClient(t, server)
+  await client.status()
+  let fired = false
+  setTimeout(() => (fired = true), 50)
+  for (let calls = 0; !fired; calls++) {
+    assert.ok(calls < 50, 'the timer did not fire')
+    const status = client.status()
+    // Block, so that the result is ready before control returns to the event loop.
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20)
+    await status
+  }
+})
