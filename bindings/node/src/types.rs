@@ -1,0 +1,145 @@
+//! Plain result objects, documented under the same names in `index.d.ts`.
+
+use crate::convert::to_millis;
+use napi::bindgen_prelude::{BigInt, Uint8Array};
+use napi_derive::napi;
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+#[derive(Default)]
+pub(crate) struct KeyState {
+    pub held: bool,
+    pub waiters: f64,
+    pub token: Option<BigInt>,
+    pub remaining_ms: Option<f64>,
+    pub name: Option<String>,
+    pub address: Option<String>,
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub(crate) struct HeldLock {
+    pub key: String,
+    pub key_bytes: Uint8Array,
+    pub token: BigInt,
+    pub remaining_ms: f64,
+    pub waiters: f64,
+    pub name: Option<String>,
+    pub address: String,
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub(crate) struct LockPage {
+    pub locks: Vec<HeldLock>,
+    pub next: Option<Uint8Array>,
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub(crate) struct Waiter {
+    pub position: f64,
+    pub waited_ms: f64,
+    pub name: Option<String>,
+    pub address: String,
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub(crate) struct Waiters {
+    pub count: f64,
+    pub first: Vec<Waiter>,
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub(crate) struct Status {
+    pub role: String,
+    pub node: String,
+    pub active: Option<String>,
+    pub term: u32,
+    pub held: f64,
+    pub waiting: f64,
+    pub connections: f64,
+    pub standbys: Vec<String>,
+    pub peers: Vec<String>,
+}
+
+/// Decodes a key or name, replacing invalid UTF-8.
+fn lossy_string(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes)
+        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+}
+
+impl From<fairlock::KeyState> for KeyState {
+    fn from(state: fairlock::KeyState) -> Self {
+        match state {
+            fairlock::KeyState::Free { waiters, .. } => Self {
+                waiters: waiters as f64,
+                ..Self::default()
+            },
+            fairlock::KeyState::Held(lock) => Self {
+                held: true,
+                waiters: lock.waiters as f64,
+                token: Some(BigInt::from(lock.token.get())),
+                remaining_ms: Some(to_millis(lock.remaining)),
+                name: lock.name.map(lossy_string),
+                address: Some(lock.address),
+            },
+            _ => Self::default(),
+        }
+    }
+}
+
+impl From<fairlock::HeldLock> for HeldLock {
+    fn from(lock: fairlock::HeldLock) -> Self {
+        Self {
+            key: lossy_string(lock.key.clone()),
+            key_bytes: Uint8Array::new(lock.key),
+            token: BigInt::from(lock.token.get()),
+            remaining_ms: to_millis(lock.remaining),
+            waiters: lock.waiters as f64,
+            name: lock.name.map(lossy_string),
+            address: lock.address,
+        }
+    }
+}
+
+impl From<fairlock::LockPage> for LockPage {
+    fn from(page: fairlock::LockPage) -> Self {
+        Self {
+            locks: page.locks.into_iter().map(HeldLock::from).collect(),
+            next: page.next.map(Uint8Array::new),
+        }
+    }
+}
+
+impl From<fairlock::Waiter> for Waiter {
+    fn from(waiter: fairlock::Waiter) -> Self {
+        Self {
+            position: waiter.position as f64,
+            waited_ms: to_millis(waiter.waited),
+            name: waiter.name.map(lossy_string),
+            address: waiter.address,
+        }
+    }
+}
+
+impl From<fairlock::Waiters> for Waiters {
+    fn from(waiters: fairlock::Waiters) -> Self {
+        Self {
+            count: waiters.count as f64,
+            first: waiters.first.into_iter().map(Waiter::from).collect(),
+        }
+    }
+}
+
+impl From<fairlock::Status> for Status {
+    fn from(status: fairlock::Status) -> Self {
+        Self {
+            role: status.role.to_string(),
+            node: status.node,
+            active: status.active,
+            term: status.term,
+            held: status.held as f64,
+            waiting: status.waiting as f64,
+            connections: status.connections as f64,
+            standbys: status.standbys,
+            peers: status.peers,
+        }
+    }
+}

@@ -1,0 +1,178 @@
+"""Signal handling during calls."""
+
+import signal
+import time
+
+import pytest
+
+import fairlock
+from conftest import expect_line, run, start, until
+
+ACQUIRE = """
+    import sys, time, fairlock
+    client = fairlock.Client(name="interrupted")
+    client.connect()
+    print("ready", flush=True)
+    try:
+        with client.lock("key", **eval(sys.argv[1])):
+            print("acquired", flush=True)
+    except KeyboardInterrupt:
+        print("interrupted", flush=True)
+        with client.lock("another key"):
+            print("still usable", flush=True)
+    sys.stdin.read()
+"""
+
+
+@pytest.mark.parametrize("options", ["{}", "{'wait': 60}", "{'keep_alive': True}"])
+def test_sigint_cancels_acquire(address: str, client: fairlock.Client, options: str) -> None:
+    with client.lock("key"):
+        process = start(ACQUIRE, address, options)
+        expect_line(process, "ready")
+        until(lambda: client.inspect("key").waiters == 1)
+        start_time = time.monotonic()
+        process.send_signal(signal.SIGINT)
+        expect_line(process, "interrupted")
+        assert time.monotonic() - start_time < 0.5
+        expect_line(process, "still usable")
+        until(lambda: client.inspect("key").waiters == 0)
+    assert not client.inspect("key").held
+    out, error = process.communicate(input="")
+    assert (out, error, process.returncode) == ("", "", 0)
+
+
+def test_sigint_while_connecting() -> None:
+    process = start(
+        """
+        import fairlock
+        client = fairlock.Client("127.0.0.1:1", connect_timeout=60)
+        print("ready", flush=True)
+        try:
+            client.acquire("key", wait=60)
+        except KeyboardInterrupt:
+            print("interrupted", flush=True)
+        """
+    )
+    expect_line(process, "ready")
+    # Without a server, nothing indicates that the call has started.
+    time.sleep(0.3)
+    start_time = time.monotonic()
+    process.send_signal(signal.SIGINT)
+    expect_line(process, "interrupted")
+    assert time.monotonic() - start_time < 0.5
+    assert process.communicate(timeout=10) == ("", "")
+    assert process.returncode == 0
+
+
+def test_handler_without_exception_keeps_waiting(address: str, client: fairlock.Client) -> None:
+    lock = client.acquire("key")
+    process = start(
+        """
+        import signal, fairlock
+        signal.signal(signal.SIGUSR1, lambda *_: print("handled", flush=True))
+        with fairlock.Client().lock("key"):
+            print("acquired", flush=True)
+        """,
+        address,
+    )
+    until(lambda: client.inspect("key").waiters == 1)
+    process.send_signal(signal.SIGUSR1)
+    expect_line(process, "handled")
+    assert client.inspect("key").waiters == 1
+    lock.release()
+    expect_line(process, "acquired")
+    assert process.wait(10) == 0
+    process.communicate()
+
+
+def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
+    """The lock must be released wherever the `with` statement is interrupted."""
+    process = start(
+        """
+        import os, signal, sys, threading, time, fairlock
+        client = fairlock.Client()
+        client.connect()
+        interrupts = 0
+        main = threading.main_thread().ident
+        start_time = time.monotonic()
+        while interrupts < 100 and time.monotonic() - start_time < 20:
+            delay = (interrupts % 50) / 50000
+            def interrupt():
+                time.sleep(delay)
+                signal.pthread_kill(main, signal.SIGINT)
+            timer = threading.Thread(target=interrupt)
+            try:
+                try:
+                    timer.start()
+                    while True:
+                        with client.lock("key"):
+                            pass
+                finally:
+                    timer.join()
+            except KeyboardInterrupt:
+                interrupts += 1
+        print(interrupts, flush=True)
+        """,
+        address,
+    )
+    out, error = process.communicate(timeout=50)
+    assert (out, error, process.returncode) == ("100\n", "", 0)
+    until(lambda: not client.inspect("key").held)
+    assert client.inspect("key").waiters == 0
+
+
+def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
+    """The variables outlive the statement, so garbage collection cannot hide a missed release."""
+    source = """
+        import signal, fairlock
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+        scope = fairlock.Client().lock("key", wait=10)
+        with scope as lock: pass
+        for n in range(1000):
+            try:
+                signal.setitimer(signal.ITIMER_REAL, (n + 1) / 1e6)
+                while True:
+                    with scope as lock: pass
+            except KeyboardInterrupt:
+                assert not lock.held
+    """
+    result = run(source, address)
+    assert (result.returncode, result.stderr) == (0, "")
+
+
+def test_signal_interrupts_wait_lost(address: str) -> None:
+    source = """
+        import signal, fairlock
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+        lock = fairlock.Client().acquire("key", lease=600)
+        try:
+            signal.setitimer(signal.ITIMER_REAL, 0.2)
+            lock.wait_lost()
+        except KeyboardInterrupt:
+            print(lock.held)
+    """
+    assert run(source, address).stdout == "True\n"
+
+
+def test_sigint_in_asyncio_run(address: str, client: fairlock.Client) -> None:
+    with client.lock("key"):
+        process = start(
+            """
+            import asyncio, fairlock
+            async def main():
+                async with fairlock.AsyncClient() as client:
+                    async with client.lock("key"):
+                        pass
+            try:
+                asyncio.run(main())
+            except KeyboardInterrupt:
+                print("interrupted", flush=True)
+            """,
+            address,
+        )
+        until(lambda: client.inspect("key").waiters == 1)
+        process.send_signal(signal.SIGINT)
+        expect_line(process, "interrupted")
+        assert process.wait(10) == 0
+        assert process.communicate() == ("", "")
+        assert client.inspect("key").waiters == 0
