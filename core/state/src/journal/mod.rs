@@ -13,6 +13,8 @@ mod io;
 mod memory;
 mod recovery;
 mod term;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 pub use config::{Durability, JournalConfig};

@@ -1,0 +1,156 @@
+//! Recovery from damaged and foreign files.
+
+use super::*;
+
+const SEGMENT: FileId = FileId::Segment(1);
+const SNAPSHOT: FileId = FileId::Snapshot(1);
+
+/// Returns a node with `entries` after its snapshot, and the position at each segment length.
+fn populate(durability: Durability, entries: u32) -> (Harness, BTreeMap<usize, Position>) {
+    let mut node = Harness::with_keys(durability, 5);
+    node.journal.persist_term(18_000_000);
+    let mut ends = BTreeMap::from([(node.disk.files()[&SEGMENT].len(), node.position)]);
+    for key in 0..entries {
+        node.toggle(key);
+        node.settle();
+        ends.insert(node.disk.files()[&SEGMENT].len(), node.position);
+    }
+    (node, ends)
+}
+
+fn recover_edited(
+    node: &Harness,
+    file: FileId,
+    edit: impl FnOnce(&mut Vec<u8>),
+) -> Result<Position, RecoveryError> {
+    let mut files = node.disk.files();
+    edit(files.get_mut(&file).unwrap());
+    node.recover(&files)
+        .inspect_err(|error| assert_eq!(error.file, file))
+}
+
+#[test]
+fn truncation_is_tolerated_only_after_the_snapshot() {
+    let (node, ends) = populate(Durability::Write, 8);
+    for (file, bytes) in node.disk.files() {
+        for len in 0..bytes.len() {
+            let expected = ends.range(..=len).next_back().filter(|_| file == SEGMENT);
+            let result = recover_edited(&node, file, |bytes| bytes.truncate(len));
+            assert_eq!(
+                result.ok(),
+                expected.map(|(_, position)| *position),
+                "{file} at {len}"
+            );
+        }
+    }
+}
+
+#[test]
+fn bit_flip_is_tolerated_only_in_the_last_frame() {
+    let (node, ends) = populate(Durability::Write, 8);
+    let (last_frame, previous) = ends.into_iter().nth_back(1).unwrap();
+    for (file, bytes) in node.disk.files() {
+        for bit in 0..bytes.len() * 8 {
+            let expected = (file == SEGMENT && bit / 8 >= last_frame).then_some(previous);
+            let result = recover_edited(&node, file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+            assert_eq!(result.ok(), expected, "{file} at bit {bit}");
+        }
+    }
+}
+
+#[test]
+fn error_names_file_and_offset() {
+    let (node, ends) = populate(Durability::Write, 8);
+    let offset = *ends.keys().nth(3).unwrap();
+    let error = recover_edited(&node, SEGMENT, |bytes| bytes[offset + 15] ^= 1).unwrap_err();
+    let reason = "invalid data followed by valid records";
+    assert_eq!(
+        error.to_string(),
+        format!("0000000001.log: corrupt record at byte {offset}: {reason}")
+    );
+}
+
+#[test]
+fn trailing_zeros_are_ignored() {
+    let (node, _) = populate(Durability::Write, 8);
+    assert_eq!(
+        recover_edited(&node, SEGMENT, |bytes| bytes.extend([0; 5000])),
+        Ok(node.position)
+    );
+}
+
+#[test]
+fn zeroed_sector_is_tolerated_only_if_unsynced() {
+    let erase = |bytes: &mut Vec<u8>| bytes[512..1024].fill(0);
+    let (node, ends) = populate(Durability::Write, 40);
+    assert_eq!(
+        recover_edited(&node, SEGMENT, erase),
+        Ok(*ends.range(..=512).next_back().unwrap().1)
+    );
+    let (node, _) = populate(Durability::Fsync, 40);
+    let error = recover_edited(&node, SEGMENT, erase).unwrap_err();
+    assert!(error.to_string().ends_with("fsynced records are missing"));
+}
+
+#[test]
+fn missing_file_is_rejected() {
+    let mut node = Harness::with_keys(Durability::Write, 5);
+    node.restart();
+    node.settle();
+    node.promote();
+    node.settle();
+    for file in [FileId::Segment(2), FileId::Snapshot(2)] {
+        let mut files = node.disk.files();
+        files.remove(&file).unwrap();
+        node.recover(&files).unwrap_err();
+    }
+}
+
+#[test]
+fn other_version_is_rejected() {
+    let node = Harness::with_keys(Durability::Write, 1);
+    for file in [SEGMENT, SNAPSHOT] {
+        let result = recover_edited(&node, file, |bytes| {
+            *bytes = b"fairlock journal, version 9\n".to_vec()
+        });
+        assert_eq!(
+            result.unwrap_err().problem,
+            FormatError::UnsupportedVersion(9)
+        );
+    }
+}
+
+#[test]
+fn other_node_is_rejected() {
+    let mut node = Harness::with_keys(Durability::Write, 1);
+    node.config.node = Some("a:1".to_owned());
+    assert_eq!(
+        node.restart(),
+        node.position,
+        "a single node can join a cluster"
+    );
+    node.settle();
+    let files = node.disk.files();
+    for other in [None, Some("b:1".to_owned())] {
+        node.config.node = other;
+        let error = node.recover(&files).unwrap_err();
+        assert!(matches!(error.problem, FormatError::OtherNode(owner, _) if owner == "a:1"));
+    }
+    node.config.durability = Durability::TermOnly;
+    node.restart();
+    node.settle();
+    assert_eq!(node.disk.files(), files);
+}
+
+#[test]
+fn wall_clock_affects_ages_but_not_leases() {
+    let node = Harness::with_keys(Durability::Write, 1);
+    for (wall, age) in [(START.wall + 61, 60_000), (START.wall - 500, 0), (0, 0)] {
+        let now = Now { wall, ..START };
+        let table = recover(node.config.clone(), now, &node.disk.files())
+            .unwrap()
+            .table;
+        let grant = table.grants(now.time).next().unwrap();
+        assert_eq!((grant.remaining, grant.age), (LEASE, Millis(age)));
+    }
+}

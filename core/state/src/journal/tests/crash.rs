@@ -1,0 +1,180 @@
+//! Simulates SIGKILL and power loss after every file operation of random workloads.
+
+use super::*;
+use fastrand::Rng;
+
+const STEPS: usize = 400;
+
+fn run_all(durability: Durability, faults: &[Fault]) {
+    let seeds = std::env::var("FAIRLOCK_JOURNAL_SEEDS").map_or(30, |value| value.parse().unwrap());
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        Workload::new(durability, seed).run(faults);
+    }
+}
+
+struct Workload {
+    node: Harness,
+    rng: Rng,
+    /// Replies up to this position must survive SIGKILL.
+    written: Position,
+    /// Grants up to this position must survive power loss.
+    synced: Position,
+    /// Whether the journal may have been discarded since it was last up to date.
+    may_be_empty: bool,
+}
+
+impl Workload {
+    fn new(durability: Durability, seed: u64) -> Self {
+        Self {
+            node: Harness::new(JournalConfig {
+                compaction_bytes: 400,
+                ..config(durability)
+            }),
+            rng: Rng::with_seed(seed),
+            written: Position::default(),
+            synced: Position::default(),
+            may_be_empty: false,
+        }
+    }
+
+    fn run(mut self, faults: &[Fault]) {
+        for _ in 0..STEPS {
+            self.step(faults);
+            while let Some(job) = self.node.poll_job() {
+                let mut torn = self.node.disk.clone();
+                torn.kill_during(job.clone(), self.rng.u64(..));
+                self.may_be_empty |= self.node.journal.is_failed();
+                self.check_kill(self.node.recover(&torn.files()).unwrap());
+                self.node.submit(job);
+                self.acknowledge();
+            }
+            self.acknowledge();
+            self.check_kill(self.node.after_kill());
+            assert!(self.node.after_power_loss(self.rng.u64(..)) >= self.synced);
+        }
+
+        let mut node = self.node;
+        node.disk.set_fault(None);
+        node.settle();
+        if node.journal.poll_timeout().is_some() {
+            node.expire_timer();
+            node.settle();
+        }
+        assert!(node.journal.is_healthy());
+        node.journal.close();
+        node.settle();
+        assert!(node.journal.is_closed());
+        assert_eq!(node.after_power_loss(0), node.position);
+        if faults.is_empty() {
+            assert_eq!(node.disk.files().len(), 2);
+        }
+    }
+
+    fn step(&mut self, faults: &[Fault]) {
+        let (node, rng) = (&mut self.node, &mut self.rng);
+        match rng.u8(..100) {
+            0 => node.replace(rng.u32(..8)),
+            1 | 2 => {
+                if rng.bool() {
+                    node.disk.power_loss(rng.u64(..));
+                }
+                self.written = self.written.min(node.restart());
+                node.promote();
+            }
+            3 => node.disk.set_fault(rng.choice(faults).copied()),
+            4..=8 => node.disk.set_fault(None),
+            9..=12 => node.now.time = node.now.time.after(Millis(6000)),
+            13..=35 => node.toggle(rng.u32(..12)),
+            _ => {
+                let queue = if rng.u8(..3) == 0 {
+                    Queue::Sync
+                } else {
+                    Queue::Snapshot
+                };
+                if let Some(completion) = node.disk.step(queue) {
+                    node.journal.complete(node.now, completion);
+                }
+            }
+        }
+    }
+
+    /// Records which replies the commit gate would have sent.
+    fn acknowledge(&mut self) {
+        let node = &self.node;
+        let at = |index| {
+            let position = Position {
+                index,
+                ..node.position
+            };
+            node.history.contains_key(&position).then_some(position)
+        };
+        if node.journal.durability() == Durability::Fsync {
+            self.synced = at(node.journal.synced_index()).unwrap_or(self.synced);
+        }
+        if node.journal.rejects_grants() {
+            self.written = self.synced;
+        } else if let Some(position) = at(node.journal.written_index()) {
+            self.written = position;
+            self.may_be_empty = node.journal.is_failed();
+        }
+    }
+
+    fn check_kill(&self, recovered: Position) {
+        let discarded = self.may_be_empty && recovered == Position::default();
+        let written = if self.node.journal.rejects_grants() {
+            self.synced
+        } else {
+            self.written
+        };
+        assert!(recovered >= self.synced);
+        assert!(
+            recovered >= written || discarded,
+            "{recovered:?} < {written:?}"
+        );
+    }
+}
+
+#[test]
+fn written_entries_survive_kill() {
+    run_all(Durability::Write, &[]);
+}
+
+#[test]
+fn synced_entries_survive_power_loss() {
+    run_all(Durability::Fsync, &[]);
+}
+
+#[test]
+fn outdated_journal_is_never_recovered() {
+    // On a read-only disk, the journal cannot be discarded.
+    run_all(Durability::Write, &[Fault::Full, Fault::SyncFails]);
+}
+
+#[test]
+fn synced_entries_survive_disk_errors() {
+    run_all(
+        Durability::Fsync,
+        &[Fault::Full, Fault::SyncFails, Fault::ReadOnly],
+    );
+}
+
+#[test]
+fn term_write_is_atomic_and_durable() {
+    let mut node = Harness::with_keys(Durability::TermOnly, 0);
+    node.journal.persist_term(7);
+    node.settle();
+    node.journal.persist_term(8);
+    node.run(&[]);
+    while node.disk.is_busy(Queue::Term) {
+        let done = node.disk.step(Queue::Term).is_some();
+        for seed in 0..50 {
+            let mut disk = node.disk.clone();
+            disk.power_loss(seed);
+            let term = recover(node.config.clone(), START, &disk.files())
+                .unwrap()
+                .term;
+            assert!(term == Some(8) || (term == Some(7) && !done), "{term:?}");
+        }
+    }
+}

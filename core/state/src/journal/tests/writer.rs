@@ -1,0 +1,187 @@
+//! When the journal reports progress, and how it handles errors and stalls.
+
+use super::*;
+
+#[test]
+fn first_start_needs_no_background_work() {
+    let mut node = Harness::new(config(Durability::Write));
+    node.toggle(0);
+    assert_eq!(node.journal.written_index(), 0);
+    node.run(&[]);
+    assert_eq!(node.journal.synced_index(), node.position.index);
+    assert_eq!(node.after_kill(), node.position);
+}
+
+#[test]
+fn entries_share_one_write() {
+    let mut node = Harness::with_keys(Durability::Write, 0);
+    (0..10).for_each(|key| node.toggle(key));
+    let job = node.poll_job().unwrap();
+    assert!(matches!(job.operations[..], [Operation::Append(..)]));
+    node.submit(job);
+    assert_eq!(node.journal.written_index(), node.position.index);
+    assert_eq!(node.poll_job(), None);
+}
+
+#[test]
+fn replacement_needs_no_fsync() {
+    let mut node = Harness::with_keys(Durability::Write, 20);
+    let old = node.position;
+    node.replace(10);
+    node.run(&[]);
+    assert_eq!((node.journal.written_index(), node.after_kill()), (0, old));
+    node.run(&[Queue::Snapshot]);
+    assert_eq!(node.journal.written_index(), node.position.index);
+    assert_eq!(node.after_kill(), node.position);
+}
+
+#[test]
+fn compaction_bounds_disk_usage() {
+    let mut node = Harness::new(JournalConfig {
+        compaction_bytes: 1000,
+        ..config(Durability::Write)
+    });
+    for step in 0..500 {
+        node.toggle(step % 5);
+        node.settle();
+        assert!(node.disk.files().values().map(Vec::len).sum::<usize>() < 2000);
+    }
+}
+
+#[test]
+fn failed_compaction_keeps_the_journal() {
+    let mut node = Harness::with_keys(Durability::Fsync, 5);
+    node.restart();
+    node.run(&[]);
+    node.disk.set_fault(Some(Fault::Full));
+    node.settle();
+    node.disk.set_fault(None);
+    node.promote();
+    node.toggle(9);
+    node.settle();
+    assert_eq!(
+        (node.journal.errors(), node.journal.is_healthy()),
+        (1, true)
+    );
+    assert_eq!(node.after_power_loss(0), node.position);
+}
+
+#[test]
+fn write_error_discards_the_journal_until_retry() {
+    let mut node = Harness::with_keys(Durability::Write, 5);
+    node.disk.set_fault(Some(Fault::Full));
+    node.toggle(9);
+    node.settle();
+    assert!(node.journal.is_failed() && !node.journal.rejects_grants());
+    assert_eq!(node.journal.synced_index(), node.position.index);
+    assert!(node.disk.files().is_empty());
+
+    node.disk.set_fault(None);
+    assert_eq!(node.expire_timer(), Millis(5000));
+    node.settle();
+    assert!(node.journal.is_healthy());
+    assert_eq!(node.after_kill(), node.position);
+}
+
+#[test]
+fn persistent_errors_block_no_replies_and_leak_no_files() {
+    for durability in [Durability::Write, Durability::Fsync] {
+        for fault in [Fault::Full, Fault::ReadOnly, Fault::SyncFails] {
+            let mut node = Harness::with_keys(durability, 5);
+            node.disk.set_fault(Some(fault));
+            node.replace(5);
+            for key in 0..20 {
+                node.toggle(key);
+                node.settle();
+                assert_eq!(
+                    node.journal.rejects_grants(),
+                    durability == Durability::Fsync
+                );
+                assert_eq!(node.journal.written_index(), node.position.index);
+                assert!(node.disk.files().len() <= 4);
+                node.expire_timer();
+            }
+        }
+    }
+}
+
+#[test]
+fn start_on_full_disk_keeps_the_journal() {
+    let mut node = Harness::with_keys(Durability::Write, 5);
+    node.disk.set_fault(Some(Fault::Full));
+    node.restart();
+    node.settle();
+    assert!(node.journal.is_failed());
+    assert_eq!(node.after_kill(), node.position);
+}
+
+#[test]
+fn stalled_fsync_rejects_grants_until_it_ends() {
+    let mut node = Harness::with_keys(Durability::Fsync, 5);
+    node.toggle(9);
+    node.run(&[]);
+    assert_eq!(node.expire_timer(), Millis(10_000));
+    node.run(&[]);
+    assert!(node.journal.rejects_grants());
+    assert_eq!(node.journal.synced_index(), node.position.index - 1);
+    node.settle();
+    assert!(node.journal.is_healthy());
+    assert_eq!(node.journal.synced_index(), node.position.index);
+}
+
+#[test]
+fn close_gives_up_on_stalled_fsync() {
+    let mut node = Harness::with_keys(Durability::Write, 5);
+    node.toggle(9);
+    node.journal.close();
+    node.run(&[]);
+    assert!(!node.journal.is_closed());
+    node.expire_timer();
+    node.run(&[]);
+    assert!(node.journal.is_closed());
+    assert_eq!(node.after_kill(), node.position);
+}
+
+#[test]
+fn term_write_bypasses_stalled_snapshot_and_never_decreases() {
+    let mut node = Harness::new(config(Durability::Fsync));
+    for term in [9, 4] {
+        node.journal.persist_term(term);
+        node.run(&[]);
+        assert_eq!(node.journal.poll_term(), None);
+        node.run(&[Queue::Term]);
+        assert_eq!(node.journal.poll_term(), Some((term, Ok(()))));
+    }
+    node.disk.set_fault(Some(Fault::Full));
+    node.journal.persist_term(9);
+    node.run(&[Queue::Term]);
+    assert!(matches!(node.journal.poll_term(), Some((9, Err(_)))));
+    assert_eq!(
+        recover(node.config, START, &node.disk.files())
+            .unwrap()
+            .term,
+        Some(9)
+    );
+}
+
+#[test]
+fn disabling_removes_the_journal() {
+    let mut node = Harness::with_keys(Durability::Write, 5);
+    node.config.durability = Durability::TermOnly;
+    assert_eq!(node.restart(), Position::default());
+    node.promote();
+    node.settle();
+    assert_eq!(node.journal.synced_index(), 1);
+    assert!(node.disk.files().is_empty());
+}
+
+#[test]
+fn ephemeral_node_emits_no_jobs() {
+    let mut node = Harness::new(config(Durability::Ephemeral));
+    node.replace(3);
+    node.toggle(0);
+    node.journal.persist_term(5);
+    assert_eq!(node.poll_job(), None);
+    assert_eq!(node.journal.poll_term(), Some((5, Ok(()))));
+    assert_eq!(node.journal.synced_index(), node.position.index);
+}
