@@ -1,16 +1,11 @@
 //! Goal: what fuzzing found stays found. Method: the kept inputs of each fuzz target run through the
 //! same body as in the fuzzer, on every machine and without nightly.
+#![cfg(feature = "server")]
 
 use std::path::Path;
 
-#[cfg(feature = "server")]
-#[path = "../../tests/fuzz/bodies/engine.rs"]
-mod engine;
-#[cfg(feature = "server")]
 #[path = "../../tests/fuzz/bodies/journal.rs"]
 mod journal;
-#[path = "../../tests/fuzz/bodies/line.rs"]
-mod line;
 
 fn replay(target: &str, check: fn(&[u8])) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -27,27 +22,12 @@ fn replay(target: &str, check: fn(&[u8])) {
 }
 
 #[test]
-fn line_parsers_hold_over_the_kept_inputs() {
-    replay("line", line::check);
-}
-
-#[cfg(feature = "server")]
-#[test]
-fn the_engine_agrees_with_its_model_over_the_kept_inputs() {
-    replay("engine", |data| {
-        engine::check(data);
-    });
-}
-
-#[cfg(feature = "server")]
-#[test]
 fn the_reader_of_journals_holds_over_the_kept_inputs() {
     replay("journal", journal::check);
 }
 
 /// Goal: a journal that is cut short, or of which a bit is another one, is seen to be so: what is believed is a part of
 /// it from its beginning on. Method: that, at random, to the kept ones.
-#[cfg(feature = "server")]
 #[test]
 fn a_journal_that_is_cut_or_altered_is_refused_or_believed_up_to_there() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds/journal/whole");

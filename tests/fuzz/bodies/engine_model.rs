@@ -1,387 +1,306 @@
-//! The lock rules once more, as naively as they can be written: one list of claims, searched from the
-//! front each time. What it says is compared with what the engine says.
+//! A reference model of the lock rules: one list of requests, searched linearly.
 
-use fairlock::engine::{
-    Answer, Change, ClaimId, ConnectionId, Effect, EngineSettings, Grant, Refusal, Time,
-};
-use fairlock::protocol::{ClientId, Key, Millis, Tag, Token, Wait};
+use fairlock_protocol::{ClientId, Key, Millis, Tag, Token, Wait};
+use fairlock_state::engine::{ConnectionId, EngineConfig, RejectReason};
+use fairlock_state::time::Time;
+use std::collections::BTreeSet;
 
-pub(crate) struct Model {
-    pub(crate) settings: EngineSettings,
-    /// Waiters of a key stand in their order; a holder has a token.
-    pub(crate) claims: Vec<Claim>,
-    /// Client, number, attempt, since when; oldest first.
-    pub(crate) memory: Vec<(ClientId, u64, u32, Time)>,
-    /// Who said what in its hello.
-    pub(crate) connections: Vec<(ConnectionId, Option<ClientId>)>,
-    pub(crate) term: u32,
-    pub(crate) counter: u32,
-    pub(crate) half_told: bool,
-    pub(crate) next_term: Option<u32>,
-    pub(crate) effects: Vec<Effect>,
-    pub(crate) ends: Vec<End>,
-}
+pub(crate) const MAX_COUNTER: u32 = (1 << 28) - 1;
 
-/// An acquire, and what the engine calls the claim if it made one.
-pub(crate) struct Acquire<'a> {
-    pub(crate) id: ClaimId,
-    pub(crate) connection: ConnectionId,
-    pub(crate) key: &'a Key,
-    pub(crate) lease: Millis,
-    pub(crate) wait: Wait,
-    pub(crate) tag: Option<Tag>,
-}
-
-/// How a claim ended or was granted, in order, to be compared with the changes of the engine.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum End {
-    Granted(ClaimId, Token),
-    Released(ClaimId),
-    Expired(ClaimId),
-    Left(ClaimId),
+pub(crate) enum Reply {
+    Granted(Token),
+    Queued,
+    NotAcquired,
+    Dropped,
+    Rejected(RejectReason),
+}
+
+/// A transition that must appear in the engine's records.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Event {
+    Granted(Token),
+    Released(Token),
+    Expired(Token),
+    Dequeued(u64),
 }
 
 #[derive(Clone)]
-pub(crate) struct Claim {
-    pub(crate) id: ClaimId,
+pub(crate) struct Request {
     pub(crate) key: Key,
     pub(crate) client: Option<ClientId>,
-    /// The connection it was made or last sent on.
-    pub(crate) connection: ConnectionId,
-    pub(crate) gone: bool,
+    /// The connection of the latest attempt, while it is open.
+    pub(crate) connection: Option<ConnectionId>,
     pub(crate) tag: Option<Tag>,
-    pub(crate) lease: Millis,
     pub(crate) since: Time,
     pub(crate) deadline: Time,
-    /// When the grace ends, if one runs.
-    pub(crate) until: Time,
     pub(crate) token: Option<Token>,
+    lease: Millis,
+    grace_end: Time,
+    waiter: u64,
 }
 
-impl Claim {
-    pub(crate) fn due(&self) -> u64 {
-        self.deadline.min(self.until).0.div_ceil(1000)
+impl Request {
+    pub(crate) fn due_tick(&self) -> u64 {
+        self.deadline.min(self.grace_end).0.div_ceil(1000)
+    }
+
+    pub(crate) fn end_event(&self, if_held: fn(Token) -> Event) -> Event {
+        self.token.map_or(Event::Dequeued(self.waiter), if_held)
+    }
+
+    fn id(&self) -> Option<(ClientId, u64)> {
+        Some((self.client?, self.tag?.number))
+    }
+
+    fn attempt(&self) -> u32 {
+        self.tag.map_or(0, |tag| tag.attempt)
+    }
+
+    fn renew(&mut self, now: Time, lease: Millis) {
+        self.deadline = self.deadline.max(now.after(lease));
+        self.grace_end = Time::NEVER;
     }
 }
 
-pub(crate) fn end_of(change: &Change) -> Option<End> {
-    match change {
-        Change::Granted { claim, token, .. } => Some(End::Granted(*claim, *token)),
-        Change::Released { claim, .. } => Some(End::Released(*claim)),
-        Change::Expired { claim, .. } => Some(End::Expired(*claim)),
-        Change::Left { claim } => Some(End::Left(*claim)),
-        Change::Kept { .. }
-        | Change::Enqueued { .. }
-        | Change::Resent { .. }
-        | Change::AttemptRemembered { .. }
-        | Change::TermOpened { .. } => None,
-    }
+#[derive(Default)]
+pub(crate) struct Model {
+    pub(crate) config: EngineConfig,
+    pub(crate) now: Time,
+    /// In order of arrival.
+    pub(crate) requests: Vec<Request>,
+    /// The ID, attempt and end of finished requests, oldest first.
+    pub(crate) dedup: Vec<((ClientId, u64), u32, Time)>,
+    pub(crate) connections: Vec<(ConnectionId, Option<ClientId>)>,
+    pub(crate) term: u32,
+    pub(crate) counter: u32,
+    pub(crate) next_term: Option<u32>,
+    pub(crate) last_waiter: u64,
+    pub(crate) completions: Vec<(ConnectionId, Key, Option<Tag>, Reply)>,
+    pub(crate) events: Vec<Event>,
 }
 
 impl Model {
-    pub(crate) fn client(&self, connection: ConnectionId) -> Option<ClientId> {
-        let found = self.connections.iter().find(|known| known.0 == connection);
-        found.and_then(|known| known.1)
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = &Request> {
+        self.requests.iter().filter(|r| r.token.is_none())
     }
 
-    pub(crate) fn queue(&self, key: &Key) -> impl Iterator<Item = &Claim> {
-        let of_key = self.claims.iter().filter(move |claim| claim.key == *key);
-        of_key.filter(|claim| claim.token.is_none())
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &Request> {
+        self.requests.iter().filter(|r| r.token.is_some())
     }
 
-    pub(crate) fn holder(&mut self, key: &Key) -> Option<&mut Claim> {
-        let mut claims = self.claims.iter_mut();
-        claims.find(|claim| claim.key == *key && claim.token.is_some())
-    }
-
-    fn find(&self, key: &Key, client: ClientId, number: u64) -> Option<usize> {
-        self.claims.iter().position(|claim| {
-            claim.key == *key
-                && claim.client == Some(client)
-                && claim.tag.map(|tag| tag.number) == Some(number)
-        })
-    }
-
-    fn attempt(&self, client: ClientId, number: u64) -> u32 {
-        let memory = self.memory.iter();
-        let found = memory.filter(|memory| (memory.0, memory.1) == (client, number));
-        found.map(|memory| memory.2).max().unwrap_or(0)
-    }
-
-    fn remember(&mut self, now: Time, client: ClientId, number: u64, attempt: u32) {
-        if attempt == 0 {
-            return;
-        }
-        let attempt = attempt.max(self.attempt(client, number));
-        self.memory
-            .retain(|memory| (memory.0, memory.1) != (client, number));
-        self.memory.push((client, number, attempt, now));
-        if self.memory.len() > self.settings.max_attempts_remembered as usize {
-            self.memory.remove(0);
-        }
-    }
-
-    fn take_token(&mut self) -> Option<Token> {
-        if self.counter == (1 << 28) - 1 || self.term == 0 {
-            self.term = self.next_term.filter(|_| self.term != 0)?;
-            self.next_term = None;
-            self.counter = 0;
-            self.half_told = false;
-            self.effects.push(Effect::TermOpened { term: self.term });
-        }
-        self.counter += 1;
-        if self.counter >= 1 << 27 && !self.half_told {
-            self.half_told = true;
-            self.effects.push(Effect::TermHalfUsed { term: self.term });
-        }
-        Token::new(u64::from(self.term) << 32 | u64::from(self.counter))
-    }
-
-    pub(crate) fn acquire(&mut self, now: Time, asked: &Acquire<'_>) -> Answer {
-        let Acquire {
-            id,
-            connection,
-            key,
-            lease,
-            wait,
-            tag,
-        } = *asked;
-        let client = self.client(connection);
-        let waiting = |claim: &&Claim| claim.token.is_none();
-        let all = self.claims.iter().filter(waiting);
-        let mine = all
-            .clone()
-            .filter(|claim| !claim.gone && claim.connection == connection);
-        let too_many = mine.count() >= self.settings.max_waiting_per_connection as usize;
-        let waiters = all.count();
-        if let (Some(client), Some(tag)) = (client, tag) {
-            let seen = self.find(key, client, tag.number);
-            let live = seen
-                .and_then(|seen| self.claims[seen].tag)
-                .map_or(0, |tag| tag.attempt);
-            if tag.attempt < self.attempt(client, tag.number).max(live) {
-                return Answer::Dropped;
-            }
-            if let Some(seen) = seen {
-                let claim = &mut self.claims[seen];
-                let moves = claim.gone || claim.connection != connection;
-                if claim.token.is_none() && moves && too_many {
-                    return Answer::Refused(Refusal::WaitingOfConnection);
-                }
-                if claim.token.is_some() && now.after(lease) >= claim.deadline {
-                    claim.deadline = now.after(lease);
-                    claim.lease = lease;
-                } else if claim.token.is_none() {
-                    claim.lease = lease;
-                }
-                (claim.gone, claim.connection, claim.tag) = (false, connection, Some(tag));
-                claim.until = Time::NEVER;
-                let claim = claim.clone();
-                if let Some(token) = claim.token {
-                    return Answer::Granted(Grant {
-                        claim: claim.id,
-                        token,
-                    });
-                }
-                let next = self
-                    .queue(key)
-                    .next()
-                    .is_some_and(|next| next.id == claim.id);
-                if !next || self.holder(key).is_some() {
-                    return Answer::Queued;
-                }
-                let Some(token) = self.take_token() else {
-                    self.end(now, claim.id, End::Left);
-                    return Answer::Refused(Refusal::TokensUsedUp);
-                };
-                self.grant(now, claim.id, token);
-                return Answer::Granted(Grant {
-                    claim: claim.id,
-                    token,
-                });
-            }
-        }
-        let taken = self.claims.iter().any(|claim| claim.key == *key);
-        let mut keys: Vec<&Key> = self.claims.iter().map(|claim| &claim.key).collect();
-        keys.sort();
-        keys.dedup();
-        let claim = Claim {
-            id,
-            key: key.clone(),
-            client,
-            connection,
-            gone: false,
-            tag,
-            lease,
-            since: now,
-            deadline: Time::NEVER,
-            until: Time::NEVER,
-            token: None,
-        };
-        if !taken {
-            if keys.len() >= self.settings.max_keys as usize {
-                return Answer::Refused(Refusal::Keys);
-            }
-            let Some(token) = self.take_token() else {
-                return Answer::Refused(Refusal::TokensUsedUp);
-            };
-            self.claims.push(claim);
-            self.grant(now, id, token);
-            return Answer::Granted(Grant { claim: id, token });
-        }
-        let deadline = match wait {
-            Wait::No => {
-                if let (Some(client), Some(tag)) = (client, tag) {
-                    self.remember(now, client, tag.number, tag.attempt);
-                }
-                return Answer::NotHad;
-            }
-            Wait::For(length) => now.after(length),
-            Wait::Forever => Time::NEVER,
-        };
-        if self.queue(key).count() >= self.settings.max_waiters_per_key as usize {
-            return Answer::Refused(Refusal::WaitersOfKey);
-        }
-        if waiters >= self.settings.max_waiters as usize {
-            return Answer::Refused(Refusal::Waiters);
-        }
-        if too_many {
-            return Answer::Refused(Refusal::WaitingOfConnection);
-        }
-        self.claims.push(Claim { deadline, ..claim });
-        Answer::Queued
-    }
-
-    pub(crate) fn release(&mut self, now: Time, key: &Key, token: Token) -> bool {
-        match self.holder(key).filter(|claim| claim.token == Some(token)) {
-            Some(claim) => {
-                let id = claim.id;
-                self.end(now, id, End::Released);
-                true
-            }
-            None => false,
-        }
-    }
-
-    pub(crate) fn keep(&mut self, now: Time, key: &Key, token: Token, lease: Millis) -> bool {
-        let Some(claim) = self.holder(key).filter(|claim| claim.token == Some(token)) else {
-            return false;
-        };
-        if now.after(lease) >= claim.deadline {
-            (claim.deadline, claim.lease) = (now.after(lease), lease);
-        }
-        claim.until = Time::NEVER;
-        true
-    }
-
-    pub(crate) fn cancel(
+    pub(crate) fn acquire(
         &mut self,
-        now: Time,
         connection: ConnectionId,
         key: &Key,
-        tag: Tag,
-    ) -> bool {
+        lease: Millis,
+        wait: Wait,
+        tag: Option<Tag>,
+    ) -> Reply {
+        let mut new = Request {
+            key: key.clone(),
+            client: self.client(connection),
+            connection: Some(connection),
+            tag,
+            lease,
+            since: self.now,
+            deadline: Time::NEVER,
+            grace_end: Time::NEVER,
+            token: None,
+            waiter: self.last_waiter + 1,
+        };
+        if let Some(id) = new.id() {
+            let existing = self.position(|r| r.key == *key && r.id() == Some(id));
+            let latest = existing.map_or(0, |index| self.requests[index].attempt());
+            if new.attempt() < latest.max(self.finished_attempt(id)) {
+                return Reply::Dropped;
+            }
+            if let Some(index) = existing {
+                return self.retry(index, &new);
+            }
+        }
+        let keys: BTreeSet<_> = self.requests.iter().map(|r| &r.key).collect();
+        if !keys.contains(key) {
+            if keys.len() >= self.config.max_keys as usize {
+                return Reply::Rejected(RejectReason::MaxKeys);
+            }
+            let Some(token) = self.next_token() else {
+                return Reply::Rejected(RejectReason::TokensExhausted);
+            };
+            self.requests.push(new);
+            return self.grant(self.requests.len() - 1, token);
+        }
+        match wait {
+            Wait::No => {
+                self.remember(new.id(), new.attempt());
+                return Reply::NotAcquired;
+            }
+            Wait::For(wait) => new.deadline = self.now.after(wait),
+            Wait::Forever => {}
+        }
+        let queued = self.waiters().filter(|r| r.key == *key).count();
+        if queued >= self.config.max_waiters_per_key as usize {
+            return Reply::Rejected(RejectReason::MaxWaitersPerKey);
+        }
+        if self.waiters().count() >= self.config.max_waiters as usize {
+            return Reply::Rejected(RejectReason::MaxWaiters);
+        }
+        if self.connection_is_full(&new) {
+            return Reply::Rejected(RejectReason::MaxWaitingPerConnection);
+        }
+        self.last_waiter += 1;
+        self.requests.push(new);
+        Reply::Queued
+    }
+
+    fn retry(&mut self, index: usize, new: &Request) -> Reply {
+        let full = self.connection_is_full(new);
+        let old = &mut self.requests[index];
+        if old.token.is_none() && old.connection != new.connection && full {
+            return Reply::Rejected(RejectReason::MaxWaitingPerConnection);
+        }
+        (old.connection, old.tag) = (new.connection, new.tag);
+        (old.lease, old.grace_end) = (new.lease, Time::NEVER);
+        if let Some(token) = old.token {
+            old.renew(self.now, new.lease);
+            return Reply::Granted(token);
+        }
+        if self.position(|r| r.key == new.key) != Some(index) {
+            return Reply::Queued;
+        }
+        let Some(token) = self.next_token() else {
+            self.finish(index, Event::Expired);
+            return Reply::Rejected(RejectReason::TokensExhausted);
+        };
+        self.grant(index, token)
+    }
+
+    pub(crate) fn release(&mut self, key: &Key, token: Token) -> bool {
+        let holder = self.position(|r| r.key == *key && r.token == Some(token));
+        holder
+            .inspect(|&index| self.finish(index, Event::Released))
+            .is_some()
+    }
+
+    pub(crate) fn renew(&mut self, key: &Key, token: Token, lease: Millis) -> bool {
+        let holder = self.position(|r| r.key == *key && r.token == Some(token));
+        holder
+            .inspect(|&index| self.requests[index].renew(self.now, lease))
+            .is_some()
+    }
+
+    pub(crate) fn cancel(&mut self, connection: ConnectionId, key: &Key, tag: Tag) -> bool {
         let Some(client) = self.client(connection) else {
             return false;
         };
-        let Some(found) = self.find(key, client, tag.number) else {
-            self.remember(now, client, tag.number, tag.attempt);
-            return false;
-        };
-        let claim = &mut self.claims[found];
-        if claim.tag.is_some_and(|live| live.attempt > tag.attempt) {
-            return false;
+        let id = Some((client, tag.number));
+        let found = self.position(|r| r.key == *key && r.id() == id);
+        if let Some(index) = found {
+            if self.requests[index].attempt() > tag.attempt {
+                return false;
+            }
+            self.finish(index, Event::Released);
         }
-        claim.tag = Some(tag);
-        let (id, held) = (claim.id, claim.token.is_some());
-        self.end(now, id, if held { End::Released } else { End::Left });
-        true
+        self.remember(id, tag.attempt);
+        found.is_some()
     }
 
-    pub(crate) fn disconnect(&mut self, now: Time, connection: ConnectionId, unsent: &[Grant]) {
-        let until = now.after(self.settings.reconnect_grace);
-        self.connections.retain(|known| known.0 != connection);
-        // The engine goes through them from the newest to the oldest; none of it can be seen outside.
-        for index in (0..self.claims.len()).rev() {
-            let claim = &mut self.claims[index];
-            if claim.connection != connection || claim.gone {
-                continue;
-            }
-            if let Some(token) = claim.token {
-                if unsent.contains(&Grant {
-                    claim: claim.id,
-                    token,
-                }) {
-                    claim.until = until;
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId, unsent: &[Token]) {
+        self.connections.retain(|open| open.0 != connection);
+        for request in &mut self.requests {
+            if request.connection == Some(connection) {
+                request.connection = None;
+                if request.token.is_none_or(|token| unsent.contains(&token)) {
+                    request.grace_end = self.now.after(self.config.reconnect_grace);
                 }
-            } else {
-                (claim.gone, claim.until) = (true, until);
             }
         }
-        let lost = |claim: &&Claim| claim.token.is_none() && claim.gone;
-        let unknown = |claim: &&Claim| claim.client.is_none() || claim.tag.is_none();
-        while let Some(claim) = self.claims.iter().filter(lost).find(unknown) {
-            let id = claim.id;
-            self.end(now, id, End::Left);
+        let lost = |r: &Request| r.token.is_none() && r.connection.is_none() && r.id().is_none();
+        while let Some(index) = self.position(lost) {
+            self.finish(index, Event::Expired);
         }
     }
 
-    /// Ends a claim and hands its key on.
-    pub(crate) fn end(&mut self, now: Time, id: ClaimId, how: fn(ClaimId) -> End) {
-        let index = self
-            .claims
-            .iter()
-            .position(|claim| claim.id == id)
-            .expect("a claim ends once");
-        let ended = self.claims.remove(index);
-        self.ends.push(how(id));
-        if let (Some(client), Some(tag)) = (ended.client, ended.tag) {
-            self.remember(now, client, tag.number, tag.attempt);
+    pub(crate) fn expire(&mut self, index: usize) {
+        if self.requests[index].token.is_none() {
+            self.complete(index, Reply::NotAcquired);
         }
-        self.serve(now, &ended.key);
+        self.finish(index, Event::Expired);
     }
 
-    fn serve(&mut self, now: Time, key: &Key) {
-        if self.holder(key).is_some() {
-            return;
-        }
-        let Some(next) = self.queue(key).next().filter(|next| !next.gone).cloned() else {
+    pub(crate) fn position(&self, matches: impl Fn(&Request) -> bool) -> Option<usize> {
+        self.requests.iter().position(matches)
+    }
+
+    /// Removes a request, and grants the key to the oldest remaining one if that is attached.
+    fn finish(&mut self, index: usize, if_held: fn(Token) -> Event) {
+        let ended = self.requests.remove(index);
+        self.events.push(ended.end_event(if_held));
+        self.remember(ended.id(), ended.attempt());
+        let Some(next) = self.position(|r| r.key == ended.key) else {
             return;
         };
-        let (connection, key, tag) = (next.connection, key.clone(), next.tag);
-        match self.take_token() {
-            Some(token) => {
-                let grant = Grant {
-                    claim: next.id,
-                    token,
-                };
-                self.effects.push(Effect::Granted {
-                    connection,
-                    key,
-                    grant,
-                    tag,
-                });
-                self.grant(now, next.id, token);
-            }
-            None => {
-                let refusal = Refusal::TokensUsedUp;
-                self.effects.push(Effect::Refused {
-                    connection,
-                    key,
-                    tag,
-                    refusal,
-                });
-                self.end(now, next.id, End::Left);
-            }
+        if self.requests[next].token.is_some() || self.requests[next].connection.is_none() {
+            return;
+        }
+        if let Some(token) = self.next_token() {
+            let reply = self.grant(next, token);
+            self.complete(next, reply);
+        } else {
+            self.complete(next, Reply::Rejected(RejectReason::TokensExhausted));
+            self.finish(next, Event::Expired);
         }
     }
 
-    fn grant(&mut self, now: Time, id: ClaimId, token: Token) {
-        let mut claims = self.claims.iter_mut();
-        let claim = claims.find(|claim| claim.id == id).expect("it is there");
-        claim.token = Some(token);
-        claim.deadline = now.after(claim.lease);
-        claim.until = Time::NEVER;
-        self.ends.push(End::Granted(id, token));
+    fn grant(&mut self, index: usize, token: Token) -> Reply {
+        let request = &mut self.requests[index];
+        request.token = Some(token);
+        request.deadline = self.now.after(request.lease);
+        self.events.push(Event::Granted(token));
+        Reply::Granted(token)
+    }
+
+    fn complete(&mut self, index: usize, reply: Reply) {
+        let request = &self.requests[index];
+        if let Some(connection) = request.connection {
+            self.completions
+                .push((connection, request.key.clone(), request.tag, reply));
+        }
+    }
+
+    fn client(&self, connection: ConnectionId) -> Option<ClientId> {
+        self.connections.iter().find(|open| open.0 == connection)?.1
+    }
+
+    fn connection_is_full(&self, new: &Request) -> bool {
+        let waiters = self.waiters().filter(|r| r.connection == new.connection);
+        waiters.count() >= self.config.max_waiting_per_connection as usize
+    }
+
+    fn finished_attempt(&self, id: (ClientId, u64)) -> u32 {
+        self.dedup
+            .iter()
+            .find(|entry| entry.0 == id)
+            .map_or(0, |entry| entry.1)
+    }
+
+    fn remember(&mut self, id: Option<(ClientId, u64)>, attempt: u32) {
+        let Some(id) = id.filter(|_| attempt > 0) else {
+            return;
+        };
+        let attempt = attempt.max(self.finished_attempt(id));
+        self.dedup.retain(|entry| entry.0 != id);
+        self.dedup.push((id, attempt, self.now));
+        if self.dedup.len() > self.config.max_dedup_entries as usize {
+            self.dedup.remove(0);
+        }
+    }
+
+    fn next_token(&mut self) -> Option<Token> {
+        if self.counter == MAX_COUNTER {
+            (self.term, self.counter) = (self.next_term.take()?, 0);
+        }
+        self.counter += 1;
+        Token::new(u64::from(self.term) << 32 | u64::from(self.counter))
     }
 }

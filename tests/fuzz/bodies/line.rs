@@ -1,6 +1,6 @@
 //! Parser invariants, checked by the fuzzer and by the seed regression tests.
 
-use fairlock::protocol::{Key, LineTooLong, Reply, Request, limits, split_line};
+use fairlock_protocol::{Key, LineTooLong, Reply, Request, limits, split_line};
 
 /// Parses `data` both as requests and as replies.
 pub(crate) fn check(data: &[u8]) {

@@ -1,0 +1,46 @@
+//! Runs the fuzz targets on their saved seeds and on random input.
+#![allow(clippy::disallowed_methods, reason = "the test reads files")]
+
+#[path = "../../../../tests/fuzz/bodies/engine.rs"]
+mod engine;
+#[path = "../../../../tests/fuzz/bodies/line.rs"]
+mod line;
+
+use std::fs;
+
+/// About 15,000 steps each.
+const MODEL_RUNS: u64 = 70;
+
+fn seeds(target: &str) -> impl Iterator<Item = Vec<u8>> {
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fuzz/seeds");
+    fs::read_dir(format!("{root}/{target}"))
+        .unwrap()
+        .map(|entry| {
+            let path = entry.unwrap().path();
+            println!("{}", path.display());
+            fs::read(path).unwrap()
+        })
+}
+
+#[test]
+fn line_seeds() {
+    assert!(seeds("line").inspect(|data| line::check(data)).count() > 0);
+}
+
+#[test]
+fn engine_seeds() {
+    let steps: usize = seeds("engine").map(|data| engine::check(&data)).sum();
+    assert!(steps > 0);
+}
+
+/// Set `ENGINE_SEED` to repeat a single run.
+#[test]
+fn matches_reference_model() {
+    let only = std::env::var("ENGINE_SEED").map(|seed| seed.parse().unwrap());
+    for seed in only.map_or(1..=MODEL_RUNS, |seed| seed..=seed) {
+        println!("ENGINE_SEED={seed}");
+        let mut data = vec![0; 60_000];
+        fastrand::Rng::with_seed(seed).fill(&mut data);
+        engine::check(&data);
+    }
+}

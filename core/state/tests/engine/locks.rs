@@ -1,0 +1,178 @@
+//! Granting, queueing, leases and limits.
+
+use crate::fixture::*;
+use fairlock_protocol::ErrorCode;
+
+#[test]
+fn grants_only_free_keys() {
+    let (mut f, [a]) = setup();
+    let grant = f.hold(a, "k");
+    assert_eq!(f.try_acquire(a, "k"), WouldBlock);
+    f.hold(a, "other");
+    assert!(f.release("k", grant));
+    f.hold(a, "k");
+    assert_eq!(f.completions(), []);
+}
+
+#[test]
+fn hands_over_in_fifo_order() {
+    let (mut f, [a, b, c, d]) = setup();
+    let mut grant = f.hold(a, "k");
+    for waiter in [d, b, c] {
+        f.queue(waiter, "k", tag(1, 0));
+    }
+    for waiter in [d, b, c] {
+        assert!(f.release("k", grant));
+        assert_eq!(f.try_acquire(a, "k"), WouldBlock);
+        let next = f.expect_grant(waiter);
+        assert!(next.token > grant.token);
+        grant = next;
+    }
+    assert!(f.release("k", grant));
+    f.assert_empty();
+}
+
+#[test]
+fn lease_never_expires_early() {
+    let (mut f, [a, b]) = setup();
+    f.now.0 += 1;
+    granted(f.acquire(a, "k", 7, Wait::No, None));
+    f.queue(b, "k", None);
+    f.now.0 += 6999;
+    f.handle_timeout(100);
+    assert_eq!(f.completions(), []);
+    f.now.0 += 1000;
+    f.handle_timeout(100);
+    f.expect_grant(b);
+}
+
+#[test]
+fn stale_tokens_have_no_effect() {
+    let (mut f, [a]) = setup();
+    let expired = f.hold(a, "k");
+    f.advance(LEASE);
+    assert!(!f.renew("k", expired, LEASE));
+    let released = f.hold(a, "k");
+    assert!(f.release("k", released));
+    let (current, other_key) = (f.hold(a, "k"), f.hold(a, "other"));
+    for stale in [expired, released, other_key] {
+        assert!(!f.release("k", stale) && !f.renew("k", stale, LEASE));
+    }
+    assert_eq!(f.row("k").token, current.token);
+}
+
+#[test]
+fn renewal_never_shortens() {
+    let (mut f, [a]) = setup();
+    let grant = f.hold(a, "k");
+    assert!(f.renew("k", grant, 1));
+    f.advance(LEASE - 1);
+    assert!(f.renew("k", grant, 5000));
+    f.advance(4000);
+    assert_eq!(f.row("k").remaining, Millis(1000));
+    f.advance(1000);
+    f.assert_empty();
+}
+
+#[test]
+fn wait_has_one_outcome() {
+    for (lease, limit) in [(20, 20), (20, 21), (21, 20)] {
+        let (mut f, [a, b]) = setup();
+        granted(f.acquire(a, "k", lease, Wait::No, None));
+        f.acquire(b, "k", LEASE, wait(limit), None);
+        f.advance(2 * LEASE);
+        match f.completions()[..] {
+            [(_, Outcome::Granted(_))] => assert!(lease <= limit),
+            [(_, Outcome::TimedOut)] => assert!(limit <= lease),
+            ref other => panic!("{other:?}"),
+        }
+        f.assert_empty();
+    }
+}
+
+#[test]
+fn unlimited_wait_lasts_years() {
+    const YEAR: u64 = 31_536_000_000;
+    let (mut f, [a, b]) = setup();
+    let grant = f.hold(a, "k");
+    f.queue(b, "k", None);
+    for _ in 0..3 {
+        assert!(f.renew("k", grant, YEAR));
+        f.advance(YEAR - 1);
+    }
+    f.expect_grant_after(1, b);
+}
+
+#[test]
+fn later_waiter_times_out_first() {
+    let (mut f, [a, b, c]) = setup();
+    f.hold(a, "k");
+    f.acquire(b, "k", LEASE, wait(200), None);
+    f.acquire(c, "k", LEASE, wait(100), None);
+    f.advance(150);
+    assert_eq!(f.completions(), [(c, Outcome::TimedOut)]);
+    f.release_holder("k");
+    f.expect_grant(b);
+}
+
+#[test]
+fn failed_requests_leave_no_state() {
+    let (mut f, [a, b]) = setup();
+    f.hold(a, "k");
+    f.acquire(b, "k", LEASE, Wait::No, tag(1, 0));
+    f.acquire(b, "k", LEASE, wait(1), tag(2, 0));
+    f.queue(b, "k", tag(3, 0));
+    assert!(f.cancel(b, "k", tag(3, 0)));
+    assert!(!f.cancel(b, "k", tag(4, 0)));
+    f.advance(1);
+    f.completions();
+    f.release_holder("k");
+    f.assert_empty();
+}
+
+#[test]
+fn mass_expiry_respects_budget() {
+    let (mut f, [a, b]) = setup();
+    f.request_many(a, 10_000);
+    f.request_many(b, 10_000);
+    f.advance(LEASE - 1);
+    f.now.0 += 1000;
+    for call in 1..=100 {
+        assert_eq!(f.engine.handle_timeout(f.now, 100), call < 100);
+        assert_eq!(f.completions().len(), 100);
+    }
+    f.engine.check_invariants();
+}
+
+#[test]
+fn limits_reject_new_requests() {
+    let (mut f, [a, b]) = setup_with(|config| {
+        config.max_keys = 3;
+        config.max_waiters_per_key = 2;
+        config.max_waiters = 4;
+        config.max_waiting_per_connection = 3;
+    });
+    f.request_many(a, 3);
+    for (from, name, limit) in [
+        (a, "k3", Some("max_keys")),
+        (b, "k0", None),
+        (b, "k0", None),
+        (b, "k0", Some("max_waiters_per_key")),
+        (b, "k1", None),
+        (b, "k1", Some("max_waiting_per_connection")),
+        (a, "k1", None),
+        (a, "k2", Some("max_waiters")),
+    ] {
+        f.engine.take_records();
+        match f.request(from, name, None) {
+            Rejected(reason) => {
+                assert_eq!(reason.text(), format!("{} reached", limit.unwrap()));
+                assert_eq!(reason.code(), ErrorCode::Busy);
+                assert!(!f.engine.has_records());
+            }
+            result => assert_eq!((result, limit), (Queued, None)),
+        }
+    }
+    f.release_holder("k2");
+    f.hold(a, "k3");
+}

@@ -1,0 +1,13 @@
+//! Tests of the lock engine through its public API.
+#![cfg(test)]
+
+mod connections;
+mod fixture;
+mod fuzz;
+mod locks;
+mod merge;
+mod replication;
+mod retries;
+mod snapshots;
+mod tokens;
+mod views;

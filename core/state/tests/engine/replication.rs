@@ -1,0 +1,185 @@
+//! Applying records, promotion and demotion.
+
+use crate::fixture::*;
+
+#[test]
+fn standby_is_passive() {
+    let (mut f, [a]) = setup();
+    let grant = granted(f.request(a, "k", tag(1, 0)));
+    let mut s = f.standby();
+    let a = s.connect(1);
+    assert!(matches!(s.try_acquire(a, "other"), Rejected(_)));
+    assert!(!s.release("k", grant) && !s.renew("k", grant, LEASE));
+    assert!(!s.cancel(a, "k", tag(1, 1)));
+    s.engine.merge_grant(s.now, &foreign(2, "other", 1));
+    s.disconnect(a, &[grant]);
+    s.advance(2 * LEASE);
+    assert!(!s.engine.has_records());
+    assert_eq!((s.engine.stats().held, s.engine.stats().granted), (1, 0));
+    assert_eq!(s.row("k").owner.user, user(1));
+}
+
+#[test]
+fn promotion_restarts_or_keeps_leases() {
+    for (leases, remaining) in [(Leases::Restart, LEASE), (Leases::Exact, 1000)] {
+        let (mut old, [a]) = setup();
+        old.hold(a, "k");
+        let mut new = old.standby();
+        old.engine.demote();
+        new.advance(LEASE - 1000);
+        new.promote(leases);
+        new.replicate_to(&mut old);
+        assert_eq!(old.contents(), new.contents());
+        let b = new.connect(2);
+        new.queue(b, "k", None);
+        new.expect_grant_after(remaining, b);
+    }
+}
+
+#[test]
+fn promotion_gives_waiters_a_grace() {
+    let (mut f, [a, b]) = setup();
+    f.hold(a, "k");
+    f.queue(a, "k", None);
+    f.queue(a, "k", tag(1, 0));
+    f.queue(b, "k", tag(1, 0));
+    f.cancel(b, "other", tag(9, 3));
+    let mut f = f.standby();
+    f.promote(Leases::Restart);
+    assert_eq!(f.row("k").waiters, 2);
+    let b = f.connect(2);
+    assert_eq!(f.request(b, "other", tag(9, 2)), StaleRetry);
+    f.queue(b, "k", tag(1, 1));
+    f.release_holder("k");
+    f.expect_grant_after(FAILOVER_GRACE, b);
+}
+
+#[test]
+fn demotion_redirects_and_keeps_table() {
+    let (mut f, [a, b, c]) = setup();
+    f.hold(a, "k");
+    f.queue(b, "k", None);
+    f.queue(c, "k", None);
+    f.release_holder("k");
+    let standby = f.standby();
+    f.engine.demote();
+    assert_eq!(f.completions(), [b, c].map(|to| (to, Outcome::Redirected)));
+    f.disconnect(c, &[]);
+    assert_eq!(f.contents(), standby.contents());
+    assert_eq!(f.engine.poll_timeout(), None);
+    assert!(!f.engine.has_records());
+}
+
+#[test]
+fn install_keeps_connections() {
+    let (mut f, [a, b]) = setup();
+    let grant = f.hold(a, "k");
+    f.queue(b, "k", None);
+    f.engine.install(LockTable::default());
+    assert_eq!(f.completions(), [(b, Outcome::Redirected)]);
+    assert!(!f.engine.has_records() && !f.engine.table().holds(grant));
+    f.promote(Leases::Restart);
+    f.hold(b, "k");
+    assert_eq!(f.row("k").owner.user, user(2));
+}
+
+#[test]
+fn pause_postpones_records() {
+    let (mut f, [a, b]) = setup();
+    let grant = f.hold(a, "k");
+    f.queue(b, "k", None);
+    f.engine.take_records();
+    f.engine.set_paused(true);
+    f.disconnect(b, &[]);
+    f.advance(LEASE);
+    assert!(!f.handle_timeout(100) && f.engine.restart_lease(f.now, grant));
+    assert!(!f.engine.has_records());
+    f.engine.set_paused(false);
+    f.advance(0);
+    f.assert_empty();
+}
+
+#[test]
+fn restarted_lease_is_replicated() {
+    let (mut f, [a]) = setup();
+    let grant = f.hold(a, "k");
+    let mut standby = f.standby();
+    assert!(f.engine.restart_lease(f.now, grant) && !f.engine.has_records());
+    f.advance(1000);
+    assert!(f.engine.restart_lease(f.now, grant));
+    f.replicate_to(&mut standby);
+    assert_eq!(standby.row("k").remaining, Millis(LEASE));
+    f.release_holder("k");
+    f.hold(a, "k");
+    assert!(!f.engine.restart_lease(f.now, grant));
+}
+
+#[test]
+fn inconsistent_records_are_rejected() {
+    let (mut f, [a, b]) = setup();
+    f.hold(a, "k");
+    f.queue(b, "k", tag(1, 0));
+    let mut standby = f.standby();
+    let Grant {
+        token,
+        owner,
+        lease,
+        ..
+    } = foreign(3, "k", 1);
+    let (k, waiter) = (|| key("k").to_key(), WaiterId(1));
+    let mut records = f.contents();
+    records.retain(|record| matches!(record, Record::Granted(_) | Record::Enqueued(_)));
+    records.extend([
+        Record::Seeded { seed: 99 },
+        Record::Released { key: k(), token },
+        Record::Expired {
+            key: key("other").to_key(),
+            token,
+        },
+        Record::Renewed {
+            key: k(),
+            token,
+            lease,
+            remaining: lease,
+        },
+        Record::HandedOver {
+            key: k(),
+            waiter,
+            token,
+        },
+        Record::Dequeued {
+            key: k(),
+            waiter: WaiterId(2),
+        },
+        Record::DedupRemoved {
+            request: owner.request_id(tag(1, 0)).unwrap(),
+        },
+        Record::WaiterRetried {
+            key: k(),
+            waiter,
+            owner,
+            attempt: 1,
+            lease,
+        },
+    ]);
+    for record in records {
+        let mut payload = Vec::new();
+        record.encode(&mut payload);
+        let result = standby.engine.apply(f.now, &payload);
+        assert_eq!(result, Err(RecordError::Inconsistent), "{record:?}");
+        assert_eq!(standby.contents(), f.contents());
+        standby.engine.check_invariants();
+    }
+}
+
+#[test]
+fn fields_cannot_inject_lines() {
+    let mut payload = Vec::new();
+    Record::Granted(foreign(1, "k", 1)).encode(&mut payload);
+    // A byte of the key, of the name and of the address.
+    for byte in *b"k-:" {
+        let mut damaged = payload.clone();
+        *damaged.iter_mut().find(|b| **b == byte).unwrap() = b'\n';
+        assert!(decode(&damaged).eq([Err(RecordError::Malformed)]));
+    }
+}

@@ -1,0 +1,187 @@
+//! Snapshots of a changing table, and damaged input.
+
+use crate::fixture::*;
+use bytes::Bytes;
+use fastrand::Rng;
+
+const RUNS: u64 = 200;
+
+/// Performs a random operation. Together, the operations produce every kind of record.
+fn mutate(f: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
+    let (index, name) = (rng.usize(..3), &format!("k{}", rng.u8(..20)));
+    let (from, client) = (clients[index], index as u8 + 1);
+    let (tag, lease) = (tag(rng.u64(..6), rng.u32(..4)), rng.u64(1..5000));
+    let holder = f
+        .engine
+        .table()
+        .inspect(f.now, key(name))
+        .map(|row| row.token);
+    match (rng.u8(..30), holder) {
+        (0, _) => {
+            f.engine.demote();
+            f.promote(if rng.bool() {
+                Leases::Restart
+            } else {
+                Leases::Exact
+            });
+        }
+        (1, _) => {
+            f.disconnect(from, &[]);
+            clients[index] = f.connect(client);
+        }
+        (2, _) => f
+            .engine
+            .merge_grant(f.now, &foreign(client, name, rng.u64(1..5))),
+        (3..=5, _) => _ = f.cancel(from, name, tag),
+        (6..=9, Some(_)) => f.release_holder(name),
+        (10..=12, Some(token)) => assert!(f.engine.renew(f.now, key(name), token, Millis(lease))),
+        (13..=15, _) => _ = f.request(from, name, None),
+        _ => _ = f.acquire(from, name, lease, wait(rng.u64(1..5000)), tag),
+    }
+}
+
+/// A snapshot chunk or a log entry.
+struct Item {
+    is_chunk: bool,
+    time: Time,
+    index: u64,
+    bytes: Bytes,
+}
+
+/// Takes a snapshot under load. Returns the chunks and the whole log, in order of creation.
+fn history(rng: &mut Rng) -> (Fixture, Vec<Item>) {
+    let (mut f, mut clients) = setup_with(|config| config.dedup_retention = Millis(1000));
+    let (mut cursor, mut items) = (SnapshotCursor::default(), Vec::new());
+    let (start, mut index) = (rng.u64(..60), 0);
+    while !cursor.is_done() || rng.bool() {
+        f.now = f.now.after(Millis(rng.u64(..100)));
+        f.handle_timeout(100);
+        for _ in 0..rng.u8(..8) {
+            mutate(&mut f, &mut clients, rng);
+        }
+        if let Some(bytes) = f.engine.take_records() {
+            index += 1;
+            items.push(Item {
+                is_chunk: false,
+                time: f.now,
+                index,
+                bytes,
+            });
+        }
+        if index >= start
+            && let Some(bytes) = cursor.next_chunk(f.engine.table(), f.now, rng.usize(..200))
+        {
+            items.push(Item {
+                is_chunk: true,
+                time: f.now,
+                index,
+                bytes,
+            });
+        }
+    }
+    (f, items)
+}
+
+fn load(items: &[Item]) -> Result<LockTable, RecordError> {
+    let mut loader = SnapshotLoader::default();
+    for item in items {
+        if item.is_chunk {
+            loader.load_chunk(item.time, item.index, &item.bytes)?;
+        } else {
+            loader.apply(item.time, item.index, &item.bytes)?;
+        }
+    }
+    loader.finish()
+}
+
+fn first_chunk(table: &LockTable) -> Bytes {
+    SnapshotCursor::default()
+        .next_chunk(table, Time(0), 1)
+        .unwrap()
+}
+
+#[test]
+fn snapshot_and_log_reproduce_table() {
+    for seed in 0..RUNS {
+        let (f, mut items) = history(&mut Rng::with_seed(seed));
+        let streamed = load(&items);
+        items.sort_by_key(|item| !item.is_chunk);
+        let recovered = load(&items);
+        for table in [streamed, recovered] {
+            let table = table.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            table.check_invariants();
+            assert_eq!(table.to_records(f.now), f.contents(), "seed {seed}");
+            assert_eq!(table.highest_token(), f.engine.table().highest_token());
+        }
+    }
+}
+
+#[test]
+fn snapshot_can_precede_seed() {
+    let (mut f, [a]) = setup();
+    f.hold(a, "k");
+    let mut loader = SnapshotLoader::default();
+    loader
+        .load_chunk(f.now, 0, &first_chunk(&LockTable::default()))
+        .unwrap();
+    loader
+        .apply(f.now, 1, &f.engine.take_records().unwrap())
+        .unwrap();
+    assert_eq!(loader.finish().unwrap().to_records(f.now), f.contents());
+}
+
+#[test]
+fn missing_parts_are_detected() {
+    let (_, mut items) = history(&mut Rng::with_seed(1));
+    let first = items.iter().position(|item| item.is_chunk).unwrap();
+    let last = items.iter().rposition(|item| item.is_chunk).unwrap();
+    assert!(last > first + 4);
+    for position in first..=last {
+        let missing = items.remove(position);
+        assert_eq!(load(&items).err(), Some(RecordError::IncompleteSnapshot));
+        items.insert(position, missing);
+    }
+    items.retain(|item| item.is_chunk);
+    assert_eq!(load(&items).err(), Some(RecordError::IncompleteSnapshot));
+}
+
+#[test]
+fn damaged_input_never_panics() {
+    let mut rng = Rng::with_seed(1);
+    let (mut accepted, mut rejected) = (0, 0);
+    for _ in 0..RUNS {
+        let (mut f, mut items) = history(&mut rng);
+        let mut clients = [1, 2, 3].map(|client| f.connect(client));
+        for _ in 0..10 {
+            let victim = rng.usize(items.len() / 2..items.len());
+            let original = items[victim].bytes.clone();
+            let mut damaged = original.to_vec();
+            damaged[rng.usize(..original.len())] ^= 1 << rng.u8(..8);
+            items[victim].bytes = damaged.into();
+            if let Ok(table) = load(&items) {
+                accepted += 1;
+                f.engine.install(table);
+                f.promote(Leases::Restart);
+                mutate(&mut f, &mut clients, &mut rng);
+                f.advance(LEASE);
+            } else {
+                rejected += 1;
+            }
+            items[victim].bytes = original;
+        }
+    }
+    assert!(accepted > 0 && rejected > 0);
+}
+
+/// Covers the encoding, the hash function and the sharding, which all nodes and disks must share.
+#[test]
+fn format_is_stable() {
+    let (mut f, [a, b]) = setup();
+    f.request_many(a, 20);
+    f.request_many(b, 20);
+    for number in 0..20 {
+        f.cancel(a, "k0", tag(number, 1));
+    }
+    let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
+    assert_eq!(crc32fast::hash(&chunk.unwrap()), 2_889_256_815);
+}

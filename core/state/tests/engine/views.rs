@@ -1,0 +1,162 @@
+//! Inspection, paging and statistics.
+
+use crate::fixture::*;
+use fairlock_protocol::Prefix;
+use std::collections::BTreeSet;
+
+fn list(f: &Fixture, prefix: &str, after: Option<&Key>, limit: usize) -> Vec<Key> {
+    let mut cursor = ListCursor::new(
+        Prefix::from_encoded(prefix.as_bytes()),
+        after.map(Key::as_ref),
+    );
+    let mut keys = Vec::new();
+    loop {
+        let before = keys.len();
+        let more = cursor.next_rows(f.engine.table(), f.now, limit, |row| {
+            keys.push(row.key.to_key())
+        });
+        assert!(keys.len() - before <= limit);
+        if !more {
+            return keys;
+        }
+        if keys.len() % 2 == 1 {
+            cursor.pause();
+        }
+    }
+}
+
+#[test]
+fn inspect_describes_holder() {
+    let (mut f, [a, b]) = setup();
+    let grant = f.hold(a, "k");
+    f.queue(b, "k", None);
+    f.advance(10_000);
+    let row = f.row("k");
+    assert_eq!(
+        (row.key, row.token, row.waiters),
+        (key("k"), grant.token, 1)
+    );
+    assert_eq!((row.remaining.0, row.held_for.0), (20_000, 10_000));
+    assert_eq!(row.owner.name().encoded(), b"worker");
+    assert_eq!(row.owner.address(), "host:1");
+}
+
+#[test]
+fn queue_cursor_survives_departures() {
+    let (mut f, clients) = setup::<5>();
+    for client in clients {
+        f.request(client, "k", tag(1, 0));
+        f.advance(100);
+    }
+    let rows = |f: &Fixture, after| -> Vec<_> {
+        let rows = f.engine.table().waiters(f.now, key("k"), after);
+        rows.map(|row| (row.position, row.waited.0)).collect()
+    };
+    assert_eq!(rows(&f, None), [(1, 400), (2, 300), (3, 200), (4, 100)]);
+    let second = f
+        .engine
+        .table()
+        .waiters(f.now, key("k"), None)
+        .nth(1)
+        .map(|row| row.cursor);
+    assert_eq!(rows(&f, second), [(3, 200), (4, 100)]);
+    assert!(f.cancel(clients[2], "k", tag(1, 0)));
+    assert_eq!(rows(&f, second), [(3, 200), (4, 100)]);
+    f.release_holder("k");
+    f.release_holder("k");
+    assert_eq!(rows(&f, second), [(3, 100)]);
+}
+
+#[test]
+fn paging_resumes_after_failover() {
+    let (mut f, [a]) = setup();
+    f.request_many(a, 20_000);
+    let all = list(&f, "", None, 100);
+    assert_eq!(
+        (all.len(), BTreeSet::from_iter(&all).len()),
+        (20_000, 20_000)
+    );
+    let mut f = f.standby();
+    f.promote(Leases::Restart);
+    for index in [0, 77, 12_345, 19_999] {
+        assert_eq!(list(&f, "", Some(&all[index]), 33), all[index + 1..]);
+    }
+    let matching = all.iter().filter(|key| key.encoded().starts_with(b"k1"));
+    assert!(matching.eq(&list(&f, "k1", None, 7)));
+    assert_eq!(list(&f, "none", None, 7), []);
+    assert!(all.ends_with(&list(&f, "", Some(&key("free").to_key()), 100)));
+}
+
+#[test]
+fn paging_tolerates_changes() {
+    let (mut f, [a]) = setup();
+    f.request_many(a, 1000);
+    let mut unseen = BTreeSet::from_iter(list(&f, "", None, 100));
+    let mut cursor = ListCursor::new(Prefix::ALL, None);
+    for step in 0.. {
+        let more = cursor.next_rows(f.engine.table(), f.now, 3, |row| {
+            let name = row.key.encoded();
+            assert!(unseen.remove(name) || name.starts_with(b"new"));
+        });
+        if !more {
+            break;
+        }
+        let name = format!("k{step}");
+        f.release_holder(&name);
+        unseen.remove(name.as_bytes());
+        f.hold(a, &format!("new{step}"));
+    }
+    assert!(unseen.is_empty());
+}
+
+#[test]
+fn top_keys_are_found_incrementally() {
+    let (mut f, [a]) = setup();
+    f.request_many(a, 10_000);
+    for (name, length) in [("k9999", 3), ("k5000", 2), ("k1", 5), ("k8", 1)] {
+        (0..length).for_each(|_| f.queue(a, name, None));
+    }
+    let mut scan = TopKeysScan::default();
+    for rounds in [0, 0, 1, 1] {
+        scan.step(f.engine.table());
+        assert_eq!(scan.rounds(), rounds);
+    }
+    f.release_holder("k1");
+    let queues =
+        [("k1", 4), ("k9999", 3), ("k5000", 2)].map(|(name, length)| (key(name).to_key(), length));
+    assert_eq!(scan.longest_queues(f.engine.table(), 3), queues);
+    assert_eq!(
+        scan.oldest_grants(f.engine.table(), f.now, 3),
+        ["k0", "k2", "k3"].map(|name| f.row(name))
+    );
+}
+
+#[test]
+fn counters_and_histograms() {
+    let (mut f, [a, b]) = setup();
+    let grant = f.hold(a, "k");
+    f.queue(b, "k", None);
+    f.acquire(b, "k", LEASE, wait(5), None);
+    f.advance(10_000);
+    f.renew("k", grant, LEASE);
+    f.advance(5000);
+    f.release("k", grant);
+    f.advance(LEASE);
+    f.hold(a, "other");
+    let expected = Stats {
+        held: 1,
+        keys: 1,
+        connections: 2,
+        term: 1,
+        granted: 3,
+        handed_over: 1,
+        released: 1,
+        expired: 1,
+        timed_out: 1,
+        ..Stats::default()
+    };
+    assert_eq!(f.engine.stats(), expected);
+    let (waits, holds) = (f.engine.wait_times(), f.engine.hold_times());
+    assert_eq!((waits.count(), waits.sum()), (1, 15.0));
+    assert_eq!((holds.count(), holds.sum()), (2, 45.0));
+}
