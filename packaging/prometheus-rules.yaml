@@ -123,7 +123,7 @@ groups:
           severity: warning
         annotations:
           summary: fairlock on {{ $labels.instance }} cannot write its journal
-          description: Check the disk. While `fairlock_journal_healthy` is 0, the node cannot recover its locks after a restart.
+          description: Check the disk. While `fairlock_journal_healthy` is 0, a restart loses all locks; with `journal_sync = "batch"`, the node rejects grants instead.
       - alert: FairlockLimitReached
         # Timeouts of idle clients are routine.
         expr: increase(fairlock_limits_reached_total{limit!~"handshake_timeout|idle_timeout"}[5m]) > 0

@@ -232,5 +232,5 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            # Room for two journals during compaction, at the limits above.
+            # Room for two snapshots and a segment during compaction, at the limits above.
             storage: 4Gi

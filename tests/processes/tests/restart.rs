@@ -1,5 +1,4 @@
-//! A node that is alone, killed and started again on the same folder: what was held is held, who waited
-//! keeps the place, and what cannot be kept is said.
+//! Restarts of a single node on the same data directory, and journal failures.
 
 use fairlock_processes::history::{Allowance, Outcome, check, moment};
 use fairlock_processes::load::{Line, Load};
@@ -8,24 +7,23 @@ use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// A node that can be started again at the same address.
-struct Alone {
+/// A node that can be restarted at the same address.
+struct Setup {
     folder: Folder,
     address: String,
     arguments: Vec<&'static str>,
 }
 
-impl Alone {
-    fn new(name: &str, arguments: &[&'static str]) -> Alone {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        Alone {
+impl Setup {
+    fn new(name: &str, arguments: &[&'static str]) -> Setup {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
+        Setup {
             folder: Folder::new(name),
-            address: listener.local_addr().expect("it is bound").to_string(),
+            address: listener.local_addr().expect("local address").to_string(),
             arguments: arguments.to_vec(),
         }
     }
@@ -46,43 +44,126 @@ impl Alone {
     fn journal(&self) -> PathBuf {
         self.folder.0.join("journal")
     }
+
+    /// Waits until the journal consists of one segment and its snapshot, and returns the segment.
+    fn segment(&self) -> PathBuf {
+        wait_for("compaction", || match &list(&self.journal())[..] {
+            [segment, snapshot] if *snapshot == segment.with_extension("snapshot") => {
+                Some(segment.clone())
+            }
+            _ => None,
+        })
+    }
+
+    /// Starts the node with SIGXFSZ ignored, so that a file size limit acts like a full disk.
+    fn start_logged(&self, arguments: &[&str]) -> Node {
+        fs::create_dir_all(&self.folder.0).expect("create directory");
+        let server = self.command();
+        let mut command = Command::new("sh");
+        // The log goes through a pipe, to which the limit does not apply.
+        let (mut reader, writer) = std::io::pipe().expect("create pipe");
+        let mut log = fs::File::create(self.folder.0.join("log")).expect("create log");
+        std::thread::spawn(move || std::io::copy(&mut reader, &mut log));
+        command
+            .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""])
+            .arg(server.get_program())
+            .args(server.get_args())
+            .args(arguments)
+            .stderr(writer);
+        Node::spawn(command)
+    }
+
+    /// Waits for a log message and returns how often it occurs.
+    fn wait_logged(&self, message: &str) -> usize {
+        wait_for(message, || {
+            let log = fs::read_to_string(self.folder.0.join("log")).expect("read log");
+            Some(log.matches(message).count()).filter(|count| *count > 0)
+        })
+    }
+
+    /// Checks that the node refuses to start and changes no file, and returns its error message.
+    fn start_error(&self) -> String {
+        let contents = || -> Vec<_> {
+            let paths = [list(&self.folder.0), list(&self.journal())].concat();
+            let paths = paths.into_iter().filter(|path| !path.ends_with("lock"));
+            paths.map(|path| (fs::read(&path).ok(), path)).collect()
+        };
+        let before = contents();
+        let output = run(self.command());
+        assert!(!output.status.success());
+        assert_eq!(contents(), before);
+        let error = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(
+            error.contains(&*self.journal().to_string_lossy()),
+            "{error}"
+        );
+        assert!(error.contains("move it away"), "{error}");
+        error
+    }
 }
 
-fn length(path: &Path) -> u64 {
-    fs::metadata(path).map_or(0, |metadata| metadata.len())
+fn list(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths
+}
+
+fn wait_for<T>(event: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(started.elapsed() < LIMIT, "timed out waiting for {event}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn limit_file_size(node: &Node, bytes: Option<u64>) {
+    let limit = Rlimit {
+        current: bytes,
+        maximum: None,
+    };
+    prlimit(Some(node.pid()), Resource::Fsize, limit).expect("set soft limit");
+}
+
+#[track_caller]
+fn assert_reply(peer: &mut Peer, request: &str, prefix: &str) {
+    let reply = peer.ask(request);
+    assert!(reply.starts_with(prefix), "{request}: {reply}");
 }
 
 #[test]
-fn what_clients_were_told_holds_after_every_kill_under_load() {
-    let alone = Alone::new("restart-load", &[]);
-    let mut node = alone.start();
-    let servers = [alone.address.clone()];
-    let patience = Duration::from_secs(30);
-    let load = Load::start_as(&servers, 3, 4, patience);
-    let line = Line::behind_as(&servers, "line", Duration::from_secs(20), patience);
-    for place in 1..=10 {
-        // A client of one node has two connections, so each waits until the one before stands in line.
+fn kill_under_load_loses_nothing() {
+    let setup = Setup::new("restart-load", &[]);
+    let mut node = setup.start();
+    let servers = [setup.address.clone()];
+    let retry_for = Duration::from_secs(30);
+    let load = Load::start_as(&servers, 3, 4, retry_for);
+    let line = Line::behind_as(&servers, "line", Duration::from_secs(20), retry_for);
+    for position in 1..=10 {
+        // The client has two connections, so wait for each request to be queued.
         line.queue_up(1);
-        until_waiting(&mut node.connect(), "line", place);
+        until_waiting(&mut node.connect(), "line", position);
     }
     let mut crashes = Vec::new();
     for _ in 0..5 {
         load.record().until_each_has_more(3, 50);
         crashes.push(Allowance::crash(moment()));
         node.kill();
-        node = alone.start();
+        node = setup.start();
     }
     load.record().until_each_has_more(3, 50);
-    // All of these had their places before the first kill, so nothing excuses them.
+    // These waiters were queued before the first kill, so their order must be exact.
     check(&line.move_on(), &[]).expect_clean(10);
     let mut history = load.finish();
-    // Who has not the time to wait for the restart hears that there was no node.
+    // Calls with a short wait can fail while the node is down.
     history.retain(|attempt| {
         !matches!(&attempt.outcome, Outcome::Failed(text) if text.starts_with("ConnectionFailed"))
     });
     let report = check(&history, &crashes);
-    // A request that was on its way when the node was killed comes again behind others; nothing else is
-    // excused by a crash here.
+    // The only permitted anomaly: a request in flight during a kill is retried behind others.
     let excused: Vec<_> = report.excused.keys().copied().collect();
     assert!(
         excused.is_empty() || excused == ["who waits is served in order"],
@@ -92,9 +173,9 @@ fn what_clients_were_told_holds_after_every_kill_under_load() {
 }
 
 #[test]
-fn a_journal_that_is_begun_anew_under_load_keeps_what_is_held() {
-    let alone = Alone::new("restart-anew", &[]);
-    let mut node = alone.start();
+fn compaction_under_load_keeps_locks() {
+    let setup = Setup::new("restart-compaction", &[]);
+    let mut node = setup.start();
     let mut holder = Peer::named(node.address(), '1');
     let held = holder.acquire("A held 600 5");
     let mut waiter = Peer::named(node.address(), '2');
@@ -102,10 +183,10 @@ fn a_journal_that_is_begun_anew_under_load_keeps_what_is_held() {
     until_waiting(&mut holder, "held", 1);
     let mut peer = node.connect();
     let pad = "k".repeat(480);
-    let (mut anew, mut before, mut slowest) = (0, 0, Duration::ZERO);
-    let begin = Instant::now();
-    while anew < 2 {
-        assert!(begin.elapsed() < 4 * LIMIT, "begun anew {anew} times");
+    let started = Instant::now();
+    // The first segment is number 1, so this takes two compactions.
+    while list(&setup.journal())[0] < setup.journal().join("0000000003") {
+        assert!(started.elapsed() < 4 * LIMIT, "too few compactions");
         let lines: String = (0..1000)
             .map(|number| format!("A {pad}-{number} 600 5\n"))
             .collect();
@@ -117,17 +198,11 @@ fn a_journal_that_is_begun_anew_under_load_keeps_what_is_held() {
         }
         peer.send(release.as_bytes());
         (0..1000).for_each(|_| assert!(peer.hear().ends_with(" ok")));
-        let asked = Instant::now();
         holder.ask("P");
-        slowest = slowest.max(asked.elapsed());
-        let now = length(&alone.journal());
-        anew += usize::from(now < before);
-        before = now;
     }
-    println!("the slowest answer to another client took {slowest:?}");
     let last = peer.acquire("A last 600 5");
     node.kill();
-    node = alone.start();
+    node = setup.start();
     let mut peer = node.connect();
     assert!(
         peer.ask("I held")
@@ -143,78 +218,22 @@ fn a_journal_that_is_begun_anew_under_load_keeps_what_is_held() {
     assert!(token(&waiter.hear()) > last);
 }
 
-/// Goal: what a busy node has in the tail of its journal is there after a kill, and gets into the journal itself without a
-/// further request.
 #[test]
-fn the_last_grant_of_a_busy_node_outlasts_a_kill_and_reaches_the_journal_by_itself() {
-    let alone = Alone::new("restart-tail", &[]);
-    let is_in_journal = |key: &str| {
-        let journal = fs::read(alone.journal()).expect("there is one");
-        String::from_utf8_lossy(&journal).contains(key)
-    };
-    let begin = Instant::now();
-    let mut keys = (0..).map(|number| format!("key-{number}-"));
-    let mut grant_into_tail = |node: &Node| {
-        let mut peer = node.connect();
-        loop {
-            assert!(begin.elapsed() < LIMIT, "no tail is used");
-            let grants = keys.by_ref().take(50);
-            let grants = grants.map(|key| (peer.acquire(&format!("A {key} 600 5")), key));
-            if let Some(last) = grants.last().filter(|(_, key)| !is_in_journal(key)) {
-                return last;
-            }
-        }
-    };
-    let (token, key) = loop {
-        let mut node = alone.start();
-        let (token, key) = grant_into_tail(&node);
-        node.kill();
-        if !is_in_journal(&key) {
-            break (token, key);
-        }
-    };
-    let node = alone.start();
-    let reply = node.connect().ask(&format!("I {key}"));
-    assert!(
-        reply.starts_with(&format!("I {key} held {token} ")),
-        "{reply}"
-    );
-    let (_, key) = grant_into_tail(&node);
-    while !is_in_journal(&key) {
-        assert!(begin.elapsed() < LIMIT, "it stays in the tail");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-#[test]
-fn a_bus_error_that_is_none_of_the_journal_ends_the_node() {
-    let alone = Alone::new("restart-bus", &[]);
-    let mut node = alone.start();
-    let none = Rlimit {
-        current: Some(0),
-        maximum: Some(0),
-    };
-    prlimit(Some(node.pid()), Resource::Core, none).expect("a limit may be lowered");
-    node.signal(Signal::BUS);
-    assert_eq!(node.wait().signal(), Some(Signal::BUS.as_raw()));
-}
-
-#[test]
-fn queued_requests_keep_their_places_for_the_grace_and_no_longer() {
-    let alone = Alone::new("restart-grace", &["--restart-grace", "1"]);
-    let mut node = alone.start();
+fn waiters_keep_positions_within_grace() {
+    let setup = Setup::new("restart-grace", &["--restart-grace", "1"]);
+    let mut node = setup.start();
     let mut holder = node.connect();
     let held = holder.acquire("A k 600 5");
-    for (place, digit) in ['1', '2', '3'].into_iter().enumerate() {
+    for (position, digit) in ['1', '2', '3'].into_iter().enumerate() {
         let mut waiter = Peer::named(node.address(), digit);
         waiter.say("A k 600 0 #1");
-        until_waiting(&mut holder, "k", place + 1);
+        until_waiting(&mut holder, "k", position + 1);
         std::mem::forget(waiter);
     }
     node.signal(Signal::KILL);
     node.wait();
-    node = alone.start();
-    // The last comes back first, the first does not come back.
+    node = setup.start();
+    // The waiters retry in reverse order, and the first one never does.
     let mut third = Peer::named(node.address(), '3');
     third.say("A k 600 0 #1.2");
     let mut second = Peer::named(node.address(), '2');
@@ -237,9 +256,9 @@ fn queued_requests_keep_their_places_for_the_grace_and_no_longer() {
 }
 
 #[test]
-fn an_orderly_stop_keeps_locks_and_places_too() {
-    let alone = Alone::new("restart-orderly", &["--journal-sync", "batch"]);
-    let mut node = alone.start();
+fn graceful_stop_keeps_locks_and_queues() {
+    let setup = Setup::new("restart-graceful", &["--journal-sync", "batch"]);
+    let mut node = setup.start();
     let mut holder = Peer::named(node.address(), '1');
     let held = holder.acquire("A k 600 5 #1");
     let mut waiter = Peer::named(node.address(), '2');
@@ -249,7 +268,7 @@ fn an_orderly_stop_keeps_locks_and_places_too() {
     assert!(waiter.hear().starts_with("E A k unavailable #1"));
     drop((holder, waiter));
     assert!(node.wait().success());
-    let node = alone.start();
+    let node = setup.start();
     let mut late = Peer::named(node.address(), '3');
     late.say("A k 600 0 #1");
     let mut peer = node.connect();
@@ -261,57 +280,42 @@ fn an_orderly_stop_keeps_locks_and_places_too() {
     late.hear_nothing();
 }
 
-/// What the admin page of a node answers.
-fn look(admin: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(admin).expect("it is served");
+fn http_get(admin: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(admin).expect("connect");
     let request = format!("GET {path} HTTP/1.0\r\nhost: {admin}\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("it reads");
-    let mut answer = String::new();
-    stream
-        .read_to_string(&mut answer)
-        .expect("it answers with text");
+    stream.write_all(request.as_bytes()).expect("send request");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("read response");
     assert!(
-        answer.starts_with("HTTP/1.0 200 ") || answer.starts_with("HTTP/1.1 200 "),
-        "{answer}"
+        response.starts_with("HTTP/1.0 200 ") || response.starts_with("HTTP/1.1 200 "),
+        "{response}"
     );
-    answer
+    response
 }
 
-/// Goal: a node that cannot write its journal says so and goes on, what it missed is never believed, and it
-/// keeps its state again once it can. Method: a limit on the size of files, as of a full disk.
 #[test]
-fn a_full_disk_is_survived_said_and_never_lied_about() {
-    let alone = Alone::new("restart-full", &[]);
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let admin = listener.local_addr().expect("it is bound").to_string();
+fn full_disk_discards_journal_until_repaired() {
+    let setup = Setup::new("restart-full", &[]);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
+    let admin = listener.local_addr().expect("local address").to_string();
     drop(listener);
-    let log = alone.folder.0.with_extension("log");
-    let start = || {
-        let own = alone.command();
-        let mut command = Command::new("sh");
-        command
-            .args(["-c", "trap '' XFSZ; ulimit -S -f 64; exec \"$0\" \"$@\""])
-            .arg(own.get_program())
-            .args(own.get_args())
-            .args(["--admin", &admin])
-            .stderr(fs::File::create(&log).expect("a file can be made"));
-        Node::spawn(command)
-    };
-    let mut node = start();
+    let mut node = setup.start_logged(&["--admin", &admin]);
     let mut peer = node.connect();
     let before = peer.acquire("A before 600 5");
-    assert!(length(&alone.journal()) > 0);
-    for number in 0..3000 {
+    setup.segment();
+    limit_file_size(&node, Some(10));
+    for number in 0..100 {
         let token = peer.acquire(&format!("A key-{number} 600 5"));
         assert_eq!(
             peer.ask(&format!("R key-{number} {token}")),
             format!("R key-{number} ok")
         );
     }
-    assert!(!alone.journal().exists(), "it has missed a change");
-    let said = fs::read_to_string(&log).expect("it was made");
-    assert_eq!(said.matches("journal write failed").count(), 1, "{said}");
-    let metrics = look(&admin, "/metrics");
+    wait_for("journal removal", || {
+        list(&setup.journal()).is_empty().then_some(())
+    });
+    assert_eq!(setup.wait_logged("journal write failed"), 1);
+    let metrics = http_get(&admin, "/metrics");
     assert!(
         metrics.contains("\nfairlock_journal_healthy 0\n"),
         "{metrics}"
@@ -324,32 +328,19 @@ fn a_full_disk_is_survived_said_and_never_lied_about() {
         !metrics.contains("\nfairlock_journal_errors_total 0\n"),
         "{metrics}"
     );
-    let ready = look(&admin, "/readyz");
+    let ready = http_get(&admin, "/readyz");
     assert!(
         ready.contains("ready: active, but journal writes are failing"),
         "{ready}"
     );
     let after = peer.acquire("A after 600 5");
-    // There is room again.
-    prlimit(
-        Some(node.pid()),
-        Resource::Fsize,
-        Rlimit {
-            current: None,
-            maximum: None,
-        },
-    )
-    .expect("the limit was a soft one");
-    let begin = Instant::now();
-    while !alone.journal().exists() {
-        assert!(begin.elapsed() < LIMIT, "it is not tried again");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    assert!(look(&admin, "/metrics").contains("\nfairlock_journal_healthy 1\n"));
-    assert!(look(&admin, "/readyz").ends_with("ready: active\n"));
+    limit_file_size(&node, None);
+    setup.wait_logged("journal writes resumed");
+    assert!(http_get(&admin, "/metrics").contains("\nfairlock_journal_healthy 1\n"));
+    assert!(http_get(&admin, "/readyz").ends_with("ready: active\n"));
     let last = peer.acquire("A last 600 5");
     node.kill();
-    let node = alone.start();
+    let node = setup.start();
     let mut peer = node.connect();
     for (key, token) in [("before", before), ("after", after), ("last", last)] {
         let reply = peer.ask(&format!("I {key}"));
@@ -358,121 +349,178 @@ fn a_full_disk_is_survived_said_and_never_lied_about() {
             "{reply}"
         );
     }
-    let _ = fs::remove_file(log);
 }
 
 #[test]
-fn a_last_write_that_was_not_finished_is_cut_off_and_said() {
-    let alone = Alone::new("restart-torn", &[]);
-    let mut node = alone.start();
-    let held = node.connect().acquire("A k 600 5");
-    node.connect().acquire("A torn 600 5");
-    node.kill();
-    let whole = fs::read(alone.journal()).expect("there is one");
-    fs::write(alone.journal(), &whole[..whole.len() - 5]).expect("it is ours");
-    let log = alone.folder.0.with_extension("log");
-    let mut command = alone.command();
-    command.stderr(fs::File::create(&log).expect("a file can be made"));
-    let node = Node::spawn(command);
-    let mut peer = node.connect();
-    assert!(peer.ask("I k").starts_with(&format!("I k held {held} ")));
-    assert!(peer.ask("I torn").starts_with("I torn free "));
-    let said = fs::read_to_string(&log).expect("it was made");
-    assert!(
-        said.contains("truncated incomplete journal write"),
-        "{said}"
+fn full_disk_rejects_grants_in_batch_mode() {
+    let setup = Setup::new("restart-full-batch", &["--journal-sync", "batch"]);
+    let mut node = setup.start_logged(&[]);
+    let (mut peer, mut waiter) = (node.connect(), node.connect());
+    let before = peer.acquire("A before 600 5");
+    let released = peer.acquire("A released 600 5");
+    waiter.say("A released 600 0");
+    until_waiting(&mut peer, "released", 1);
+    setup.segment();
+
+    limit_file_size(&node, Some(10));
+    // The first grant is already in the table when its write fails.
+    assert_reply(&mut peer, "A first 600 5", "E A first unavailable");
+    assert_reply(&mut peer, "I first", "I first free ");
+    assert_reply(&mut peer, "A second 600 5", "E A second unavailable");
+    assert_reply(
+        &mut peer,
+        &format!("K before {before} 900"),
+        "E K before unavailable",
     );
-    let _ = fs::remove_file(log);
-}
+    assert_reply(
+        &mut peer,
+        &format!("R released {released}"),
+        "R released ok",
+    );
+    assert!(waiter.hear().starts_with("E A released unavailable"));
+    setup.wait_logged("journal write failed, rejecting grants and renewals");
 
-/// What the node says that does not start on this folder.
-fn refused(alone: &Alone, arguments: &[&str]) -> String {
-    let mut command = alone.command();
-    command.args(arguments);
-    let output = run(command);
-    assert!(!output.status.success());
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let path = alone.journal();
-    assert!(said.contains(path.to_str().expect("plain")), "{said}");
-    said
+    limit_file_size(&node, None);
+    setup.wait_logged("journal writes resumed");
+    let after = peer.acquire("A after 600 5");
+
+    // A restart during a failure keeps every acknowledged grant.
+    limit_file_size(&node, Some(10));
+    assert_reply(
+        &mut peer,
+        &format!("K after {after} 900"),
+        "E K after unavailable",
+    );
+    node.kill();
+    let node = setup.start();
+    let mut peer = node.connect();
+    assert_reply(&mut peer, "I before", &format!("I before held {before} "));
+    assert_reply(&mut peer, "I after", &format!("I after held {after} "));
+    assert_reply(&mut peer, "I released", "I released free ");
 }
 
 #[test]
-fn a_journal_that_cannot_be_believed_is_refused_named_and_left_untouched() {
-    let alone = Alone::new("restart-refused", &[]);
-    let mut node = alone.start();
+fn torn_write_is_discarded() {
+    let setup = Setup::new("restart-torn", &[]);
+    let mut node = setup.start();
+    let segment = setup.segment();
+    let mut peer = node.connect();
+    let held = peer.acquire("A k 600 5");
+    peer.acquire("A torn 600 5");
+    node.kill();
+    let bytes = fs::read(&segment).expect("read segment");
+    fs::write(&segment, &bytes[..bytes.len() - 5]).expect("write segment");
+    let node = setup.start_logged(&[]);
+    let mut peer = node.connect();
+    assert_reply(&mut peer, "I k", &format!("I k held {held} "));
+    assert_reply(&mut peer, "I torn", "I torn free ");
+    setup.wait_logged("truncated incomplete journal write");
+}
+
+#[test]
+fn corrupt_journal_is_rejected() {
+    let setup = Setup::new("restart-corrupt", &[]);
+    let mut node = setup.start();
+    let segment = setup.segment();
     let mut peer = node.connect();
     for number in 0..20 {
         peer.acquire(&format!("A k{number} 600 5"));
     }
     node.kill();
-    let good = fs::read(alone.journal()).expect("there is one");
-    let term = fs::read(alone.folder.0.join("term")).expect("there is one");
-    let mut damaged = good.clone();
-    let middle = good.len() / 2;
-    damaged[middle] ^= 1;
-    let text = |bytes: &[u8]| bytes.to_vec();
-    let newer = text(b"fairlock journal, version 9\nwho knows\n");
-    for (bytes, why) in [
-        (damaged, "followed by valid records"),
-        (newer, "version 9"),
-        (text(b""), "invalid journal header"),
-        (text(b"dear diary\n"), "invalid journal header"),
+    let valid = fs::read(&segment).expect("read segment");
+    let mut damaged = valid.clone();
+    damaged[valid.len() / 2] ^= 1;
+    for (bytes, reason) in [
+        (&damaged[..], "followed by valid records"),
+        (b"fairlock journal, version 9\n", "version 9"),
+        (b"", "invalid journal header"),
+        (b"unrelated text\n", "invalid journal header"),
     ] {
-        fs::write(alone.journal(), &bytes).expect("it is ours");
-        let said = refused(&alone, &[]);
-        assert!(
-            said.contains(why) && said.contains("move it away"),
-            "{said}"
-        );
-        assert_eq!(fs::read(alone.journal()).expect("still there"), bytes);
-        assert_eq!(
-            fs::read(alone.folder.0.join("term")).expect("still there"),
-            term
-        );
+        fs::write(&segment, bytes).expect("write segment");
+        let error = setup.start_error();
+        assert!(error.contains(reason), "{error}");
     }
-    fs::write(alone.journal(), &good).expect("it is ours");
+    fs::write(&segment, valid).expect("write segment");
+    assert_reply(&mut setup.start().connect(), "I k19", "I k19 held ");
+}
+
+#[test]
+fn old_data_directory_is_rejected() {
+    let setup = Setup::new("restart-old", &[]);
+    fs::create_dir_all(&setup.folder.0).expect("create directory");
+    fs::write(setup.journal(), "fairlock journal, version 2\n").expect("write journal");
+    let error = setup.start_error();
     assert!(
-        alone
-            .start()
-            .connect()
-            .ask("I k19")
-            .starts_with("I k19 held ")
+        error.contains("unsupported format version 2, expected 3"),
+        "{error}"
     );
+    assert_eq!(list(&setup.folder.0), [setup.journal()]);
 }
 
 #[test]
-fn a_journal_of_another_node_is_refused() {
-    let alone = Alone::new("restart-other", &[]);
-    let cluster = fairlock_processes::cluster::Cluster::start(1);
+fn other_nodes_journal_is_rejected() {
+    let setup = Setup::new("restart-other", &[]);
+    let mut cluster = fairlock_processes::cluster::Cluster::start(1);
     Peer::connect(cluster.address(0)).acquire("A k 600 5");
-    fs::create_dir_all(&alone.folder.0).expect("it is ours");
-    let theirs = cluster.data_dir(0).join("journal");
-    let begin = Instant::now();
-    while fs::copy(&theirs, alone.journal()).is_err() {
-        assert!(begin.elapsed() < LIMIT, "there is no journal");
-    }
-    let said = refused(&alone, &[]);
-    let owner = cluster.address(0).to_string();
-    assert!(said.contains(&owner), "{said}");
+    cluster.kill(0);
+    fs::create_dir_all(&setup.folder.0).expect("create directory");
+    fs::rename(cluster.data_dir(0).join("journal"), setup.journal()).expect("move journal");
+    let error = setup.start_error();
+    assert!(error.contains(&cluster.address(0).to_string()), "{error}");
 }
 
 #[test]
-fn without_journal_a_restart_frees_every_lock_and_leaves_no_journal() {
-    let alone = Alone::new("restart-forget", &[]);
-    let mut node = alone.start();
+fn paging_continues_across_restarts() {
+    let page = |node: &Node, request: &str| -> Vec<String> {
+        let mut peer = node.connect();
+        peer.say(request);
+        std::iter::from_fn(|| {
+            Some(
+                peer.hear()
+                    .strip_prefix("l ")?
+                    .split(' ')
+                    .next()?
+                    .to_owned(),
+            )
+        })
+        .collect()
+    };
+    let setup = Setup::new("restart-paging", &[]);
+    let mut node = setup.start();
+    let mut peer = node.connect();
+    for number in 0..300 {
+        peer.acquire(&format!("A k{number} 600 5"));
+    }
+    let all = page(&node, "L - 1000");
+    let mut paged = page(&node, "L - 100");
+    // The first restart reads the keys from the segment, and the second from a snapshot.
+    for last in [99, 199] {
+        setup.segment();
+        node.kill();
+        node = setup.start();
+        paged.extend(page(&node, &format!("L - 100 after={}", paged[last])));
+    }
+    assert_eq!(paged, all);
+}
+
+#[test]
+fn disabled_journal_frees_locks() {
+    let setup = Setup::new("restart-disabled", &[]);
+    let mut node = setup.start();
     node.connect().acquire("A k 600 5");
     node.kill();
-    let mut command = alone.command();
+    let mut command = setup.command();
     command.arg("--journal=false");
     let mut node = Node::spawn(command);
     let mut peer = node.connect();
     assert!(peer.ask("I k").starts_with("I k free "));
     let held = peer.acquire("A k 600 5");
     assert_eq!(peer.ask(&format!("R k {held}")), "R k ok");
-    assert!(!alone.journal().exists());
+    wait_for("journal removal", || {
+        list(&setup.journal()).is_empty().then_some(())
+    });
     node.kill();
-    // What the journal would have said is not true any more.
-    let reply = alone.start().connect().ask("I k");
+    // The outdated journal must not be recovered.
+    let reply = setup.start().connect().ask("I k");
     assert!(reply.starts_with("I k free "), "{reply}");
 }

@@ -1,4 +1,4 @@
-//! Disks on which a term cannot be written.
+//! Failover when a standby cannot write its term file.
 
 use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::history::{Allowance, check, moment};
@@ -8,12 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A small file system of its own, which only root can make.
+/// A small tmpfs. Mounting it needs root.
 struct Disk(PathBuf);
 
 impl Disk {
     fn mount(path: &Path) -> Option<Disk> {
-        fs::create_dir_all(path).expect("a folder can be made");
+        fs::create_dir_all(path).expect("create mount point");
         let mount = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=64k", "fairlock-test"])
             .arg(path)
@@ -25,7 +25,6 @@ impl Disk {
         Some(Disk(path.to_owned()))
     }
 
-    /// Leaves no room on it.
     fn fill(&self) {
         let file = self.0.join("filler");
         while fs::read(&file).is_ok_and(|bytes| bytes.len() < 1 << 20) || !file.exists() {
@@ -38,33 +37,33 @@ impl Disk {
     }
 
     fn empty(&self) {
-        fs::remove_file(self.0.join("filler")).expect("it was filled");
+        fs::remove_file(self.0.join("filler")).expect("remove filler");
     }
 
-    /// Lays a file system over it that nobody can write to.
-    fn cover(&self) {
+    /// Mounts a read-only file system on top.
+    fn make_read_only(&self) {
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "ro", "fairlock-test"])
             .arg(&self.0)
             .status();
-        assert!(status.expect("root").success());
+        assert!(status.expect("run command").success());
     }
 
-    fn uncover(&self) {
+    fn make_writable(&self) {
         let status = Command::new("umount").arg(&self.0).status();
-        assert!(status.expect("root").success());
+        assert!(status.expect("run command").success());
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily, because a node may still have a file open on it.
+        // Unmount lazily, because a node may still have a file open on it.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
 
-/// Breaks the disk of the second of three nodes in a way, kills the first, and repairs it.
-fn another_takes_over(spoil: impl Fn(&Disk), repair: impl Fn(&Disk)) {
+/// Breaks the disk of node 1, kills node 0, then repairs the disk.
+fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     let mut cluster = Cluster::planned(3, &["--preempt-delay", "0.5", "--journal=false"]);
     let Some(disk) = Disk::mount(&cluster.data_dir(1)) else {
         return;
@@ -76,14 +75,14 @@ fn another_takes_over(spoil: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     let servers = cluster.servers();
     let load = Load::start(&servers, 2, 4);
     load.record().until_more(100);
-    spoil(&disk);
+    inject_fault(&disk);
     let crash = Allowance::crash(moment());
     cluster.kill(0);
     cluster.until(2, |status| field(status, "role") == "active");
     cluster.until_logged(1, "cannot persist term");
     load.record().until_more(200);
     assert_eq!(field(&cluster.status(1), "role"), "standby");
-    // Once it can write again it is what its priority makes it.
+    // Once node 1 can write again, it preempts node 2.
     repair(&disk);
     cluster.settle(1);
     load.record().until_more(100);
@@ -91,11 +90,11 @@ fn another_takes_over(spoil: impl Fn(&Disk), repair: impl Fn(&Disk)) {
 }
 
 #[test]
-fn a_node_whose_disk_is_full_says_so_and_another_takes_over() {
-    another_takes_over(Disk::fill, Disk::empty);
+fn failover_skips_node_with_full_disk() {
+    check_failover(Disk::fill, Disk::empty);
 }
 
 #[test]
-fn a_node_whose_disk_is_read_only_says_so_and_another_takes_over() {
-    another_takes_over(Disk::cover, Disk::uncover);
+fn failover_skips_node_with_read_only_disk() {
+    check_failover(Disk::make_read_only, Disk::make_writable);
 }

@@ -1,4 +1,4 @@
-//! What the disks of several nodes have when all were down, at whatever moment that happened.
+//! Recovery from the journals after all nodes have stopped.
 
 use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::{LIMIT, Peer, skip, until};
@@ -7,31 +7,29 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-/// Waits until some node serves.
+const SECOND_SNAPSHOT: &str = "journal/0000000002.snapshot.tmp";
+
+/// Waits until one of `nodes` is active.
 fn active(cluster: &Cluster, nodes: &[usize]) -> usize {
-    let begin = Instant::now();
+    let started = Instant::now();
     loop {
         for index in nodes {
             if field(&cluster.status(*index), "role") == "active" {
                 return *index;
             }
         }
-        assert!(begin.elapsed() < LIMIT, "no node serves");
+        assert!(started.elapsed() < LIMIT, "no active node");
     }
 }
 
-fn is_held(peer: &mut Peer, key: &str, token: u64) {
+fn assert_held(peer: &mut Peer, key: &str, token: u64) {
     let reply = peer.ask(&format!("I {key}"));
     let held = format!("I {key} held {token} ");
     assert!(reply.starts_with(&held), "{reply}, not {held}");
 }
 
-/// Goal: when all nodes were down, what the newest disk has is served, in whatever order they come back. Method:
-/// the node of highest priority misses a part of the history; then the standby is killed and after it the active
-/// node, and all come back. (The other way round the standby may have taken over before it is killed, and then its
-/// state is the newest, without what the active node had not told it yet.)
 #[test]
-fn after_all_nodes_were_down_the_newest_state_wins_in_whatever_order_they_come_back() {
+fn newest_journal_wins_in_any_start_order() {
     for order in [
         [2, 1, 0],
         [2, 0, 1],
@@ -53,6 +51,7 @@ fn after_all_nodes_were_down_the_newest_state_wins_in_whatever_order_they_come_b
         let mut peer = Peer::connect(cluster.address(1));
         let new = peer.acquire("A new 600 5");
         assert_eq!(peer.ask(&format!("R ended {ended}")), "R ended ok");
+        // Kill the standby first, so that it cannot take over and start a higher term.
         cluster.kill(2);
         cluster.kill(1);
         for index in order {
@@ -60,7 +59,7 @@ fn after_all_nodes_were_down_the_newest_state_wins_in_whatever_order_they_come_b
         }
         let mut peer = Peer::connect(cluster.address(active(&cluster, &[0, 1, 2])));
         for (key, token) in [("old", old), ("new", new)] {
-            is_held(&mut peer, key, token);
+            assert_held(&mut peer, key, token);
         }
         let reply = peer.ask("I ended");
         assert!(reply.starts_with("I ended free "), "{order:?}: {reply}");
@@ -68,11 +67,8 @@ fn after_all_nodes_were_down_the_newest_state_wins_in_whatever_order_they_come_b
     }
 }
 
-/// Goal: what a node that has just become active answers outlasts its kill at once, although its journal has not
-/// got its name yet. Method: it is killed as soon as the first answer is there, many times.
 #[test]
-fn what_the_first_active_node_answers_outlasts_its_kill_at_once() {
-    let mut nameless = 0;
+fn first_grants_survive_immediate_kill() {
     for _ in 0..20 {
         let mut cluster = Cluster::planned(2, &[]);
         cluster.bring_up(0);
@@ -82,23 +78,21 @@ fn what_the_first_active_node_answers_outlasts_its_kill_at_once() {
         let held = peer.acquire("A held 600 5");
         assert_eq!(peer.ask(&format!("R released {released}")), "R released ok");
         cluster.kill(0);
-        // It may have taken over by then, without the last of this.
+        // Node 1 may have taken over without the last entries, so its journal is removed.
         cluster.kill(1);
-        nameless += u32::from(cluster.data_dir(0).join("journal.new").exists());
-        std::fs::remove_dir_all(cluster.data_dir(1)).expect("it is the test's");
+        std::fs::remove_dir_all(cluster.data_dir(1)).expect("remove directory");
         cluster.bring_up(0);
         cluster.bring_up(1);
         let mut peer = Peer::connect(cluster.address(active(&cluster, &[0, 1])));
-        is_held(&mut peer, "held", held);
+        assert_held(&mut peer, "held", held);
         assert!(peer.ask("I released").starts_with("I released free "));
         assert!(peer.acquire("A next 600 5") > held);
     }
-    println!("in {nameless} of 20 rounds the journal had no name yet");
 }
 
-/// Lets the new journals of a node wait for their name from now on; `None` where that cannot be done.
-fn withhold_names(cluster: &Cluster, index: usize) -> Option<Child> {
-    let path = cluster.data_dir(index).join("journal.new");
+/// Blocks the rename of the node's second snapshot. Returns `None` if strace is unavailable.
+fn delay_rename(cluster: &Cluster, index: usize) -> Option<Child> {
+    let path = cluster.data_dir(index).join(SECOND_SNAPSHOT);
     let mut strace = Command::new("strace")
         .args([
             "-f",
@@ -116,43 +110,38 @@ fn withhold_names(cluster: &Cluster, index: usize) -> Option<Child> {
         .stderr(Stdio::piped())
         .spawn()
         .ok()?;
-    let mut said = BufReader::new(strace.stderr.take().expect("it is piped"));
+    let mut stderr = BufReader::new(strace.stderr.take().expect("piped stderr"));
     let mut line = String::new();
-    said.read_line(&mut line).expect("it writes text");
+    stderr.read_line(&mut line).expect("read stderr");
     if !line.contains("attached") {
         strace
             .kill()
             .and_then(|()| strace.wait())
-            .expect("it is ours");
+            .expect("stop strace");
         return None;
     }
-    // Whatever else it says, nobody reads.
-    std::thread::spawn(move || said.read_to_string(&mut String::new()));
+    // Drain the pipe so that strace does not block.
+    std::thread::spawn(move || stderr.read_to_string(&mut String::new()));
     Some(strace)
 }
 
-/// Goal: what a node answers that has taken over right behind a whole copy outlasts its kill, although its journal
-/// has not got its name. Method: the names are withheld; the node becomes a standby, copies, takes over, answers,
-/// and is killed.
 #[test]
-fn what_a_node_answers_after_a_copy_outlasts_its_kill_before_the_journal_has_its_name() {
-    let mut cluster = Cluster::planned(2, &["--preempt-delay", "0.1"]);
+fn grants_survive_kill_before_snapshot_rename() {
+    // A split brain makes the logs diverge, so that node 1 has to install a snapshot.
+    let mut cluster = Cluster::planned(2, &["--discovery-timeout", "0.5"]);
     cluster.bring_up(1);
-    cluster.until(1, |status| field(status, "role") == "active");
-    let mut peer = Peer::connect(cluster.address(1));
-    let released = peer.acquire("A released 600 5");
-    // From its start it has one already.
-    let begin = Instant::now();
-    while !cluster.data_dir(1).join("journal").exists() {
-        assert!(begin.elapsed() < LIMIT, "there is no journal");
-    }
-    let Some(mut strace) = withhold_names(&cluster, 1) else {
-        return skip("a journal without its name: needs strace");
-    };
+    active(&cluster, &[1]);
+    cluster.node(1).freeze();
     cluster.bring_up(0);
+    active(&cluster, &[0]);
+    let released = Peer::connect(cluster.address(0)).acquire("A released 600 5");
+    let Some(mut strace) = delay_rename(&cluster, 1) else {
+        return skip("delayed snapshot rename: needs strace");
+    };
+    cluster.node(1).thaw();
     cluster.settle(0);
     let mut peer = Peer::connect(cluster.address(0));
-    let copied = peer.acquire("A copied 600 5");
+    let replicated = peer.acquire("A replicated 600 5");
     until(&mut Peer::connect(cluster.address(1)), "S", |status| {
         field(status, "held") == "2"
     });
@@ -161,21 +150,21 @@ fn what_a_node_answers_after_a_copy_outlasts_its_kill_before_the_journal_has_its
     let mut peer = Peer::connect(cluster.address(1));
     let held = peer.acquire("A held 600 5");
     assert_eq!(peer.ask(&format!("R released {released}")), "R released ok");
-    // It does not end before the one that holds it lets go.
+    // The process cannot exit until strace detaches.
     cluster.node(1).signal(Signal::KILL);
     strace
         .kill()
         .and_then(|()| strace.wait())
-        .expect("it is ours");
+        .expect("stop strace");
     cluster.kill(1);
-    assert!(cluster.data_dir(1).join("journal.new").exists());
+    assert!(cluster.data_dir(1).join(SECOND_SNAPSHOT).exists());
     for order in [[0, 1], [1, 0]] {
         for index in order {
             cluster.bring_up(index);
         }
         let mut peer = Peer::connect(cluster.address(active(&cluster, &[0, 1])));
-        is_held(&mut peer, "copied", copied);
-        is_held(&mut peer, "held", held);
+        assert_held(&mut peer, "replicated", replicated);
+        assert_held(&mut peer, "held", held);
         assert!(peer.ask("I released").starts_with("I released free "));
         for index in order {
             cluster.kill(index);
@@ -183,10 +172,8 @@ fn what_a_node_answers_after_a_copy_outlasts_its_kill_before_the_journal_has_its
     }
 }
 
-/// Goal: tokens rise although the node with the newest disk comes when another one serves already. Method: the
-/// one with the older disk is started alone, and serves; then the other one comes, and takes over in its turn.
 #[test]
-fn tokens_rise_when_the_newest_disk_comes_too_late() {
+fn tokens_increase_despite_late_journal() {
     let mut cluster =
         Cluster::start_with(2, &["--preempt-delay", "0.2", "--discovery-timeout", "0.5"]);
     let mut peer = Peer::connect(cluster.address(0));
@@ -205,7 +192,7 @@ fn tokens_rise_when_the_newest_disk_comes_too_late() {
     cluster.bring_up(0);
     cluster.settle(0);
     let mut peer = Peer::connect(cluster.address(0));
-    is_held(&mut peer, "first", first);
+    assert_held(&mut peer, "first", first);
     let last = peer.acquire("A last 600 5");
     assert!(last > first, "{last} after {first}");
 }
