@@ -20,3 +20,5 @@ pub mod engine;
 
 pub mod journal;
 pub mod logging;
+
+pub mod cluster;

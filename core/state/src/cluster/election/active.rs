@@ -1,0 +1,347 @@
+//! The active node: when it advances its term, hands off and steps down.
+
+use super::context::Context;
+use super::event::{Effect, ServingMode};
+use super::handoff::Outgoing;
+use super::peers::Peer;
+use crate::cluster::membership::{NodeId, NodeSet};
+use crate::cluster::message::{Heartbeat, Message, NodeState};
+use crate::time::Time;
+use fairlock_protocol::Millis;
+
+/// Limits how often the clients of other nodes can freeze this one with a term advance.
+const REPORTED_TERM_INTERVAL: Millis = Millis(1000);
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Active {
+    promotion_term: u32,
+    /// The term of new tokens.
+    term: u32,
+    /// A higher term that is being persisted.
+    advancing_to: Option<u32>,
+    advanced_at: Option<Time>,
+    handoff: Option<Outgoing>,
+    failed_successors: NodeSet,
+    /// After a pause, the probe of all peers that shows whether this node has been replaced.
+    leadership_check: Option<Probe>,
+    /// The active node that outranks this one, and the probe that confirms it.
+    split_brain: Option<(NodeId, Probe)>,
+    /// The peers that have not answered their latest probe.
+    unanswered: NodeSet,
+    /// During a shutdown, when to stop looking for a successor.
+    shutdown_deadline: Option<Time>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Probe {
+    round: u64,
+    deadline: Time,
+}
+
+/// Why a node stops being active.
+pub(super) enum Demotion {
+    HandedOff(NodeId),
+    SteppedDown { to: NodeId, after_pause: bool },
+    ShutdownWithoutSuccessor,
+}
+
+impl Active {
+    pub(super) fn new(term: u32) -> Self {
+        Self {
+            promotion_term: term,
+            term,
+            advancing_to: None,
+            advanced_at: None,
+            handoff: None,
+            failed_successors: NodeSet::default(),
+            leadership_check: None,
+            split_brain: None,
+            unanswered: NodeSet::default(),
+            shutdown_deadline: None,
+        }
+    }
+
+    /// Applies the active node's rules in order of precedence.
+    pub(super) fn poll(&mut self, cx: &mut Context) -> Option<Demotion> {
+        if let Some(handoff) = self.handoff
+            && handoff.is_complete(cx)
+        {
+            return Some(Demotion::HandedOff(handoff.successor()));
+        }
+        if let Some(rival) = self.rival(cx) {
+            return self.resolve_split_brain(cx, rival);
+        }
+        // Wait for failed peers too, because they may have restarted during the pause.
+        if self
+            .leadership_check
+            .is_some_and(|check| cx.now < check.deadline)
+            && self.unanswered != NodeSet::default()
+        {
+            return None;
+        }
+        self.leadership_check = None;
+        self.split_brain = None;
+        self.advance_term(cx);
+        self.hand_off(cx)
+    }
+
+    /// Returns an active node that has a higher priority, or replaced this one during a pause.
+    fn rival(&self, cx: &Context) -> Option<NodeId> {
+        let was_paused = self.leadership_check.is_some();
+        let live = cx
+            .live_peers()
+            .filter(|peer| peer.is_serving())
+            .find(|peer| {
+                let promoted_later =
+                    (peer.status.promotion_term, peer.id) > (self.promotion_term, cx.id);
+                peer.id < cx.id || (was_paused && promoted_later)
+            });
+        // A replacement makes this node's table outdated, even if it has failed since.
+        let replacement = || {
+            let (rival, _) = self.split_brain.filter(|_| was_paused)?;
+            cx.peers.get(rival).filter(|peer| peer.is_serving())
+        };
+        live.or_else(replacement).map(|peer| peer.id)
+    }
+
+    /// Freezes, and steps down once a probe confirms that `rival` is active and reachable. Its
+    /// heartbeat may be outdated, and stepping down at once could leave no node with the grants.
+    fn resolve_split_brain(&mut self, cx: &mut Context, rival: NodeId) -> Option<Demotion> {
+        let probe = match self.split_brain {
+            Some((known, probe)) if known == rival => probe,
+            previous => {
+                let round = match self.leadership_check {
+                    Some(check) => check.round,
+                    None => {
+                        let round = cx.new_round();
+                        self.unanswered.insert(rival);
+                        cx.send(rival, Message::Heartbeat(self.heartbeat(cx)));
+                        cx.send(rival, Message::Probe { round });
+                        round
+                    }
+                };
+                let deadline = previous.map_or(cx.failure_deadline(), |(_, probe)| probe.deadline);
+                Probe { round, deadline }
+            }
+        };
+        self.split_brain = Some((rival, probe));
+
+        let detector = &cx.peers.get(rival)?.detector;
+        let confirmed = detector.is_connected() && !self.unanswered.contains(rival);
+        let timed_out = cx.now >= probe.deadline && !detector.is_stale();
+        (confirmed || timed_out || !detector.is_alive(cx.now)).then_some(Demotion::SteppedDown {
+            to: rival,
+            after_pause: self.leadership_check.is_some(),
+        })
+    }
+
+    /// Starts persisting a new term if a higher one is in use elsewhere.
+    fn advance_term(&mut self, cx: &mut Context) {
+        let elapsed = |interval| {
+            self.advanced_at
+                .is_none_or(|at| cx.now >= at.after(interval))
+        };
+        // Two nodes could outbid each other forever: the two sides of a handoff, or two active
+        // nodes that are only connected through a third.
+        let held_back = self.is_handing_off() || !elapsed(cx.timing.heartbeat_interval);
+        if held_back || self.advancing_to.is_some() || !cx.disk.is_healthy() {
+            return;
+        }
+        // Adopt reported terms only between advances, so that clients cannot starve one.
+        if cx.terms.used() <= self.term && elapsed(REPORTED_TERM_INTERVAL) {
+            cx.terms.record_used(cx.terms.reported());
+        }
+        if cx.terms.used() > self.term {
+            self.advancing_to = cx.write_next_term();
+        }
+    }
+
+    /// Aborts a failed handoff, and starts one if needed.
+    fn hand_off(&mut self, cx: &mut Context) -> Option<Demotion> {
+        if let Some(failed) = self.handoff.take_if(|handoff| handoff.has_failed(cx)) {
+            self.failed_successors.insert(failed.successor());
+            failed.abort(cx);
+        }
+        if self.handoff.is_none() {
+            self.handoff = self.choose_successor(cx).map(|to| Outgoing::offer(cx, to));
+        }
+        let keep_trying =
+            cx.now < self.shutdown_deadline? && cx.live_peers().any(|peer| peer.status.eligible);
+        (self.handoff.is_none() && !keep_trying).then_some(Demotion::ShutdownWithoutSuccessor)
+    }
+
+    fn choose_successor(&mut self, cx: &Context) -> Option<NodeId> {
+        let standbys = || {
+            cx.live_peers()
+                .filter(|peer| peer.status.eligible && peer.synced_since.is_some())
+        };
+        if !self.is_shutting_down() && cx.disk.is_healthy() {
+            return standbys()
+                .find(|peer| preempts_at(cx, peer).is_some_and(|at| cx.now >= at))
+                .map(|peer| peer.id);
+        }
+        // Any standby will do. Try each in turn, and start over while there is time.
+        let untried = |failed: NodeSet| {
+            standbys()
+                .map(|peer| peer.id)
+                .find(|id| !failed.contains(*id))
+        };
+        if untried(self.failed_successors).is_none()
+            && self
+                .shutdown_deadline
+                .is_none_or(|deadline| cx.now < deadline)
+        {
+            self.failed_successors = NodeSet::default();
+        }
+        untried(self.failed_successors)
+    }
+
+    pub(super) fn handle_heartbeat(&self, cx: &mut Context, from: NodeId, heartbeat: &Heartbeat) {
+        // Both nodes have issued tokens in this term, so neither may continue in it.
+        if heartbeat.state == NodeState::Active && heartbeat.term == self.term {
+            cx.terms.record_used(self.term.saturating_add(1));
+        }
+        // A standby that has dropped out of the backlog needs a snapshot, and a handoff to it would
+        // freeze this node until that is loaded.
+        let position = heartbeat.replica.position;
+        let synced = heartbeat.state == NodeState::Standby
+            && heartbeat.replica.synced
+            && position.node == cx.id.0
+            && position.term >= self.promotion_term
+            && position.index >= cx.replica.base.index;
+        if let Some(peer) = cx.peers.get_mut(from) {
+            peer.synced_since = synced.then(|| peer.synced_since.unwrap_or(cx.now));
+        }
+        // The peer may have had no connection to reply on until now.
+        if self.unanswered.contains(from) {
+            self.resend_probe(cx, from);
+        }
+    }
+
+    pub(super) fn resend_probe(&self, cx: &mut Context, to: NodeId) {
+        if let Some(round) = self.probe_round(to) {
+            cx.send(to, Message::Probe { round });
+        }
+    }
+
+    pub(super) fn handle_reply(&mut self, from: NodeId, round: u64) {
+        if self.probe_round(from) == Some(round) {
+            self.unanswered.remove(from);
+        }
+    }
+
+    fn probe_round(&self, peer: NodeId) -> Option<u64> {
+        match (self.leadership_check, self.split_brain) {
+            (Some(check), _) => Some(check.round),
+            (None, Some((rival, probe))) if rival == peer => Some(probe.round),
+            _ => None,
+        }
+    }
+
+    /// Freezes until every peer has answered a probe, much like Raft's ReadIndex. Heartbeats are
+    /// not enough, because they may have waited in a socket buffer throughout the pause.
+    pub(super) fn check_leadership(&mut self, cx: &mut Context) {
+        let round = cx.new_round();
+        self.leadership_check = Some(Probe {
+            round,
+            deadline: cx.failure_deadline(),
+        });
+        self.split_brain = None;
+        for peer in cx.peers.iter() {
+            self.unanswered.insert(peer.id);
+        }
+        // The heartbeat goes first, so that a candidate withdraws before it replies.
+        cx.broadcast(Message::Heartbeat(self.heartbeat(cx)));
+        cx.broadcast(Message::Probe { round });
+    }
+
+    pub(super) fn handle_term_written(&mut self, cx: &mut Context, term: u32) {
+        let expected = self.advancing_to.take_if(|next| *next == term).is_some();
+        // Discard a term that was overtaken during the write, or that a successor may also use.
+        if expected && term > cx.terms.used() && !self.is_handing_off() {
+            self.term = term;
+            self.advanced_at = Some(cx.now);
+            cx.terms.record_used(term);
+            cx.emit(Effect::AdvanceTerm(term));
+        }
+    }
+
+    pub(super) fn handle_term_failed(&mut self) {
+        self.advancing_to = None;
+    }
+
+    pub(super) fn handle_term_opened(&mut self, term: u32) {
+        self.term = self.term.max(term);
+    }
+
+    pub(super) fn shut_down(&mut self, cx: &Context) {
+        self.shutdown_deadline
+            .get_or_insert(cx.now.after(cx.timing.drain_timeout));
+    }
+
+    pub(super) fn handoff_mut(&mut self) -> Option<&mut Outgoing> {
+        self.handoff.as_mut()
+    }
+
+    pub(super) fn term(&self) -> u32 {
+        self.term
+    }
+
+    pub(super) fn is_shutting_down(&self) -> bool {
+        self.shutdown_deadline.is_some()
+    }
+
+    fn is_handing_off(&self) -> bool {
+        self.handoff.is_some_and(|handoff| handoff.is_frozen())
+    }
+
+    pub(super) fn node_state(&self) -> NodeState {
+        if self.is_handing_off() || self.leadership_check.is_some() {
+            NodeState::Suspended
+        } else {
+            NodeState::Active
+        }
+    }
+
+    pub(super) fn mode(&self, cx: &Context) -> ServingMode {
+        let suspended = self.node_state() == NodeState::Suspended;
+        if suspended || self.split_brain.is_some() || cx.terms.used() > self.term {
+            ServingMode::Freeze
+        } else {
+            ServingMode::Serve
+        }
+    }
+
+    pub(super) fn heartbeat(&self, cx: &Context) -> Heartbeat {
+        Heartbeat {
+            promotion_term: self.promotion_term,
+            active: Some((cx.id, cx.incarnation)),
+            ..cx.heartbeat(self.node_state())
+        }
+    }
+
+    pub(super) fn next_deadline(&self, cx: &Context) -> Option<Time> {
+        let after_advance = |interval| self.advanced_at.map(|at| at.after(interval));
+        let deadlines = [
+            self.handoff.map(|handoff| handoff.deadline()),
+            self.leadership_check.map(|check| check.deadline),
+            self.split_brain.map(|(_, probe)| probe.deadline),
+            self.shutdown_deadline,
+            after_advance(cx.timing.heartbeat_interval),
+            after_advance(REPORTED_TERM_INTERVAL).filter(|_| cx.terms.reported() > cx.terms.used()),
+        ];
+        cx.earliest(
+            cx.peers
+                .iter()
+                .map(|peer| preempts_at(cx, peer))
+                .chain(deadlines),
+        )
+    }
+}
+
+/// Returns when `peer` is due a handoff because of its higher priority.
+fn preempts_at(cx: &Context, peer: &Peer) -> Option<Time> {
+    let since = peer.synced_since?;
+    (cx.timing.preempt && peer.id < cx.id)
+        .then(|| since.after(peer.backoff.delay(cx.now, &cx.timing)))
+}

@@ -1,0 +1,29 @@
+//! The preemption backoff, which stops a crash-looping node from repeatedly becoming active.
+
+use super::timing::Timing;
+use crate::time::Time;
+use fairlock_protocol::Millis;
+
+/// How long one peer must be synced before it may preempt this node.
+#[derive(Clone, Hash, Debug, Default)]
+pub(super) struct PreemptBackoff {
+    /// The increased delay, and when it is reset.
+    penalty: Option<(Millis, Time)>,
+}
+
+impl PreemptBackoff {
+    pub(super) fn delay(&self, now: Time, timing: &Timing) -> Millis {
+        match self.penalty {
+            Some((delay, reset_at)) if now < reset_at => delay,
+            _ => timing.preempt_delay,
+        }
+    }
+
+    pub(super) fn increase(&mut self, now: Time, timing: &Timing) {
+        let doubled = Millis(self.delay(now, timing).0.saturating_mul(2));
+        self.penalty = Some((
+            doubled.min(timing.preempt_delay_max),
+            now.after(timing.backoff_reset_after),
+        ));
+    }
+}

@@ -1,0 +1,153 @@
+//! Becoming active when no other node is: at startup and in a failover.
+//!
+//! Every node ranks the same heartbeats, and only the one that ranks itself first proceeds.
+
+use super::context::Context;
+use super::event::{Effect, PromotionReason};
+use crate::cluster::membership::{NodeId, NodeSet};
+use crate::cluster::message::{Message, ReplicaStatus};
+use crate::log::Position;
+use crate::time::Time;
+use std::cmp::Reverse;
+
+/// A node that is persisting its term and fetching missed entries before its promotion.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Candidate {
+    reason: PromotionReason,
+    searching_since: Time,
+    term: u32,
+    persisted: bool,
+    round: u64,
+    /// The peers that have not answered the catch-up request.
+    pending: NodeSet,
+    catch_up_deadline: Time,
+}
+
+pub(super) enum Outcome {
+    Elected(u32, PromotionReason),
+    Withdrawn,
+}
+
+impl Candidate {
+    /// Starts a candidacy if this node is the best choice.
+    pub(super) fn start(cx: &mut Context, searching_since: Time) -> Option<Self> {
+        let reason = promotion_reason(cx, searching_since)?;
+        let Some(term) = cx.write_next_term() else {
+            cx.disk.mark_unhealthy(cx.now);
+            return None;
+        };
+        let round = cx.new_round();
+        let mut pending = NodeSet::default();
+        if reason == PromotionReason::Failover {
+            // Positions in heartbeats lag, so also ask the peers that appear to be behind.
+            let request = Message::CatchUpRequest {
+                round,
+                position: cx.replica.position,
+            };
+            for peer in cx.peers.alive(cx.now) {
+                if peer.status.replica.position != Position::default() {
+                    pending.insert(peer.id);
+                    cx.effects.push_back(Effect::Send(peer.id, request));
+                }
+            }
+        }
+        let catch_up_deadline = cx.now.after(cx.timing.heartbeat_interval);
+        Some(Self {
+            reason,
+            searching_since,
+            term,
+            persisted: false,
+            round,
+            pending,
+            catch_up_deadline,
+        })
+    }
+
+    pub(super) fn handle_reply(&mut self, from: NodeId, round: u64) {
+        if round == self.round {
+            self.pending.remove(from);
+        }
+    }
+
+    pub(super) fn handle_term_written(&mut self, term: u32) {
+        self.persisted |= term == self.term;
+    }
+
+    pub(super) fn poll(&self, cx: &Context) -> Option<Outcome> {
+        if cx.peers.direct_active(cx.now).is_some()
+            || cx.peers.indirect_active(cx.now, cx.id).is_some()
+            || promotion_reason(cx, self.searching_since).is_none()
+        {
+            return Some(Outcome::Withdrawn);
+        }
+        let catching_up = cx.now < self.catch_up_deadline
+            && cx.live_peers().any(|peer| self.pending.contains(peer.id));
+        if !self.persisted || catching_up {
+            None
+        } else if cx.terms.is_fresh(self.term) {
+            Some(Outcome::Elected(self.term, self.reason))
+        } else {
+            // The term was overtaken during the write. Start again with a higher one.
+            Some(Outcome::Withdrawn)
+        }
+    }
+
+    pub(super) fn searching_since(&self) -> Time {
+        self.searching_since
+    }
+
+    pub(super) fn deadline(&self) -> Time {
+        self.catch_up_deadline
+    }
+}
+
+/// Returns why this node should become active, or `None` if it should wait or another node should.
+fn promotion_reason(cx: &Context, searching_since: Time) -> Option<PromotionReason> {
+    // Delay the election while a peer's last heartbeat may be stale.
+    let uncertain = cx
+        .peers
+        .iter()
+        .any(|peer| peer.detector.awaits_heartbeat(cx.now));
+    if uncertain || cx.now < cx.no_election_until || !cx.disk.is_healthy() {
+        return None;
+    }
+
+    // Priority decides among the synced replicas that can obtain every entry the others have.
+    let synced = || contenders(cx).filter(|(_, replica)| replica.synced);
+    let best = synced()
+        .filter(|(_, replica)| synced().all(|(_, other)| replica.can_catch_up_with(&other)))
+        .map(|(id, _)| id)
+        .min();
+    if let Some(best) = best {
+        return (best == cx.id).then_some(PromotionReason::Failover);
+    }
+
+    // Without a synced replica the most recent log wins, and priority only breaks ties.
+    let (best, _) = contenders(cx).max_by_key(|(id, replica)| (replica.position, Reverse(*id)))?;
+    if best != cx.id || !is_discovery_complete(cx, searching_since) {
+        None
+    } else if cx.replica.position == Position::default() {
+        Some(PromotionReason::Start)
+    } else if cx.recovered == Some(cx.replica) {
+        Some(PromotionReason::Restart)
+    } else {
+        Some(PromotionReason::Failover)
+    }
+}
+
+fn contenders(cx: &Context) -> impl Iterator<Item = (NodeId, ReplicaStatus)> {
+    cx.live_peers()
+        .filter(|peer| peer.status.eligible)
+        .map(|peer| (peer.id, peer.status.replica))
+        .chain([(cx.id, cx.replica)])
+}
+
+fn is_discovery_complete(cx: &Context, since: Time) -> bool {
+    let timed_out = cx.now >= since.after(cx.timing.discovery_timeout);
+    cx.peers.iter().map(|peer| &peer.detector).all(|peer| {
+        // After a restart, a peer that is down may be about to return with a newer journal.
+        let absent = peer.is_refused() && cx.recovered.is_none();
+        // A peer that rejects this node may be active, so it blocks the election indefinitely.
+        !peer.is_rejecting(cx.now) && (timed_out || absent || peer.was_seen_since(since))
+    })
+}

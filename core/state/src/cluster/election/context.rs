@@ -1,0 +1,112 @@
+//! The part of the election's state that outlives role changes.
+
+use super::event::{Effect, Notice};
+use super::peers::{Peer, Peers};
+use super::terms::{DiskHealth, Terms};
+use super::timing::Timing;
+use crate::cluster::membership::NodeId;
+use crate::cluster::message::{HandoffStep, Heartbeat, Message, NodeState, ReplicaStatus};
+use crate::time::Time;
+use std::collections::VecDeque;
+
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Context {
+    pub(super) id: NodeId,
+    pub(super) incarnation: u64,
+    pub(super) timing: Timing,
+    /// The time of the latest event.
+    pub(super) now: Time,
+    /// The wall clock at that time, as a term.
+    pub(super) wall: u32,
+    pub(super) peers: Peers,
+    pub(super) terms: Terms,
+    pub(super) disk: DiskHealth,
+    pub(super) replica: ReplicaStatus,
+    /// The replica that was recovered from the journal, if any.
+    pub(super) recovered: Option<ReplicaStatus>,
+    /// Set after a pause, like Redis Sentinel's TILT mode.
+    pub(super) no_election_until: Time,
+    pub(super) last_round: u64,
+    pub(super) effects: VecDeque<Effect>,
+}
+
+impl Context {
+    pub(super) fn emit(&mut self, effect: Effect) {
+        self.effects.push_back(effect);
+    }
+
+    pub(super) fn notify(&mut self, notice: Notice) {
+        self.emit(Effect::Notice(notice));
+    }
+
+    pub(super) fn send(&mut self, to: NodeId, message: Message) {
+        self.emit(Effect::Send(to, message));
+    }
+
+    pub(super) fn send_handoff(&mut self, to: NodeId, round: u64, step: HandoffStep) {
+        self.send(to, Message::Handoff { round, step });
+    }
+
+    pub(super) fn broadcast(&mut self, message: Message) {
+        self.effects
+            .extend(self.peers.iter().map(|peer| Effect::Send(peer.id, message)));
+    }
+
+    pub(super) fn new_round(&mut self) -> u64 {
+        self.last_round = self.last_round.wrapping_add(1);
+        self.last_round
+    }
+
+    /// Returns the time one failure timeout from now.
+    pub(super) fn failure_deadline(&self) -> Time {
+        self.now.after(self.timing.failure_timeout)
+    }
+
+    /// Returns the first future deadline. Earlier ones were handled with the latest event.
+    pub(super) fn earliest(&self, deadlines: impl Iterator<Item = Option<Time>>) -> Option<Time> {
+        deadlines.flatten().filter(|at| *at > self.now).min()
+    }
+
+    pub(super) fn live_peers(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.alive(self.now)
+    }
+
+    pub(super) fn is_alive(&self, id: NodeId) -> bool {
+        self.live_peers().any(|peer| peer.id == id)
+    }
+
+    pub(super) fn increase_backoff(&mut self, id: NodeId) {
+        if let Some(peer) = self.peers.get_mut(id) {
+            peer.backoff.increase(self.now, &self.timing);
+        }
+    }
+
+    pub(super) fn write_term(&mut self, term: u32) {
+        self.disk.start_write(term, self.failure_deadline());
+        self.emit(Effect::WriteTerm(term));
+    }
+
+    /// Starts persisting the next term and returns it, unless terms are exhausted.
+    pub(super) fn write_next_term(&mut self) -> Option<u32> {
+        let term = self.terms.next(self.wall);
+        match term {
+            Some(term) => self.write_term(term),
+            None => self.notify(Notice::TermsExhausted),
+        }
+        term
+    }
+
+    /// Returns a heartbeat that names no active node.
+    pub(super) fn heartbeat(&self, state: NodeState) -> Heartbeat {
+        Heartbeat {
+            incarnation: self.incarnation,
+            state,
+            term: self.terms.used(),
+            client_reported_term: self.terms.reported(),
+            promotion_term: 0,
+            active: None,
+            replica: self.replica,
+            eligible: self.disk.is_healthy() && state != NodeState::Leaving,
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Failure detection and redialing for one peer.
+//!
+//! A closed connection proves nothing. A peer has failed once it refuses a new connection, which
+//! detects a crash within milliseconds, or has been silent for the failure timeout.
+
+use super::event::LinkEvent;
+use super::timing::Timing;
+use crate::time::Time;
+use fairlock_protocol::Millis;
+
+/// How many consecutive short-lived connections are redialed without delay.
+const IMMEDIATE_REDIALS: u32 = 3;
+const MAX_BACKOFF_EXPONENT: u32 = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Contact {
+    Open,
+    /// A connection closed. The next dial shows whether the process is still running.
+    Suspect,
+    Refused,
+}
+
+#[derive(Clone, Hash, Debug)]
+pub(super) struct FailureDetector {
+    timeout: Millis,
+    contact: Contact,
+    /// Whether a heartbeat has arrived since the peer was last known to be down.
+    has_heartbeat: bool,
+    /// Whether the peer's latest heartbeat may be missing, because none has arrived since startup
+    /// or since a connection closed.
+    stale: bool,
+    silent_since: Time,
+    rejected_at: Option<Time>,
+    dialer: Dialer,
+}
+
+impl FailureDetector {
+    pub(super) fn new(now: Time, timing: &Timing) -> Self {
+        Self {
+            timeout: timing.failure_timeout,
+            contact: Contact::Open,
+            has_heartbeat: false,
+            stale: true,
+            silent_since: now,
+            rejected_at: None,
+            dialer: Dialer::new(now, timing.heartbeat_interval),
+        }
+    }
+
+    pub(super) fn record_heartbeat(&mut self, now: Time) {
+        self.contact = Contact::Open;
+        self.has_heartbeat = true;
+        self.stale = false;
+        self.silent_since = now;
+    }
+
+    /// Other traffic keeps a peer alive but does not revive it: it may be a new process, whose
+    /// state is unknown until its first heartbeat.
+    pub(super) fn record_activity(&mut self, now: Time) {
+        if self.contact == Contact::Open && self.is_alive(now) {
+            self.silent_since = now;
+        }
+    }
+
+    pub(super) fn handle(&mut self, now: Time, event: LinkEvent) {
+        // A dial that started before a pause may have failed long ago.
+        let outdated = self.dialer.attempt == Attempt::PendingSincePause;
+        self.dialer.handle(now, event);
+        match event {
+            LinkEvent::Connected => {
+                self.contact = Contact::Open;
+                self.rejected_at = None;
+                if !self.has_heartbeat {
+                    self.silent_since = now;
+                }
+            }
+            LinkEvent::Refused => {
+                self.rejected_at = None;
+                if !outdated {
+                    self.contact = Contact::Refused;
+                    self.has_heartbeat = false;
+                    self.stale = true;
+                }
+            }
+            LinkEvent::Rejected if !outdated => self.rejected_at = Some(now),
+            LinkEvent::Rejected | LinkEvent::HandshakeAborted => {}
+            LinkEvent::OutboundClosed | LinkEvent::InboundClosed => {
+                self.stale = true;
+                if self.contact == Contact::Open && self.has_heartbeat {
+                    self.contact = Contact::Suspect;
+                }
+            }
+        }
+    }
+
+    /// Discards the evidence from a local pause, without reviving a peer that had already failed.
+    pub(super) fn reset_after_pause(&mut self, paused_at: Time, now: Time) {
+        self.redial_if_refused(now);
+        if !self.is_alive(paused_at) {
+            self.has_heartbeat = false;
+            self.stale = true;
+        }
+        self.silent_since = self.silent_since.max(now);
+        if self.dialer.attempt == Attempt::Pending {
+            self.dialer.attempt = Attempt::PendingSincePause;
+        }
+        if self.contact == Contact::Refused {
+            self.contact = Contact::Suspect;
+        }
+    }
+
+    pub(super) fn redial_if_refused(&mut self, now: Time) {
+        if self.contact == Contact::Refused {
+            self.dialer.next = Some(now);
+        }
+    }
+
+    /// Returns whether to dial the peer now.
+    pub(super) fn poll_dial(&mut self, now: Time) -> bool {
+        self.dialer.poll(now)
+    }
+
+    pub(super) fn deadlines(&self) -> [Option<Time>; 2] {
+        [self.fails_at(), self.dialer.next]
+    }
+
+    pub(super) fn is_alive(&self, now: Time) -> bool {
+        self.has_heartbeat && !self.has_failed(now)
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.dialer.next.is_none()
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.stale
+    }
+
+    /// Returns whether the peer may be running in a state that this node does not know.
+    pub(super) fn awaits_heartbeat(&self, now: Time) -> bool {
+        self.stale && !self.has_failed(now)
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.contact == Contact::Refused
+    }
+
+    pub(super) fn is_rejecting(&self, now: Time) -> bool {
+        self.rejected_at
+            .is_some_and(|at| now < at.after(self.timeout))
+    }
+
+    pub(super) fn was_seen_since(&self, time: Time) -> bool {
+        self.has_heartbeat && self.contact == Contact::Open && self.silent_since >= time
+    }
+
+    fn has_failed(&self, now: Time) -> bool {
+        self.fails_at().is_none_or(|at| now >= at)
+    }
+
+    fn fails_at(&self) -> Option<Time> {
+        (!self.is_refused()).then(|| self.silent_since.after(self.timeout))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Attempt {
+    Idle,
+    Pending,
+    PendingSincePause,
+}
+
+/// Schedules connection attempts.
+#[derive(Clone, Hash, Debug)]
+struct Dialer {
+    interval: Millis,
+    /// `None` while connected.
+    next: Option<Time>,
+    attempt: Attempt,
+    connected_at: Option<Time>,
+    short_connections: u32,
+    aborted_handshakes: u32,
+}
+
+impl Dialer {
+    fn new(now: Time, interval: Millis) -> Self {
+        Self {
+            interval,
+            next: Some(now),
+            attempt: Attempt::Idle,
+            connected_at: None,
+            short_connections: 0,
+            aborted_handshakes: 0,
+        }
+    }
+
+    fn poll(&mut self, now: Time) -> bool {
+        let due = self.next.is_some_and(|at| at <= now);
+        if due {
+            self.next = Some(now.after(self.interval));
+            if self.attempt == Attempt::Idle {
+                self.attempt = Attempt::Pending;
+            }
+        }
+        due
+    }
+
+    fn handle(&mut self, now: Time, event: LinkEvent) {
+        let later = now.after(self.interval);
+        match event {
+            LinkEvent::Connected => {
+                self.next = None;
+                self.connected_at = Some(now);
+                self.finish_attempt();
+            }
+            LinkEvent::Refused => {
+                let outdated = self.attempt == Attempt::PendingSincePause;
+                self.next = Some(if outdated { now } else { later });
+                self.finish_attempt();
+            }
+            LinkEvent::Rejected => self.finish_attempt(),
+            // An exiting process does this briefly, so retry soon. A proxy in front of a dead peer
+            // does it indefinitely, so back off.
+            LinkEvent::HandshakeAborted => {
+                self.next = Some(now.after(Millis(1 << self.aborted_handshakes)).min(later));
+                self.aborted_handshakes = (self.aborted_handshakes + 1).min(MAX_BACKOFF_EXPONENT);
+                self.attempt = Attempt::Idle;
+            }
+            // Avoid a busy loop if every connection is dropped, as when two processes share an id.
+            LinkEvent::OutboundClosed => {
+                let short = self
+                    .connected_at
+                    .take()
+                    .is_some_and(|at| now < at.after(self.interval));
+                let count = if short { self.short_connections + 1 } else { 0 };
+                self.next = Some(if count > IMMEDIATE_REDIALS {
+                    later
+                } else {
+                    now
+                });
+                self.short_connections = count.min(IMMEDIATE_REDIALS);
+            }
+            LinkEvent::InboundClosed => self.next = Some(now),
+        }
+    }
+
+    fn finish_attempt(&mut self) {
+        self.attempt = Attempt::Idle;
+        self.aborted_handshakes = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn delay_after(dialer: &mut Dialer, event: LinkEvent) -> u64 {
+        dialer.handle(Time(0), event);
+        dialer.next.expect("disconnected").since(Time(0)).0
+    }
+
+    #[test]
+    fn backs_off_after_aborted_handshakes() {
+        let mut dialer = Dialer::new(Time(0), Millis(250));
+        for expected in [1, 2, 4, 8, 16, 32, 64, 128].into_iter().chain([250; 100]) {
+            assert_eq!(
+                delay_after(&mut dialer, LinkEvent::HandshakeAborted),
+                expected
+            );
+        }
+        for reset in [LinkEvent::Connected, LinkEvent::Refused] {
+            dialer.handle(Time(0), reset);
+            assert_eq!(delay_after(&mut dialer, LinkEvent::HandshakeAborted), 1);
+        }
+    }
+
+    #[test]
+    fn backs_off_after_short_connections() {
+        let mut dialer = Dialer::new(Time(0), Millis(250));
+        for expected in [0, 0, 0, 250, 250] {
+            dialer.handle(Time(0), LinkEvent::Connected);
+            assert_eq!(
+                delay_after(&mut dialer, LinkEvent::OutboundClosed),
+                expected
+            );
+        }
+    }
+}

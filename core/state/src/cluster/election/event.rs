@@ -1,0 +1,152 @@
+//! The election's inputs and outputs.
+
+use crate::cluster::membership::NodeId;
+use crate::cluster::message::{Message, NodeState, ReplicaStatus};
+use crate::log::Position;
+
+/// An input to the election.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Event {
+    /// Time has passed.
+    Tick,
+    /// A message arrived from a peer.
+    Received(NodeId, Message),
+    /// A connection to or from a peer changed state.
+    Link(NodeId, LinkEvent),
+    /// The term was fsynced.
+    TermWritten(u32),
+    /// The term could not be written.
+    TermFailed(u32),
+    /// The token counter was exhausted, and this active node moved on to this persisted term.
+    TermOpened(u32),
+    /// A token of this term exists. An active node in a lower term freezes until it has advanced.
+    TermSeen(u32),
+    /// A client reported this term while this node was not active.
+    TermReported(u32),
+    /// The local replica changed.
+    ReplicaChanged(ReplicaStatus),
+    /// Answers [`Effect::Freeze`] with the end of the log.
+    Frozen(Position),
+    /// A graceful shutdown was requested.
+    Shutdown,
+    /// The node is leaving and its last client has disconnected.
+    Drained,
+    /// The process did not run for at least half of the failure timeout.
+    PauseDetected,
+}
+
+/// A change in connectivity. Each node sends only on the connections that it dialed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum LinkEvent {
+    /// A dial and its handshake succeeded.
+    Connected,
+    /// A dial was refused, so the peer's process is not running.
+    Refused,
+    /// A new connection closed before the peer answered the handshake.
+    HandshakeAborted,
+    /// The peer is running, but rejected this node's secret, peer list or version.
+    Rejected,
+    /// The connection to the peer closed. Messages may have been lost.
+    OutboundClosed,
+    /// The connection from the peer closed.
+    InboundClosed,
+}
+
+/// How a node treats lock requests.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum ServingMode {
+    /// No active node is known. Requests are deferred.
+    Defer,
+    /// Requests are redirected to the active node.
+    Redirect(NodeId),
+    /// Requests are executed.
+    Serve,
+    /// The node is active, but defers requests and timers during a handoff, a term advance, a
+    /// leadership check or the resolution of a split brain.
+    Freeze,
+    /// The node is about to exit. Requests are redirected to the successor, if there is one.
+    Leave(Option<NodeId>),
+}
+
+/// Why a node becomes active.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum PromotionReason {
+    /// No live node has any state.
+    Start,
+    /// No replica is synced, and this node recovered the most recent journal. Leases restart.
+    Restart,
+    /// The active node failed. Leases restart.
+    Failover,
+    /// The active node handed off. Leases keep their deadlines.
+    Handoff,
+}
+
+/// An action that the election requires of its owner.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Effect {
+    /// Send a message, or drop it if the peer is not connected.
+    Send(NodeId, Message),
+    /// Dial a peer, and report the result as a [`LinkEvent`].
+    Dial(NodeId),
+    /// Persist a term, and report [`Event::TermWritten`] or [`Event::TermFailed`].
+    WriteTerm(u32),
+    /// Send any entries that follow `position`, and then [`Message::Reply`].
+    SendCatchUp {
+        /// The candidate.
+        to: NodeId,
+        /// The round to echo.
+        round: u64,
+        /// The end of the candidate's log.
+        position: Position,
+    },
+    /// Become the active node, and append an entry in the new term.
+    Promote {
+        /// The term for new tokens. It is already persisted.
+        term: u32,
+        /// The reason.
+        reason: PromotionReason,
+    },
+    /// Issue tokens from this higher, persisted term.
+    AdvanceTerm(u32),
+    /// Replicate from this node.
+    Follow(NodeId),
+    /// Stop being active, and merge this node's grants and releases into another active node.
+    StepDown {
+        /// The node that stays active.
+        to: NodeId,
+        /// Set after a pause: the other node took over with the acknowledged grants.
+        unacknowledged_only: bool,
+    },
+    /// Stop being active, because the handoff is complete.
+    Retire,
+    /// Stop changing the lock table, flush the log to the standbys, and report [`Event::Frozen`].
+    Freeze,
+    /// Switch to this serving mode.
+    Mode(ServingMode),
+    /// Exit the process.
+    Exit,
+    /// Log an event.
+    Notice(Notice),
+}
+
+/// An event of interest to the operator.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Notice {
+    /// The node entered this state, for this reason.
+    StateChanged(NodeState, &'static str),
+    /// Writing this term failed or timed out.
+    TermWriteFailed(u32),
+    /// The maximum term has been reached.
+    TermsExhausted,
+    /// The node takes over although its replica is not synced.
+    PromotedUnsynced,
+    /// The handoff to this node was aborted.
+    HandoffFailed(NodeId),
+}
+
+impl Notice {
+    /// The reason for a promotion after the active node failed.
+    pub const FAILOVER: &str = "active node failed";
+    /// The reason for stepping down in favour of a second active node.
+    pub const SPLIT_BRAIN: &str = "another node is also active";
+}

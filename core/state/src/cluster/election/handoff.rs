@@ -1,0 +1,145 @@
+//! The two sides of a handoff. [`HandoffStep`] describes the protocol.
+
+use super::context::Context;
+use super::event::{Effect, Notice};
+use crate::cluster::membership::NodeId;
+use crate::cluster::message::{HandoffStep, Heartbeat, NodeState};
+use crate::log::Position;
+use crate::time::Time;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Phase {
+    Offered,
+    Freezing,
+    Committed,
+}
+
+/// The active node's side.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Outgoing {
+    to: NodeId,
+    round: u64,
+    phase: Phase,
+    deadline: Time,
+}
+
+impl Outgoing {
+    pub(super) fn offer(cx: &mut Context, to: NodeId) -> Self {
+        let round = cx.new_round();
+        cx.send_handoff(to, round, HandoffStep::Offer);
+        Self {
+            to,
+            round,
+            phase: Phase::Offered,
+            deadline: cx.failure_deadline(),
+        }
+    }
+
+    pub(super) fn handle(&mut self, cx: &mut Context, from: NodeId, round: u64, step: HandoffStep) {
+        if (from, round) != (self.to, self.round) {
+            return;
+        }
+        match (self.phase, step) {
+            (Phase::Offered, HandoffStep::Ready) => {
+                self.phase = Phase::Freezing;
+                cx.emit(Effect::Freeze);
+            }
+            (Phase::Committed, HandoffStep::Done) => {
+                // This stands in for the successor's first heartbeat as the active node.
+                if let Some(peer) = cx.peers.get_mut(from) {
+                    let status = Heartbeat {
+                        state: NodeState::Active,
+                        ..peer.status
+                    };
+                    peer.record_heartbeat(cx.now, status, &cx.timing);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn commit(&mut self, cx: &mut Context, last: Position) {
+        if self.phase == Phase::Freezing {
+            self.phase = Phase::Committed;
+            self.deadline = cx.failure_deadline();
+            cx.send_handoff(self.to, self.round, HandoffStep::Commit(last));
+        }
+    }
+
+    pub(super) fn abort(self, cx: &mut Context) {
+        cx.send_handoff(self.to, self.round, HandoffStep::Abort);
+        cx.notify(Notice::HandoffFailed(self.to));
+        cx.increase_backoff(self.to);
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.phase != Phase::Offered
+    }
+
+    /// Relies on the successor's status, because `Done` may have been lost.
+    pub(super) fn is_complete(&self, cx: &Context) -> bool {
+        self.phase == Phase::Committed
+            && cx.peers.get(self.to).is_some_and(|peer| peer.is_serving())
+    }
+
+    pub(super) fn has_failed(&self, cx: &Context) -> bool {
+        cx.now >= self.deadline || !cx.is_alive(self.to)
+    }
+
+    pub(super) fn successor(&self) -> NodeId {
+        self.to
+    }
+
+    pub(super) fn deadline(&self) -> Time {
+        self.deadline
+    }
+}
+
+/// The successor's side.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Incoming {
+    pub(super) from: NodeId,
+    pub(super) round: u64,
+    pub(super) term: u32,
+    persisted: bool,
+    /// The end of the active node's frozen log.
+    last: Option<Position>,
+}
+
+impl Incoming {
+    /// Accepts an offer if this node is able to take over.
+    pub(super) fn accept(cx: &mut Context, from: NodeId, round: u64) -> Option<Self> {
+        if !is_synced_with(cx, from) || !cx.disk.is_healthy() {
+            return None;
+        }
+        let term = cx.write_next_term()?;
+        Some(Self {
+            from,
+            round,
+            term,
+            persisted: false,
+            last: None,
+        })
+    }
+
+    pub(super) fn handle_term_written(&mut self, cx: &mut Context, term: u32) {
+        if term == self.term && !self.persisted {
+            self.persisted = true;
+            cx.send_handoff(self.from, self.round, HandoffStep::Ready);
+        }
+    }
+
+    pub(super) fn commit(&mut self, last: Position) {
+        self.last = Some(last);
+    }
+
+    pub(super) fn can_take_over(&self, cx: &Context) -> bool {
+        self.persisted
+            && is_synced_with(cx, self.from)
+            && self.last.is_some_and(|last| cx.replica.position >= last)
+    }
+}
+
+fn is_synced_with(cx: &Context, active: NodeId) -> bool {
+    cx.replica.synced && cx.replica.position.node == active.0
+}

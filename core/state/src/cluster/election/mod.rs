@@ -1,0 +1,604 @@
+//! Priority-based election of the active node ("Clustering" in `docs/semantics.md`).
+//!
+//! ```text
+//!                ranks first               term persisted, caught up
+//!   Searching <--------------> Candidate -----------------------------+
+//!      ^ |                                                            |
+//!      | | active node found or lost                                  |
+//!      | v                        handoff                             v
+//!   Following ---------------------------------------------------> Active
+//!       ^                  handoff, split brain                       |
+//!       +-------------------------------------------------------------+
+//! ```
+//!
+//! There are no votes and no quorum. Each node decides from its peers' latest heartbeats, so both
+//! sides of a partition elect an active node, and one of them steps down when the partition heals.
+//!
+//! The rules are level-triggered: an event only updates the state, and then every rule is evaluated
+//! again. A lost, late or duplicate message can delay a transition but not prevent it.
+//!
+//! The election never touches the lock table. Its [`Effect`]s tell the owner when to replicate,
+//! freeze and serve.
+
+mod active;
+mod backoff;
+mod candidate;
+mod context;
+mod detector;
+mod event;
+mod handoff;
+mod peers;
+mod terms;
+mod timing;
+
+pub use event::{Effect, Event, LinkEvent, Notice, PromotionReason, ServingMode};
+pub use timing::Timing;
+
+use super::membership::NodeId;
+use super::message::{HandoffStep, Heartbeat, Message, NodeState, ReplicaStatus};
+use crate::log::Position;
+use crate::time::{Now, Time};
+use active::{Active, Demotion};
+use candidate::{Candidate, Outcome};
+use context::Context;
+use handoff::Incoming;
+use peers::Peers;
+use std::collections::VecDeque;
+use terms::{DiskHealth, Terms};
+
+/// Bounds the work per event. The rules reach a fixed point in fewer transitions.
+const MAX_TRANSITIONS: usize = 8;
+
+/// A node's state at startup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct InitialState {
+    /// A random, nonzero id for this process.
+    pub incarnation: u64,
+    /// The persisted term, or 0.
+    pub disk_term: u32,
+    /// The replica recovered from the journal, or the default. It is not synced.
+    pub replica: ReplicaStatus,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum State {
+    Searching {
+        since: Time,
+    },
+    /// `direct` is false if only a peer can reach the active node.
+    Following {
+        active: NodeId,
+        direct: bool,
+    },
+    Candidate(Candidate),
+    Active(Active),
+    Leaving {
+        successor: Option<NodeId>,
+        deadline: Time,
+    },
+    Exited,
+}
+
+/// One node's election state machine.
+#[derive(Clone, Hash, Debug)]
+pub struct Election {
+    cx: Context,
+    state: State,
+    mode: ServingMode,
+    /// An accepted handoff to this node.
+    incoming: Option<Incoming>,
+    /// The node followed last, and until when its failure increases its preemption backoff.
+    probation: Option<(NodeId, Time)>,
+    /// The last heartbeat broadcast, without the fields that change with every entry.
+    announced: Option<Heartbeat>,
+    next_heartbeat: Time,
+}
+
+impl Election {
+    /// Starts the election for node `id`. `peers` lists the other nodes in priority order.
+    pub fn new(
+        now: Now,
+        id: NodeId,
+        peers: impl IntoIterator<Item = NodeId>,
+        timing: Timing,
+        initial: InitialState,
+    ) -> Self {
+        let InitialState {
+            incarnation,
+            disk_term,
+            replica,
+        } = initial;
+        let cx = Context {
+            id,
+            incarnation,
+            timing,
+            now: now.time,
+            wall: now.wall,
+            peers: Peers::new(now.time, peers, &timing),
+            terms: Terms::new(disk_term, replica.position.term),
+            disk: DiskHealth::default(),
+            replica,
+            recovered: (replica.position != Position::default()).then_some(replica),
+            no_election_until: now.time,
+            // Replies addressed to an earlier process must not match.
+            last_round: incarnation,
+            effects: VecDeque::new(),
+        };
+        let mut election = Self {
+            cx,
+            state: State::Searching { since: now.time },
+            mode: ServingMode::Defer,
+            incoming: None,
+            probation: None,
+            announced: None,
+            next_heartbeat: now.time,
+        };
+        election.handle(now, Event::Tick);
+        election
+    }
+
+    /// Processes an event. Drain [`poll_effect`](Self::poll_effect) afterwards.
+    pub fn handle(&mut self, now: Now, event: Event) {
+        let previous = std::mem::replace(&mut self.cx.now, now.time);
+        self.cx.wall = now.wall;
+        match event {
+            Event::Tick => {}
+            Event::Received(from, message) => self.handle_message(from, message),
+            Event::Link(peer, event) => self.handle_link(peer, event),
+            Event::TermWritten(term) => self.handle_term_written(term),
+            Event::TermFailed(term) => {
+                self.cx.disk.finish_write();
+                self.handle_disk_failure(term);
+            }
+            Event::TermOpened(term) => {
+                self.cx.terms.record_persisted(term);
+                self.cx.terms.record_used(term);
+                if let State::Active(active) = &mut self.state {
+                    active.handle_term_opened(term);
+                }
+            }
+            Event::TermSeen(term) => self.cx.terms.record_used(term),
+            Event::TermReported(term) => self.cx.terms.record_reported(term),
+            Event::ReplicaChanged(replica) => {
+                // An entry can arrive before the heartbeat that announces its term.
+                self.cx.terms.record_used(replica.position.term);
+                self.cx.replica = replica;
+            }
+            Event::Frozen(last) => {
+                if let State::Active(active) = &mut self.state
+                    && let Some(handoff) = active.handoff_mut()
+                {
+                    handoff.commit(&mut self.cx, last);
+                }
+            }
+            Event::Shutdown => self.shut_down(),
+            Event::Drained => {
+                if matches!(self.state, State::Leaving { .. }) {
+                    self.exit();
+                }
+            }
+            Event::PauseDetected => self.handle_pause(previous),
+        }
+        self.run_timers();
+        for _ in 0..MAX_TRANSITIONS {
+            let before = self.state;
+            self.transition();
+            if self.state == before {
+                break;
+            }
+        }
+        self.update_mode();
+        self.send_heartbeats();
+    }
+
+    /// Records replication traffic from a peer, whose heartbeats may be queued behind it.
+    pub fn record_activity(&mut self, now: Time, from: NodeId) {
+        if let Some(peer) = self.cx.peers.get_mut(from) {
+            peer.detector.record_activity(now);
+        }
+    }
+
+    /// Returns the next action to perform.
+    pub fn poll_effect(&mut self) -> Option<Effect> {
+        self.cx.effects.pop_front()
+    }
+
+    /// Returns when the next [`Event::Tick`] is due.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let cx = &self.cx;
+        let state = match &self.state {
+            State::Searching { since } => Some(since.after(cx.timing.discovery_timeout)),
+            State::Following { .. } => None,
+            State::Candidate(candidate) => Some(candidate.deadline()),
+            State::Active(active) => active.next_deadline(cx),
+            State::Leaving { deadline, .. } => Some(*deadline),
+            State::Exited => return None,
+        };
+        let heartbeat = (!cx.peers.is_empty()).then_some(self.next_heartbeat);
+        let own = [state, heartbeat, Some(cx.no_election_until)];
+        let peers = cx.peers.iter().flat_map(|peer| peer.detector.deadlines());
+        cx.earliest(peers.chain(own).chain(cx.disk.deadlines()))
+    }
+
+    /// Returns how to treat lock requests.
+    pub fn mode(&self) -> ServingMode {
+        self.mode
+    }
+
+    /// Returns the state that this node reports to its peers.
+    pub fn node_state(&self) -> NodeState {
+        match &self.state {
+            State::Searching { .. } if self.cx.replica == ReplicaStatus::default() => {
+                NodeState::Starting
+            }
+            State::Searching { .. } | State::Following { .. } => NodeState::Standby,
+            State::Candidate(_) => NodeState::Candidate,
+            State::Active(active) => active.node_state(),
+            State::Leaving { .. } | State::Exited => NodeState::Leaving,
+        }
+    }
+
+    /// Returns the active node, if it is known and in this node's peer list.
+    pub fn active(&self) -> Option<NodeId> {
+        match self.state {
+            State::Following { active, .. } => self.cx.peers.get(active).map(|peer| peer.id),
+            State::Active(_) => Some(self.cx.id),
+            State::Leaving { successor, .. } => successor,
+            _ => None,
+        }
+    }
+
+    /// Returns the term of new tokens if this node is active.
+    pub fn serving_term(&self) -> Option<u32> {
+        match &self.state {
+            State::Active(active) => Some(active.term()),
+            _ => None,
+        }
+    }
+
+    /// Returns the highest term known from peers, clients or the disk.
+    pub fn highest_term(&self) -> u32 {
+        self.cx.terms.highest()
+    }
+
+    /// Returns the term to persist next, or `None` if terms are exhausted.
+    pub fn next_term(&self, now: Now) -> Option<u32> {
+        self.cx.terms.next(now.wall)
+    }
+
+    /// Returns the replica status that this node reports to its peers.
+    pub fn replica(&self) -> ReplicaStatus {
+        self.cx.replica
+    }
+
+    /// Returns each peer's id, its last heartbeat, and whether it is alive.
+    pub fn peers(&self, now: Time) -> impl Iterator<Item = (NodeId, Heartbeat, bool)> + '_ {
+        self.cx
+            .peers
+            .iter()
+            .map(move |peer| (peer.id, peer.status, peer.detector.is_alive(now)))
+    }
+
+    fn handle_message(&mut self, from: NodeId, message: Message) {
+        let cx = &mut self.cx;
+        let Some(peer) = cx.peers.get_mut(from) else {
+            return;
+        };
+        peer.detector.redial_if_refused(cx.now);
+        if !peer.detector.is_alive(cx.now) {
+            // Nothing that was established before its failure still holds.
+            peer.synced_since = None;
+            self.incoming.take_if(|handoff| handoff.from == from);
+        }
+        peer.detector.record_activity(cx.now);
+        match (message, &mut self.state) {
+            (Message::Heartbeat(heartbeat), state) => {
+                peer.record_heartbeat(cx.now, heartbeat, &cx.timing);
+                cx.terms.record_used(heartbeat.term);
+                cx.terms.record_reported(heartbeat.client_reported_term);
+                if let State::Active(active) = state {
+                    active.handle_heartbeat(cx, from, &heartbeat);
+                }
+            }
+            (Message::Handoff { round, step }, State::Active(active)) => {
+                if let Some(handoff) = active.handoff_mut() {
+                    handoff.handle(cx, from, round, step);
+                }
+            }
+            (Message::Handoff { round, step }, _) => self.handle_incoming(from, round, step),
+            (Message::Probe { round }, _)
+            | (Message::CatchUpRequest { round, .. }, State::Active(_)) => {
+                cx.send(from, Message::Reply { round });
+            }
+            (Message::CatchUpRequest { round, position }, _) => {
+                cx.emit(Effect::SendCatchUp {
+                    to: from,
+                    round,
+                    position,
+                });
+            }
+            (Message::Reply { round }, State::Candidate(candidate)) => {
+                candidate.handle_reply(from, round)
+            }
+            (Message::Reply { round }, State::Active(active)) => active.handle_reply(from, round),
+            (Message::Reply { .. }, _) => {}
+        }
+    }
+
+    fn handle_incoming(&mut self, from: NodeId, round: u64, step: HandoffStep) {
+        let following =
+            matches!(self.state, State::Following { active, direct: true } if active == from);
+        let current = self
+            .incoming
+            .as_mut()
+            .filter(|handoff| (handoff.from, handoff.round) == (from, round));
+        match (step, current) {
+            (HandoffStep::Offer, _) if following => {
+                self.incoming = Incoming::accept(&mut self.cx, from, round).or(self.incoming);
+            }
+            (HandoffStep::Commit(last), Some(handoff)) => handoff.commit(last),
+            (HandoffStep::Abort, Some(_)) => self.incoming = None,
+            _ => {}
+        }
+    }
+
+    fn handle_link(&mut self, id: NodeId, event: LinkEvent) {
+        let Some(peer) = self.cx.peers.get_mut(id) else {
+            return;
+        };
+        peer.detector.handle(self.cx.now, event);
+        if event == LinkEvent::Connected {
+            self.cx.send(id, Message::Heartbeat(self.heartbeat()));
+            if let State::Active(active) = &self.state {
+                active.resend_probe(&mut self.cx, id);
+            }
+        }
+    }
+
+    fn handle_term_written(&mut self, term: u32) {
+        let cx = &mut self.cx;
+        cx.disk.finish_write();
+        cx.disk.mark_healthy();
+        cx.terms.record_persisted(term);
+        match &mut self.state {
+            State::Candidate(candidate) => candidate.handle_term_written(term),
+            State::Active(active) => active.handle_term_written(cx, term),
+            _ => {}
+        }
+        if let Some(handoff) = &mut self.incoming {
+            handoff.handle_term_written(cx, term);
+        }
+    }
+
+    fn handle_disk_failure(&mut self, term: u32) {
+        if self.cx.disk.is_healthy() {
+            self.cx.notify(Notice::TermWriteFailed(term));
+        }
+        self.cx.disk.mark_unhealthy(self.cx.now);
+        self.incoming = None;
+        if let State::Active(active) = &mut self.state {
+            active.handle_term_failed();
+        }
+    }
+
+    /// After a pause, neither the silence of a peer nor its buffered messages can be trusted.
+    fn handle_pause(&mut self, paused_at: Time) {
+        let cx = &mut self.cx;
+        // A buffered `Commit` may be followed by an `Abort`.
+        self.incoming = None;
+        for peer in cx.peers.iter_mut() {
+            peer.detector.reset_after_pause(paused_at, cx.now);
+        }
+        if !cx.peers.is_empty() {
+            cx.no_election_until = cx.failure_deadline();
+        }
+        match &mut self.state {
+            State::Searching { .. } | State::Candidate(_) => {
+                self.state = State::Searching { since: cx.now }
+            }
+            State::Active(active) => active.check_leadership(cx),
+            _ => {}
+        }
+    }
+
+    fn shut_down(&mut self) {
+        match self.state {
+            State::Active(ref mut active) => active.shut_down(&self.cx),
+            State::Searching { .. } | State::Candidate(_) => self.leave(None),
+            State::Following { active, .. } => self.leave(Some(active)),
+            State::Leaving { .. } => self.exit(),
+            State::Exited => {}
+        }
+    }
+
+    fn run_timers(&mut self) {
+        let now = self.cx.now;
+        for peer in self.cx.peers.iter_mut() {
+            if peer.detector.poll_dial(now) {
+                self.cx.effects.push_back(Effect::Dial(peer.id));
+            }
+        }
+        if let Some(term) = self.cx.disk.overdue_write(now) {
+            self.handle_disk_failure(term);
+        }
+        if self.cx.disk.poll_retry(now) {
+            self.cx.write_term(self.cx.terms.persisted().max(1));
+        }
+    }
+
+    fn transition(&mut self) {
+        match self.state {
+            State::Searching { since } => self.search(since),
+            State::Following { .. } => self.search(self.cx.now),
+            State::Candidate(candidate) => match candidate.poll(&self.cx) {
+                Some(Outcome::Elected(term, reason)) => self.promote(term, reason),
+                Some(Outcome::Withdrawn) => {
+                    self.state = State::Searching {
+                        since: candidate.searching_since(),
+                    }
+                }
+                None => {}
+            },
+            State::Active(ref mut active) => {
+                if let Some(demotion) = active.poll(&mut self.cx) {
+                    let shutting_down = active.is_shutting_down();
+                    self.demote(demotion, shutting_down);
+                }
+            }
+            State::Leaving { deadline, .. } if self.cx.now >= deadline => self.exit(),
+            State::Leaving { .. } | State::Exited => {}
+        }
+    }
+
+    /// Applies a standby's rules: complete a handoff, follow an active node, or stand for election.
+    fn search(&mut self, since: Time) {
+        let cx = &mut self.cx;
+        // After this much silence, the active node has timed out too and may be serving again.
+        self.incoming.take_if(|handoff| !cx.is_alive(handoff.from));
+        if let Some(handoff) = self.incoming.take_if(|handoff| handoff.can_take_over(cx)) {
+            // If the term has been overtaken, the active node times out and makes a new offer.
+            if cx.terms.is_fresh(handoff.term) {
+                self.promote(handoff.term, PromotionReason::Handoff);
+                self.cx
+                    .send_handoff(handoff.from, handoff.round, HandoffStep::Done);
+            }
+            return;
+        }
+        let direct = cx.peers.direct_active(cx.now);
+        if let Some(active) = direct.or_else(|| cx.peers.indirect_active(cx.now, cx.id)) {
+            self.follow(active, direct.is_some(), "found an active node");
+        } else {
+            self.incoming = None;
+            self.state =
+                Candidate::start(cx, since).map_or(State::Searching { since }, State::Candidate);
+        }
+    }
+
+    fn follow(&mut self, active: NodeId, direct: bool, reason: &'static str) {
+        let cx = &mut self.cx;
+        if !matches!(self.state, State::Following { active: current, .. } if current == active) {
+            self.probation = Some((active, cx.now.after(cx.timing.backoff_reset_after)));
+            cx.emit(Effect::Follow(active));
+            cx.notify(Notice::StateChanged(NodeState::Standby, reason));
+        }
+        self.state = State::Following { active, direct };
+    }
+
+    fn promote(&mut self, term: u32, reason: PromotionReason) {
+        let cx = &mut self.cx;
+        if reason == PromotionReason::Failover {
+            if !cx.replica.synced {
+                cx.notify(Notice::PromotedUnsynced);
+            }
+            if let Some((failed, until)) = self.probation
+                && cx.now < until
+            {
+                cx.increase_backoff(failed);
+            }
+        }
+        self.state = State::Active(Active::new(term));
+        cx.terms.record_used(term);
+        cx.replica.synced = true;
+        cx.emit(Effect::Promote { term, reason });
+        let reason = match reason {
+            PromotionReason::Start => "no active node and no previous state",
+            PromotionReason::Restart => "no active node and no newer replica",
+            PromotionReason::Failover => Notice::FAILOVER,
+            PromotionReason::Handoff => "handoff from the active node",
+        };
+        cx.notify(Notice::StateChanged(NodeState::Active, reason));
+    }
+
+    fn demote(&mut self, demotion: Demotion, shutting_down: bool) {
+        for peer in self.cx.peers.iter_mut() {
+            peer.synced_since = None;
+        }
+        let (successor, reason) = match demotion {
+            Demotion::HandedOff(to) => {
+                self.cx.emit(Effect::Retire);
+                (to, "handed off to a higher-priority node")
+            }
+            Demotion::SteppedDown { to, after_pause } => {
+                self.cx.replica.synced = false;
+                self.cx.emit(Effect::StepDown {
+                    to,
+                    unacknowledged_only: after_pause,
+                });
+                (to, Notice::SPLIT_BRAIN)
+            }
+            Demotion::ShutdownWithoutSuccessor => return self.leave(None),
+        };
+        if shutting_down {
+            self.leave(Some(successor));
+        } else {
+            self.follow(successor, true, reason);
+        }
+    }
+
+    fn leave(&mut self, successor: Option<NodeId>) {
+        let deadline = self.cx.now.after(self.cx.timing.drain_timeout);
+        self.state = State::Leaving {
+            successor,
+            deadline,
+        };
+        self.cx.notify(Notice::StateChanged(
+            NodeState::Leaving,
+            "shutdown requested",
+        ));
+    }
+
+    fn exit(&mut self) {
+        self.state = State::Exited;
+        self.cx.emit(Effect::Exit);
+    }
+
+    fn update_mode(&mut self) {
+        let mode = match &self.state {
+            State::Active(active) => active.mode(&self.cx),
+            State::Leaving { successor, .. } => ServingMode::Leave(*successor),
+            State::Exited => return,
+            _ => self
+                .active()
+                .map_or(ServingMode::Defer, ServingMode::Redirect),
+        };
+        if mode != self.mode {
+            self.mode = mode;
+            self.cx.emit(Effect::Mode(mode));
+        }
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        let active = match self.state {
+            State::Active(active) => return active.heartbeat(&self.cx),
+            // Passing on second-hand reports would let standbys keep a failed node alive forever.
+            State::Following {
+                active,
+                direct: true,
+            } => self
+                .cx
+                .live_peers()
+                .find(|peer| peer.id == active && peer.is_active())
+                .map(|peer| (active, peer.status.incarnation)),
+            _ => None,
+        };
+        Heartbeat {
+            active,
+            ..self.cx.heartbeat(self.node_state())
+        }
+    }
+
+    fn send_heartbeats(&mut self) {
+        if self.cx.peers.is_empty() || self.state == State::Exited {
+            return;
+        }
+        let heartbeat = self.heartbeat();
+        let mut summary = heartbeat;
+        summary.replica.position.index = 0;
+        summary.replica.base = Position::default();
+        if self.announced != Some(summary) || self.cx.now >= self.next_heartbeat {
+            self.announced = Some(summary);
+            self.next_heartbeat = self.cx.now.after(self.cx.timing.heartbeat_interval);
+            self.cx.broadcast(Message::Heartbeat(heartbeat));
+        }
+    }
+}

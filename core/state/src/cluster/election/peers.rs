@@ -1,0 +1,114 @@
+//! This node's view of the other nodes.
+
+use super::backoff::PreemptBackoff;
+use super::detector::FailureDetector;
+use super::timing::Timing;
+use crate::cluster::membership::NodeId;
+use crate::cluster::message::{Heartbeat, NodeState};
+use crate::time::Time;
+
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Peer {
+    pub(super) id: NodeId,
+    /// Its last heartbeat, or the default if there was none.
+    pub(super) status: Heartbeat,
+    /// Until then, `status.incarnation` overrides what third parties report.
+    pub(super) incarnation_trusted_until: Time,
+    pub(super) detector: FailureDetector,
+    pub(super) backoff: PreemptBackoff,
+    /// Since when it has continuously been a synced standby of this node.
+    pub(super) synced_since: Option<Time>,
+}
+
+impl Peer {
+    pub(super) fn is_serving(&self) -> bool {
+        self.status.state == NodeState::Active
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        matches!(self.status.state, NodeState::Active | NodeState::Suspended)
+    }
+
+    pub(super) fn record_heartbeat(&mut self, now: Time, status: Heartbeat, timing: &Timing) {
+        if self.status.incarnation != status.incarnation {
+            self.synced_since = None;
+        }
+        self.status = status;
+        self.detector.record_heartbeat(now);
+        // A third party can vouch for the previous process for one timeout, and its heartbeat
+        // counts for another.
+        self.incarnation_trusted_until = now
+            .after(timing.failure_timeout)
+            .after(timing.failure_timeout);
+    }
+
+    /// Returns whether first-hand knowledge overrides a report that `incarnation` is active.
+    fn overrides_report(&self, now: Time, incarnation: u64) -> bool {
+        self.detector.is_alive(now)
+            || (self.status.incarnation != incarnation && now < self.incarnation_trusted_until)
+    }
+}
+
+/// The peers, highest priority first.
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Peers(Vec<Peer>);
+
+impl Peers {
+    pub(super) fn new(now: Time, ids: impl IntoIterator<Item = NodeId>, timing: &Timing) -> Self {
+        let peer = |id| Peer {
+            id,
+            status: Heartbeat::default(),
+            incarnation_trusted_until: now,
+            detector: FailureDetector::new(now, timing),
+            backoff: PreemptBackoff::default(),
+            synced_since: None,
+        };
+        Self(ids.into_iter().map(peer).collect())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Peer> {
+        self.0.iter()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+        self.0.iter_mut()
+    }
+
+    pub(super) fn get(&self, id: NodeId) -> Option<&Peer> {
+        self.iter().find(|peer| peer.id == id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut Peer> {
+        self.iter_mut().find(|peer| peer.id == id)
+    }
+
+    pub(super) fn alive(&self, now: Time) -> impl Iterator<Item = &Peer> {
+        self.iter().filter(move |peer| peer.detector.is_alive(now))
+    }
+
+    /// Returns the highest-priority live peer that is active, preferring one that is not suspended.
+    pub(super) fn direct_active(&self, now: Time) -> Option<NodeId> {
+        self.alive(now)
+            .filter(|peer| peer.is_active())
+            .min_by_key(|peer| (!peer.is_serving(), peer.id))
+            .map(|peer| peer.id)
+    }
+
+    /// Returns an active node that only a peer can reach. In Redis Sentinel's terms, it is
+    /// subjectively but not objectively down, so one broken link does not cause a failover.
+    pub(super) fn indirect_active(&self, now: Time, own: NodeId) -> Option<NodeId> {
+        self.alive(now)
+            .filter_map(|witness| {
+                let (active, incarnation) = witness.status.active?;
+                let overridden = self
+                    .get(active)
+                    .is_some_and(|peer| peer.overrides_report(now, incarnation));
+                (active != own && !overridden).then_some(active)
+            })
+            .min()
+    }
+}

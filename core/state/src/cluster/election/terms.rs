@@ -1,0 +1,121 @@
+//! Known and persisted terms.
+//!
+//! The term is the high part of a fencing token. Before a node issues tokens, it persists a term
+//! above every term it knows. Unlike in Raft, a higher term does not depose the active node, which
+//! advances past it instead.
+
+use crate::time::Time;
+use fairlock_protocol::Millis;
+
+/// Keeps tokens below 2^63.
+const MAX_TERM: u32 = u32::MAX >> 1;
+const DISK_RETRY_INTERVAL: Millis = Millis(1000);
+
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Terms {
+    /// The highest term in which tokens may have been issued.
+    used: u32,
+    /// The highest term that clients have reported to nodes that were not active.
+    reported: u32,
+    persisted: u32,
+}
+
+impl Terms {
+    pub(super) fn new(persisted: u32, log_term: u32) -> Self {
+        Self {
+            used: persisted.max(log_term),
+            reported: 0,
+            persisted,
+        }
+    }
+
+    pub(super) fn used(&self) -> u32 {
+        self.used
+    }
+
+    pub(super) fn reported(&self) -> u32 {
+        self.reported
+    }
+
+    pub(super) fn persisted(&self) -> u32 {
+        self.persisted
+    }
+
+    pub(super) fn highest(&self) -> u32 {
+        self.used.max(self.reported).max(self.persisted)
+    }
+
+    /// Returns whether a promotion may use `term`.
+    pub(super) fn is_fresh(&self, term: u32) -> bool {
+        term > self.used.max(self.reported)
+    }
+
+    /// Returns the next term, or `None` if terms are exhausted. Using the wall clock as a lower
+    /// bound keeps tokens increasing even if every disk is lost.
+    pub(super) fn next(&self, wall: u32) -> Option<u32> {
+        let term = self.highest().checked_add(1)?.max(wall);
+        (term <= MAX_TERM).then_some(term)
+    }
+
+    pub(super) fn record_used(&mut self, term: u32) {
+        self.used = self.used.max(term);
+    }
+
+    pub(super) fn record_reported(&mut self, term: u32) {
+        self.reported = self.reported.max(term);
+    }
+
+    pub(super) fn record_persisted(&mut self, term: u32) {
+        self.persisted = self.persisted.max(term);
+    }
+}
+
+/// Tracks whether terms can be persisted. A write that hangs counts as failed until it completes.
+#[derive(Clone, Hash, Debug, Default)]
+pub(super) struct DiskHealth {
+    /// The term and the deadline of the oldest write in flight.
+    writing: Option<(u32, Time)>,
+    /// Set while the disk is unhealthy.
+    retry_at: Option<Time>,
+}
+
+impl DiskHealth {
+    pub(super) fn is_healthy(&self) -> bool {
+        self.retry_at.is_none()
+    }
+
+    pub(super) fn start_write(&mut self, term: u32, deadline: Time) {
+        self.writing.get_or_insert((term, deadline));
+    }
+
+    pub(super) fn finish_write(&mut self) {
+        self.writing = None;
+    }
+
+    pub(super) fn mark_healthy(&mut self) {
+        self.retry_at = None;
+    }
+
+    pub(super) fn mark_unhealthy(&mut self, now: Time) {
+        self.retry_at = Some(now.after(DISK_RETRY_INTERVAL));
+    }
+
+    /// Returns the term of a write that has timed out on a disk still marked healthy.
+    pub(super) fn overdue_write(&self, now: Time) -> Option<u32> {
+        let (term, deadline) = self.writing?;
+        (self.is_healthy() && now >= deadline).then_some(term)
+    }
+
+    /// Returns whether to test an unhealthy disk with a write. One in flight serves that purpose.
+    pub(super) fn poll_retry(&mut self, now: Time) -> bool {
+        let due = self.retry_at.is_some_and(|at| at <= now);
+        if due {
+            self.mark_unhealthy(now);
+        }
+        due && self.writing.is_none()
+    }
+
+    pub(super) fn deadlines(&self) -> [Option<Time>; 2] {
+        [self.retry_at, self.writing.map(|(_, deadline)| deadline)]
+    }
+}

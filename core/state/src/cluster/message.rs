@@ -1,0 +1,115 @@
+//! The messages of the election protocol.
+
+use super::membership::NodeId;
+use crate::log::Position;
+use serde::{Deserialize, Serialize};
+
+/// How up to date a node's lock table is.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    /// The last entry applied.
+    pub position: Position,
+    /// The oldest position from which another node can catch up from this one's backlog.
+    pub base: Position,
+    /// Whether this process has been active or has caught up with an active node. It stays set
+    /// after a handoff and during a resync, and is cleared by stepping down.
+    pub synced: bool,
+}
+
+impl ReplicaStatus {
+    /// Returns whether this replica is as recent as `other`, or can fetch the difference from it.
+    ///
+    /// Indexes continue across terms, but a later term may have branched off before this replica's
+    /// last entry. Only entries of the same term and node are known to share a history.
+    pub(super) fn can_catch_up_with(&self, other: &Self) -> bool {
+        let (own, target) = (self.position, other.position);
+        own >= target
+            || ((own.term, own.node) == (target.term, target.node) && own.index >= other.base.index)
+    }
+}
+
+/// A node's state, as reported to its peers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub enum NodeState {
+    /// It has no replica and has not found an active node.
+    #[default]
+    Starting,
+    /// It follows an active node or is looking for one.
+    Standby,
+    /// It is preparing to become active.
+    Candidate,
+    /// It is the active node.
+    Active,
+    /// It is the active node, but is completing a handoff or checking its leadership after a pause.
+    Suspended,
+    /// It is shutting down.
+    Leaving,
+}
+
+/// A node's status, sent periodically and whenever anything but its log index changes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// A random, nonzero id of the sender's process.
+    pub incarnation: u64,
+    /// The sender's state.
+    pub state: NodeState,
+    /// The highest term that the sender knows to be in use.
+    pub term: u32,
+    /// The highest term that clients have reported to nodes that were not active.
+    pub client_reported_term: u32,
+    /// The term in which the sender was promoted, or 0 if it is not active.
+    pub promotion_term: u32,
+    /// The active node and its incarnation, if that is the sender or in direct contact with it.
+    pub active: Option<(NodeId, u64)>,
+    /// The sender's replica.
+    pub replica: ReplicaStatus,
+    /// Whether the sender can be promoted: it can persist a term and is not leaving.
+    pub eligible: bool,
+}
+
+/// A step of a handoff, the counterpart of Raft's leadership transfer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub enum HandoffStep {
+    /// Active to successor: persist a new term. The active node keeps serving meanwhile.
+    Offer,
+    /// Successor to active: the term is persisted.
+    Ready,
+    /// Active to successor: the log is frozen at this position. Take over on reaching it.
+    Commit(Position),
+    /// Successor to active: the successor is now active.
+    Done,
+    /// Active to successor: the handoff is cancelled.
+    Abort,
+}
+
+/// An election message. The requester picks a new `round` for each attempt, and replies echo it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub enum Message {
+    /// The sender's status.
+    Heartbeat(Heartbeat),
+    /// A step of a handoff.
+    Handoff {
+        /// The attempt.
+        round: u64,
+        /// The step.
+        step: HandoffStep,
+    },
+    /// A candidate requests the entries that it missed.
+    CatchUpRequest {
+        /// The attempt.
+        round: u64,
+        /// The end of the candidate's log.
+        position: Position,
+    },
+    /// An active node requests a reply. Links are ordered, so the last heartbeat before the reply
+    /// was still valid after the probe was sent.
+    Probe {
+        /// The attempt.
+        round: u64,
+    },
+    /// Answers a probe, or follows the entries sent for a catch-up request.
+    Reply {
+        /// The attempt.
+        round: u64,
+    },
+}

@@ -1,0 +1,6 @@
+//! Election, replication and failover.
+
+pub mod election;
+pub mod handshake;
+pub mod membership;
+pub mod message;
