@@ -30,7 +30,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn memory_size(&self) -> usize {
+    pub(crate) fn memory_size(&self) -> usize {
         size_of::<(Time, Entry)>() + self.payload.len()
     }
 }

@@ -1,6 +1,803 @@
-//! Election, replication and failover.
+//! Priority failover without a quorum ("Clustering" in `docs/semantics.md`).
+//!
+//! [`Cluster`] passes events to the [`election`], which decides this node's role, and executes the
+//! resulting effects with the other modules:
+//!
+//! | Modules | Purpose |
+//! |---|---|
+//! | `link`, `handshake`, `frame`, `outbox` | Peer connections |
+//! | `progress`, `replica` | Replication, on the active node and on a standby |
+//! | `reconcile`, `merge`, `tombstones` | Recovery from a split brain |
+//! | `terms` | Terms reported by clients, and counter exhaustion |
+//!
+//! Client requests do not pass through here. A single node is a cluster without peers.
 
+mod config;
 pub mod election;
+mod frame;
 pub mod handshake;
+mod io;
+mod link;
 pub mod membership;
+mod merge;
 pub mod message;
+mod outbox;
+mod progress;
+mod reconcile;
+mod replica;
+mod terms;
+mod tombstones;
+
+pub use config::ClusterConfig;
+pub use election::{ServingMode, Timing};
+pub use io::{Context, DialError, Input, LinkId, NodeView, Output, Rejection};
+pub use membership::{MAX_NODES, Membership, MembershipError, NodeId};
+
+use crate::engine::{Engine, Leases, ReleaseTombstone, Term, TermError};
+use crate::log::{Entry, Log, Position};
+use crate::log_rate_limited;
+use crate::record::UserId;
+use crate::time::Time;
+use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason};
+use fairlock_protocol::{KeyRef, Millis, Role, Token};
+use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, MergeItem};
+use link::{Incoming, Link};
+use merge::Merge;
+use message::{Message, NodeState, ReplicaStatus};
+use progress::Progress;
+use reconcile::Reconciler;
+use replica::{Applied, Replica};
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use terms::{ClientTerms, Reservation, node_of, term_of};
+
+/// Batches acknowledgements that no reply is waiting for. Each costs the active node a read.
+const ACK_INTERVAL: Millis = Millis(5);
+
+/// This node's part in the cluster.
+///
+/// For each batch of input, call [`tick`](Self::tick), then [`handle`](Self::handle), then
+/// [`flush`](Self::flush), and drain [`poll_output`](Self::poll_output).
+pub struct Cluster {
+    config: ClusterConfig,
+    election: Election,
+    links: BTreeMap<NodeId, Link>,
+    /// Empty unless this node is active.
+    standbys: BTreeMap<NodeId, Progress>,
+    replica: Replica,
+    reconciler: Reconciler,
+    /// Set from stepping down until the replica has caught up.
+    merge: Option<Merge>,
+    client_terms: ClientTerms,
+    reservation: Reservation,
+    promotion_term: u32,
+    /// The highest term in the table that the election knows of.
+    table_term: u32,
+    /// The last client has left, and the exit is waiting for the merge.
+    drained: bool,
+    logged_role: Role,
+    last_tick: Time,
+    next_tick: Time,
+    next_flush: Time,
+    outputs: VecDeque<Output>,
+}
+
+impl Cluster {
+    /// Starts a node whose engine and log hold the recovered state.
+    ///
+    /// `incarnation` must be random and nonzero. `disk_term` is the persisted term, or 0.
+    pub fn new(
+        config: ClusterConfig,
+        incarnation: u64,
+        disk_term: u32,
+        cx: &mut Context<'_>,
+    ) -> Self {
+        let members = &config.membership;
+        let initial = InitialState {
+            incarnation,
+            disk_term,
+            replica: replica_status(cx.log, false),
+        };
+        let ack_interval = if config.sync_standbys > 0 {
+            Millis(0)
+        } else {
+            ACK_INTERVAL
+        };
+        let mut cluster = Self {
+            election: Election::new(
+                cx.now,
+                members.own_id(),
+                members.peers(),
+                config.timing,
+                initial,
+            ),
+            links: members
+                .peers()
+                .map(|peer| (peer, Link::new(&config, peer)))
+                .collect(),
+            standbys: BTreeMap::new(),
+            replica: Replica::new(cx, incarnation, ack_interval),
+            reconciler: Reconciler::new(members.peers()),
+            merge: None,
+            client_terms: ClientTerms::new(disk_term.max(cx.now.wall)),
+            reservation: Reservation::default(),
+            promotion_term: 0,
+            table_term: 0,
+            drained: false,
+            logged_role: Role::Starting,
+            last_tick: cx.now.time,
+            next_tick: Time::NEVER,
+            next_flush: Time::NEVER,
+            outputs: VecDeque::new(),
+            config,
+        };
+        cluster.run_election(cx);
+        cluster
+    }
+
+    /// Detects process pauses and runs due timers. Call it before handling any input, including
+    /// client requests: after a pause, another node may have taken over.
+    pub fn tick(&mut self, cx: &mut Context<'_>) {
+        let now = cx.now.time;
+        let last = std::mem::replace(&mut self.last_tick, now);
+        if self.has_peers() && now > last.after(Millis(self.config.timing.failure_timeout.0 / 2)) {
+            let paused_ms = now.since(last).0;
+            log_rate_limited!(now, warn, paused_ms, "process was paused, rechecking peers");
+            self.dispatch(cx, Event::PauseDetected);
+        }
+        if now >= self.next_tick {
+            for peer in (0..MAX_NODES as u8).map(NodeId) {
+                self.with_link(cx, peer, |link| link.handle_timeout(now));
+            }
+            self.dispatch(cx, Event::Tick);
+        }
+    }
+
+    /// Handles one input.
+    pub fn handle(&mut self, cx: &mut Context<'_>, input: Input<'_>) {
+        let now = cx.now.time;
+        match input {
+            Input::Connected(id) => self.with_link(cx, id.peer, |link| link.connected(now, id)),
+            Input::DialFailed(id, error) => {
+                self.with_link(cx, id.peer, |link| link.dial_failed(now, id, error))
+            }
+            Input::Sent(id, len) => self.with_link(cx, id.peer, |link| link.sent(id, len)),
+            Input::Closed(id) => self.with_link(cx, id.peer, |link| link.closed(now, id)),
+            Input::Received(id, data) => {
+                if self
+                    .links
+                    .get_mut(&id.peer)
+                    .is_some_and(|link| link.received(now, id, data))
+                {
+                    // Heartbeats can queue behind a long transfer.
+                    self.election.record_activity(now, id.peer);
+                }
+                self.drain_link(cx, id.peer);
+            }
+            Input::TermWritten(term) => {
+                self.dispatch(cx, Event::TermWritten(term));
+                if self.reservation.finish(term)
+                    && cx.engine.needs_next_term()
+                    && term > cx.engine.highest_term()
+                {
+                    log_term_error(now, cx.engine.reserve_next_term(term));
+                }
+            }
+            Input::TermFailed(term) => {
+                self.reservation.fail(now, term);
+                self.dispatch(cx, Event::TermFailed(term));
+            }
+            Input::TokenSeen(token) => {
+                self.client_terms
+                    .report(cx.now, term_of(token), cx.engine.term())
+            }
+            Input::Shutdown => self.dispatch(cx, Event::Shutdown),
+            Input::Drained => self.drained = true,
+        }
+        self.run_election(cx);
+    }
+
+    /// Turns a connection whose first line is a peer handshake into a link, and acknowledges it.
+    ///
+    /// # Errors
+    /// Returns the reply for a sender that is not an authenticated, compatible peer.
+    pub fn accept(
+        &mut self,
+        now: Time,
+        remote: SocketAddr,
+        line: &[u8],
+    ) -> Result<LinkId, Rejection> {
+        let (peer, handshake) = link::authenticate(&self.config, line).inspect_err(|rejection| {
+            let reason = rejection.text.as_str();
+            log_rate_limited!(now, error, address = %remote, reason, "rejected peer connection");
+        })?;
+        let link = self
+            .links
+            .get_mut(&peer)
+            .expect("an authenticated peer is a member");
+        Ok(link.accept(now, &handshake, &self.config.membership.to_string()))
+    }
+
+    /// Appends the engine's pending records to the log as one entry.
+    pub fn seal(&mut self, cx: &mut Context<'_>) {
+        let Some(payload) = cx.engine.take_records() else {
+            return;
+        };
+        let position = Position {
+            term: cx.engine.term(),
+            node: self.own_id().0,
+            index: cx.log.last().index + 1,
+        };
+        let entry = Entry { position, payload };
+        self.reconciler.append(&entry);
+        cx.log.append(cx.now.time, entry.clone());
+        self.outputs.push_back(Output::Append(entry));
+    }
+
+    /// Seals pending records and queues a bounded amount of replication traffic.
+    pub fn flush(&mut self, cx: &mut Context<'_>) {
+        self.seal(cx);
+        self.run_election(cx);
+        self.next_flush = Time::NEVER;
+        if cx.engine.is_active() {
+            self.flush_active(cx);
+        } else if let Some(source) = self.replica.source()
+            && let Some(outbox) = self.links.get_mut(&source).and_then(Link::outbox)
+        {
+            self.next_flush = match &mut self.merge {
+                Some(merge) if !merge.is_acknowledged() => merge.send(cx.now.time, outbox),
+                _ => self.replica.send(cx, outbox).unwrap_or(Time::NEVER),
+            };
+        }
+    }
+
+    /// Returns the next action. An entry goes to the journal before it goes to a standby, and
+    /// [`Output::Exit`] follows the last frame.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        if matches!(self.outputs.front(), None | Some(Output::Exit))
+            && let Some(output) = self.links.values_mut().find_map(Link::poll_output)
+        {
+            return Some(output);
+        }
+        self.outputs.pop_front()
+    }
+
+    /// Returns when to call [`tick`](Self::tick) and [`flush`](Self::flush) next.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        Some(self.next_tick.min(self.next_flush)).filter(|time| *time != Time::NEVER)
+    }
+
+    /// Returns the highest index that `sync_standbys` standbys have acknowledged, or `None` if too
+    /// few are keeping up.
+    pub fn acknowledged_index(&self) -> Option<u64> {
+        let required = self.config.sync_standbys as usize;
+        if required == 0 {
+            return Some(u64::MAX);
+        }
+        let indexes = || {
+            self.standbys
+                .values()
+                .filter_map(Progress::acknowledged_index)
+        };
+        indexes()
+            .filter(|index| indexes().filter(|other| other >= index).count() >= required)
+            .max()
+    }
+
+    /// Stops counting the standbys that have not acknowledged `index`, until they catch up.
+    pub fn mark_lagging(&mut self, index: u64, log: &Log) {
+        for progress in self.standbys.values_mut() {
+            progress.mark_lagging(index, log);
+        }
+    }
+
+    /// Remembers a stale release in case its grant arrives from another node. With `only_user`, it
+    /// applies only if that user owns the grant.
+    pub fn remember_release(
+        &mut self,
+        now: Time,
+        key: KeyRef<'_>,
+        token: Token,
+        only_user: Option<UserId>,
+    ) {
+        let issued_here =
+            term_of(token) >= self.promotion_term && node_of(token) == self.own_id().0;
+        if self.has_peers() && !issued_here {
+            self.reconciler.remember(
+                now,
+                ReleaseTombstone {
+                    token,
+                    key: key.to_key(),
+                    only_user,
+                },
+            );
+        }
+    }
+
+    /// Returns how to treat lock requests.
+    pub fn mode(&self) -> ServingMode {
+        self.election.mode()
+    }
+
+    /// Returns the role to report to clients.
+    pub fn role(&self) -> Role {
+        role_of(self.election.node_state())
+    }
+
+    /// Returns whether this node is completing a handoff or checking its leadership after a pause.
+    pub fn is_handing_off(&self) -> bool {
+        self.election.node_state() == NodeState::Suspended
+    }
+
+    /// Returns whether the cluster has more than one node.
+    pub fn has_peers(&self) -> bool {
+        !self.links.is_empty()
+    }
+
+    /// Returns this node's id.
+    pub fn own_id(&self) -> NodeId {
+        self.config.membership.own_id()
+    }
+
+    /// Returns the active node, if it is known.
+    pub fn active(&self) -> Option<NodeId> {
+        self.election.active()
+    }
+
+    /// Returns the address that `node` advertises to clients, or `-` if it is not a member.
+    pub fn address(&self, node: NodeId) -> &str {
+        if node == self.own_id() {
+            return self.config.client_address();
+        }
+        self.links.get(&node).map_or("-", Link::client_address)
+    }
+
+    /// Returns the comma-separated addresses of all nodes in priority order.
+    pub fn node_list(&self) -> String {
+        self.join((0..self.config.membership.id_count() as u8).map(NodeId))
+    }
+
+    /// Returns the comma-separated addresses of this node's synced standbys, or `-`.
+    pub fn standby_list(&self) -> String {
+        let synced = self
+            .standbys
+            .iter()
+            .filter(|(_, progress)| progress.is_synced());
+        self.join(synced.map(|(peer, _)| *peer))
+    }
+
+    /// Returns the highest term in use here or reported by a peer.
+    pub fn term(&self, engine: &Engine) -> u32 {
+        let reported = self
+            .election
+            .peers(self.last_tick)
+            .map(|(_, heartbeat, _)| heartbeat.term);
+        reported.fold(engine.term(), u32::max)
+    }
+
+    /// Returns the status of all nodes in priority order.
+    pub fn nodes(&self, engine: &Engine, log: &Log) -> Vec<NodeView> {
+        let view = |node, alive, role, term, synced| NodeView {
+            address: self.address(node).to_owned(),
+            is_self: node == self.own_id(),
+            alive,
+            role,
+            active: self.active() == Some(node),
+            term,
+            synced: synced || self.standbys.get(&node).is_some_and(Progress::is_synced),
+            lag: self.standbys.get(&node).map(|progress| progress.lag(log)),
+        };
+        let own = view(
+            self.own_id(),
+            true,
+            self.role(),
+            self.term(engine),
+            self.replica.is_synced(),
+        );
+        let mut nodes = BTreeMap::from([(self.own_id(), own)]);
+        for (peer, heartbeat, alive) in self.election.peers(self.last_tick) {
+            let synced = alive && heartbeat.replica.synced;
+            nodes.insert(
+                peer,
+                view(
+                    peer,
+                    alive,
+                    role_of(heartbeat.state),
+                    heartbeat.term,
+                    synced,
+                ),
+            );
+        }
+        nodes.into_values().collect()
+    }
+
+    fn join(&self, nodes: impl Iterator<Item = NodeId>) -> String {
+        let addresses: Vec<_> = nodes.map(|node| self.address(node)).collect();
+        if addresses.is_empty() {
+            "-".to_owned()
+        } else {
+            addresses.join(",")
+        }
+    }
+
+    fn flush_active(&mut self, cx: &mut Context<'_>) {
+        let serving = self.mode() == ServingMode::Serve;
+        if serving && self.reconciler.has_deferred() {
+            self.next_flush = cx.now.time;
+        }
+        if cx.engine.needs_next_term() {
+            match self.election.next_term(cx.now) {
+                Some(term) if self.reservation.start(cx.now.time, term) => {
+                    self.outputs.push_back(Output::WriteTerm(term))
+                }
+                Some(_) => {}
+                None => log_rate_limited!(cx.now.time, error, "terms exhausted"),
+            }
+        }
+        let urgent = self.config.sync_standbys > 0 || !serving;
+        for (peer, progress) in &mut self.standbys {
+            if let Some(outbox) = self.links.get_mut(peer).and_then(Link::outbox) {
+                if progress.send(cx, outbox, urgent) {
+                    self.reconciler
+                        .sent(*peer, cx.engine.table().highest_token());
+                }
+                self.next_flush = self
+                    .next_flush
+                    .min(progress.poll_timeout().unwrap_or(Time::NEVER));
+            }
+        }
+    }
+
+    fn with_link(&mut self, cx: &mut Context<'_>, peer: NodeId, update: impl FnOnce(&mut Link)) {
+        if let Some(link) = self.links.get_mut(&peer) {
+            update(link);
+            self.drain_link(cx, peer);
+        }
+    }
+
+    fn drain_link(&mut self, cx: &mut Context<'_>, peer: NodeId) {
+        while let Some(link) = self.links.get_mut(&peer) {
+            let max_frame = if cx.engine.is_active() {
+                MAX_CONTROL_FRAME
+            } else {
+                MAX_DATA_FRAME
+            };
+            match link.poll_incoming(cx.now.time, max_frame) {
+                Some(Incoming::Frame(frame)) => self.handle_frame(cx, peer, frame),
+                Some(Incoming::Reconnected) => self.resync(peer),
+                Some(Incoming::Event(event)) => {
+                    // Frames on the previous outbound connection may have been lost.
+                    if matches!(
+                        event,
+                        LinkEvent::Connected | LinkEvent::OutboundClosed | LinkEvent::Refused
+                    ) {
+                        self.standbys.remove(&peer);
+                    }
+                    if event == LinkEvent::Connected {
+                        self.resync(peer);
+                    }
+                    self.dispatch(cx, Event::Link(peer, event));
+                }
+                None => break,
+            }
+        }
+    }
+
+    fn handle_frame(&mut self, cx: &mut Context<'_>, peer: NodeId, frame: Frame) {
+        let from_source = self.replica.source() == Some(peer);
+        let mut applied = Ok(None);
+        match frame {
+            Frame::Election(message) => {
+                if let Message::Heartbeat(heartbeat) = message {
+                    self.reconciler
+                        .observe_incarnation(peer, heartbeat.incarnation);
+                }
+                // Report the entries that preceded the message first.
+                self.run_election(cx);
+                self.dispatch(cx, Event::Received(peer, message));
+            }
+            Frame::SyncRequest(request) if cx.engine.is_active() => {
+                if self.standbys.get(&peer).map(Progress::round) != Some(request.round)
+                    && let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox)
+                {
+                    self.standbys
+                        .insert(peer, Progress::start(request, cx.log, outbox));
+                }
+            }
+            Frame::Ack { round, position } => {
+                if let Some(progress) = self.standbys.get_mut(&peer)
+                    && progress.acknowledge(round, position)
+                {
+                    self.reconciler.acknowledge(peer, position);
+                }
+            }
+            Frame::SyncStart(start) if from_source => {
+                self.replica
+                    .start(cx, start, self.links[&peer].client_address())
+            }
+            Frame::SnapshotChunk(chunk) if from_source => {
+                applied = self.replica.load_chunk(cx, &chunk)
+            }
+            Frame::Append(append) if from_source => applied = self.replica.append(cx, append),
+            Frame::CatchUp(append) if self.active().is_none() && !cx.engine.is_active() => {
+                applied = self.replica.catch_up(cx, append)
+            }
+            // A suspended node must not extend its log, because its successor would miss the entry.
+            Frame::Merge {
+                round,
+                offset,
+                items,
+            } if self.election.node_state() == NodeState::Active => {
+                self.import(cx, items);
+                self.send(peer, &Frame::MergeAck { round, offset });
+            }
+            Frame::MergeAck { round, offset } if from_source => {
+                if let Some(merge) = &mut self.merge {
+                    merge.acknowledge(cx.now.time, round, offset);
+                }
+            }
+            // The frame was meant for a role that this node no longer has.
+            _ => {}
+        }
+        self.after_apply(cx.now.time, peer, applied);
+    }
+
+    fn after_apply(&mut self, now: Time, peer: NodeId, applied: Applied) {
+        match applied {
+            Ok(output) => self.outputs.extend(output),
+            Err(error) => {
+                log_rate_limited!(now, warn, peer = self.address(peer), %error, "replication failed, resyncing");
+                self.resync(peer);
+            }
+        }
+        if self.replica.is_synced() {
+            self.merge = None;
+        }
+    }
+
+    fn import(&mut self, cx: &mut Context<'_>, items: Vec<MergeItem>) {
+        // If both nodes issued tokens in the current term, only a higher one exceeds them all.
+        let shared_term = items.iter().any(|item| match item {
+            MergeItem::Grant(grant) => {
+                term_of(grant.token) == cx.engine.term() && node_of(grant.token) != self.own_id().0
+            }
+            MergeItem::Release(_) => false,
+        });
+        self.seal(cx);
+        self.reconciler.import(cx, items);
+        self.seal(cx);
+        let term = cx
+            .engine
+            .highest_term()
+            .max(cx.engine.term() + u32::from(shared_term));
+        self.dispatch(cx, Event::TermSeen(term));
+    }
+
+    fn send(&mut self, peer: NodeId, frame: &Frame) {
+        if let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox) {
+            outbox.push(frame);
+        }
+    }
+
+    fn resync(&mut self, peer: NodeId) {
+        if self.replica.source() == Some(peer) {
+            self.follow(peer);
+        }
+    }
+
+    fn follow(&mut self, active: NodeId) {
+        self.replica.follow(active);
+        if let Some(merge) = &mut self.merge {
+            merge.restart();
+        }
+    }
+
+    fn dispatch(&mut self, cx: &mut Context<'_>, event: Event) {
+        self.election.handle(cx.now, event);
+        self.run_election(cx);
+    }
+
+    /// Executes the election's effects and reports local changes to it, until neither is left.
+    fn run_election(&mut self, cx: &mut Context<'_>) {
+        loop {
+            if let Some(effect) = self.election.poll_effect() {
+                self.execute(cx, effect);
+            } else if let Some(event) = self.poll_local_event(cx) {
+                self.election.handle(cx.now, event);
+            } else {
+                break;
+            }
+        }
+        if self.reconciler.has_deferred() && self.mode() == ServingMode::Serve {
+            self.reconciler.apply_deferred(cx);
+            self.seal(cx);
+        }
+        let dials = self.links.values().filter_map(Link::poll_timeout);
+        let deadlines = dials
+            .chain(self.election.poll_timeout())
+            .chain(self.client_terms.poll_timeout());
+        self.next_tick = deadlines.min().unwrap_or(Time::NEVER);
+    }
+
+    fn poll_local_event(&mut self, cx: &Context<'_>) -> Option<Event> {
+        let serving_term = self.election.serving_term();
+        let status = replica_status(cx.log, self.replica.is_synced());
+        if serving_term.is_some_and(|term| term < cx.engine.term()) {
+            Some(Event::TermOpened(cx.engine.term()))
+        } else if cx.engine.highest_term() > self.table_term {
+            self.table_term = cx.engine.highest_term();
+            Some(Event::TermSeen(self.table_term))
+        } else if self.has_peers() && status != self.election.replica() {
+            Some(Event::ReplicaChanged(status))
+        } else if let Some(term) = self.client_terms.poll(cx.now.time, serving_term.is_some()) {
+            Some(match serving_term {
+                Some(_) => Event::TermSeen(term),
+                None => Event::TermReported(term),
+            })
+        } else if self.drained && self.merge.as_ref().is_none_or(Merge::is_acknowledged) {
+            self.drained = false;
+            Some(Event::Drained)
+        } else {
+            None
+        }
+    }
+
+    fn execute(&mut self, cx: &mut Context<'_>, effect: Effect) {
+        let now = cx.now.time;
+        match effect {
+            Effect::Send(peer, message) => self.send(peer, &Frame::Election(message)),
+            Effect::Dial(peer) => {
+                if let Some(link) = self.links.get_mut(&peer) {
+                    link.dial(now);
+                }
+            }
+            Effect::WriteTerm(term) => self.outputs.push_back(Output::WriteTerm(term)),
+            Effect::SendCatchUp {
+                to,
+                round,
+                position,
+            } => {
+                if let Some(outbox) = self.links.get_mut(&to).and_then(Link::outbox) {
+                    outbox.push_catch_up(now, cx.log, position);
+                    outbox.push(&Frame::Election(Message::Reply { round }));
+                }
+            }
+            Effect::Promote { term, reason } => self.promote(cx, term, reason),
+            Effect::AdvanceTerm(term) => {
+                let reported = self.client_terms.highest();
+                if (cx.engine.term() + 1..term).contains(&reported) {
+                    log_rate_limited!(
+                        now,
+                        info,
+                        term,
+                        reported,
+                        "advanced term past a client's token"
+                    );
+                }
+                log_term_error(now, cx.engine.advance_term(now, self.token_term(term)));
+                self.seal(cx);
+            }
+            Effect::Follow(active) => self.follow(active),
+            Effect::StepDown {
+                to,
+                unacknowledged_only,
+            } => {
+                self.demote(cx);
+                self.replica.step_down();
+                self.merge = Some(Merge::new(
+                    now,
+                    self.reconciler.export(cx, to, unacknowledged_only),
+                ));
+                self.follow(to);
+            }
+            Effect::Retire => self.demote(cx),
+            Effect::Freeze => {
+                self.seal(cx);
+                self.election.handle(cx.now, Event::Frozen(cx.log.last()));
+            }
+            Effect::Mode(mode) => {
+                cx.engine.set_paused(mode == ServingMode::Freeze);
+                self.seal(cx);
+                self.outputs.push_back(Output::Mode(mode));
+            }
+            Effect::Exit => self.outputs.push_back(Output::Exit),
+            Effect::Notice(notice) => self.log_notice(cx, notice),
+        }
+    }
+
+    fn promote(&mut self, cx: &mut Context<'_>, term: u32, reason: PromotionReason) {
+        let (leases, grace) = match reason {
+            PromotionReason::Handoff => (Leases::Exact, self.config.failover_grace),
+            PromotionReason::Restart => (Leases::Restart, self.config.restart_grace),
+            PromotionReason::Start | PromotionReason::Failover => {
+                (Leases::Restart, self.config.failover_grace)
+            }
+        };
+        let now = cx.now.time;
+        log_term_error(
+            now,
+            cx.engine.promote(now, self.token_term(term), leases, grace),
+        );
+        self.seal(cx);
+        self.promotion_term = term;
+        // A merge is pending only while the table still has its grants.
+        self.merge = None;
+        self.replica.promote();
+        self.reconciler.promote(cx);
+    }
+
+    fn demote(&mut self, cx: &mut Context<'_>) {
+        self.seal(cx);
+        cx.engine.demote();
+        self.standbys.clear();
+        self.reconciler.demote(cx.now.time);
+    }
+
+    fn token_term(&self, number: u32) -> Term {
+        Term {
+            number,
+            node: self.own_id().0,
+            first_counter: self.config.first_counter,
+        }
+    }
+
+    fn log_notice(&mut self, cx: &Context<'_>, notice: Notice) {
+        let now = cx.now.time;
+        match notice {
+            Notice::StateChanged(..) if !self.has_peers() => {}
+            Notice::StateChanged(state, reason) => {
+                let to = role_of(state);
+                let from = std::mem::replace(&mut self.logged_role, to);
+                let active = self.active().filter(|node| *node != self.own_id());
+                let active = active.map(|node| self.address(node));
+                let term = (to == Role::Active).then_some(cx.engine.term());
+                match reason {
+                    Notice::FAILOVER => tracing::warn!(term, "failover, this node is now active"),
+                    Notice::SPLIT_BRAIN => {
+                        tracing::warn!(peer = active, "split brain detected, stepping down")
+                    }
+                    _ => {}
+                }
+                tracing::info!(%from, %to, term, active, reason, "role changed");
+            }
+            Notice::HandoffFailed(peer) => {
+                log_rate_limited!(now, warn, peer = self.address(peer), "handoff failed")
+            }
+            Notice::TermWriteFailed(term) => {
+                log_rate_limited!(now, error, term, "cannot persist term, not taking over")
+            }
+            Notice::TermsExhausted => {
+                log_rate_limited!(now, error, "terms exhausted, not taking over")
+            }
+            Notice::PromotedUnsynced => log_rate_limited!(
+                now,
+                error,
+                "no complete replica available, locks may be lost"
+            ),
+        }
+    }
+}
+
+fn replica_status(log: &Log, synced: bool) -> ReplicaStatus {
+    ReplicaStatus {
+        position: log.last(),
+        base: log.base(),
+        synced,
+    }
+}
+
+fn role_of(state: NodeState) -> Role {
+    match state {
+        NodeState::Starting => Role::Starting,
+        NodeState::Standby | NodeState::Candidate => Role::Standby,
+        NodeState::Active | NodeState::Suspended => Role::Active,
+        NodeState::Leaving => Role::Leaving,
+    }
+}
+
+/// The election knows every term in the table, so the engine is not expected to refuse one.
+fn log_term_error(now: Time, result: Result<(), TermError>) {
+    if let Err(error) = result {
+        log_rate_limited!(now, error, %error, "cannot advance term");
+    }
+}

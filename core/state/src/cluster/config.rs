@@ -1,0 +1,71 @@
+//! Cluster configuration.
+
+use super::election::Timing;
+use super::handshake::PeerHandshake;
+use super::membership::Membership;
+use crate::secret::Secret;
+use fairlock_protocol::{Millis, SecretRef};
+
+/// The settings of one cluster member. The default is a cluster of one.
+#[derive(Clone, Debug)]
+pub struct ClusterConfig {
+    /// The nodes in priority order, including this one.
+    pub membership: Membership,
+    /// The address for clients. Defaults to this node's entry in `membership`.
+    pub advertise: Option<String>,
+    /// The secret that peers must present.
+    pub secret: Option<Secret>,
+    /// The election's timeouts.
+    pub timing: Timing,
+    /// How long waiters keep their positions after a failover or handoff.
+    pub failover_grace: Millis,
+    /// How long waiters keep their positions after recovery from the journal.
+    pub restart_grace: Millis,
+    /// How many standbys should acknowledge a grant or renewal before the reply.
+    pub sync_standbys: u32,
+    /// The first token counter of a term, below 2²⁷. A node without a disk derives it from the
+    /// fraction of the second, so that two starts within one second do not repeat tokens.
+    pub first_counter: u32,
+}
+
+impl Default for ClusterConfig {
+    fn default() -> Self {
+        Self {
+            membership: Membership::single("127.0.0.1:7420"),
+            advertise: None,
+            secret: None,
+            timing: Timing::default(),
+            failover_grace: Millis(2000),
+            restart_grace: Millis(5000),
+            sync_standbys: 0,
+            first_counter: 0,
+        }
+    }
+}
+
+impl ClusterConfig {
+    /// Returns the first line that this node sends to its peers. It contains the secret.
+    pub fn handshake_line(&self) -> Vec<u8> {
+        let mut secret = Vec::new();
+        if let Some(raw) = &self.secret {
+            SecretRef::encode(raw.as_bytes(), &mut secret);
+        }
+        PeerHandshake {
+            node: self.peer_address(),
+            list: &self.membership.to_string(),
+            public: self.client_address(),
+            secret: SecretRef::parse(&secret).ok(),
+        }
+        .encode()
+    }
+
+    pub(super) fn client_address(&self) -> &str {
+        self.advertise.as_deref().unwrap_or(self.peer_address())
+    }
+
+    fn peer_address(&self) -> &str {
+        self.membership
+            .address(self.membership.own_id())
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,129 @@
+//! What passes between the cluster and the node that owns it.
+
+use super::election::ServingMode;
+use super::membership::NodeId;
+use crate::engine::Engine;
+use crate::log::{Entry, Log, Position};
+use crate::time::Now;
+use bytes::Bytes;
+use fairlock_protocol::{ErrorCode, Role, Token};
+
+/// The state that the node lends to the cluster for one call.
+pub struct Context<'a> {
+    /// The current time.
+    pub now: Now,
+    /// The lock engine.
+    pub engine: &'a mut Engine,
+    /// The log, whose last entry the engine has applied.
+    pub log: &'a mut Log,
+}
+
+/// Identifies one connection to or from a peer. Ids are never reused, and stale ones are ignored.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct LinkId {
+    pub(super) peer: NodeId,
+    pub(super) serial: u64,
+}
+
+/// Why a connection to a peer could not be established.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum DialError {
+    /// Nothing listens at the address, so the peer is down.
+    Refused,
+    /// The connection was closed or reset before the handshake completed.
+    Aborted,
+    /// The peer did not answer in time, or the network is unreachable.
+    TimedOut,
+    /// The address does not resolve to a fairlock server.
+    Unresolved(String),
+    /// The peer is running, but the TLS or peer handshake failed.
+    Rejected(String),
+}
+
+/// The error reply to an unacceptable peer handshake.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Rejection {
+    /// The error code.
+    pub code: ErrorCode,
+    /// The error message.
+    pub text: String,
+}
+
+/// An event for the cluster.
+#[derive(Debug)]
+pub enum Input<'a> {
+    /// A dial succeeded, including its TLS handshake.
+    Connected(LinkId),
+    /// A dial failed. This can follow `Connected`, because TLS 1.3 reports a rejected client
+    /// certificate on the first read.
+    DialFailed(LinkId, DialError),
+    /// Bytes arrived.
+    Received(LinkId, &'a [u8]),
+    /// The socket accepted this many more bytes.
+    Sent(LinkId, usize),
+    /// The connection ended or failed.
+    Closed(LinkId),
+    /// The term was fsynced.
+    TermWritten(u32),
+    /// The term could not be written.
+    TermFailed(u32),
+    /// An authorized client reported this token in its hello.
+    TokenSeen(Token),
+    /// A graceful shutdown was requested.
+    Shutdown,
+    /// The node is leaving and its last client has disconnected.
+    Drained,
+}
+
+/// An action for the node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Output {
+    /// Connect to a peer.
+    Dial {
+        /// The new connection.
+        link: LinkId,
+        /// The peer's `host:port`.
+        address: String,
+    },
+    /// Write bytes, and report progress with [`Input::Sent`].
+    Send {
+        /// The connection.
+        link: LinkId,
+        /// The bytes.
+        data: Bytes,
+    },
+    /// Close a connection or cancel a dial.
+    Close(LinkId),
+    /// Persist a term and report the result. Rewrite the stored term if it is not lower, because
+    /// the request also probes a failed disk.
+    WriteTerm(u32),
+    /// Journal an entry that is already in the engine and the log.
+    Append(Entry),
+    /// The lock table was replaced, and the log continues from this position.
+    SnapshotInstalled(Position),
+    /// The serving mode changed.
+    Mode(ServingMode),
+    /// The shutdown is complete.
+    Exit,
+}
+
+/// The status of one node, as seen from this one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeView {
+    /// The address that it advertises to clients.
+    pub address: String,
+    /// Whether it is this node.
+    pub is_self: bool,
+    /// Whether the failure detector considers it alive.
+    pub alive: bool,
+    /// Its last reported role.
+    pub role: Role,
+    /// Whether this node considers it the active node.
+    pub active: bool,
+    /// Its last reported term.
+    pub term: u32,
+    /// Whether it is active or has caught up with an active node.
+    pub synced: bool,
+    /// How many log entries it has not acknowledged. Only the active node knows this.
+    pub lag: Option<u64>,
+}

@@ -1,0 +1,67 @@
+//! Encoded frames on their way to one peer.
+
+use super::frame::{Append, Frame};
+use crate::log::{Log, Position};
+use crate::time::Time;
+use bytes::Bytes;
+
+/// Entries and merge items are queued only while fewer bytes than this are unsent.
+const WINDOW: usize = 4 << 20;
+/// Control frames are queued even if the window is full, up to this many in a row.
+const MAX_OVERFLOW: usize = 1000;
+
+/// The send queue of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    queued: Vec<u8>,
+    /// Bytes that were handed to the driver and that the socket has not accepted yet.
+    in_flight: usize,
+    /// Frames queued since the window last had room.
+    overflow: usize,
+}
+
+impl Outbox {
+    pub(super) fn push(&mut self, frame: &Frame) {
+        self.overflow = if self.has_room() {
+            0
+        } else {
+            self.overflow + 1
+        };
+        frame.encode(&mut self.queued);
+    }
+
+    /// Queues all entries after `previous` for a candidate. The backlog's size bounds them.
+    pub(super) fn push_catch_up(&mut self, now: Time, log: &Log, mut previous: Position) {
+        if self.has_room()
+            && let Some(entries) = log.entries_after(previous)
+        {
+            for entry in entries {
+                Frame::CatchUp(Append::new(now, previous, entry)).encode(&mut self.queued);
+                previous = entry.1.position;
+            }
+        }
+    }
+
+    pub(super) fn unsent(&self) -> usize {
+        self.queued.len() + self.in_flight
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.unsent() < WINDOW
+    }
+
+    /// Whether the peer has stopped reading. One large entry or chunk does not count as that.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.overflow > MAX_OVERFLOW
+    }
+
+    /// Takes the queued bytes, which count as unsent until [`sent`](Self::sent) reports them.
+    pub(super) fn take(&mut self) -> Option<Bytes> {
+        self.in_flight += self.queued.len();
+        (!self.queued.is_empty()).then(|| std::mem::take(&mut self.queued).into())
+    }
+
+    pub(super) fn sent(&mut self, len: usize) {
+        self.in_flight = self.in_flight.saturating_sub(len);
+    }
+}

@@ -1,0 +1,141 @@
+//! The active node's side of replication.
+//!
+//! Entries are read from the log's backlog as the connection accepts them, so a slow standby
+//! neither delays the active node nor grows a queue. If it falls out of the backlog, it gets a
+//! snapshot.
+
+use super::frame::{Append, Frame, SyncRequest, SyncStart};
+use super::io::Context;
+use super::outbox::Outbox;
+use crate::engine::SnapshotCursor;
+use crate::log::{Log, Position};
+use crate::time::Time;
+use fairlock_protocol::Millis;
+
+/// The minimum interval between snapshot chunks, and between writes of entries that nothing is
+/// waiting for.
+const SEND_INTERVAL: Millis = Millis(1);
+const CHUNK_BYTES: usize = 128 << 10;
+
+/// The replication state of one standby. It ends with the connection to that standby.
+pub(super) struct Progress {
+    round: u64,
+    /// The position that the next entry follows.
+    sent: Position,
+    snapshot: Option<SnapshotCursor>,
+    /// `None` until the standby has caught up.
+    acknowledged: Option<u64>,
+    /// The standby counts for `sync_standbys` once it has acknowledged this index.
+    lagging_until: u64,
+    next_send: Time,
+    /// Whether there is data to send at `next_send`.
+    delayed: bool,
+}
+
+impl Progress {
+    /// Answers a standby's request.
+    pub(super) fn start(request: SyncRequest, log: &Log, outbox: &mut Outbox) -> Self {
+        let (round, last) = (request.round, log.last());
+        let in_history = log.entries_after(request.position).is_some();
+        let snapshot = request.snapshot || !in_history;
+        outbox.push(&Frame::SyncStart(SyncStart {
+            round,
+            last,
+            snapshot,
+            in_history,
+        }));
+        Self {
+            round,
+            sent: if snapshot { last } else { request.position },
+            snapshot: snapshot.then(SnapshotCursor::default),
+            acknowledged: None,
+            lagging_until: 0,
+            next_send: Time(0),
+            delayed: false,
+        }
+    }
+
+    pub(super) fn round(&self) -> u64 {
+        self.round
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.acknowledged.is_some()
+    }
+
+    pub(super) fn lag(&self, log: &Log) -> u64 {
+        log.last()
+            .index
+            .saturating_sub(self.acknowledged.unwrap_or(0))
+    }
+
+    /// Returns the acknowledged index if the standby counts for `sync_standbys`.
+    pub(super) fn acknowledged_index(&self) -> Option<u64> {
+        self.acknowledged
+            .filter(|index| *index >= self.lagging_until)
+    }
+
+    pub(super) fn mark_lagging(&mut self, index: u64, log: &Log) {
+        if self.acknowledged < Some(index) {
+            self.lagging_until = log.last().index;
+        }
+    }
+
+    /// Records an acknowledgement and returns whether it was valid.
+    pub(super) fn acknowledge(&mut self, round: u64, position: Position) -> bool {
+        let valid =
+            round == self.round && self.snapshot.is_none() && position.index <= self.sent.index;
+        if valid {
+            self.acknowledged = self.acknowledged.max(Some(position.index));
+        }
+        valid
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.delayed.then_some(self.next_send)
+    }
+
+    /// Queues new entries and at most one chunk. The engine must have no unsealed records.
+    /// Returns whether anything was queued.
+    pub(super) fn send(&mut self, cx: &Context<'_>, outbox: &mut Outbox, urgent: bool) -> bool {
+        let now = cx.now.time;
+        let due = now >= self.next_send;
+        let wants_chunk = self.snapshot.is_some() && outbox.unsent() < 2 * CHUNK_BYTES;
+        let wants_entries = self.sent != cx.log.last() && outbox.has_room();
+        self.delayed = !due && (wants_chunk || (wants_entries && !urgent));
+        if !((wants_chunk && due) || (wants_entries && (due || urgent))) {
+            return false;
+        }
+        if due {
+            self.next_send = now.after(SEND_INTERVAL);
+        }
+
+        let Some(entries) = cx.log.entries_after(self.sent) else {
+            let request = SyncRequest {
+                round: self.round,
+                position: self.sent,
+                snapshot: true,
+            };
+            *self = Self::start(request, cx.log, outbox);
+            return true;
+        };
+        for entry in entries {
+            if !outbox.has_room() {
+                return true;
+            }
+            outbox.push(&Frame::Append(Append::new(now, self.sent, entry)));
+            self.sent = entry.1.position;
+        }
+
+        if wants_chunk
+            && due
+            && let Some(cursor) = &mut self.snapshot
+        {
+            if let Some(chunk) = cursor.next_chunk(cx.engine.table(), now, CHUNK_BYTES) {
+                outbox.push(&Frame::SnapshotChunk(chunk));
+            }
+            self.snapshot.take_if(|cursor| cursor.is_done());
+        }
+        true
+    }
+}
