@@ -11,14 +11,35 @@
 #![forbid(unsafe_code)]
 
 pub mod secret;
+mod socket;
 pub mod time;
 
 pub mod log;
+pub mod logging;
 pub mod record;
 
 pub mod engine;
 
 pub mod journal;
-pub mod logging;
 
 pub mod cluster;
+
+pub mod acl;
+mod reply;
+
+pub mod config;
+pub mod io;
+pub mod metrics;
+
+mod store;
+pub mod view;
+
+mod commit;
+
+mod session;
+
+pub mod node;
+
+pub use config::Config;
+pub use io::{Input, Output, SocketId};
+pub use node::Node;

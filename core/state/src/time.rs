@@ -7,6 +7,9 @@ use fairlock_protocol::Millis;
 pub struct Time(pub u64);
 
 impl Time {
+    /// A deadline that has always expired, for work that is left over from the previous step.
+    pub const IMMEDIATELY: Time = Time(0);
+
     /// A deadline that never expires.
     pub const NEVER: Time = Time(u64::MAX);
 

@@ -1,0 +1,147 @@
+//! Users and their permissions.
+
+use crate::engine::LockTable;
+use crate::record::UserId;
+use crate::secret::Secret;
+use blake2::{Blake2s256, Digest};
+use fairlock_protocol::{ClientId, Key, KeyRef, Request};
+use std::num::NonZeroU64;
+
+/// An operation that a user may perform on its keys (Authorization 3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// Acquire locks, and renew the user's own grants.
+    Lock,
+    /// See a key's holder and waiters.
+    Inspect,
+    /// List held keys.
+    List,
+    /// Release or renew any grant.
+    ReleaseOthers,
+}
+
+impl Permission {
+    /// All permissions, in declaration order.
+    pub const ALL: [Self; 4] = [Self::Lock, Self::Inspect, Self::List, Self::ReleaseOthers];
+
+    /// Returns the name in the users file.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Lock => "lock",
+            Self::Inspect => "inspect",
+            Self::List => "list",
+            Self::ReleaseOthers => "release_others",
+        }
+    }
+}
+
+/// A user's password, as stored in the users file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// The password itself.
+    Password(Secret),
+    /// A password hash, which only the driver interprets.
+    Hash(Secret),
+}
+
+/// An entry of the users file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    id: UserId,
+    name: String,
+    credential: Credential,
+    permissions: [bool; Permission::ALL.len()],
+    key_prefixes: Option<Vec<Key>>,
+}
+
+impl User {
+    /// Creates a user. If `key_prefixes` is `None`, the permissions apply to all keys.
+    pub fn new(
+        name: String,
+        credential: Credential,
+        permissions: &[Permission],
+        key_prefixes: Option<Vec<Key>>,
+    ) -> Self {
+        // With a hash as the ID, nodes agree on it regardless of the order of their users files.
+        let hash = u64::from_le_bytes(derive_id(name.as_bytes()));
+        Self {
+            id: UserId(NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN)),
+            name,
+            credential,
+            permissions: Permission::ALL.map(|permission| permissions.contains(&permission)),
+            key_prefixes,
+        }
+    }
+
+    /// Returns the user's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn id(&self) -> UserId {
+        self.id
+    }
+
+    pub(super) fn credential(&self) -> &Credential {
+        &self.credential
+    }
+
+    /// Maps a client ID into this user's namespace, so that sending another user's client ID gives
+    /// no access to that user's requests (Authorization 6).
+    pub(crate) fn scope(&self, client: ClientId) -> ClientId {
+        let input = [&self.id.0.get().to_le_bytes()[..], &client.0].concat();
+        ClientId(derive_id(&input))
+    }
+
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.key_prefixes.is_none() && !self.permissions.contains(&false)
+    }
+
+    pub(crate) fn can(&self, permission: Permission, key: KeyRef<'_>) -> bool {
+        // Escaping preserves prefixes, so keys need not be decoded.
+        let matches = |prefix: &Key| key.encoded().starts_with(prefix.encoded());
+        let prefixes = self.key_prefixes.as_ref();
+        self.permissions[permission as usize] && prefixes.is_none_or(|all| all.iter().any(matches))
+    }
+
+    /// Checks a request against Authorization 3 to 5. The error is the message for the client.
+    pub(crate) fn authorize(
+        &self,
+        request: &Request<'_>,
+        table: &LockTable,
+    ) -> Result<(), &'static str> {
+        // `None` if the token does not hold the key.
+        let owns = |key, token| Some(table.grant_owner(key, token)?.user == Some(self.id));
+        let can_lock = |key| self.can(Permission::Lock, key);
+        let can_force = |key| self.can(Permission::ReleaseOthers, key);
+        let (allowed, message) = match *request {
+            Request::Acquire { key, .. } => (can_lock(key), "no permission to lock this key"),
+            Request::Release { key, token, .. } => (
+                can_force(key) || owns(key, token).unwrap_or_else(|| can_lock(key)),
+                "no permission to release this lock",
+            ),
+            Request::Renew { key, token, .. } => (
+                can_force(key) || (can_lock(key) && owns(key, token) != Some(false)),
+                "no permission to renew this lock",
+            ),
+            Request::Inspect { key, .. } | Request::Waiters { key, .. } => (
+                self.can(Permission::Inspect, key),
+                "no permission to inspect this key",
+            ),
+            Request::List { .. } => (
+                self.permissions[Permission::List as usize],
+                "no permission to list keys",
+            ),
+            Request::Cancel { .. } | Request::Hello(_) | Request::Ping { .. } | Request::Status => {
+                return Ok(());
+            }
+        };
+        if allowed { Ok(()) } else { Err(message) }
+    }
+}
+
+/// Derived IDs are journaled and replicated, so changing this function changes both formats.
+fn derive_id<const N: usize>(input: &[u8]) -> [u8; N] {
+    let hash = Blake2s256::digest(input);
+    std::array::from_fn(|index| hash[index])
+}

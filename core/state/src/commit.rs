@@ -1,0 +1,333 @@
+//! The commit gate, which holds each reply until the state that it reveals is safe.
+//!
+//! | Reply | Waits until its log index is |
+//! |---|---|
+//! | hello, ping, status | (does not wait) |
+//! | grant, renewal | written, and fsynced and acknowledged by standbys where configured |
+//! | any other | written |
+//!
+//! The replies of one step are staged until the step's log entry has gone to the journal. Normally
+//! they all leave then, in order. Those that must wait longer move to a [`Lane`], and others can
+//! overtake them. A connection's replies to one opcode always stay in order, which is how clients
+//! match untagged replies.
+
+use crate::engine::GrantId;
+use crate::log_rate_limited;
+use crate::metrics::Counters;
+use crate::reply::{Subject, request_opcode};
+use crate::socket::SocketId;
+use crate::store::Store;
+use crate::time::Time;
+use bytes::{Bytes, BytesMut};
+use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Tag};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The number of replies for which an empty queue keeps its memory.
+const RETAINED_CAPACITY: usize = 2048;
+/// The size of the allocations that encoded replies share.
+const ARENA_BYTES: usize = 16 << 10;
+
+/// A grant on its way to the client.
+#[derive(Clone, Copy)]
+pub(crate) struct Delivery {
+    pub(crate) grant: GrantId,
+    /// The time of the grant, if it went to a waiter.
+    pub(crate) handed_over_at: Option<Time>,
+}
+
+/// A grant or renewal. It is encoded on leaving, because it can still become an error or redirect.
+pub(crate) struct LeaseReply {
+    pub(crate) key: Key,
+    pub(crate) tag: Option<Tag>,
+    /// `None` for a renewal.
+    pub(crate) delivery: Option<Delivery>,
+}
+
+impl LeaseReply {
+    fn opcode(&self) -> Opcode {
+        match self.delivery {
+            Some(_) => Opcode::Acquire,
+            None => Opcode::Renew,
+        }
+    }
+
+    /// Decides the final reply.
+    fn resolve<'a>(
+        &'a self,
+        now: Time,
+        store: &'a mut Store,
+        index: u64,
+        delayed: bool,
+    ) -> Reply<'a> {
+        let (key, tag) = (self.key.as_ref(), self.tag);
+        let subject = Subject::new(self.opcode(), key, tag);
+        let grant = self.delivery.map(|delivery| delivery.grant);
+        if !store.engine.is_active() {
+            return subject.redirect(store.redirect_address());
+        }
+        if store.journal.rejects_grants() && index > store.journal.synced_index() {
+            if let Some(grant) = grant
+                && let Some(owner) = store.engine.table().grant_owner(key, grant.token).cloned()
+            {
+                store.engine.revoke_undelivered(now, &owner, grant);
+            }
+            return subject.journal_failure();
+        }
+        match grant {
+            // Time at the gate does not count against the lease.
+            Some(grant) if delayed && !store.engine.restart_lease(now, grant) => {
+                let text = "lease expired before the grant was replicated";
+                subject.error(ErrorCode::Unavailable, text)
+            }
+            Some(GrantId { token, .. }) => Reply::Granted { key, token, tag },
+            None => Reply::Renewed { key, ok: true, tag },
+        }
+    }
+}
+
+enum Body {
+    Encoded(Bytes),
+    Lease(LeaseReply),
+}
+
+struct GatedReply {
+    socket: SocketId,
+    opcode: Option<Opcode>,
+    index: u64,
+    body: Body,
+}
+
+impl GatedReply {
+    /// Returns the approximate encoded size.
+    fn size(&self) -> usize {
+        match &self.body {
+            Body::Encoded(line) => line.len(),
+            Body::Lease(lease) => lease.key.encoded().len() + 32,
+        }
+    }
+}
+
+/// The log indexes up to which replies can leave.
+#[derive(Clone, Copy)]
+struct Progress {
+    written: u64,
+    committed: u64,
+    /// Grants and renewals above this index fail, so they need not wait (Durability 6).
+    failed_after: u64,
+    acknowledged: u64,
+}
+
+impl Progress {
+    fn of(store: &Store) -> Self {
+        let mut progress = Self {
+            written: u64::MAX,
+            committed: u64::MAX,
+            failed_after: u64::MAX,
+            acknowledged: u64::MAX,
+        };
+        // An inactive node commits nothing more, and its log may be replaced.
+        if store.engine.is_active() {
+            let synced = store.journal.synced_index();
+            let acknowledged = store.cluster.acknowledged_index();
+            progress.written = store.journal.written_index();
+            progress.acknowledged = acknowledged.unwrap_or(0);
+            progress.committed = match acknowledged {
+                Some(acknowledged) if !store.is_leaving() => synced.min(acknowledged),
+                _ => synced,
+            };
+            if store.journal.rejects_grants() {
+                progress.failed_after = synced;
+            }
+        }
+        progress
+    }
+
+    fn allows(self, reply: &GatedReply) -> bool {
+        match reply.body {
+            Body::Encoded(_) => reply.index <= self.written,
+            Body::Lease(_) => reply.index <= self.committed || reply.index > self.failed_after,
+        }
+    }
+}
+
+/// A queue of delayed replies, with the time at which each was delayed.
+#[derive(Default)]
+struct Lane {
+    replies: VecDeque<(Time, GatedReply)>,
+    bytes: BTreeMap<SocketId, usize>,
+}
+
+impl Lane {
+    fn bytes(&self, socket: SocketId) -> usize {
+        self.bytes.get(&socket).copied().unwrap_or(0)
+    }
+
+    fn push(&mut self, now: Time, reply: GatedReply) {
+        *self.bytes.entry(reply.socket).or_default() += reply.size();
+        self.replies.push_back((now, reply));
+    }
+
+    fn pop(&mut self, progress: Progress) -> Option<GatedReply> {
+        self.replies
+            .front()
+            .filter(|(_, reply)| progress.allows(reply))?;
+        let (_, reply) = self.replies.pop_front()?;
+        match self.bytes(reply.socket) - reply.size() {
+            0 => self.bytes.remove(&reply.socket),
+            bytes => self.bytes.insert(reply.socket, bytes),
+        };
+        if self.replies.is_empty() {
+            self.replies.shrink_to(RETAINED_CAPACITY);
+        }
+        Some(reply)
+    }
+}
+
+/// The replies that have been decided but not yet released to their connections.
+#[derive(Default)]
+pub(crate) struct CommitGate {
+    sync_standbys: u32,
+    standby_timeout: Millis,
+    staged: VecDeque<GatedReply>,
+    staged_bytes: usize,
+    /// Delayed replies to acquires and renewals.
+    leases: Lane,
+    others: Lane,
+    arena: BytesMut,
+    line: Vec<u8>,
+}
+
+impl CommitGate {
+    pub(crate) fn new(sync_standbys: u32, standby_timeout: Millis) -> Self {
+        Self {
+            sync_standbys,
+            standby_timeout,
+            ..Self::default()
+        }
+    }
+
+    /// Stages a reply other than a grant or a successful renewal.
+    pub(crate) fn push(
+        &mut self,
+        store: &Store,
+        counters: &mut Counters,
+        socket: SocketId,
+        reply: &Reply<'_>,
+    ) {
+        counters.record_reply(reply);
+        self.line.clear();
+        reply.encode(&mut self.line);
+        if self.arena.capacity() < self.line.len() {
+            self.arena = BytesMut::with_capacity(ARENA_BYTES);
+        }
+        self.arena.extend_from_slice(&self.line);
+        let body = Body::Encoded(self.arena.split().freeze());
+        self.stage(GatedReply {
+            socket,
+            opcode: request_opcode(reply),
+            index: store.latest_index(),
+            body,
+        });
+    }
+
+    /// Stages a grant or a successful renewal.
+    pub(crate) fn push_lease(&mut self, store: &mut Store, socket: SocketId, reply: LeaseReply) {
+        let index = store.latest_index();
+        store.journal.request_sync(index);
+        self.stage(GatedReply {
+            socket,
+            opcode: Some(reply.opcode()),
+            index,
+            body: Body::Lease(reply),
+        });
+    }
+
+    fn stage(&mut self, reply: GatedReply) {
+        self.staged_bytes += reply.size();
+        self.staged.push_back(reply);
+    }
+
+    /// Returns the size of the replies staged since the last [`Self::release`].
+    pub(crate) fn staged_bytes(&self) -> usize {
+        self.staged_bytes
+    }
+
+    /// Returns the size of the replies for `socket` that the last [`Self::release`] held back.
+    pub(crate) fn delayed_bytes(&self, socket: SocketId) -> usize {
+        self.leases.bytes(socket) + self.others.bytes(socket)
+    }
+
+    /// Passes each reply that can leave to `send`.
+    pub(crate) fn release(
+        &mut self,
+        now: Time,
+        store: &mut Store,
+        counters: &mut Counters,
+        mut send: impl FnMut(SocketId, &[u8], Option<Delivery>),
+    ) {
+        if let Some((deadline, index)) = self.standby_deadline(store)
+            && deadline <= now
+        {
+            store.cluster.mark_lagging(index, &store.log);
+        }
+        let progress = Progress::of(store);
+        // A frozen node cannot restart a lease, and another node may already have replaced it.
+        let frozen = store.engine.is_active() && !store.is_serving();
+        let mut emit = |gated: GatedReply, delayed| match gated.body {
+            Body::Encoded(line) => send(gated.socket, &line, None),
+            Body::Lease(lease) => {
+                let reply = lease.resolve(now, store, gated.index, delayed);
+                let succeeded = matches!(reply, Reply::Granted { .. } | Reply::Renewed { .. });
+                if succeeded && gated.index > progress.acknowledged {
+                    log_rate_limited!(
+                        now,
+                        warn,
+                        sync_standbys = self.sync_standbys,
+                        "too few standbys acknowledged, granting anyway"
+                    );
+                }
+                counters.record_reply(&reply);
+                self.line.clear();
+                reply.encode(&mut self.line);
+                send(
+                    gated.socket,
+                    &self.line,
+                    lease.delivery.filter(|_| succeeded),
+                );
+            }
+        };
+        while !frozen && let Some(reply) = self.leases.pop(progress) {
+            emit(reply, true);
+        }
+        while let Some(reply) = self.others.pop(progress) {
+            emit(reply, true);
+        }
+        for reply in self.staged.drain(..) {
+            let lane = match reply.opcode {
+                Some(Opcode::Hello | Opcode::Ping | Opcode::Status) => None,
+                Some(Opcode::Acquire | Opcode::Renew) => Some(&mut self.leases),
+                _ => Some(&mut self.others),
+            };
+            match lane {
+                Some(lane) if !progress.allows(&reply) || lane.bytes(reply.socket) > 0 => {
+                    lane.push(now, reply)
+                }
+                _ => emit(reply, false),
+            }
+        }
+        self.staged.shrink_to(RETAINED_CAPACITY);
+        self.staged_bytes = 0;
+    }
+
+    /// Returns when [`Self::release`] must run even if nothing else happens.
+    pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
+        self.standby_deadline(store).map(|(deadline, _)| deadline)
+    }
+
+    /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.
+    fn standby_deadline(&self, store: &Store) -> Option<(Time, u64)> {
+        let (since, reply) = self.leases.replies.front()?;
+        let waiting = store.is_serving() && reply.index > store.cluster.acknowledged_index()?;
+        waiting.then(|| (since.after(self.standby_timeout), reply.index))
+    }
+}

@@ -1,0 +1,58 @@
+//! The configuration of a node. `docs/configuration.md` describes the settings of the same names.
+
+use crate::acl::User;
+use crate::cluster::ClusterConfig;
+use crate::engine::EngineConfig;
+pub use crate::secret::Secret;
+use fairlock_protocol::{Millis, limits};
+
+/// Validated settings, with all files read.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Limits of the lock table.
+    pub engine: EngineConfig,
+    /// Peers, election and replication.
+    pub cluster: ClusterConfig,
+    /// This node's address in replies. If `None`, the local address of each connection.
+    pub advertise: Option<String>,
+    /// The shared secret, which grants unrestricted access.
+    pub secret: Option<Secret>,
+    /// The initial contents of the users file, if there is one.
+    pub users: Option<Vec<User>>,
+    /// The longest lease that a client may request.
+    pub max_lease: Millis,
+    /// Time for a new connection to send its first line.
+    pub handshake_timeout: Millis,
+    /// Idle time after which a connection with a client ID is closed.
+    pub idle_timeout: Millis,
+    /// Time that a request waits for a node to become active.
+    pub failover_wait_timeout: Millis,
+    /// The maximum number of client connections.
+    pub max_connections: u32,
+    /// The maximum size of unsent replies for one client, in bytes.
+    pub max_output_buffer: u64,
+    /// The maximum size of the buffers of all slow consumers, in bytes.
+    pub max_output_buffer_total: u64,
+    /// The size of the log backlog from which standbys catch up. Unused without peers.
+    pub backlog_bytes: usize,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            engine: EngineConfig::default(),
+            cluster: ClusterConfig::default(),
+            advertise: None,
+            secret: None,
+            users: None,
+            max_lease: Millis(limits::DEFAULT_MAX_LEASE_MS),
+            handshake_timeout: Millis(5_000),
+            idle_timeout: Millis(15_000),
+            failover_wait_timeout: Millis(5_000),
+            max_connections: 100_000,
+            max_output_buffer: 8 << 20,
+            max_output_buffer_total: 1 << 30,
+            backlog_bytes: 16 << 20,
+        }
+    }
+}

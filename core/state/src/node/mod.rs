@@ -1,0 +1,452 @@
+//! The node, which connects the sessions, the store and the commit gate to a driver.
+
+mod pause;
+mod peers;
+#[cfg(test)]
+mod tests;
+
+use crate::acl::Acl;
+use crate::cluster::{self, Cluster, LinkId};
+use crate::commit::CommitGate;
+use crate::config::Config;
+use crate::engine::{ConnectionId, Engine};
+use crate::io::{Input, MAX_READ, Output, SocketId};
+use crate::journal::{Journal, Queue, Recovered};
+use crate::log::Log;
+use crate::log_rate_limited;
+use crate::metrics::Counters;
+use crate::reply::JOURNAL_FAILING;
+use crate::session::{Context, DeferredQueue, Sessions, Sweeper};
+use crate::store::Store;
+use crate::time::{Now, Time};
+use crate::view::Status;
+use blake2::{Blake2s256, Digest};
+use fairlock_protocol::Role;
+use pause::PauseDetector;
+use peers::PeerSockets;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+
+const EXPIRATIONS_PER_STEP: usize = 512;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lifecycle {
+    Running,
+    /// Shutting down, and the last client has left.
+    Drained,
+    ClosingJournal,
+    Stopped,
+    Failed,
+}
+
+/// A fairlock server without I/O.
+///
+/// A driver repeats one step: it passes all ready events to [`handle`](Self::handle), executes
+/// everything that [`poll_output`](Self::poll_output) returns, and waits for the next event or for
+/// [`poll_timeout`](Self::poll_timeout). The changes of one step share a log entry and a journal
+/// write, which is group commit.
+pub struct Node {
+    config: Config,
+    store: Store,
+    gate: CommitGate,
+    acl: Acl,
+    sessions: Sessions,
+    deferred: DeferredQueue,
+    sweeper: Sweeper,
+    client_sockets: BTreeMap<ConnectionId, SocketId>,
+    peer_sockets: PeerSockets,
+    last_socket: SocketId,
+    pause: PauseDetector,
+    counters: Counters,
+    outputs: VecDeque<Output>,
+    needs_flush: bool,
+    lifecycle: Lifecycle,
+}
+
+impl Node {
+    /// Creates a node from its recovered state. `entropy` must be random, and new for each start.
+    pub fn new(mut config: Config, now: Now, recovered: Recovered, entropy: [u8; 32]) -> Self {
+        let derive = |purpose: &str| -> [u8; 32] {
+            let hasher = Blake2s256::new_with_prefix(entropy);
+            hasher.chain_update(purpose).finalize().into()
+        };
+        let number = |bytes: [u8; 32]| u64::from_le_bytes(std::array::from_fn(|i| bytes[i]));
+        let hash_seed = number(derive("hash seed"));
+        let incarnation = number(derive("incarnation")).max(1);
+        Self {
+            store: Store::new(&config, now, recovered, hash_seed, incarnation),
+            gate: CommitGate::new(
+                config.cluster.sync_standbys,
+                config.cluster.timing.failure_timeout,
+            ),
+            acl: Acl::new(config.secret.take(), config.users.take(), derive("acl")),
+            config,
+            sessions: Sessions::default(),
+            deferred: DeferredQueue::default(),
+            sweeper: Sweeper::default(),
+            client_sockets: BTreeMap::new(),
+            peer_sockets: PeerSockets::default(),
+            last_socket: SocketId::default(),
+            pause: PauseDetector::default(),
+            counters: Counters::default(),
+            outputs: VecDeque::new(),
+            needs_flush: true,
+            lifecycle: Lifecycle::Running,
+        }
+    }
+
+    /// Registers an accepted socket, before its TLS handshake. [`Input::Connected`] or
+    /// [`Input::Closed`] must follow. Returns `None` if the driver must drop the socket.
+    pub fn accept(&mut self, now: Now, remote: SocketAddr, local: SocketAddr) -> Option<SocketId> {
+        if !self.is_running() {
+            return None;
+        }
+        self.needs_flush = true;
+        let socket = self.allocate_socket();
+        let (mut cx, sessions, _) = self.split(now);
+        sessions
+            .accept(&mut cx, socket, remote, local)
+            .then_some(socket)
+    }
+
+    /// Returns how many bytes to read from `socket`. After 0, wait for [`Output::ResumeReading`].
+    pub fn read_capacity(&mut self, socket: SocketId) -> usize {
+        self.sessions.read_capacity(socket).unwrap_or(MAX_READ)
+    }
+
+    /// Processes an event.
+    pub fn handle(&mut self, now: Now, input: Input<'_>) {
+        self.needs_flush = true;
+        if self.is_running() {
+            // After a pause, the cluster must stop this node from serving before anything else.
+            self.store.with_cluster(now, Cluster::tick);
+            self.poll_cluster(now);
+        }
+        if !self.is_running() && !matches!(input, Input::Disk(_)) {
+            return;
+        }
+        if let Some(socket) = input.socket()
+            && let Some(link) = self.peer_sockets.link(socket)
+        {
+            self.handle_peer(now, socket, link, input);
+        } else {
+            self.dispatch(now, input);
+        }
+        self.poll_cluster(now);
+    }
+
+    fn dispatch(&mut self, now: Now, input: Input<'_>) {
+        let (mut cx, sessions, sweeper) = self.split(now);
+        let cx = &mut cx;
+        match input {
+            Input::Connected(socket) => sessions.connected(cx, socket),
+            Input::Received { socket, data } => self.receive(now, socket, data),
+            Input::Sent { socket, len } => sessions.sent(cx, socket, len),
+            Input::WriteBlocked(socket) => sessions.write_blocked(socket),
+            Input::Eof(socket) => sessions.end_of_input(cx, socket),
+            Input::Closed(socket) | Input::DialFailed { socket, .. } => sessions.closed(cx, socket),
+            Input::Disk(completion) => cx.store.journal.complete(now, completion),
+            Input::PasswordChecked { id, valid } => sessions.password_checked(cx, id, valid),
+            Input::UsersReloaded(users) => {
+                cx.acl.reload(users);
+                sweeper.users_reloaded();
+                sweeper.step(cx, sessions);
+            }
+            Input::Timeout => self.handle_timeout(now),
+            Input::Shutdown => {
+                // A cluster node keeps listening, because the handoff may need a new peer link.
+                if !cx.store.cluster.has_peers() {
+                    cx.outputs.push_back(Output::StopListening);
+                }
+                cx.store.notify_cluster(now, cluster::Input::Shutdown);
+            }
+        }
+    }
+
+    fn receive(&mut self, now: Now, socket: SocketId, data: &[u8]) {
+        self.expire_locks(now);
+        let (mut cx, sessions, _) = self.split(now);
+        if let Some((link, rest)) = sessions.receive(&mut cx, socket, data) {
+            self.peer_sockets.insert(socket, link);
+            if !rest.is_empty() {
+                self.store
+                    .notify_cluster(now, cluster::Input::Received(link, &rest));
+            }
+        }
+    }
+
+    fn handle_peer(&mut self, now: Now, socket: SocketId, link: LinkId, input: Input<'_>) {
+        let input = match input {
+            Input::Connected(_) => cluster::Input::Connected(link),
+            Input::Received { data, .. } => cluster::Input::Received(link, data),
+            Input::Sent { len, .. } => cluster::Input::Sent(link, len),
+            Input::DialFailed { error, .. } => {
+                self.peer_sockets.remove(socket);
+                cluster::Input::DialFailed(link, error)
+            }
+            Input::Eof(_) => {
+                self.close_link(link);
+                cluster::Input::Closed(link)
+            }
+            Input::Closed(_) => {
+                self.peer_sockets.remove(socket);
+                cluster::Input::Closed(link)
+            }
+            _ => return,
+        };
+        self.store.notify_cluster(now, input);
+    }
+
+    fn handle_timeout(&mut self, now: Now) {
+        self.expire_locks(now);
+        let catching_up = self.pause.is_catching_up();
+        let (mut cx, sessions, sweeper) = self.split(now);
+        sweeper.step(&mut cx, sessions);
+        sessions.run(&mut cx);
+        if catching_up {
+            let executed = self.counters.lines - self.deferred.len() as u64;
+            self.pause.end_round(self.counters.reads + executed);
+        } else {
+            sessions.expire_timers(&mut cx);
+        }
+    }
+
+    /// Expires leases and waits. Runs before requests, so that they see the current state.
+    fn expire_locks(&mut self, now: Now) {
+        if let Some(deadline) = self.store.engine.poll_timeout()
+            && deadline <= now.time
+            && self.pause.allows_expiry(now.time, deadline)
+        {
+            self.store
+                .engine
+                .handle_timeout(now.time, EXPIRATIONS_PER_STEP);
+            self.split(now).0.reply_to_waiters();
+        }
+    }
+
+    /// Returns the next action for the driver. The driver may call [`handle`](Self::handle) with
+    /// the result before it polls again.
+    pub fn poll_output(&mut self, now: Now) -> Option<Output> {
+        while self.outputs.is_empty() && self.needs_flush && self.lifecycle < Lifecycle::Stopped {
+            self.needs_flush = self.flush(now);
+        }
+        self.outputs.pop_front()
+    }
+
+    /// Seals and writes the log entry, then sends replies. Returns whether it must run again.
+    fn flush(&mut self, now: Now) -> bool {
+        if self.is_running() {
+            self.store.with_cluster(now, Cluster::flush);
+            self.poll_cluster(now);
+        }
+        if let Some((term, result)) = self.store.journal.poll_term() {
+            self.term_written(now, term, result);
+            return true;
+        }
+        while let Some(job) = self.store.journal.poll_job(now, self.store.engine.table()) {
+            if job.queue == Queue::Inline {
+                // Write an entry before sending it, or its acknowledgement, to a peer.
+                self.outputs.push_front(Output::Disk(job));
+                return true;
+            }
+            self.outputs.push_back(Output::Disk(job));
+        }
+        if !self.is_running() {
+            if self.store.journal.is_closed() {
+                tracing::info!("stopped");
+                self.lifecycle = Lifecycle::Stopped;
+                self.outputs.push_back(Output::Stopped);
+            }
+            return false;
+        }
+        let (mut cx, sessions, _) = self.split(now);
+        sessions.flush(&mut cx);
+        if self.lifecycle == Lifecycle::Running
+            && self.store.is_leaving()
+            && self.sessions.connection_count() == 0
+        {
+            self.lifecycle = Lifecycle::Drained;
+            self.store.notify_cluster(now, cluster::Input::Drained);
+            return true;
+        }
+        self.store.engine.has_records() || self.gate.staged_bytes() > 0
+    }
+
+    fn poll_cluster(&mut self, now: Now) {
+        while let Some(output) = self.store.cluster.poll_output() {
+            match output {
+                cluster::Output::Dial { link, address } => {
+                    let socket = self.allocate_socket();
+                    self.peer_sockets.insert(socket, link);
+                    self.outputs.push_back(Output::Dial { socket, address });
+                }
+                cluster::Output::Send { link, data } => {
+                    if let Some(socket) = self.peer_sockets.socket(link) {
+                        self.outputs.push_back(Output::Send { socket, data });
+                    }
+                }
+                cluster::Output::Close(link) => self.close_link(link),
+                cluster::Output::WriteTerm(term) => self.store.journal.persist_term(term),
+                cluster::Output::Append(entry) => self.store.journal.append(now, &entry),
+                cluster::Output::SnapshotInstalled(position) => {
+                    self.store.journal.replace(position)
+                }
+                cluster::Output::Mode(mode) => self.sweeper.mode_changed(mode, &self.store.cluster),
+                cluster::Output::Exit => {
+                    self.lifecycle = Lifecycle::ClosingJournal;
+                    self.store.with_cluster(now, Cluster::seal);
+                    self.poll_cluster(now);
+                    self.store.journal.close();
+                    self.outputs.push_back(Output::StopListening);
+                }
+            }
+        }
+        self.split(now).0.reply_to_waiters();
+    }
+
+    fn term_written(&mut self, now: Now, term: u32, result: Result<(), String>) {
+        let input = match result {
+            _ if !self.is_running() => return,
+            Ok(()) => cluster::Input::TermWritten(term),
+            // No other node can serve instead, so waiting would only hide the problem.
+            Err(error) if self.role() == Role::Starting && !self.store.cluster.has_peers() => {
+                let error = format!("cannot persist term: {error}");
+                tracing::error!(error, "fatal error, stopping");
+                self.lifecycle = Lifecycle::Failed;
+                return self.outputs.push_back(Output::Fatal(error));
+            }
+            Err(error) => {
+                log_rate_limited!(now.time, error, term, %error, "cannot persist term");
+                cluster::Input::TermFailed(term)
+            }
+        };
+        self.store.notify_cluster(now, input);
+    }
+
+    /// Returns when the node needs [`Input::Timeout`]. Valid once the outputs are drained. A time
+    /// in the past means that the node has yielded with work left.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let journal = self.store.journal.poll_timeout();
+        if !self.is_running() {
+            return journal.filter(|_| self.lifecycle == Lifecycle::ClosingJournal);
+        }
+        let timeouts = [
+            journal,
+            self.store.engine.poll_timeout(),
+            self.store.cluster.poll_timeout(),
+            self.gate.poll_timeout(&self.store),
+            self.sessions.poll_timeout(),
+            self.sweeper.poll_timeout(&self.store, &self.deferred),
+            self.pause.is_catching_up().then_some(Time::IMMEDIATELY),
+        ];
+        timeouts.into_iter().flatten().min()
+    }
+
+    /// Returns the current role.
+    pub fn role(&self) -> Role {
+        self.store.cluster.role()
+    }
+
+    /// Returns the lock engine.
+    pub fn engine(&self) -> &Engine {
+        &self.store.engine
+    }
+
+    /// Returns the log.
+    pub fn log(&self) -> &Log {
+        &self.store.log
+    }
+
+    /// Returns the journal.
+    pub fn journal(&self) -> &Journal {
+        &self.store.journal
+    }
+
+    /// Returns the cluster state.
+    pub fn cluster(&self) -> &Cluster {
+        &self.store.cluster
+    }
+
+    /// Returns the counters, so that the driver can count listener and TLS errors.
+    pub fn counters_mut(&mut self) -> &mut Counters {
+        &mut self.counters
+    }
+
+    /// Returns a copy of the node's status and counters.
+    pub fn status(&self) -> Status {
+        let Store {
+            engine,
+            log,
+            journal,
+            cluster,
+        } = &self.store;
+        let nodes = if cluster.has_peers() {
+            cluster.nodes(engine, log)
+        } else {
+            Vec::new()
+        };
+        let synced = nodes.iter().any(|node| node.is_self && node.synced);
+        let not_ready = match self.role() {
+            _ if self.lifecycle == Lifecycle::Failed => Some("stopping after a fatal error"),
+            Role::Starting => Some("starting, no active node found yet"),
+            Role::Active if journal.rejects_grants() => Some(JOURNAL_FAILING),
+            Role::Active => cluster.is_handing_off().then_some("handoff in progress"),
+            Role::Standby => (!synced).then_some("standby is not synced yet"),
+            _ => Some("shutting down"),
+        };
+        let mut counters = self.counters.clone();
+        counters.journal_errors = journal.errors();
+        let stats = engine.stats();
+        let mut wait_times = engine.wait_times().clone();
+        wait_times.record_many(0, stats.granted - stats.handed_over);
+        let address = self.config.advertise.as_deref();
+        Status {
+            role: self.role(),
+            node: address.map(str::to_owned),
+            active: self.store.active_address(address).map(str::to_owned),
+            term: cluster.term(engine),
+            not_ready,
+            journal_healthy: journal.is_healthy(),
+            journal_error: journal.is_failed().then_some(JOURNAL_FAILING),
+            connections: self.sessions.connection_count(),
+            pending: self.deferred.len() as u64,
+            stats,
+            counters,
+            wait_times,
+            hold_times: engine.hold_times().clone(),
+            nodes,
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        self.lifecycle < Lifecycle::ClosingJournal
+    }
+
+    fn allocate_socket(&mut self) -> SocketId {
+        self.last_socket = self.last_socket.next();
+        self.last_socket
+    }
+
+    fn close_link(&mut self, link: LinkId) {
+        if let Some(socket) = self.peer_sockets.socket(link) {
+            self.peer_sockets.remove(socket);
+            self.outputs.push_back(Output::Close(socket));
+        }
+    }
+
+    fn split(&mut self, now: Now) -> (Context<'_>, &mut Sessions, &mut Sweeper) {
+        let cx = Context {
+            now,
+            config: &self.config,
+            store: &mut self.store,
+            gate: &mut self.gate,
+            acl: &mut self.acl,
+            deferred: &mut self.deferred,
+            sockets: &mut self.client_sockets,
+            counters: &mut self.counters,
+            outputs: &mut self.outputs,
+            connection_count: self.sessions.connection_count(),
+        };
+        (cx, &mut self.sessions, &mut self.sweeper)
+    }
+}

@@ -1,0 +1,148 @@
+use super::harness::{Harness, assert_prefix};
+use crate::acl::{Credential, Permission, User};
+use crate::journal::Queue;
+use crate::secret::Secret;
+use crate::{Input, SocketId};
+
+const REJECTED: &str = "E H - auth wrong or missing secret";
+
+/// Creates a user with a hashed password. The hash function of these tests is the identity.
+fn user(name: &str, password: &str, permissions: &[Permission]) -> User {
+    let credential = Credential::Hash(Secret::new(password));
+    User::new(name.to_owned(), credential, permissions, None)
+}
+
+fn start() -> Harness {
+    let users = vec![
+        user("root", "pw", &Permission::ALL),
+        user("app", "pw", &[Permission::Lock]),
+    ];
+    Harness::start(|config| config.users = Some(users))
+}
+
+fn run_checks(server: &mut Harness) {
+    while let Some(check) = server.checks.pop() {
+        let (id, valid) = (check.id, check.password == check.hash);
+        server.input(Input::PasswordChecked { id, valid });
+    }
+}
+
+fn hello(server: &mut Harness, fields: &str) -> (SocketId, String) {
+    let client = server.connect();
+    (client, server.request(client, &format!("H 1 {fields}")))
+}
+
+fn login(server: &mut Harness, fields: &str) -> SocketId {
+    let (client, reply) = hello(server, fields);
+    run_checks(server);
+    assert_prefix(&(reply + &server.read(client)), "H 1 ");
+    client
+}
+
+#[test]
+fn password_checks_are_shared_and_cached() {
+    let mut server = start();
+    let clients = [(); 2].map(|()| hello(&mut server, "auth=app:pw\nP").0);
+    assert_eq!(server.checks.len(), 1);
+    run_checks(&mut server);
+    for client in clients {
+        assert!(server.read(client).ends_with("\nP"));
+    }
+    server.input(Input::UsersReloaded(vec![user("app", "pw", &[])]));
+    assert_prefix(&hello(&mut server, "auth=app:pw").1, "H 1 ");
+    server.input(Input::UsersReloaded(vec![user("app", "new", &[])]));
+    assert_eq!(server.read(clients[0]), "E ? - auth credentials revoked");
+    assert_eq!(hello(&mut server, "auth=app:pw").1, "");
+}
+
+#[test]
+fn decoy_hash_admits_nobody() {
+    let mut server = start();
+    let (client, _) = hello(&mut server, "auth=unknown:pw\nA k 30 -");
+    assert_eq!(server.checks[0].password, server.checks[0].hash);
+    run_checks(&mut server);
+    assert_eq!(server.read(client), REJECTED);
+    assert_eq!(server.node.engine().stats().held, 0);
+}
+
+#[test]
+fn reload_repeats_running_checks() {
+    let mut server = start();
+    let (old, _) = hello(&mut server, "auth=app:pw");
+    let (new, _) = hello(&mut server, "auth=app:new");
+    server.input(Input::UsersReloaded(vec![user("app", "new", &[])]));
+    run_checks(&mut server);
+    assert_eq!(server.read(old), REJECTED);
+    assert_prefix(&server.read(new), "H 1 ");
+}
+
+#[test]
+fn password_checks_are_bounded_per_network() {
+    for (distinct, limit) in [(true, 64), (false, 4096)] {
+        let mut server = start();
+        for network in 0..5 {
+            let admitted = (0..=limit).filter(|host| {
+                let client = server.connect_from(&format!("[1:{network}::{host}]:1"));
+                let password = if distinct { client.0 } else { 0 };
+                server
+                    .request(client, &format!("H 1 auth=app:{password}"))
+                    .is_empty()
+            });
+            assert_eq!(admitted.count(), if network < 4 { limit } else { 0 });
+        }
+    }
+}
+
+#[test]
+fn client_ids_are_scoped_to_users() {
+    let mut server = start();
+    let id = "1".repeat(32);
+    let root = login(&mut server, &format!("id={id} auth=root:pw"));
+    let app = login(&mut server, &format!("id={id} auth=app:pw"));
+    let token = server.acquire(root, "A k 30 - #1");
+    let replies = server.request(app, &format!("A k 30 - #1.1\nC k #1.2\nR k {token}"));
+    assert_prefix(&replies, "T k #1.1\nC k none #1.2\nE R k denied ");
+}
+
+#[test]
+fn only_unrestricted_users_advance_term() {
+    let mut server = start();
+    let seen = 1000_u64 << 32;
+    for name in ["app", "root"] {
+        let client = login(&mut server, &format!("seen={seen} auth={name}:pw"));
+        let token = server.acquire(client, &format!("A {name} 30 -"));
+        assert_eq!(token > seen, name == "root");
+    }
+}
+
+#[test]
+fn deferred_request_uses_reloaded_permissions() {
+    let mut server = start();
+    server.stalled = Some(Queue::Term);
+    let client = login(
+        &mut server,
+        &format!("seen={} auth=root:pw", 1000_u64 << 32),
+    );
+    assert_eq!(server.request(client, "A k 30 0"), "");
+    server.input(Input::UsersReloaded(vec![user("root", "pw", &[])]));
+    server.resume_disk();
+    assert_prefix(&server.read(client), "E A k denied ");
+}
+
+#[test]
+fn reload_interrupts_listing() {
+    let mut server = start();
+    let client = login(&mut server, "auth=root:pw");
+    for key in 0..1000 {
+        server.acquire(client, &format!("A {key} 30 -"));
+    }
+    server.set_window(client, Some(0));
+    server.request(client, "L - 1000");
+    server.input(Input::UsersReloaded(vec![user("root", "pw", &[])]));
+    server.set_window(client, None);
+    assert!(
+        server
+            .read(client)
+            .ends_with("\nE L - denied no permission to list keys")
+    );
+}

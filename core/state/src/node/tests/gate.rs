@@ -1,0 +1,217 @@
+use super::harness::{Harness, Pair, assert_prefix};
+use crate::journal::{Durability, Fault, Queue};
+use crate::{Config, Input, Output, SocketId};
+
+/// Returns a node whose fsyncs hang, and a client that holds the key `held` with the given token.
+fn stalled_fsync() -> (Harness, SocketId, u64) {
+    let mut server = Harness::new(Config::default(), Durability::Fsync);
+    let client = server.connect();
+    let token = server.acquire(client, "A held 60 -");
+    server.stalled = Some(Queue::Sync);
+    (server, client, token)
+}
+
+fn sync_pair() -> (Pair, SocketId) {
+    let mut pair = Pair::new(|config| config.cluster.sync_standbys = 1);
+    pair.run(500);
+    let client = pair.nodes[0].connect();
+    (pair, client)
+}
+
+#[test]
+fn reply_waits_for_journal_write() {
+    let mut server = Harness::start(|_| {});
+    let socket = server.connect();
+    let token = server.acquire(socket, "A k 30 -");
+    let data = &format!("R k {token}\n").into_bytes();
+    server
+        .node
+        .handle(server.now, Input::Received { socket, data });
+    let Some(Output::Disk(job)) = server.node.poll_output(server.now) else {
+        panic!("expected a journal write");
+    };
+    assert_eq!(server.request(socket, "I k\nP"), "P");
+    let completion = server.disk.submit(job).expect("inline job");
+    server.input(Input::Disk(completion));
+    assert_eq!(server.read(socket), "R k ok\nI k free 0");
+}
+
+#[test]
+fn step_has_one_write_per_destination() {
+    let mut server = Harness::start(|_| {});
+    let clients = [server.connect(), server.connect()];
+    server.journal_writes = 0;
+    for socket in clients {
+        let data = &format!("A {0}a 30 -\nP\nA {0}b 30 -\n", socket.0).into_bytes();
+        server
+            .node
+            .handle(server.now, Input::Received { socket, data });
+    }
+    server.advance(0);
+    assert_eq!(server.journal_writes, 1);
+    for client in clients {
+        assert_eq!(server.sockets[&client].sends, 1);
+        assert_eq!(server.read(client).lines().nth(1), Some("P"));
+    }
+}
+
+#[test]
+fn only_grants_and_renewals_wait_for_fsync() {
+    let (mut server, client, token) = stalled_fsync();
+    let lines = format!("A k 30 -\nK held {token} 90\nP\nR held {token}");
+    assert_eq!(server.request(client, &lines), "P\nR held ok");
+    server.resume_disk();
+    assert_eq!(server.read(client), format!("A k {}\nK held ok", token + 1));
+}
+
+#[test]
+fn acquire_replies_stay_ordered() {
+    let (mut server, client, token) = stalled_fsync();
+    let other = server.connect();
+    assert_eq!(server.request(client, "A k 30 -\nA k 30 -"), "");
+    assert_eq!(server.request(other, "A k 30 -"), "T k");
+    server.resume_disk();
+    assert_eq!(server.read(client), format!("A k {}\nT k", token + 1));
+}
+
+#[test]
+fn delayed_grant_restarts_lease_or_fails() {
+    let (mut server, client, token) = stalled_fsync();
+    server.request(client, "A long 2 -\nA short 0.5 -");
+    server.advance(1000);
+    server.resume_disk();
+    assert_prefix(
+        &server.read(client),
+        &format!("A long {}\nE A short unavailable ", token + 1),
+    );
+    server.advance(1999);
+    assert_prefix(&server.request(client, "I long"), "I long held ");
+}
+
+#[test]
+fn half_close_delivers_delayed_grant() {
+    let (mut server, client, _) = stalled_fsync();
+    assert_eq!(server.request(client, "A k 30 -"), "");
+    server.input(Input::Eof(client));
+    server.resume_disk();
+    assert_prefix(&server.read(client), "A k ");
+    assert!(server.sockets[&client].closed);
+    server.advance(1000);
+    assert_eq!(server.node.engine().stats().held, 2);
+}
+
+#[test]
+fn reset_revokes_delayed_grant() {
+    let (mut server, client, _) = stalled_fsync();
+    server.request(client, "A k 30 -");
+    server.input(Input::Closed(client));
+    server.advance(100);
+    server.resume_disk();
+    server.advance(501);
+    let other = server.connect();
+    assert_prefix(
+        &server.request(other, "I k\nI held"),
+        "I k free 0\nI held held ",
+    );
+}
+
+#[test]
+fn hand_over_time_includes_fsync() {
+    let (mut server, client, token) = stalled_fsync();
+    server.request(client, &format!("A held 30 0\nR held {token}"));
+    server.advance(250);
+    server.resume_disk();
+    let times = server.counters().hand_over;
+    assert_eq!((times.count(), times.sum()), (1, 0.25));
+}
+
+#[test]
+fn failed_fsync_rejects_grants_until_recovery() {
+    let (mut server, client, token) = stalled_fsync();
+    server.request(client, "A k 30 -");
+    server.disk.set_fault(Some(Fault::SyncFails));
+    server.resume_disk();
+    assert_eq!(
+        server.read(client),
+        "E A k unavailable journal writes are failing"
+    );
+    assert_prefix(
+        &server.request(client, "A new 30 -"),
+        "E A new unavailable ",
+    );
+    assert_prefix(
+        &server.request(client, &format!("K held {token} 90")),
+        "E K held unavailable ",
+    );
+    assert_eq!(
+        server.request(client, &format!("R held {token}")),
+        "R held ok"
+    );
+    server.disk.set_fault(None);
+    server.advance(6000);
+    server.acquire(client, "A k 30 -");
+}
+
+#[test]
+fn hung_fsync_rejects_grants() {
+    let (mut server, client, _) = stalled_fsync();
+    server.request(client, "A k 30 -");
+    server.advance(10_001);
+    assert_prefix(&server.read(client), "E A k unavailable journal ");
+}
+
+#[test]
+fn full_disk_allows_grants_without_fsync() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    server.disk.set_fault(Some(Fault::Full));
+    server.acquire(client, "A k 30 -");
+    assert!(!server.node.status().journal_healthy);
+}
+
+#[test]
+fn full_gate_pauses_reading() {
+    let (mut server, client, _) = stalled_fsync();
+    let lines: Vec<_> = (0..1000).map(|key| format!("A {key:0500} 30 -")).collect();
+    server.request(client, &lines.join("\n"));
+    assert_eq!(server.node.read_capacity(client), 0);
+    server.resume_disk();
+    assert_eq!(server.read(client).lines().count(), 1000);
+    assert!(server.sockets[&client].resumed);
+}
+
+#[test]
+fn grants_and_renewals_wait_for_standby() {
+    let (mut pair, client) = sync_pair();
+    assert_eq!(pair.nodes[0].request(client, "A k 30 -\nP"), "P");
+    pair.run(10);
+    let renewal = pair.nodes[0].read(client).replace('A', "K") + " 60";
+    assert_eq!(pair.nodes[0].request(client, &renewal), "");
+    pair.run(10);
+    assert_eq!(pair.nodes[0].read(client), "K k ok");
+}
+
+#[test]
+fn silent_standby_delays_grants_once() {
+    let (
+        Pair {
+            nodes: [mut active, _],
+            ..
+        },
+        client,
+    ) = sync_pair();
+    assert_eq!(active.request(client, "A k 30 -"), "");
+    active.advance(1001);
+    assert_prefix(&active.read(client), "A k ");
+    active.acquire(client, "A next 30 -");
+}
+
+#[test]
+fn handoff_redirects_delayed_grant() {
+    let (mut pair, client) = sync_pair();
+    pair.nodes[0].request(client, "H 1\nA k 30 - #1");
+    pair.nodes[0].input(Input::Shutdown);
+    pair.run(500);
+    assert_eq!(pair.nodes[0].read(client), "M A k b:1 #1\nN b:1");
+    assert_eq!(pair.nodes[0].exit, Some(Ok(())));
+}

@@ -1,0 +1,242 @@
+//! A minimal driver whose disk and sockets stall on request.
+
+use crate::acl::PasswordCheck;
+use crate::cluster::Membership;
+use crate::journal::{self, Durability, JournalConfig, MemoryDisk, Queue};
+use crate::metrics::Counters;
+use crate::time::{Now, Time};
+use crate::{Config, Input, Node, Output, SocketId};
+use fairlock_protocol::Millis;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub(super) struct Socket {
+    unsent: Vec<u8>,
+    sent: Vec<u8>,
+    /// The number of bytes that the socket still takes, if limited.
+    window: Option<usize>,
+    pub(super) sends: usize,
+    pub(super) resumed: bool,
+    pub(super) write_closed: bool,
+    pub(super) closed: bool,
+}
+
+pub(super) struct Harness {
+    pub(super) node: Node,
+    pub(super) now: Now,
+    pub(super) disk: MemoryDisk,
+    pub(super) stalled: Option<Queue>,
+    pub(super) journal_writes: usize,
+    pub(super) sockets: BTreeMap<SocketId, Socket>,
+    pub(super) checks: Vec<PasswordCheck>,
+    pub(super) exit: Option<Result<(), String>>,
+    dials: Vec<SocketId>,
+}
+
+impl Harness {
+    /// Creates a node without executing its outputs.
+    pub(super) fn new(config: Config, durability: Durability) -> Self {
+        let now = Now {
+            time: Time(1_000_000),
+            wall: 1,
+        };
+        let disk = MemoryDisk::default();
+        let journal = JournalConfig {
+            durability,
+            ..JournalConfig::default()
+        };
+        let recovered = journal::recover(journal, now, &disk.files()).expect("empty disk");
+        let entropy = [config.cluster.membership.own_id().0; 32];
+        Self {
+            node: Node::new(config, now, recovered, entropy),
+            now,
+            disk,
+            stalled: None,
+            journal_writes: 0,
+            sockets: BTreeMap::new(),
+            checks: Vec::new(),
+            exit: None,
+            dials: Vec::new(),
+        }
+    }
+
+    pub(super) fn start(configure: impl FnOnce(&mut Config)) -> Self {
+        let mut config = Config::default();
+        configure(&mut config);
+        let mut harness = Self::new(config, Durability::Write);
+        harness.advance(0);
+        harness
+    }
+
+    pub(super) fn counters(&self) -> Counters {
+        self.node.status().counters
+    }
+
+    pub(super) fn connect_from(&mut self, remote: &str) -> SocketId {
+        let [remote, local] = [remote, "10.0.0.1:7420"].map(|text| text.parse().expect("address"));
+        let socket = self.node.accept(self.now, remote, local).expect("accepted");
+        self.sockets.entry(socket).or_default();
+        self.input(Input::Connected(socket));
+        socket
+    }
+
+    pub(super) fn connect(&mut self) -> SocketId {
+        self.connect_from(&format!("10.0.0.2:{}", self.sockets.len() + 1))
+    }
+
+    pub(super) fn input(&mut self, input: Input<'_>) {
+        self.node.handle(self.now, input);
+        self.advance(0);
+    }
+
+    /// Sends lines and returns all replies since the last read, without the final newline.
+    pub(super) fn request(&mut self, socket: SocketId, lines: &str) -> String {
+        let data = &[lines.as_bytes(), b"\n"].concat();
+        self.input(Input::Received { socket, data });
+        self.read(socket)
+    }
+
+    #[track_caller]
+    pub(super) fn acquire(&mut self, socket: SocketId, line: &str) -> u64 {
+        let reply = self.request(socket, line);
+        let token = reply.split(' ').nth(2).expect(&reply);
+        token.parse().expect(&reply)
+    }
+
+    pub(super) fn read(&mut self, socket: SocketId) -> String {
+        String::from_utf8_lossy(&self.take_sent(socket))
+            .trim_end()
+            .to_owned()
+    }
+
+    fn take_sent(&mut self, socket: SocketId) -> Vec<u8> {
+        std::mem::take(&mut self.socket(socket).sent)
+    }
+
+    fn socket(&mut self, socket: SocketId) -> &mut Socket {
+        self.sockets.entry(socket).or_default()
+    }
+
+    pub(super) fn set_window(&mut self, socket: SocketId, window: Option<usize>) {
+        self.socket(socket).window = window;
+        self.write(socket);
+        self.advance(0);
+    }
+
+    pub(super) fn resume_disk(&mut self) {
+        self.stalled = None;
+        self.advance(0);
+    }
+
+    /// Runs the node until it is idle, `millis` from now.
+    pub(super) fn advance(&mut self, millis: u64) {
+        let end = self.now.time.after(Millis(millis));
+        for _ in 0..100_000 {
+            while let Some(output) = self.node.poll_output(self.now) {
+                self.execute(output);
+            }
+            let mut queues = Queue::BACKGROUND
+                .into_iter()
+                .filter(|&queue| Some(queue) != self.stalled);
+            if let Some(completion) = queues.find_map(|queue| self.disk.finish(queue)) {
+                self.node.handle(self.now, Input::Disk(completion));
+            } else if let Some(timeout) = self.node.poll_timeout().filter(|&time| time <= end) {
+                self.now.time = self.now.time.max(timeout);
+                self.node.handle(self.now, Input::Timeout);
+            } else {
+                self.now.time = end;
+                return;
+            }
+        }
+        panic!("the node never becomes idle");
+    }
+
+    fn execute(&mut self, output: Output) {
+        match output {
+            Output::Send { socket, data } => {
+                self.socket(socket).unsent.extend(data);
+                self.socket(socket).sends += 1;
+                self.write(socket);
+            }
+            Output::ResumeReading(socket) => self.socket(socket).resumed = true,
+            Output::CloseWrite(socket) => self.socket(socket).write_closed = true,
+            Output::Close(socket) => {
+                self.socket(socket).closed = true;
+                self.node.handle(self.now, Input::Closed(socket));
+            }
+            Output::Dial { socket, .. } => self.dials.push(socket),
+            Output::Disk(job) => {
+                if let Some(completion) = self.disk.submit(job) {
+                    self.journal_writes += 1;
+                    self.node.handle(self.now, Input::Disk(completion));
+                }
+            }
+            Output::CheckPassword(check) => self.checks.push(check),
+            Output::StopListening => {}
+            Output::Stopped => self.exit = Some(Ok(())),
+            Output::Fatal(error) => self.exit = Some(Err(error)),
+        }
+    }
+
+    fn write(&mut self, socket: SocketId) {
+        let state = self.sockets.entry(socket).or_default();
+        assert!(!state.write_closed && !state.closed, "write after close");
+        let len = state.unsent.len().min(state.window.unwrap_or(usize::MAX));
+        state.window = state.window.map(|window| window - len);
+        state.sent.extend(state.unsent.drain(..len));
+        self.node.handle(self.now, Input::Sent { socket, len });
+        if !state.unsent.is_empty() {
+            self.node.handle(self.now, Input::WriteBlocked(socket));
+        }
+    }
+}
+
+/// Two nodes, `a:1` and `b:1`, that exchange bytes only during [`Self::run`].
+pub(super) struct Pair {
+    pub(super) nodes: [Harness; 2],
+    links: Vec<[SocketId; 2]>,
+}
+
+impl Pair {
+    pub(super) fn new(configure: impl Fn(&mut Config)) -> Self {
+        let nodes = ["a:1", "b:1"].map(|own| {
+            Harness::start(|config| {
+                config.cluster.membership =
+                    Membership::new(["a:1", "b:1"], own).expect("membership");
+                config.advertise = Some(own.to_owned());
+                configure(config);
+            })
+        });
+        Self {
+            nodes,
+            links: Vec::new(),
+        }
+    }
+
+    pub(super) fn run(&mut self, millis: u64) {
+        for _ in 0..millis {
+            for (from, to) in [(0, 1), (1, 0)] {
+                while let Some(socket) = self.nodes[from].dials.pop() {
+                    if self.nodes[to].exit.is_none() {
+                        let mut link = [socket; 2];
+                        link[to] = self.nodes[to].connect();
+                        self.links.push(link);
+                        self.nodes[from].input(Input::Connected(socket));
+                    }
+                }
+                for link in &self.links {
+                    let (socket, data) = (link[to], &self.nodes[from].take_sent(link[from]));
+                    if !data.is_empty() {
+                        self.nodes[to].input(Input::Received { socket, data });
+                    }
+                }
+                self.nodes[from].advance(1);
+            }
+        }
+    }
+}
+
+#[track_caller]
+pub(super) fn assert_prefix(text: &str, prefix: &str) {
+    assert!(text.starts_with(prefix), "{text:?} lacks prefix {prefix:?}");
+}

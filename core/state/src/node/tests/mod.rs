@@ -1,0 +1,6 @@
+//! Scripted tests of whole nodes, in virtual time.
+
+mod acl;
+mod gate;
+mod harness;
+mod sessions;

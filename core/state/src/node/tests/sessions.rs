@@ -1,0 +1,174 @@
+use super::harness::{Harness, Pair, assert_prefix};
+use crate::journal::{Durability, Fault, Queue};
+use crate::metrics::Limit;
+use crate::{Config, Input};
+use fairlock_protocol::{Millis, Role};
+
+const HELLO: &str = "H 1 id=00112233445566778899aabbccddeeff";
+
+#[test]
+fn other_protocols_execute_nothing() {
+    for start in ["POST / HTTP/1.1", "\x16\x03\x01", "", "P\nHost: x"] {
+        let mut server = Harness::start(|_| {});
+        let client = server.connect();
+        let replies = server.request(client, &format!("{start}\nA k 30 -"));
+        assert!(replies.contains("E ? - syntax "), "{replies}");
+        assert_eq!(server.request(client, "A k 30 -"), "");
+        assert_eq!(server.node.engine().stats().held, 0);
+        assert!(server.sockets[&client].write_closed && !server.sockets[&client].closed);
+        server.advance(1000);
+        assert!(server.sockets[&client].closed);
+    }
+}
+
+#[test]
+fn revokes_exactly_the_unsent_grants() {
+    for (missing_bytes, held) in [(0, 3), (1, 2)] {
+        let mut server = Harness::start(|_| {});
+        let client = server.connect();
+        let line_len = server.request(client, "A a 30 -").len() + 1;
+        server.set_window(client, Some(2 * line_len - missing_bytes));
+        server.request(client, "A b 30 -\nA c 30 -\nA d 30 -");
+        server.input(Input::Closed(client));
+        server.advance(499);
+        assert_eq!(server.node.engine().stats().held, 4);
+        server.advance(2);
+        assert_eq!(server.node.engine().stats().held, held);
+    }
+}
+
+#[test]
+fn blocked_socket_applies_backpressure() {
+    let mut server = Harness::start(|config| config.max_output_buffer = 1000);
+    let client = server.connect();
+    server.request(client, HELLO);
+    server.set_window(client, Some(0));
+    server.request(client, &["S"; 10_000].join("\n"));
+    assert!(server.counters().lines < 1000);
+    assert_eq!(server.node.read_capacity(client), 0);
+    server.advance(60_000);
+    server.set_window(client, None);
+    assert_eq!(server.read(client).lines().count(), 10_000);
+    assert!(server.sockets[&client].resumed);
+}
+
+#[test]
+fn slow_waiter_is_disconnected() {
+    let mut server = Harness::start(|config| config.max_output_buffer = 100);
+    let client = server.connect();
+    server.set_window(client, Some(0));
+    server.request(client, &["A k 0.01 0"; 100].join("\n"));
+    server.advance(200);
+    assert!(server.sockets[&client].closed);
+    assert_eq!(server.counters().limit(Limit::OutputBuffer), 1);
+    assert_eq!(server.node.engine().stats().waiting, 0);
+}
+
+#[test]
+fn total_limit_spares_clients_that_read() {
+    let mut server = Harness::start(|config| config.max_output_buffer_total = 1000);
+    let [slow, fast] = [server.connect(), server.connect()];
+    server.set_window(slow, Some(0));
+    for client in [slow, fast] {
+        server.request(client, &["S"; 100].join("\n"));
+        assert_eq!(server.sockets[&client].closed, client == slow);
+    }
+    assert_eq!(server.counters().limit(Limit::OutputBufferTotal), 1);
+}
+
+#[test]
+fn input_postpones_idle_timeout() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    for line in [HELLO, "P"] {
+        server.request(client, line);
+        server.advance(14_999);
+        assert!(!server.sockets[&client].closed);
+    }
+    server.advance(100);
+    assert!(server.sockets[&client].closed);
+}
+
+#[test]
+fn input_during_pause_precedes_expiry() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    server.request(client, HELLO);
+    let token = server.acquire(client, "A k 1 -");
+    server.acquire(client, "A other 1 -");
+    server.now.time = server.now.time.after(Millis(60_000));
+    server.node.handle(server.now, Input::Timeout);
+    assert_eq!(server.request(client, &format!("K k {token} 5")), "K k ok");
+    assert_eq!(server.request(client, "I other"), "I other free 0");
+}
+
+#[test]
+fn deferred_requests_keep_their_order() {
+    let mut server = Harness::new(Config::default(), Durability::Write);
+    server.stalled = Some(Queue::Term);
+    let [second, first, closed] = [(); 3].map(|()| server.connect());
+    server.request(closed, "A k 30 0");
+    server.input(Input::Closed(closed));
+    assert_eq!(server.request(first, "A k 30 0\nP"), "P");
+    server.request(second, "A k 30 1\nL x 1\nW x 1");
+    server.advance(600);
+    server.resume_disk();
+    assert_prefix(&server.read(first), "A k ");
+    server.advance(399);
+    assert_eq!(server.read(second), "L x 0\nW x 0");
+    server.advance(2);
+    assert_eq!(server.read(second), "T k");
+}
+
+#[test]
+fn deferred_requests_are_bounded() {
+    let Pair {
+        nodes: [mut server, _],
+        ..
+    } = Pair::new(|config| {
+        config.failover_wait_timeout = Millis(300);
+        config.engine.max_waiting_per_connection = 3;
+    });
+    let client = server.connect();
+    let reply = server.request(client, "A a 30 0\nA b 30 0.2\nA c 30 -\nI d");
+    assert_prefix(&reply, "E I d busy ");
+    for expected in ["E A c unavailable ", "T b", "E A a unavailable "] {
+        server.advance(100);
+        assert_prefix(&server.read(client), expected);
+    }
+}
+
+#[test]
+fn peer_is_admitted_above_connection_limit() {
+    let mut pair = Pair::new(|config| config.max_connections = 1);
+    let [client, excess] = [(); 2].map(|()| pair.nodes[1].connect());
+    pair.nodes[1].request(client, "H 1\nI k");
+    assert_prefix(&pair.nodes[1].request(excess, "P"), "E ? - busy ");
+    pair.run(500);
+    assert_eq!(pair.nodes[1].node.role(), Role::Standby);
+    assert_eq!(pair.nodes[1].read(client), "M I k a:1\nN a:1");
+}
+
+#[test]
+fn shutdown_rejects_all_waiters() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    server.acquire(client, &["A k 30 0"; 5001].join("\n"));
+    server.input(Input::Shutdown);
+    assert_eq!(
+        server.read(client).matches("E A k unavailable ").count(),
+        5000
+    );
+    assert_eq!(server.exit, None);
+    server.input(Input::Eof(client));
+    assert_eq!(server.exit, Some(Ok(())));
+}
+
+#[test]
+fn unwritable_first_term_is_fatal() {
+    let mut server = Harness::new(Config::default(), Durability::Write);
+    server.disk.set_fault(Some(Fault::ReadOnly));
+    server.advance(0);
+    assert!(matches!(server.exit, Some(Err(_))));
+    assert_eq!(server.node.poll_timeout(), None);
+}

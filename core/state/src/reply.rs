@@ -1,0 +1,106 @@
+//! Helpers for building and classifying replies.
+
+use crate::engine::LockRow;
+use fairlock_protocol::{ErrorCode, Holder, KeyRef, Opcode, Reply, Request, Tag};
+
+/// The fields of a request that an error or a redirect echoes.
+#[derive(Clone, Copy)]
+pub(crate) struct Subject<'a> {
+    opcode: Opcode,
+    key: &'a [u8],
+    tag: Option<Tag>,
+}
+
+impl<'a> Subject<'a> {
+    pub(crate) const HELLO: Self = Self {
+        opcode: Opcode::Hello,
+        key: b"-",
+        tag: None,
+    };
+
+    pub(crate) fn new(opcode: Opcode, key: KeyRef<'a>, tag: Option<Tag>) -> Self {
+        let key = key.encoded();
+        Self { opcode, key, tag }
+    }
+
+    pub(crate) fn of(request: &Request<'a>) -> Self {
+        let (opcode, key, tag) = match *request {
+            Request::Acquire { key, tag, .. } => (Opcode::Acquire, key.encoded(), tag),
+            Request::Release { key, tag, .. } => (Opcode::Release, key.encoded(), tag),
+            Request::Renew { key, tag, .. } => (Opcode::Renew, key.encoded(), tag),
+            Request::Cancel { key, tag } => (Opcode::Cancel, key.encoded(), Some(tag)),
+            Request::Inspect { key, tag } => (Opcode::Inspect, key.encoded(), tag),
+            Request::Waiters { key, tag, .. } => (Opcode::Waiters, key.encoded(), tag),
+            Request::List { prefix, tag, .. } => (Opcode::List, prefix.field(), tag),
+            Request::Ping { tag } => (Opcode::Ping, &b"-"[..], tag),
+            Request::Status => (Opcode::Status, &b"-"[..], None),
+            Request::Hello(_) => return Self::HELLO,
+        };
+        Self { opcode, key, tag }
+    }
+
+    pub(crate) fn error(self, code: ErrorCode, text: &'a str) -> Reply<'a> {
+        Reply::error(self.opcode, self.key, code, self.tag, text)
+    }
+
+    /// Returns a redirect to the active node, or an error if it is unknown.
+    pub(crate) fn redirect(self, active: Option<&'a str>) -> Reply<'a> {
+        let Self { opcode, key, tag } = self;
+        match active {
+            Some(address) => Reply::Redirect {
+                opcode,
+                key,
+                address,
+                tag,
+            },
+            None => self.error(ErrorCode::Unavailable, "this node is no longer active"),
+        }
+    }
+
+    pub(crate) fn journal_failure(self) -> Reply<'a> {
+        self.error(ErrorCode::Unavailable, JOURNAL_FAILING)
+    }
+}
+
+pub(crate) const JOURNAL_FAILING: &str = "journal writes are failing";
+
+/// Returns an error that concerns the connection and not a request.
+pub(crate) fn connection_error(code: ErrorCode, text: &str) -> Reply<'_> {
+    Reply::Error {
+        opcode: None,
+        key: b"-",
+        code: code.as_str(),
+        tag: None,
+        text,
+    }
+}
+
+pub(crate) fn holder<'a>(row: &LockRow<'a>) -> Holder<'a> {
+    Holder {
+        key: row.key,
+        token: row.token,
+        remaining: row.remaining,
+        waiters: row.waiters,
+        name: row.owner.name(),
+        address: row.owner.address(),
+    }
+}
+
+/// Returns the opcode of the request that `reply` answers.
+pub(crate) fn request_opcode(reply: &Reply<'_>) -> Option<Opcode> {
+    Some(match *reply {
+        Reply::Granted { .. } | Reply::TimedOut { .. } => Opcode::Acquire,
+        Reply::Released { .. } => Opcode::Release,
+        Reply::Renewed { .. } => Opcode::Renew,
+        Reply::Cancelled { .. } => Opcode::Cancel,
+        Reply::Free { .. } | Reply::Held { .. } => Opcode::Inspect,
+        Reply::WaiterRow { .. } | Reply::Waiters { .. } => Opcode::Waiters,
+        Reply::LockRow { .. } | Reply::Listed { .. } => Opcode::List,
+        Reply::Hello(_) => Opcode::Hello,
+        Reply::Pong { .. } => Opcode::Ping,
+        Reply::Status(_) => Opcode::Status,
+        Reply::Redirect { opcode, .. } => opcode,
+        Reply::Error { opcode, .. } => return opcode,
+        Reply::ActiveChanged { .. } => return None,
+    })
+}

@@ -1,0 +1,494 @@
+//! The lifecycle of one inbound connection: framing, authentication, backpressure and closing.
+
+use super::context::Context;
+use super::handler::{Endpoint, Handler};
+use super::limits::{Slot, Usage};
+use super::output::OutputBuffer;
+use crate::acl::AuthResult;
+use crate::cluster::{LinkId, handshake};
+use crate::io::{MAX_READ, Output};
+use crate::log_rate_limited;
+use crate::metrics::Limit;
+use crate::record::Owner;
+use crate::reply::{Subject, connection_error};
+use crate::time::Time;
+use fairlock_protocol::limits::LINE_BYTES;
+use fairlock_protocol::{
+    ErrorCode, Hello, LineTooLong, Millis, ParseError, Reply, Request, split_line,
+};
+use std::sync::Arc;
+
+/// A session yields to others after producing this many bytes of replies.
+const TURN_BYTES: usize = 32 << 10;
+/// The cost of a listing step against [`TURN_BYTES`]. A scan is work even if it finds no rows.
+const LISTING_STEP_COST: usize = TURN_BYTES / 8;
+/// A session stops executing requests while this many bytes of replies wait at the gate.
+const MAX_DELAYED_BYTES: usize = 256 << 10;
+/// Time for the first line on a node that is full or shutting down.
+const SHORT_HANDSHAKE_TIMEOUT: Millis = Millis(200);
+/// Time for the driver to read input that arrived while the node was paused or overloaded.
+const TIMEOUT_GRACE: Millis = Millis(50);
+const LINGER: Millis = Millis(1000);
+const SHUTDOWN_LINGER: Millis = Millis(100);
+
+const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16, 0x03];
+
+enum Phase {
+    /// The driver has not completed the TLS handshake.
+    Connecting,
+    AwaitingFirstLine,
+    /// The hello stays in the input until its password has been checked.
+    Authenticating,
+    Open(Handler),
+    /// The first line was a valid peer handshake, so the cluster takes over the socket.
+    Peer(LinkId),
+    /// Sending the remaining replies.
+    Flushing,
+    /// Discarding input. Closing with unread input would reset the connection, and the client
+    /// could lose replies that it has not read yet.
+    Lingering,
+    /// Waiting for the driver to close the socket.
+    Closing,
+    Closed,
+}
+
+pub(super) struct Session {
+    endpoint: Endpoint,
+    phase: Phase,
+    /// When the phase began or, while open, when input last arrived.
+    since: Time,
+    /// The end of [`TIMEOUT_GRACE`], once it has started.
+    grace_end: Option<Time>,
+    /// Whether the socket was accepted above `max_connections`.
+    excess: bool,
+    /// Unprocessed input. It holds no memory while empty.
+    input: Vec<u8>,
+    eof: bool,
+    /// Whether to close once the input has been processed, because the node is shutting down.
+    draining: bool,
+    reading_paused: bool,
+    /// The work done since the last flush, against [`TURN_BYTES`].
+    turn_cost: usize,
+    output: OutputBuffer,
+    /// The connection's identity after it has left the engine, for revoking its grants.
+    owner: Option<Arc<Owner>>,
+}
+
+impl Session {
+    pub(super) fn new(cx: &Context<'_>, endpoint: Endpoint, excess: bool) -> Self {
+        Self {
+            endpoint,
+            phase: Phase::Connecting,
+            since: cx.now.time,
+            grace_end: None,
+            excess,
+            input: Vec::new(),
+            eof: false,
+            draining: cx.store.is_leaving(),
+            reading_paused: false,
+            turn_cost: 0,
+            output: OutputBuffer::default(),
+            owner: None,
+        }
+    }
+
+    pub(super) fn handler(&mut self) -> Option<&mut Handler> {
+        match &mut self.phase {
+            Phase::Open(handler) => Some(handler),
+            _ => None,
+        }
+    }
+
+    pub(super) fn output(&mut self) -> &mut OutputBuffer {
+        &mut self.output
+    }
+
+    fn enter(&mut self, cx: &mut Context<'_>, phase: Phase) {
+        self.since = cx.now.time;
+        self.grace_end = None;
+        if let Phase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
+            self.owner = handler.disconnect(cx);
+        }
+        if self.discards_input() {
+            self.input = Vec::new();
+        }
+    }
+
+    fn discards_input(&self) -> bool {
+        matches!(self.phase, Phase::Flushing | Phase::Lingering) || self.is_closing()
+    }
+
+    fn is_closing(&self) -> bool {
+        matches!(self.phase, Phase::Closing | Phase::Closed)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.phase, Phase::Closed)
+    }
+
+    pub(super) fn connected(&mut self, cx: &mut Context<'_>) {
+        if !matches!(self.phase, Phase::Connecting) {
+            return;
+        }
+        self.enter(cx, Phase::AwaitingFirstLine);
+        if !self.excess {
+            cx.counters.accepted += 1;
+        } else if !cx.store.cluster.has_peers() {
+            self.reject_excess(cx);
+        }
+    }
+
+    pub(super) fn read_capacity(&mut self) -> usize {
+        self.reading_paused = self.has_line();
+        match self.phase {
+            _ if self.reading_paused => 0,
+            // The input may have to be buffered.
+            Phase::AwaitingFirstLine => LINE_BYTES,
+            Phase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
+            _ => MAX_READ,
+        }
+    }
+
+    fn has_line(&self) -> bool {
+        !matches!(split_line(&self.input), Ok(None))
+    }
+
+    /// Returns whether there are requests to execute or rows to produce.
+    pub(super) fn has_work(&self) -> bool {
+        self.has_line() || matches!(&self.phase, Phase::Open(handler) if handler.is_listing())
+    }
+
+    /// Applies backpressure: a client that does not read its replies cannot cause more of them.
+    pub(super) fn can_run(&self, cx: &Context<'_>) -> bool {
+        matches!(self.phase, Phase::AwaitingFirstLine | Phase::Open(_))
+            && self.output.unsent() == 0
+            && cx.gate.delayed_bytes(self.endpoint.socket) < MAX_DELAYED_BYTES
+    }
+
+    pub(super) fn receive(&mut self, cx: &mut Context<'_>, data: &[u8]) {
+        if let Phase::Open(_) = self.phase {
+            self.since = cx.now.time;
+            self.grace_end = None;
+        }
+        self.run(cx, data);
+    }
+
+    /// Processes the buffered input and then `data`, for at most one turn. Buffers the rest.
+    pub(super) fn run(&mut self, cx: &mut Context<'_>, data: &[u8]) {
+        let mut buffered = std::mem::take(&mut self.input);
+        let mut input = if buffered.is_empty() {
+            data
+        } else {
+            buffered.extend_from_slice(data);
+            &buffered
+        };
+        while self.turn_cost < TURN_BYTES && self.can_run(cx) {
+            let staged = cx.gate.staged_bytes();
+            if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
+                handler.continue_listing(cx);
+                self.turn_cost += LISTING_STEP_COST;
+            } else if let Some(len) = self.process_line(cx, input) {
+                cx.counters.lines += 1;
+                input = &input[len..];
+            } else {
+                break;
+            }
+            self.turn_cost += cx.gate.staged_bytes() - staged;
+        }
+        if !self.discards_input() {
+            self.input = input.to_vec();
+        }
+        self.close_if_done(cx);
+    }
+
+    /// Processes the first line of `input`, and returns its length if it was consumed.
+    fn process_line(&mut self, cx: &mut Context<'_>, input: &[u8]) -> Option<usize> {
+        if self.handler().is_none() && input.starts_with(TLS_HANDSHAKE_RECORD) {
+            self.reject_tls(cx);
+            return None;
+        }
+        let (line, len) = match split_line(input) {
+            Ok(line) => line?,
+            Err(LineTooLong) => {
+                cx.counters.lines_too_long += 1;
+                self.fail(
+                    cx,
+                    &connection_error(ErrorCode::TooLong, "line exceeds 4096 bytes"),
+                );
+                return None;
+            }
+        };
+        match self.handler() {
+            Some(handler) => match Request::parse(line) {
+                Ok(request) => handler.handle(cx, &request, line),
+                Err(error) if error.code.is_fatal() || is_http(line) => {
+                    self.fail(cx, &error.into())
+                }
+                Err(error) => cx.reply(self.endpoint.socket, &error.into()),
+            },
+            None => self.process_first_line(cx, line),
+        }
+        (!matches!(self.phase, Phase::Authenticating)).then_some(len)
+    }
+
+    fn process_first_line(&mut self, cx: &mut Context<'_>, line: &[u8]) {
+        if handshake::is_handshake(line) {
+            return self.accept_peer(cx, line);
+        }
+        if self.excess {
+            return self.reject_excess(cx);
+        }
+        match Request::parse(line) {
+            Ok(Request::Hello(hello)) => self.authenticate(cx, &hello),
+            Err(error) if error.code == ErrorCode::Version => self.fail(cx, &error.into()),
+            parsed if cx.acl.requires_auth() => {
+                let code = ErrorCode::Auth;
+                let text = "authentication required: send a hello with auth= first";
+                let reply = match parsed {
+                    Ok(request) => Subject::of(&request).error(code, text),
+                    Err(error) => ParseError {
+                        code,
+                        text,
+                        ..error
+                    }
+                    .into(),
+                };
+                cx.counters.auth_failures += 1;
+                self.fail(cx, &reply);
+            }
+            // The sender may be using another protocol, such as HTTP from a browser, with a
+            // payload that an attacker chose to look like requests.
+            Err(error) => self.fail(cx, &error.into()),
+            Ok(request) => {
+                let mut handler = Handler::connect(cx, self.endpoint, None);
+                handler.handle(cx, &request, line);
+                self.enter(cx, Phase::Open(handler));
+            }
+        }
+    }
+
+    fn accept_peer(&mut self, cx: &mut Context<'_>, line: &[u8]) {
+        let remote = self.endpoint.remote;
+        match cx.store.cluster.accept(cx.now.time, remote, line) {
+            Ok(link) => self.enter(cx, Phase::Peer(link)),
+            Err(rejection) => {
+                cx.counters.auth_failures += 1;
+                self.fail(cx, &connection_error(rejection.code, &rejection.text));
+            }
+        }
+    }
+
+    /// If this is a peer, ends the session and returns the link and the input after the handshake.
+    pub(super) fn take_peer(&mut self) -> Option<(LinkId, Vec<u8>)> {
+        let Phase::Peer(link) = self.phase else {
+            return None;
+        };
+        self.phase = Phase::Closed;
+        Some((link, std::mem::take(&mut self.input)))
+    }
+
+    fn authenticate(&mut self, cx: &mut Context<'_>, hello: &Hello<'_>) {
+        let Endpoint { socket, remote, .. } = self.endpoint;
+        let auth = hello.auth.map(|auth| auth.decode());
+        match cx.acl.authenticate(socket, remote.ip(), auth.as_deref()) {
+            AuthResult::Accepted(user) => {
+                let mut handler = Handler::connect(cx, self.endpoint, user);
+                handler.hello(cx, hello);
+                self.enter(cx, Phase::Open(handler));
+            }
+            AuthResult::Pending(check) => {
+                cx.outputs.extend(check.map(Output::CheckPassword));
+                self.enter(cx, Phase::Authenticating);
+            }
+            AuthResult::Rejected => self.reject_credentials(cx),
+            AuthResult::Busy => {
+                cx.counters.record_limit(Limit::AuthQueue);
+                let text = "too many pending authentications, retry later";
+                self.fail(cx, &Subject::HELLO.error(ErrorCode::Busy, text));
+            }
+        }
+    }
+
+    pub(super) fn password_checked(&mut self, cx: &mut Context<'_>, rejected: bool) {
+        match self.phase {
+            Phase::Authenticating if rejected => self.reject_credentials(cx),
+            Phase::Authenticating => self.enter(cx, Phase::AwaitingFirstLine),
+            _ => {}
+        }
+    }
+
+    fn reject_credentials(&mut self, cx: &mut Context<'_>) {
+        cx.counters.auth_failures += 1;
+        self.fail(
+            cx,
+            &Subject::HELLO.error(ErrorCode::Auth, "wrong or missing secret"),
+        );
+    }
+
+    fn reject_excess(&mut self, cx: &mut Context<'_>) {
+        cx.counters.record_limit(Limit::Connections);
+        let text = format!("max_connections reached: {}", cx.config.max_connections);
+        self.fail(cx, &connection_error(ErrorCode::Busy, &text));
+    }
+
+    fn reject_tls(&mut self, cx: &mut Context<'_>) {
+        let (address, reason) = (self.endpoint.remote, "TLS connection to a plaintext port");
+        log_rate_limited!(cx.now.time, warn, %address, reason, "TLS handshake failed");
+        cx.counters.tls_errors += 1;
+        self.fail(
+            cx,
+            &connection_error(ErrorCode::Syntax, "TLS is not enabled on this port"),
+        );
+    }
+
+    /// Sends `error` and closes the connection without executing further requests.
+    pub(super) fn fail(&mut self, cx: &mut Context<'_>, error: &Reply<'_>) {
+        cx.reply(self.endpoint.socket, error);
+        self.enter(cx, Phase::Flushing);
+    }
+
+    pub(super) fn end_of_input(&mut self, cx: &mut Context<'_>) {
+        self.eof = true;
+        self.close_if_done(cx);
+    }
+
+    pub(super) fn drain(&mut self, cx: &mut Context<'_>) {
+        self.draining = true;
+        self.close_if_done(cx);
+    }
+
+    fn close_if_done(&mut self, cx: &mut Context<'_>) {
+        let ending = match self.phase {
+            Phase::Connecting | Phase::AwaitingFirstLine => self.eof,
+            Phase::Open(_) => self.eof || self.draining,
+            _ => false,
+        };
+        if ending && !self.has_work() {
+            self.enter(cx, Phase::Flushing);
+        }
+    }
+
+    /// Closes the socket without sending the remaining replies.
+    fn abort(&mut self, cx: &mut Context<'_>) {
+        if !self.is_closing() {
+            cx.outputs.push_back(Output::Close(self.endpoint.socket));
+            self.enter(cx, Phase::Closing);
+        }
+    }
+
+    /// Closes the socket because `limit` was reached.
+    pub(super) fn evict(&mut self, cx: &mut Context<'_>, limit: Limit) {
+        if let Limit::OutputBuffer | Limit::OutputBufferTotal = limit {
+            let (address, limit) = (self.endpoint.remote, limit.as_str());
+            log_rate_limited!(cx.now.time, warn, %address, limit, "disconnected slow consumer");
+        }
+        let already_rejected = self.excess && self.discards_input();
+        if !already_rejected {
+            cx.counters.record_limit(limit);
+        }
+        self.abort(cx);
+    }
+
+    pub(super) fn closed(&mut self, cx: &mut Context<'_>) {
+        self.enter(cx, Phase::Closed);
+    }
+
+    /// Passes the queued replies to the driver.
+    pub(super) fn send(&mut self, cx: &mut Context<'_>) {
+        if !self.is_closing()
+            && let Some(data) = self.output.start_send()
+        {
+            let socket = self.endpoint.socket;
+            cx.outputs.push_back(Output::Send { socket, data });
+        }
+    }
+
+    /// Ends a turn, after the gate has released its replies.
+    pub(super) fn flush(&mut self, cx: &mut Context<'_>) {
+        let socket = self.endpoint.socket;
+        self.turn_cost = 0;
+        self.send(cx);
+        let flushed = self.output.unsent() == 0 && cx.gate.delayed_bytes(socket) == 0;
+        match self.phase {
+            Phase::Flushing if flushed => {
+                cx.outputs.push_back(Output::CloseWrite(socket));
+                self.enter(cx, Phase::Lingering);
+            }
+            // Only now is it certain which grants the client cannot have received (Locks 9).
+            Phase::Closed => {
+                if let Some(owner) = &self.owner {
+                    for grant in self.output.discard() {
+                        cx.store
+                            .engine
+                            .revoke_undelivered(cx.now.time, owner, grant);
+                    }
+                }
+            }
+            _ => {}
+        }
+        if self.eof && matches!(self.phase, Phase::Lingering) {
+            self.abort(cx);
+        }
+        if self.reading_paused && !self.has_line() && !self.is_closing() {
+            self.reading_paused = false;
+            cx.outputs.push_back(Output::ResumeReading(socket));
+        }
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        let slot = match self.phase {
+            Phase::Closing | Phase::Closed => return Usage::default(),
+            _ if self.excess => Slot::Excess,
+            Phase::Connecting => Slot::Connecting,
+            Phase::AwaitingFirstLine => Slot::Silent,
+            _ => Slot::Client,
+        };
+        let blocked = self.output.blocked_bytes();
+        Usage {
+            slot: Some(slot),
+            blocked_bytes: blocked.map_or(0, |bytes| (bytes + self.input.len()) as u64),
+        }
+    }
+
+    pub(super) fn is_handshake_overdue(&self, cx: &Context<'_>) -> bool {
+        self.since.after(cx.config.handshake_timeout) < cx.now.time
+    }
+
+    pub(super) fn deadline(&self, cx: &Context<'_>) -> Option<Time> {
+        let timeout = match &self.phase {
+            Phase::AwaitingFirstLine if self.excess || self.draining => SHORT_HANDSHAKE_TIMEOUT,
+            Phase::AwaitingFirstLine if cx.acl.requires_auth() => cx.config.handshake_timeout,
+            Phase::Open(handler) if handler.has_client_id() => cx.config.idle_timeout,
+            Phase::Lingering if self.draining => SHUTDOWN_LINGER,
+            Phase::Lingering => LINGER,
+            _ => return None,
+        };
+        Some(self.grace_end.unwrap_or(self.since.after(timeout)))
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+        let now = cx.now.time;
+        if self.deadline(cx).is_none_or(|deadline| deadline > now) {
+            return;
+        }
+        match self.phase {
+            Phase::Lingering => self.abort(cx),
+            // The client is not idle: the node has stopped reading.
+            _ if self.has_line() => (self.since, self.grace_end) = (now, None),
+            _ if self.grace_end.is_none() => self.grace_end = Some(now.after(TIMEOUT_GRACE)),
+            Phase::Open(_) => self.evict(cx, Limit::IdleTimeout),
+            _ if self.excess => self.reject_excess(cx),
+            _ if self.draining => self.abort(cx),
+            _ => self.evict(cx, Limit::HandshakeTimeout),
+        }
+    }
+}
+
+/// Returns whether a malformed line is an HTTP request line or `Host` header.
+fn is_http(line: &[u8]) -> bool {
+    let last_field = line.rsplit(|byte| *byte == b' ').next();
+    last_field.is_some_and(|field| field.starts_with(b"HTTP/"))
+        || line
+            .get(..5)
+            .is_some_and(|start| start.eq_ignore_ascii_case(b"host:"))
+}

@@ -1,0 +1,81 @@
+//! The parts of the node that sessions borrow.
+
+use super::deferred::DeferredQueue;
+use crate::acl::Acl;
+use crate::commit::{CommitGate, Delivery, LeaseReply};
+use crate::config::Config;
+use crate::engine::{ConnectionId, Outcome};
+use crate::io::{Output, SocketId};
+use crate::metrics::Counters;
+use crate::reply::Subject;
+use crate::store::Store;
+use crate::time::{Now, Time};
+use fairlock_protocol::{KeyRef, Opcode, Reply, Tag};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The state that all sessions share, lent for one call.
+pub(crate) struct Context<'a> {
+    pub(crate) now: Now,
+    pub(crate) config: &'a Config,
+    pub(crate) store: &'a mut Store,
+    pub(crate) gate: &'a mut CommitGate,
+    pub(crate) acl: &'a mut Acl,
+    pub(crate) deferred: &'a mut DeferredQueue,
+    /// The socket of each connection that is open in the engine.
+    pub(crate) sockets: &'a mut BTreeMap<ConnectionId, SocketId>,
+    pub(crate) counters: &'a mut Counters,
+    pub(crate) outputs: &'a mut VecDeque<Output>,
+    pub(crate) connection_count: u64,
+}
+
+impl Context<'_> {
+    pub(super) fn reply(&mut self, socket: SocketId, reply: &Reply<'_>) {
+        self.gate.push(self.store, self.counters, socket, reply);
+    }
+
+    /// Replies to the queued acquires that the engine has completed. Must follow every change.
+    pub(crate) fn reply_to_waiters(&mut self) {
+        while let Some(done) = self.store.engine.poll_completion() {
+            if let Some(&socket) = self.sockets.get(&done.connection) {
+                let now = Some(self.now.time);
+                self.reply_to_acquire(socket, done.key.as_ref(), done.tag, done.outcome, now);
+            }
+        }
+    }
+
+    pub(super) fn reply_to_acquire(
+        &mut self,
+        socket: SocketId,
+        key: KeyRef<'_>,
+        tag: Option<Tag>,
+        outcome: Outcome,
+        handed_over_at: Option<Time>,
+    ) {
+        let subject = Subject::new(Opcode::Acquire, key, tag);
+        match outcome {
+            Outcome::Granted(grant) => {
+                let delivery = Some(Delivery {
+                    grant,
+                    handed_over_at,
+                });
+                let reply = LeaseReply {
+                    key: key.to_key(),
+                    tag,
+                    delivery,
+                };
+                self.gate.push_lease(self.store, socket, reply);
+            }
+            Outcome::TimedOut => self.reply(socket, &Reply::TimedOut { key, tag }),
+            Outcome::Rejected(reason) => {
+                self.counters.record_rejection(reason);
+                self.reply(socket, &subject.error(reason.code(), reason.text()));
+            }
+            Outcome::Redirected => self.redirect(socket, subject),
+        }
+    }
+
+    pub(super) fn redirect(&mut self, socket: SocketId, subject: Subject<'_>) {
+        let reply = subject.redirect(self.store.redirect_address());
+        self.gate.push(self.store, self.counters, socket, &reply);
+    }
+}

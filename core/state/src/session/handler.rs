@@ -1,0 +1,413 @@
+//! Executes the requests of one authenticated connection.
+
+use super::context::Context;
+use super::deferred::DeferredRequest;
+use super::listing::Listing;
+use crate::acl::{Permission, User};
+use crate::cluster;
+use crate::commit::LeaseReply;
+use crate::engine::{AcquireResult, ConnectionId, Outcome, RejectReason};
+use crate::record::Owner;
+use crate::reply::{Subject, holder};
+use crate::socket::SocketId;
+use fairlock_protocol::{
+    AddressList, ErrorCode, Hello, HelloReply, KeyRef, Millis, NameRef, Reply, Request,
+    StatusReply, Tag, Token, Wait,
+};
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// How long a `try_acquire` waits for a failover (Clustering 11).
+const TRY_ACQUIRE_DEFERRAL: Millis = Millis(100);
+
+#[derive(Clone, Copy)]
+pub(super) struct Endpoint {
+    pub(super) socket: SocketId,
+    pub(super) remote: SocketAddr,
+    pub(super) local: SocketAddr,
+}
+
+/// The effect of a users reload on a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UserChange {
+    None,
+    Updated { waiters_examined: usize },
+    Revoked,
+}
+
+/// A connection's identity and its unfinished listings.
+pub(super) struct Handler {
+    endpoint: Endpoint,
+    connection: ConnectionId,
+    user: Option<Arc<User>>,
+    sent_hello: bool,
+    has_client_id: bool,
+    /// There is more than one only if they were deferred.
+    listings: VecDeque<Listing>,
+}
+
+impl Handler {
+    pub(super) fn connect(
+        cx: &mut Context<'_>,
+        endpoint: Endpoint,
+        user: Option<Arc<User>>,
+    ) -> Self {
+        let connection = cx.store.engine.connect(&endpoint.remote.to_string());
+        cx.sockets.insert(connection, endpoint.socket);
+        Self {
+            endpoint,
+            connection,
+            user,
+            sent_hello: false,
+            has_client_id: false,
+            listings: VecDeque::new(),
+        }
+    }
+
+    /// Detaches the connection's waiters and drops its deferred requests.
+    pub(super) fn disconnect(self, cx: &mut Context<'_>) -> Option<Arc<Owner>> {
+        cx.deferred.remove_socket(self.endpoint.socket);
+        let owner = cx.store.engine.disconnect(cx.now.time, self.connection);
+        cx.reply_to_waiters();
+        cx.sockets.remove(&self.connection);
+        owner
+    }
+
+    pub(super) fn has_client_id(&self) -> bool {
+        self.has_client_id
+    }
+
+    pub(super) fn hello(&mut self, cx: &mut Context<'_>, hello: &Hello<'_>) {
+        self.sent_hello = true;
+        self.has_client_id = hello.id.is_some();
+        let user = self.user.as_deref();
+        let client = hello.id.map(|id| user.map_or(id, |user| user.scope(id)));
+        let name = hello.name.unwrap_or(NameRef::NONE);
+        cx.store
+            .engine
+            .hello(self.connection, client, user.map(User::id), name);
+        // `seen` cannot be verified and advances the tokens of every key (Authorization 8).
+        if let Some(seen) = hello.seen
+            && user.is_none_or(User::is_unrestricted)
+        {
+            cx.store
+                .notify_cluster(cx.now, cluster::Input::TokenSeen(seen));
+        }
+        let node = self.node_address(cx);
+        let cluster = &cx.store.cluster;
+        let peers = cluster.has_peers().then(|| cluster.node_list());
+        let reply = Reply::Hello(HelloReply {
+            role: cluster.role(),
+            node: &node,
+            active: cx.store.active_address(Some(&node)),
+            peers: AddressList(peers.as_ref().unwrap_or(&node)),
+            server: env!("CARGO_PKG_VERSION"),
+        });
+        cx.gate
+            .push(cx.store, cx.counters, self.endpoint.socket, &reply);
+    }
+
+    /// Handles `request`, which was parsed from `line`.
+    pub(super) fn handle(&mut self, cx: &mut Context<'_>, request: &Request<'_>, line: &[u8]) {
+        if matches!(
+            request,
+            Request::Hello(_) | Request::Ping { .. } | Request::Status
+        ) {
+            self.execute(cx, request);
+        } else if cx.store.is_deferring() || !cx.deferred.is_empty() {
+            // A new request must not overtake deferred ones (Locks 2).
+            self.defer(cx, request, line);
+        } else {
+            self.dispatch(cx, request);
+        }
+    }
+
+    fn defer(&self, cx: &mut Context<'_>, request: &Request<'_>, line: &[u8]) {
+        let cluster = &cx.store.cluster;
+        let may_fail_over = cluster.has_peers() && !cluster.is_handing_off();
+        let longest = cx.config.failover_wait_timeout;
+        let timeout = match *request {
+            Request::Acquire { wait, .. } => match wait {
+                Wait::No if may_fail_over => TRY_ACQUIRE_DEFERRAL,
+                Wait::For(wait) => wait.min(longest),
+                _ => longest,
+            },
+            _ => longest,
+        };
+        let deferred = DeferredRequest {
+            socket: self.endpoint.socket,
+            line: line.into(),
+            received: cx.now.time,
+            deadline: cx.now.time.after(timeout),
+        };
+        let max_waiting = cx.config.engine.max_waiting_per_connection;
+        match cx.deferred.push(deferred, max_waiting) {
+            Ok(()) => cx.counters.deferred += 1,
+            Err((limit, text)) => {
+                cx.counters.record_limit(limit);
+                self.reply(cx, &Subject::of(request).error(ErrorCode::Busy, &text));
+            }
+        }
+    }
+
+    /// Handles a deferred request, because it has expired or the node has stopped deferring.
+    pub(super) fn resume(&mut self, cx: &mut Context<'_>, deferred: &DeferredRequest) {
+        let Ok(mut request) = Request::parse(&deferred.line) else {
+            return;
+        };
+        if let Request::Acquire {
+            key,
+            wait: Wait::For(ref mut wait),
+            tag,
+            ..
+        } = request
+        {
+            *wait = deferred.received.after(*wait).since(cx.now.time);
+            if *wait == Millis(0) {
+                return self.reply(cx, &Reply::TimedOut { key, tag });
+            }
+        }
+        if cx.store.is_deferring() {
+            let text = "timed out waiting for an active node";
+            self.reply(
+                cx,
+                &Subject::of(&request).error(ErrorCode::Unavailable, text),
+            );
+        } else {
+            self.dispatch(cx, &request);
+        }
+    }
+
+    /// Redirects, rejects or executes a request that needs the active node.
+    fn dispatch(&mut self, cx: &mut Context<'_>, request: &Request<'_>) {
+        let subject = Subject::of(request);
+        let shutting_down =
+            || subject.error(ErrorCode::Unavailable, RejectReason::ShuttingDown.text());
+        if !cx.store.is_serving() {
+            return match cx.store.redirect_address() {
+                Some(_) => cx.redirect(self.endpoint.socket, subject),
+                None => self.reply(cx, &shutting_down()),
+            };
+        }
+        if let Some(user) = &self.user
+            && let Err(text) = user.authorize(request, cx.store.engine.table())
+        {
+            return self.reply(cx, &subject.error(ErrorCode::Denied, text));
+        }
+        if let Request::Acquire { lease, .. } | Request::Renew { lease, .. } = *request {
+            if lease > cx.config.max_lease {
+                let seconds = cx.config.max_lease.duration().as_secs_f64();
+                let text = format!("lease exceeds max_lease of {seconds} seconds");
+                return self.reply(cx, &subject.error(ErrorCode::Lease, &text));
+            }
+            if cx.store.journal.rejects_grants() {
+                return self.reply(cx, &subject.journal_failure());
+            }
+        }
+        if matches!(request, Request::Acquire { .. }) && cx.store.is_leaving() {
+            return self.reply(cx, &shutting_down());
+        }
+        self.execute(cx, request);
+    }
+
+    fn execute(&mut self, cx: &mut Context<'_>, request: &Request<'_>) {
+        let (now, socket) = (cx.now.time, self.endpoint.socket);
+        let engine = &mut cx.store.engine;
+        match *request {
+            Request::Acquire {
+                key,
+                lease,
+                wait,
+                tag,
+            } => {
+                let result = engine.acquire(now, self.connection, key, lease, wait, tag);
+                cx.reply_to_waiters();
+                let outcome = match result {
+                    AcquireResult::Granted(grant) => Outcome::Granted(grant),
+                    AcquireResult::WouldBlock => Outcome::TimedOut,
+                    AcquireResult::Rejected(reason) => Outcome::Rejected(reason),
+                    AcquireResult::Queued | AcquireResult::StaleRetry => return,
+                };
+                cx.reply_to_acquire(socket, key, tag, outcome, None);
+            }
+            Request::Release { key, token, tag } => self.release(cx, key, token, tag),
+            Request::Renew {
+                key,
+                token,
+                lease,
+                tag,
+            } => {
+                let ok = engine.renew(now, key, token, lease);
+                cx.reply_to_waiters();
+                if ok {
+                    let reply = LeaseReply {
+                        key: key.to_key(),
+                        tag,
+                        delivery: None,
+                    };
+                    cx.gate.push_lease(cx.store, socket, reply);
+                } else {
+                    self.reply(cx, &Reply::Renewed { key, ok, tag });
+                }
+            }
+            Request::Cancel { key, tag } => {
+                let found = engine.cancel(now, self.connection, key, tag);
+                cx.reply_to_waiters();
+                self.reply(cx, &Reply::Cancelled { key, found, tag });
+            }
+            Request::Inspect { key, tag } => self.inspect(cx, key, tag),
+            Request::Waiters { key, limit, tag } => {
+                self.listings.push_back(Listing::waiters(key, limit, tag))
+            }
+            Request::List {
+                prefix,
+                limit,
+                after,
+                tag,
+            } => self
+                .listings
+                .push_back(Listing::locks(prefix, after, limit, tag)),
+            Request::Hello(_) => {
+                let text = "hello is only allowed as the first request";
+                self.reply(cx, &Subject::HELLO.error(ErrorCode::Syntax, text));
+            }
+            Request::Ping { tag } => self.reply(cx, &Reply::Pong { tag }),
+            Request::Status => self.status(cx),
+        }
+    }
+
+    fn release(&self, cx: &mut Context<'_>, key: KeyRef<'_>, token: Token, tag: Option<Tag>) {
+        let user = self.user.as_deref();
+        let only_user = user
+            .filter(|user| !user.can(Permission::ReleaseOthers, key))
+            .map(User::id);
+        if only_user.is_none()
+            && cx.acl.requires_auth()
+            && let Some(owner) = cx.store.engine.table().grant_owner(key, token)
+            && owner.user != user.map(User::id)
+        {
+            // This is an audit trail of a privileged operation, so it is not rate-limited.
+            tracing::warn!(
+                key = &*String::from_utf8_lossy(key.encoded()),
+                token = token.get(),
+                user = user.map_or("-", User::name),
+                address = %self.endpoint.remote,
+                holder = owner.address(),
+                "lock released by force"
+            );
+        }
+        let ok = cx.store.engine.release(cx.now.time, key, token);
+        if !ok {
+            // The grant may still arrive from another node (Clustering 14, Authorization 7).
+            cx.store
+                .cluster
+                .remember_release(cx.now.time, key, token, only_user);
+        }
+        cx.reply_to_waiters();
+        self.reply(cx, &Reply::Released { key, ok, tag });
+    }
+
+    fn inspect(&self, cx: &mut Context<'_>, key: KeyRef<'_>, tag: Option<Tag>) {
+        let table = cx.store.engine.table();
+        let reply = match table.inspect(cx.now.time, key) {
+            Some(row) => Reply::Held {
+                holder: holder(&row),
+                tag,
+            },
+            None => Reply::Free {
+                key,
+                waiters: table.queue_length(key),
+                tag,
+            },
+        };
+        cx.gate
+            .push(cx.store, cx.counters, self.endpoint.socket, &reply);
+    }
+
+    fn status(&self, cx: &mut Context<'_>) {
+        let node = self.node_address(cx);
+        let stats = cx.store.engine.stats();
+        let standbys = cx.store.cluster.standby_list();
+        let reply = Reply::Status(StatusReply {
+            role: cx.store.cluster.role(),
+            node: &node,
+            active: cx.store.active_address(Some(&node)),
+            term: cx.store.cluster.term(&cx.store.engine),
+            held: stats.held,
+            waiting: stats.waiting,
+            connections: cx.connection_count,
+            standbys: AddressList(&standbys),
+        });
+        cx.gate
+            .push(cx.store, cx.counters, self.endpoint.socket, &reply);
+    }
+
+    pub(super) fn is_listing(&self) -> bool {
+        !self.listings.is_empty()
+    }
+
+    pub(super) fn continue_listing(&mut self, cx: &mut Context<'_>) {
+        let table = cx.store.engine.table();
+        let emit = |reply: &Reply<'_>| {
+            cx.gate
+                .push(cx.store, cx.counters, self.endpoint.socket, reply)
+        };
+        if let Some(listing) = self.listings.front_mut()
+            && listing.step(cx.now.time, table, self.user.as_deref(), emit)
+        {
+            self.listings.pop_front();
+        }
+        if self.listings.is_empty() {
+            self.listings.shrink_to_fit();
+        }
+    }
+
+    pub(super) fn pause_listing(&mut self) {
+        if let Some(listing) = self.listings.front_mut() {
+            listing.pause();
+        }
+    }
+
+    /// Applies reloaded permissions (Authorization 10).
+    pub(super) fn refresh_user(&mut self, cx: &mut Context<'_>) -> UserChange {
+        let Some(user) = &mut self.user else {
+            return UserChange::None;
+        };
+        match cx.acl.current(user) {
+            None => UserChange::Revoked,
+            Some(current) if current == *user => UserChange::None,
+            Some(current) => {
+                *user = current;
+                let allowed = |key: KeyRef<'_>| user.can(Permission::Lock, key);
+                let engine = &mut cx.store.engine;
+                let waiters_examined = engine.deny_waiters(cx.now.time, self.connection, allowed);
+                cx.reply_to_waiters();
+                UserChange::Updated { waiters_examined }
+            }
+        }
+    }
+
+    pub(super) fn announce_active(&self, cx: &mut Context<'_>, address: &str) {
+        if self.sent_hello {
+            self.reply(cx, &Reply::ActiveChanged { address });
+        }
+    }
+
+    /// Fails up to `limit` waiters because of a shutdown. Returns whether there are more.
+    pub(super) fn reject_waiters(&self, cx: &mut Context<'_>, limit: usize) -> bool {
+        let (engine, reason) = (&mut cx.store.engine, RejectReason::ShuttingDown);
+        let more = engine.reject_waiters(cx.now.time, self.connection, reason, limit);
+        cx.reply_to_waiters();
+        more
+    }
+
+    fn node_address(&self, cx: &Context<'_>) -> String {
+        let advertised = cx.config.advertise.clone();
+        advertised.unwrap_or_else(|| self.endpoint.local.to_string())
+    }
+
+    fn reply(&self, cx: &mut Context<'_>, reply: &Reply<'_>) {
+        cx.reply(self.endpoint.socket, reply);
+    }
+}

@@ -1,0 +1,109 @@
+//! Accounting for `max_connections` and `max_output_buffer_total`.
+
+use crate::config::Config;
+use crate::socket::SocketId;
+use std::collections::BTreeSet;
+
+/// How a socket counts against `max_connections`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Slot {
+    /// In its TLS handshake.
+    Connecting,
+    /// Has not sent a line, so it can be evicted after `handshake_timeout`.
+    Silent,
+    Client,
+    /// Accepted above the limit, to receive an error or to authenticate as a peer.
+    Excess,
+}
+
+/// The resources that one session uses.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Usage {
+    pub(super) slot: Option<Slot>,
+    /// The size of its buffers if it is a slow consumer, otherwise 0.
+    pub(super) blocked_bytes: u64,
+}
+
+/// The resources that all sessions use.
+#[derive(Default)]
+pub(super) struct TotalUsage {
+    slots: [BTreeSet<SocketId>; 4],
+    blocked_bytes: u64,
+}
+
+impl TotalUsage {
+    pub(super) fn update(&mut self, socket: SocketId, old: Usage, new: Usage) {
+        self.blocked_bytes = self.blocked_bytes - old.blocked_bytes + new.blocked_bytes;
+        if old.slot != new.slot {
+            if let Some(slot) = old.slot {
+                self.slots[slot as usize].remove(&socket);
+            }
+            if let Some(slot) = new.slot {
+                self.slots[slot as usize].insert(socket);
+            }
+        }
+    }
+
+    pub(super) fn count(&self, slot: Slot) -> u64 {
+        self.slots[slot as usize].len() as u64
+    }
+
+    pub(super) fn oldest(&self, slot: Slot) -> Option<SocketId> {
+        self.slots[slot as usize].first().copied()
+    }
+
+    pub(super) fn connections(&self) -> u64 {
+        self.count(Slot::Silent) + self.count(Slot::Client)
+    }
+
+    pub(super) fn is_full(&self, config: &Config) -> bool {
+        self.connections() + self.count(Slot::Connecting) >= u64::from(config.max_connections)
+    }
+
+    /// Returns whether a slow consumer's buffers may grow from `old` to `new` bytes (Limits 5).
+    ///
+    /// Above half of the total limit, each client may use an equal share of that half. Shares
+    /// shrink as clients connect, so that alone is no bound. Above three quarters, the last quarter
+    /// is therefore divided by `max_connections`.
+    pub(super) fn allows_growth(&self, config: &Config, old: u64, new: u64) -> bool {
+        let limit = config.max_output_buffer_total;
+        let total = self.blocked_bytes - old + new;
+        if new <= old || total <= limit / 2 {
+            true
+        } else if total <= limit - limit / 4 {
+            new <= limit / 2 / self.connections().max(1)
+        } else {
+            new <= limit / 4 / u64::from(config.max_connections.max(1))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn greedy_clients_stay_within_total() {
+        let config = Config {
+            max_output_buffer_total: 1 << 20,
+            max_connections: 1000,
+            ..Config::default()
+        };
+        let mut total = TotalUsage::default();
+        let usage = |blocked_bytes| Usage {
+            slot: Some(Slot::Client),
+            blocked_bytes,
+        };
+        for socket in (0..1000).map(SocketId) {
+            total.update(socket, Usage::default(), usage(0));
+            let mut bytes = 0;
+            while total.allows_growth(&config, bytes, bytes + 64) {
+                total.update(socket, usage(bytes), usage(bytes + 64));
+                bytes += 64;
+                assert!(total.blocked_bytes <= 1 << 20);
+            }
+            assert!(bytes > 0, "every client gets a share");
+        }
+        assert!(total.blocked_bytes > 3 << 18);
+    }
+}

@@ -1,0 +1,142 @@
+//! Multi-row replies (`L` and `W`), which are produced as fast as the client reads them.
+
+use crate::acl::{Permission, User};
+use crate::engine::{ListCursor, LockTable, QueueCursor};
+use crate::reply::{Subject, holder};
+use crate::time::Time;
+use fairlock_protocol::{ErrorCode, Key, KeyRef, Prefix, Reply, Request, Tag};
+
+const ROWS_PER_STEP: u32 = 64;
+
+/// A multi-row reply in progress.
+pub(super) struct Listing {
+    source: Source,
+    limit: u32,
+    rows: u32,
+    tag: Option<Tag>,
+}
+
+enum Source {
+    Locks {
+        encoded_prefix: Box<[u8]>,
+        cursor: ListCursor,
+    },
+    Waiters {
+        key: Key,
+        cursor: Option<QueueCursor>,
+    },
+}
+
+impl Listing {
+    pub(super) fn locks(
+        prefix: Prefix<'_>,
+        after: Option<KeyRef<'_>>,
+        limit: u32,
+        tag: Option<Tag>,
+    ) -> Self {
+        let source = Source::Locks {
+            encoded_prefix: prefix.encoded().into(),
+            cursor: ListCursor::new(prefix, after),
+        };
+        Self {
+            source,
+            limit,
+            rows: 0,
+            tag,
+        }
+    }
+
+    pub(super) fn waiters(key: KeyRef<'_>, limit: u32, tag: Option<Tag>) -> Self {
+        let source = Source::Waiters {
+            key: key.to_key(),
+            cursor: None,
+        };
+        Self {
+            source,
+            limit,
+            rows: 0,
+            tag,
+        }
+    }
+
+    /// Frees the cursor's cache while the client is not reading.
+    pub(super) fn pause(&mut self) {
+        if let Source::Locks { cursor, .. } = &mut self.source {
+            cursor.pause();
+        }
+    }
+
+    /// Emits a bounded number of rows. Returns whether it also emitted the final line.
+    pub(super) fn step(
+        &mut self,
+        now: Time,
+        table: &LockTable,
+        user: Option<&User>,
+        mut emit: impl FnMut(&Reply<'_>),
+    ) -> bool {
+        // A reload can withdraw the permission between two steps.
+        let request = self.request();
+        if let Some(Err(text)) = user.map(|user| user.authorize(&request, table)) {
+            emit(&Subject::of(&request).error(ErrorCode::Denied, text));
+            return true;
+        }
+        let tag = self.tag;
+        let batch = ROWS_PER_STEP.min(self.limit - self.rows) as usize;
+        let (more, last_line) = match &mut self.source {
+            Source::Locks {
+                encoded_prefix,
+                cursor,
+            } => {
+                let more = cursor.next_rows(table, now, batch, |row| {
+                    if user.is_none_or(|user| user.can(Permission::List, row.key)) {
+                        self.rows += 1;
+                        let holder = holder(&row);
+                        emit(&Reply::LockRow { holder, tag });
+                    }
+                });
+                let (prefix, count) = (Prefix::from_encoded(encoded_prefix), self.rows.into());
+                (more, Reply::Listed { prefix, count, tag })
+            }
+            Source::Waiters { key, cursor } => {
+                let key = Key::as_ref(key);
+                let mut waiters = table.waiters(now, key, *cursor);
+                for row in waiters.by_ref().take(batch) {
+                    self.rows += 1;
+                    *cursor = Some(row.cursor);
+                    emit(&Reply::WaiterRow {
+                        key,
+                        position: row.position,
+                        waited: row.waited,
+                        name: row.owner.name(),
+                        address: row.owner.address(),
+                        tag,
+                    });
+                }
+                let count = table.queue_length(key);
+                (waiters.next().is_some(), Reply::Waiters { key, count, tag })
+            }
+        };
+        let done = !more || self.rows == self.limit;
+        if done {
+            emit(&last_line);
+        }
+        done
+    }
+
+    fn request(&self) -> Request<'_> {
+        let (limit, tag) = (self.limit, self.tag);
+        match &self.source {
+            Source::Locks { encoded_prefix, .. } => Request::List {
+                prefix: Prefix::from_encoded(encoded_prefix),
+                limit,
+                after: None,
+                tag,
+            },
+            Source::Waiters { key, .. } => Request::Waiters {
+                key: key.as_ref(),
+                limit,
+                tag,
+            },
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! Client sessions: the server side of `docs/protocol.md`.
+//!
+//! ```text
+//! bytes -> connection -> handler -> engine -> commit gate -> output -> bytes
+//!                         |   ^
+//!                        deferred
+//! ```
+
+mod connection;
+mod context;
+mod deferred;
+mod handler;
+mod limits;
+mod listing;
+mod output;
+mod sweep;
+mod table;
+
+pub(crate) use context::Context;
+pub(crate) use deferred::DeferredQueue;
+pub(crate) use sweep::Sweeper;
+pub(crate) use table::Sessions;

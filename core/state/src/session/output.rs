@@ -1,0 +1,84 @@
+//! Replies between the commit gate and the socket.
+
+use crate::commit::Delivery;
+use crate::engine::{GrantId, Histogram};
+use crate::time::Time;
+use bytes::Bytes;
+use std::collections::VecDeque;
+
+/// A connection's unsent replies. It holds no memory while empty.
+#[derive(Default)]
+pub(super) struct OutputBuffer {
+    /// Bytes that the driver does not have yet.
+    queued: Vec<u8>,
+    /// The size of the driver's incomplete send, and how much of it remains.
+    send_len: usize,
+    send_remaining: usize,
+    blocked: bool,
+    /// The number of bytes sent since the connection opened.
+    sent: u64,
+    /// Unsent grants, each with the stream offset at which its line ends.
+    grants: VecDeque<(u64, Delivery)>,
+}
+
+impl OutputBuffer {
+    pub(super) fn push(&mut self, line: &[u8], delivery: Option<Delivery>) {
+        self.queued.extend_from_slice(line);
+        if let Some(delivery) = delivery {
+            self.grants
+                .push_back((self.sent + self.unsent() as u64, delivery));
+        }
+    }
+
+    /// Takes the queued bytes, unless the previous send is incomplete.
+    pub(super) fn start_send(&mut self) -> Option<Bytes> {
+        if self.send_remaining > 0 || self.queued.is_empty() {
+            return None;
+        }
+        self.send_len = self.queued.len();
+        self.send_remaining = self.send_len;
+        Some(std::mem::take(&mut self.queued).into())
+    }
+
+    pub(super) fn mark_sent(&mut self, now: Time, len: usize, hand_over_times: &mut Histogram) {
+        self.sent += len as u64;
+        self.send_remaining = self.send_remaining.saturating_sub(len);
+        self.blocked &= self.send_remaining > 0;
+        while let Some(&(end, delivery)) = self.grants.front()
+            && end <= self.sent
+        {
+            self.grants.pop_front();
+            if let Some(start) = delivery.handed_over_at {
+                hand_over_times.record(now.0.saturating_sub(start.0));
+            }
+        }
+        if self.grants.is_empty() {
+            self.grants.shrink_to_fit();
+        }
+    }
+
+    pub(super) fn mark_blocked(&mut self) {
+        self.blocked = self.send_remaining > 0;
+    }
+
+    pub(super) fn unsent(&self) -> usize {
+        self.send_remaining + self.queued.len()
+    }
+
+    /// Returns the memory in use if the socket is blocked.
+    pub(super) fn blocked_bytes(&self) -> Option<usize> {
+        self.blocked.then_some(self.send_len + self.queued.len())
+    }
+
+    /// Returns whether replies have piled up behind a blocked send. A single send is exempt,
+    /// because backpressure already bounds the replies to a client's own requests.
+    pub(super) fn exceeds(&self, limit: u64) -> bool {
+        self.blocked && !self.queued.is_empty() && self.unsent() as u64 > limit
+    }
+
+    /// Empties the buffer, and returns the grants whose lines were not sent completely.
+    pub(super) fn discard(&mut self) -> impl Iterator<Item = GrantId> {
+        let grants = std::mem::take(self).grants;
+        grants.into_iter().map(|(_, delivery)| delivery.grant)
+    }
+}

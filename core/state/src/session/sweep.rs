@@ -1,0 +1,172 @@
+//! Work that concerns all sessions, done in bounded steps and in this order: applying reloaded
+//! users, resuming deferred requests, and announcing a new active node or a shutdown.
+
+use super::connection::Session;
+use super::context::Context;
+use super::deferred::DeferredQueue;
+use super::handler::UserChange;
+use super::table::Sessions;
+use crate::cluster::{Cluster, NodeId, ServingMode};
+use crate::reply::connection_error;
+use crate::socket::SocketId;
+use crate::store::Store;
+use crate::time::Time;
+use fairlock_protocol::ErrorCode;
+
+/// The number of sessions or requests per step.
+const BATCH: usize = 512;
+const MAX_REPLY_BYTES_PER_STEP: usize = 128 << 10;
+
+#[derive(Default)]
+struct Reload {
+    cursor: SocketId,
+    updated: usize,
+    closed: usize,
+}
+
+/// The progress of the sweeps. Each cursor is the lowest ID that has not been visited.
+#[derive(Default)]
+pub(crate) struct Sweeper {
+    reload: Option<Reload>,
+    /// The length of the deferred queue after the last step, while it is being resumed.
+    backlog: Option<usize>,
+    announced: Option<NodeId>,
+    announce_cursor: Option<SocketId>,
+}
+
+impl Sweeper {
+    pub(crate) fn users_reloaded(&mut self) {
+        self.reload.get_or_insert_default().cursor = SocketId::default();
+    }
+
+    pub(crate) fn mode_changed(&mut self, mode: ServingMode, cluster: &Cluster) {
+        let active = match mode {
+            ServingMode::Freeze => return,
+            ServingMode::Defer => None,
+            ServingMode::Serve => cluster.has_peers().then(|| cluster.own_id()),
+            ServingMode::Redirect(node) => Some(node),
+            ServingMode::Leave(successor) => successor,
+        };
+        if active != self.announced || matches!(mode, ServingMode::Leave(_)) {
+            self.announced = active;
+            self.announce_cursor = Some(SocketId::default());
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self, store: &Store, deferred: &DeferredQueue) -> Option<Time> {
+        let pending = !deferred.is_empty() || self.announce_cursor.is_some();
+        if self.can_reload(store) || (pending && !store.is_deferring()) {
+            Some(Time::IMMEDIATELY)
+        } else {
+            deferred.next_deadline()
+        }
+    }
+
+    pub(crate) fn step(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+        if self.can_reload(cx.store) {
+            return self.reload_users(cx, sessions);
+        }
+        self.resume_deferred(cx, sessions);
+        if cx.deferred.is_empty() && !cx.store.is_deferring() {
+            self.announce(cx, sessions);
+        }
+    }
+
+    /// A reload removes waiters, so it must wait while the table is frozen.
+    fn can_reload(&self, store: &Store) -> bool {
+        self.reload.is_some() && store.cluster.mode() != ServingMode::Freeze
+    }
+
+    fn reload_users(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+        let mut work = 0;
+        while work < BATCH
+            && let Some(reload) = &mut self.reload
+        {
+            let Some(socket) = sessions.first_from(reload.cursor) else {
+                tracing::info!(
+                    users = cx.acl.user_count(),
+                    connections_updated = reload.updated,
+                    connections_closed = reload.closed,
+                    "reloaded users"
+                );
+                self.reload = None;
+                return;
+            };
+            reload.cursor = socket.next();
+            work += 1;
+            sessions.update(socket, |session| {
+                match session.handler().map(|handler| handler.refresh_user(cx)) {
+                    Some(UserChange::Updated { waiters_examined }) => {
+                        reload.updated += 1;
+                        work += waiters_examined;
+                    }
+                    Some(UserChange::Revoked) => {
+                        reload.closed += 1;
+                        cx.counters.credentials_revoked += 1;
+                        session.fail(
+                            cx,
+                            &connection_error(ErrorCode::Auth, "credentials revoked"),
+                        );
+                    }
+                    Some(UserChange::None) | None => {}
+                }
+            });
+        }
+    }
+
+    fn resume_deferred(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+        let deferring = cx.store.is_deferring();
+        // New requests join the queue until it is empty, so each step must outpace them.
+        let arrivals = self
+            .backlog
+            .map_or(0, |backlog| cx.deferred.len().saturating_sub(backlog));
+        for _ in 0..BATCH + arrivals {
+            let next = if deferring {
+                cx.deferred.pop_expired(cx.now.time)
+            } else {
+                cx.deferred.pop()
+            };
+            let Some(request) = next else { break };
+            sessions.update(request.socket, |session| {
+                if let Some(handler) = session.handler() {
+                    handler.resume(cx, &request);
+                }
+            });
+        }
+        self.backlog = (!deferring && !cx.deferred.is_empty()).then(|| cx.deferred.len());
+    }
+
+    fn announce(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+        let byte_limit = cx.gate.staged_bytes() + MAX_REPLY_BYTES_PER_STEP;
+        for _ in 0..BATCH {
+            self.announce_cursor = self
+                .announce_cursor
+                .and_then(|cursor| sessions.first_from(cursor));
+            let Some(socket) = self.announce_cursor else {
+                return;
+            };
+            if sessions.update(socket, |session| self.notify(cx, session)) == Some(true) {
+                self.announce_cursor = Some(socket.next());
+            }
+            if cx.gate.staged_bytes() > byte_limit {
+                return;
+            }
+        }
+    }
+
+    /// Returns `false` if the session needs another call.
+    fn notify(&self, cx: &mut Context<'_>, session: &mut Session) -> bool {
+        if let Some(handler) = session.handler() {
+            if let Some(active) = self.announced {
+                let address = cx.store.cluster.address(active).to_owned();
+                handler.announce_active(cx, &address);
+            } else if cx.store.is_leaving() && handler.reject_waiters(cx, BATCH) {
+                return false;
+            }
+        }
+        if cx.store.is_leaving() {
+            session.drain(cx);
+        }
+        true
+    }
+}

@@ -1,0 +1,296 @@
+//! The table of sessions: admission, scheduling and timers.
+
+use super::connection::Session;
+use super::context::Context;
+use super::handler::Endpoint;
+use super::limits::{Slot, TotalUsage, Usage};
+use crate::cluster::LinkId;
+use crate::log_rate_limited;
+use crate::metrics::Limit;
+use crate::socket::SocketId;
+use crate::time::Time;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+
+/// The number of sockets kept above `max_connections`, to send them an error.
+const MAX_EXCESS: u64 = 4;
+/// The same on a cluster node, where each of them may be a peer.
+const MAX_EXCESS_WITH_PEERS: u64 = 64;
+const TIMERS_PER_STEP: usize = 256;
+/// The number of turns per step, and how many of them may end with work left.
+const TURNS_PER_STEP: usize = 64;
+const FULL_TURNS_PER_STEP: usize = 2;
+
+/// A session and its membership in the table's indexes.
+struct Entry {
+    session: Session,
+    usage: Usage,
+    timer: Option<Time>,
+    dirty: bool,
+    runnable: bool,
+}
+
+/// All inbound connections, except established peer links.
+#[derive(Default)]
+pub(crate) struct Sessions {
+    entries: BTreeMap<SocketId, Box<Entry>>,
+    usage: TotalUsage,
+    /// A timer may be earlier than its session's deadline, so that input need not move it.
+    timers: BTreeSet<(Time, SocketId)>,
+    /// Sessions that have changed since the last flush.
+    dirty: VecDeque<SocketId>,
+    /// Sessions with new output, in the order of their first replies.
+    writable: VecDeque<SocketId>,
+    /// Sessions with work left after their turn.
+    runnable: VecDeque<SocketId>,
+}
+
+impl Sessions {
+    pub(crate) fn connection_count(&self) -> u64 {
+        self.usage.connections()
+    }
+
+    /// Returns the first session whose ID is at least `socket`.
+    pub(super) fn first_from(&self, socket: SocketId) -> Option<SocketId> {
+        self.entries
+            .range(socket..)
+            .next()
+            .map(|(&socket, _)| socket)
+    }
+
+    /// Changes a session, if it exists, and schedules it for the next flush.
+    pub(super) fn update<T>(
+        &mut self,
+        socket: SocketId,
+        change: impl FnOnce(&mut Session) -> T,
+    ) -> Option<T> {
+        let entry = self.entries.get_mut(&socket)?;
+        let result = change(&mut entry.session);
+        if !std::mem::replace(&mut entry.dirty, true) {
+            self.dirty.push_back(socket);
+        }
+        // Admission needs current slots. Buffers are accounted for in the flush.
+        let old = entry.usage;
+        entry.usage.slot = entry.session.usage().slot;
+        self.usage.update(socket, old, entry.usage);
+        Some(result)
+    }
+
+    /// Adds a session, and returns `false` if the socket must be dropped instead.
+    pub(crate) fn accept(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: SocketId,
+        remote: SocketAddr,
+        local: SocketAddr,
+    ) -> bool {
+        let excess = self.usage.is_full(cx.config) && !self.evict_silent(cx);
+        if excess && !self.reserve_excess_slot(cx) {
+            cx.counters.record_limit(Limit::Connections);
+            return false;
+        }
+        let endpoint = Endpoint {
+            socket,
+            remote,
+            local,
+        };
+        let session = Session::new(cx, endpoint, excess);
+        let usage = session.usage();
+        self.usage.update(socket, Usage::default(), usage);
+        let entry = Entry {
+            session,
+            usage,
+            timer: None,
+            dirty: false,
+            runnable: false,
+        };
+        self.entries.insert(socket, Box::new(entry));
+        true
+    }
+
+    fn evict_silent(&mut self, cx: &mut Context<'_>) -> bool {
+        let overdue = |socket: &SocketId| self.entries[socket].session.is_handshake_overdue(cx);
+        let Some(socket) = self.usage.oldest(Slot::Silent).filter(overdue) else {
+            return false;
+        };
+        log_rate_limited!(
+            cx.now.time,
+            warn,
+            limit = cx.config.max_connections,
+            "max_connections reached, closing unused connections"
+        );
+        self.update(socket, |session| session.evict(cx, Limit::HandshakeTimeout));
+        true
+    }
+
+    fn reserve_excess_slot(&mut self, cx: &mut Context<'_>) -> bool {
+        log_rate_limited!(
+            cx.now.time,
+            warn,
+            limit = cx.config.max_connections,
+            "max_connections reached, rejecting connections"
+        );
+        let count = self.usage.count(Slot::Excess);
+        if !cx.store.cluster.has_peers() {
+            return count < MAX_EXCESS;
+        }
+        // A peer sends its handshake at once, so a flood of silent sockets cannot lock it out.
+        if count >= MAX_EXCESS_WITH_PEERS
+            && let Some(oldest) = self.usage.oldest(Slot::Excess)
+        {
+            self.update(oldest, |session| session.evict(cx, Limit::Connections));
+        }
+        true
+    }
+
+    pub(crate) fn connected(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+        self.update(socket, |session| session.connected(cx));
+    }
+
+    pub(crate) fn read_capacity(&mut self, socket: SocketId) -> Option<usize> {
+        Some(self.entries.get_mut(&socket)?.session.read_capacity())
+    }
+
+    /// Processes input. After a peer handshake, returns the link and the remaining input.
+    pub(crate) fn receive(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: SocketId,
+        data: &[u8],
+    ) -> Option<(LinkId, Vec<u8>)> {
+        cx.counters.reads += 1;
+        self.update(socket, |session| {
+            session.receive(cx, data);
+            session.take_peer()
+        })?
+    }
+
+    pub(crate) fn sent(&mut self, cx: &mut Context<'_>, socket: SocketId, len: usize) {
+        let (now, histogram) = (cx.now.time, &mut cx.counters.hand_over);
+        self.update(socket, |session| {
+            session.output().mark_sent(now, len, histogram)
+        });
+    }
+
+    pub(crate) fn write_blocked(&mut self, socket: SocketId) {
+        self.update(socket, |session| {
+            session.output().mark_blocked();
+            if let Some(handler) = session.handler() {
+                handler.pause_listing();
+            }
+        });
+    }
+
+    pub(crate) fn end_of_input(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+        self.update(socket, |session| session.end_of_input(cx));
+    }
+
+    pub(crate) fn closed(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+        self.update(socket, |session| session.closed(cx));
+    }
+
+    pub(crate) fn password_checked(&mut self, cx: &mut Context<'_>, id: u64, valid: bool) {
+        let (sockets, rejected) = cx.acl.finish_check(id, valid).unwrap_or_default();
+        for socket in sockets {
+            self.update(socket, |session| session.password_checked(cx, rejected));
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        if self.runnable.is_empty() {
+            self.timers.first().map(|&(deadline, _)| deadline)
+        } else {
+            Some(Time::IMMEDIATELY)
+        }
+    }
+
+    /// Gives a turn to some of the sessions that have work left.
+    pub(crate) fn run(&mut self, cx: &mut Context<'_>) {
+        let mut full_turns = 0;
+        for _ in 0..TURNS_PER_STEP {
+            let Some(socket) = self.runnable.pop_front() else {
+                return;
+            };
+            self.entries
+                .entry(socket)
+                .and_modify(|entry| entry.runnable = false);
+            self.update(socket, |session| {
+                session.run(cx, &[]);
+                full_turns += usize::from(session.has_work());
+            });
+            if full_turns == FULL_TURNS_PER_STEP {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn expire_timers(&mut self, cx: &mut Context<'_>) {
+        for _ in 0..TIMERS_PER_STEP {
+            let Some(&(_, socket)) = self.timers.first().filter(|(at, _)| *at <= cx.now.time)
+            else {
+                return;
+            };
+            self.timers.pop_first();
+            self.entries
+                .entry(socket)
+                .and_modify(|entry| entry.timer = None);
+            self.update(socket, |session| session.handle_timeout(cx));
+        }
+    }
+
+    /// Sends the replies that the gate releases, with one write per connection.
+    pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
+        let enqueue = |socket, line: &[u8], delivery| {
+            let was_empty = self.update(socket, |session| {
+                session.output().push(line, delivery);
+                session.output().unsent() == line.len()
+            });
+            if was_empty == Some(true) {
+                self.writable.push_back(socket);
+            }
+        };
+        cx.gate.release(cx.now.time, cx.store, cx.counters, enqueue);
+        // In this order, a waiter's grant is written before the reply to the release.
+        while let Some(socket) = self.writable.pop_front() {
+            self.update(socket, |session| session.send(cx));
+        }
+        while let Some(socket) = self.dirty.pop_front() {
+            self.flush_session(cx, socket);
+        }
+    }
+
+    fn flush_session(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+        let Some(entry) = self.entries.get_mut(&socket) else {
+            return;
+        };
+        entry.dirty = false;
+        let session = &mut entry.session;
+        session.flush(cx);
+
+        let (old, new) = (entry.usage.blocked_bytes, session.usage().blocked_bytes);
+        if !self.usage.allows_growth(cx.config, old, new) {
+            session.evict(cx, Limit::OutputBufferTotal);
+        } else if new > 0 && session.output().exceeds(cx.config.max_output_buffer) {
+            session.evict(cx, Limit::OutputBuffer);
+        }
+        let old = std::mem::replace(&mut entry.usage, session.usage());
+        self.usage.update(socket, old, entry.usage);
+
+        if !entry.runnable && session.has_work() && session.can_run(cx) {
+            entry.runnable = true;
+            self.runnable.push_back(socket);
+        }
+        let deadline = session.deadline(cx);
+        let timer = deadline.map(|deadline| deadline.min(entry.timer.unwrap_or(Time::NEVER)));
+        if timer != entry.timer {
+            if let Some(old) = std::mem::replace(&mut entry.timer, timer) {
+                self.timers.remove(&(old, socket));
+            }
+            self.timers.extend(timer.map(|timer| (timer, socket)));
+        }
+        // Grants that are still at the gate need the session to revoke them.
+        if session.is_closed() && cx.gate.delayed_bytes(socket) == 0 {
+            self.entries.remove(&socket);
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The lock engine, together with the components that persist and replicate it.
+
+use crate::cluster::{self, Cluster, ServingMode};
+use crate::config::Config;
+use crate::engine::Engine;
+use crate::journal::{Journal, Recovered};
+use crate::log::Log;
+use crate::time::Now;
+use fairlock_protocol::Role;
+
+/// The state that requests operate on.
+pub(crate) struct Store {
+    pub(crate) engine: Engine,
+    pub(crate) log: Log,
+    pub(crate) journal: Journal,
+    pub(crate) cluster: Cluster,
+}
+
+impl Store {
+    pub(crate) fn new(
+        config: &Config,
+        now: Now,
+        recovered: Recovered,
+        hash_seed: u64,
+        incarnation: u64,
+    ) -> Self {
+        let mut engine = Engine::new(config.engine.clone(), hash_seed);
+        engine.install(recovered.table);
+        let has_peers = config.cluster.membership.peers().next().is_some();
+        let backlog_bytes = if has_peers { config.backlog_bytes } else { 0 };
+        let mut log = Log::new(recovered.position, backlog_bytes);
+        let cluster = Cluster::new(
+            config.cluster.clone(),
+            incarnation,
+            recovered.term.unwrap_or(0),
+            &mut cluster::Context {
+                now,
+                engine: &mut engine,
+                log: &mut log,
+            },
+        );
+        Self {
+            engine,
+            log,
+            journal: recovered.journal,
+            cluster,
+        }
+    }
+
+    /// Lends the engine and the log to the cluster.
+    pub(crate) fn with_cluster(
+        &mut self,
+        now: Now,
+        call: impl FnOnce(&mut Cluster, &mut cluster::Context<'_>),
+    ) {
+        let (engine, log) = (&mut self.engine, &mut self.log);
+        call(
+            &mut self.cluster,
+            &mut cluster::Context { now, engine, log },
+        );
+    }
+
+    pub(crate) fn notify_cluster(&mut self, now: Now, input: cluster::Input<'_>) {
+        self.with_cluster(now, |cluster, cx| cluster.handle(cx, input));
+    }
+
+    /// Returns the index of the log entry that has, or will have, the latest change.
+    pub(crate) fn latest_index(&self) -> u64 {
+        self.log.last().index + u64::from(self.engine.has_records())
+    }
+
+    /// Returns whether this node executes lock requests.
+    pub(crate) fn is_serving(&self) -> bool {
+        matches!(
+            self.cluster.mode(),
+            ServingMode::Serve | ServingMode::Leave(None)
+        ) && self.engine.is_active()
+    }
+
+    /// Returns whether this node can neither execute, redirect nor reject lock requests yet.
+    pub(crate) fn is_deferring(&self) -> bool {
+        matches!(
+            self.cluster.mode(),
+            ServingMode::Defer | ServingMode::Freeze
+        )
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        matches!(self.cluster.mode(), ServingMode::Leave(_))
+    }
+
+    pub(crate) fn redirect_address(&self) -> Option<&str> {
+        match self.cluster.mode() {
+            ServingMode::Redirect(node) | ServingMode::Leave(Some(node)) => {
+                Some(self.cluster.address(node))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the active node's address. `own` is the address of a node without peers.
+    pub(crate) fn active_address<'a>(&'a self, own: Option<&'a str>) -> Option<&'a str> {
+        if self.cluster.has_peers() {
+            self.cluster.active().map(|node| self.cluster.address(node))
+        } else {
+            own.filter(|_| self.cluster.role() == Role::Active)
+        }
+    }
+}

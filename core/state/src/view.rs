@@ -1,0 +1,100 @@
+//! Owned copies of a node's state, for the admin API.
+
+pub use crate::cluster::NodeView;
+use crate::engine::{Histogram, LockRow, Stats, WaiterRow};
+use crate::metrics::Counters;
+use fairlock_protocol::{Role, Token};
+use std::time::Duration;
+
+/// A point-in-time copy of a node's status and counters.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Status {
+    /// The current role.
+    pub role: Role,
+    /// The advertised address, if there is one.
+    pub node: Option<String>,
+    /// The advertised address of the active node, if known.
+    pub active: Option<String>,
+    /// The highest known fencing token term.
+    pub term: u32,
+    /// The reason the node is not ready. `None` if it is active or a synced standby.
+    pub not_ready: Option<&'static str>,
+    /// Whether the journal is enabled and writable.
+    pub journal_healthy: bool,
+    /// Set if the journal is enabled but failing.
+    pub journal_error: Option<&'static str>,
+    /// The number of open client connections.
+    pub connections: u64,
+    /// The number of requests waiting for a node to become active.
+    pub pending: u64,
+    /// Lock table statistics. A standby reports its replica.
+    pub stats: Stats,
+    /// Counters since startup.
+    pub counters: Counters,
+    /// Time from acquire to grant, including immediate grants.
+    pub wait_times: Histogram,
+    /// Time from grant to release or expiry.
+    pub hold_times: Histogram,
+    /// All cluster members in priority order. Empty without peers.
+    pub nodes: Vec<NodeView>,
+}
+
+/// A held key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct LockView {
+    /// The key.
+    pub key: Vec<u8>,
+    /// The fencing token of its grant.
+    pub token: Token,
+    /// The remaining lease.
+    pub remaining: Duration,
+    /// Time since the grant, or since the last renewal if another node made the grant.
+    pub held_for: Duration,
+    /// The number of waiters.
+    pub waiters: u64,
+    /// The holder's client name.
+    pub name: Option<Vec<u8>>,
+    /// The holder's remote address.
+    pub address: String,
+}
+
+impl From<LockRow<'_>> for LockView {
+    fn from(row: LockRow<'_>) -> Self {
+        Self {
+            key: row.key.decode(),
+            token: row.token,
+            remaining: row.remaining.duration(),
+            held_for: row.held_for.duration(),
+            waiters: row.waiters,
+            name: row.owner.name().decode(),
+            address: row.owner.address().to_owned(),
+        }
+    }
+}
+
+/// A waiting request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct WaiterView {
+    /// The position in the queue, starting at 1.
+    pub position: u64,
+    /// Time spent in the queue.
+    pub waited: Duration,
+    /// The client name.
+    pub name: Option<Vec<u8>>,
+    /// The client's remote address.
+    pub address: String,
+}
+
+impl From<WaiterRow<'_>> for WaiterView {
+    fn from(row: WaiterRow<'_>) -> Self {
+        Self {
+            position: row.position,
+            waited: row.waited.duration(),
+            name: row.owner.name().decode(),
+            address: row.owner.address().to_owned(),
+        }
+    }
+}
