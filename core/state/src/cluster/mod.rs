@@ -26,6 +26,8 @@ mod progress;
 mod reconcile;
 mod replica;
 mod terms;
+#[cfg(test)]
+mod tests;
 mod tombstones;
 
 pub use config::ClusterConfig;

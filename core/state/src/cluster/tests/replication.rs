@@ -1,0 +1,195 @@
+use super::*;
+
+struct Pair {
+    active: Host,
+    standby: Host,
+    progress: Progress,
+    replica: Replica,
+    outbox: Outbox,
+    snapshots: usize,
+}
+
+impl Pair {
+    fn new(active: Host, mut standby: Host) -> Self {
+        let replica = Replica::new(&standby.cx(), 0, ACK_INTERVAL);
+        Self::connect(active, standby, replica)
+    }
+
+    fn connect(active: Host, mut standby: Host, mut replica: Replica) -> Self {
+        let mut outbox = Outbox::default();
+        replica.follow(NodeId(active.id));
+        replica.send(&standby.cx(), &mut outbox);
+        let [Frame::SyncRequest(request)] = drain(&mut outbox)[..] else {
+            panic!("no request")
+        };
+        let progress = Progress::start(request, &active.log, &mut outbox);
+        Self {
+            active,
+            standby,
+            progress,
+            replica,
+            outbox,
+            snapshots: 0,
+        }
+    }
+
+    fn synced() -> Self {
+        let mut pair = Self::new(Host::active(0, 1), Host::new(1));
+        pair.active.acquire("first");
+        pair.step(1);
+        pair.assert_equal();
+        pair
+    }
+
+    /// Advances both clocks, then runs one round trip.
+    fn step(&mut self, millis: u64) {
+        self.active.sleep(millis);
+        self.standby.sleep(millis);
+        self.progress
+            .send(&self.active.cx(), &mut self.outbox, false);
+        let cx = &mut self.standby.cx();
+        for frame in drain(&mut self.outbox) {
+            match frame {
+                Frame::SyncStart(start) => self.replica.start(cx, start, "active:1"),
+                Frame::Append(append) => drop(self.replica.append(cx, append).unwrap()),
+                Frame::SnapshotChunk(chunk) => {
+                    self.snapshots +=
+                        usize::from(self.replica.load_chunk(cx, &chunk).unwrap().is_some())
+                }
+                _ => panic!("{frame:?}"),
+            }
+        }
+        self.replica.send(cx, &mut self.outbox);
+        if let [Frame::Ack { round, position }] = drain(&mut self.outbox)[..] {
+            assert!(self.progress.acknowledge(round, position));
+        }
+    }
+
+    fn assert_equal(&self) {
+        let state = |host: &Host| (host.log.last(), host.engine.table().to_records(host.now));
+        assert_eq!(state(&self.active), state(&self.standby));
+    }
+}
+
+#[test]
+fn backlog_resync_keeps_deadlines() {
+    let mut pair = Pair::synced();
+    pair.active.acquire("missed");
+    let mut pair = Pair::connect(pair.active, pair.standby, pair.replica);
+    pair.step(5000);
+    pair.assert_equal();
+    assert_eq!(pair.snapshots, 0);
+}
+
+#[test]
+fn former_active_resumes_after_handoff() {
+    let mut pair = Pair::synced();
+    pair.active.engine.demote();
+    pair.standby.promote(2);
+    let mut pair = Pair::connect(pair.standby, pair.active, pair.replica);
+    pair.step(1);
+    pair.assert_equal();
+    assert_eq!(pair.snapshots, 0);
+}
+
+#[test]
+fn table_survives_until_snapshot_is_complete() {
+    let mut pair = Pair::synced();
+    let before = (pair.standby.log.last(), pair.standby.tokens());
+    for n in 0..3000 {
+        pair.active.acquire(&format!("{n:0200}"));
+    }
+    let mut steps = 0;
+    while pair.snapshots == 0 {
+        assert_eq!((pair.standby.log.last(), pair.standby.tokens()), before);
+        assert!(pair.replica.is_synced() && steps < 100);
+        pair.active.acquire(&format!("during{steps}"));
+        pair.step(1);
+        steps += 1;
+    }
+    assert!(steps > 3, "the snapshot must have several chunks");
+    pair.assert_equal();
+}
+
+#[test]
+fn recovered_locks_are_replaced() {
+    let pair = Pair::synced();
+    let mut pair = Pair::new(pair.active, pair.standby);
+    assert!(!pair.replica.is_synced());
+    pair.step(1);
+    assert_eq!(pair.snapshots, 1);
+}
+
+#[test]
+fn invalid_entry_forces_snapshot() {
+    let mut pair = Pair::synced();
+    let (now, previous) = (pair.active.now, pair.active.log.last());
+    let entry = Entry {
+        position: Position {
+            index: previous.index + 1,
+            ..previous
+        },
+        payload: vec![0xff].into(),
+    };
+    let append = frame::Append::new(now, previous, &(now, entry));
+    assert!(pair.replica.append(&mut pair.standby.cx(), append).is_err());
+    assert!(!pair.replica.is_synced());
+    let mut pair = Pair::connect(pair.active, pair.standby, pair.replica);
+    pair.step(1);
+    assert_eq!(pair.snapshots, 1);
+}
+
+#[test]
+fn catch_up_skips_duplicates() {
+    let mut pair = Pair::synced();
+    pair.active.acquire("missed");
+    pair.outbox
+        .push_catch_up(pair.active.now, &pair.active.log, Position::default());
+    for frame in drain(&mut pair.outbox) {
+        let Frame::CatchUp(append) = frame else {
+            panic!("{frame:?}")
+        };
+        pair.replica
+            .catch_up(&mut pair.standby.cx(), append)
+            .unwrap();
+    }
+    pair.assert_equal();
+}
+
+#[test]
+fn lagging_standby_counts_after_catching_up() {
+    let mut pair = Pair::synced();
+    pair.active.acquire("slow");
+    let index = pair.active.log.last().index;
+    pair.progress.mark_lagging(index, &pair.active.log);
+    assert_eq!(pair.progress.acknowledged_index(), None);
+    pair.step(ACK_INTERVAL.0);
+    assert_eq!(pair.progress.acknowledged_index(), Some(index));
+}
+
+#[test]
+fn entries_are_batched_unless_urgent() {
+    let mut pair = Pair::synced();
+    pair.active.acquire("next");
+    let cx = pair.active.cx();
+    assert!(!pair.progress.send(&cx, &mut pair.outbox, false));
+    assert_eq!(
+        pair.progress.poll_timeout(),
+        Some(cx.now.time.after(Millis(1)))
+    );
+    assert!(pair.progress.send(&cx, &mut pair.outbox, true));
+}
+
+#[test]
+fn full_outbox_pauses_replication() {
+    let mut pair = Pair::synced();
+    pair.outbox
+        .push(&Frame::SnapshotChunk(vec![0; 4 << 20].into()));
+    pair.active.acquire("next");
+    assert!(
+        !pair
+            .progress
+            .send(&pair.active.cx(), &mut pair.outbox, true)
+    );
+    assert_eq!(pair.progress.poll_timeout(), None);
+}
