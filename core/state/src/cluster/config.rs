@@ -23,7 +23,7 @@ pub struct ClusterConfig {
     pub restart_grace: Millis,
     /// How many standbys should acknowledge a grant or renewal before the reply.
     pub sync_standbys: u32,
-    /// The first token counter of a term, below 2²⁷. A node without a disk derives it from the
+    /// The initial token counter of a term, below 2²⁷. A node without a disk derives it from the
     /// fraction of the second, so that two starts within one second do not repeat tokens.
     pub first_counter: u32,
 }

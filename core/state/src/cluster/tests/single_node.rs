@@ -62,7 +62,7 @@ fn implausible_term_is_ignored() {
 
 #[test]
 fn exhausted_counter_rolls_into_reserved_term() {
-    let (mut cluster, mut host) = start((1 << 28) - 2);
+    let (mut cluster, mut host) = start((1 << 28) - 3);
     assert_eq!(term_writes(&mut cluster, &mut host), [6]);
     cluster.handle(&mut host.cx(), Input::TermFailed(6));
     assert!(term_writes(&mut cluster, &mut host).is_empty());
