@@ -1,7 +1,7 @@
 //! Three nodes in this process over real sockets, spoken to in raw lines: who serves, what the others
 //! answer, what happens when one ends.
 
-use crate::raw::{LIMIT, Peer, token};
+use crate::raw::{LIMIT, RawClient, token};
 use fairlock::__internal::Block;
 use fairlock::node::{Secret, Settings};
 use fairlock::{Client, FollowRedirects, Role, Server};
@@ -57,9 +57,9 @@ impl Cluster {
     /// Waits until a node says so of itself.
     fn wait_for(&self, index: usize, what: &str) {
         let begin = Instant::now();
-        let mut peer = Peer::connect(self.addresses[index]);
+        let mut peer = RawClient::connect(self.addresses[index]);
         loop {
-            let status = peer.ask("S");
+            let status = peer.request("S");
             if status.contains(what) {
                 return;
             }
@@ -79,9 +79,9 @@ impl Cluster {
         }
         let others = self.nodes.iter().flatten().count() - 1;
         let begin = Instant::now();
-        let mut peer = Peer::connect(self.addresses[active]);
+        let mut peer = RawClient::connect(self.addresses[active]);
         loop {
-            let status = peer.ask("S");
+            let status = peer.request("S");
             let standbys = status.rsplit_once("standbys=").expect("a status").1;
             if standbys.split(',').filter(|name| *name != "-").count() == others {
                 return;
@@ -93,10 +93,10 @@ impl Cluster {
 }
 
 /// A connection whose hello names an id made of one digit, to whatever node.
-fn named(address: SocketAddr, digit: char) -> Peer {
-    let mut peer = Peer::connect(address);
+fn named(address: SocketAddr, digit: char) -> RawClient {
+    let mut peer = RawClient::connect(address);
     let id = digit.to_string().repeat(32);
-    let reply = peer.ask(&format!("H 1 id={id}"));
+    let reply = peer.request(&format!("H 1 id={id}"));
     assert!(reply.starts_with("H 1 role="), "{reply}");
     peer
 }
@@ -107,8 +107,8 @@ fn the_first_of_the_list_serves_and_the_others_say_where() {
     cluster.settle(0);
     let first = cluster.addresses[0];
     for index in [1, 2] {
-        let mut peer = Peer::connect(cluster.addresses[index]);
-        let hello = peer.ask("H 1");
+        let mut peer = RawClient::connect(cluster.addresses[index]);
+        let hello = peer.request("H 1");
         let address = cluster.addresses[index];
         let list = cluster.list();
         let expected = format!("H 1 role=standby node={address} active={first} peers={list} ");
@@ -124,10 +124,10 @@ fn the_first_of_the_list_serves_and_the_others_say_where() {
             ("L - 10 #7", format!("M L - {first} #7")),
             ("P #8", "P #8".to_owned()),
         ] {
-            assert_eq!(peer.ask(line), reply);
+            assert_eq!(peer.request(line), reply);
         }
     }
-    token(&Peer::connect(first).ask("A k 30 5"));
+    token(&RawClient::connect(first).request("A k 30 5"));
 }
 
 #[test]
@@ -138,21 +138,21 @@ fn an_orderly_stop_hands_over_locks_queues_and_clients() {
     let mut holder = named(first, 'a');
     let mut waiter = named(first, 'b');
     let mut watcher = named(second, 'c');
-    let held = token(&holder.ask("A k 30 5 #1"));
-    waiter.say("A k 30 0 #1");
-    waiter.hear_nothing();
+    let held = token(&holder.request("A k 30 5 #1"));
+    waiter.send_line("A k 30 0 #1");
+    waiter.expect_no_reply();
     cluster.stop(0);
-    assert_eq!(waiter.hear(), format!("M A k {second} #1"));
-    assert_eq!(waiter.hear(), format!("N {second}"));
-    waiter.hear_end();
-    assert_eq!(watcher.hear(), format!("N {second}"));
+    assert_eq!(waiter.read_line(), format!("M A k {second} #1"));
+    assert_eq!(waiter.read_line(), format!("N {second}"));
+    waiter.expect_eof();
+    assert_eq!(watcher.read_line(), format!("N {second}"));
     let mut waiter = named(second, 'b');
-    waiter.say("A k 30 0 #1");
+    waiter.send_line("A k 30 0 #1");
     let mut holder = named(second, 'a');
-    assert_eq!(holder.ask(&format!("R k {held} #2")), "R k ok #2");
-    let next = token(&waiter.hear());
+    assert_eq!(holder.request(&format!("R k {held} #2")), "R k ok #2");
+    let next = token(&waiter.read_line());
     assert!(next > held);
-    let shown = holder.ask("I k");
+    let shown = holder.request("I k");
     assert!(shown.starts_with(&format!("I k held {next} ")), "{shown}");
 }
 
@@ -241,7 +241,7 @@ fn a_free_address_is_nobodys_until_its_node_starts() {
         let server = Server::builder().listen(addresses[0].to_string());
         let server = server.start_blocking().expect("it can start");
         assert_eq!(server.address(), addresses[0]);
-        token(&Peer::connect(addresses[0]).ask("A k 30 5"));
+        token(&RawClient::connect(addresses[0]).request("A k 30 5"));
         server.kill().expect("it had not ended before");
     }
 }
@@ -250,18 +250,18 @@ fn a_free_address_is_nobodys_until_its_node_starts() {
 fn a_better_node_that_comes_back_is_given_its_place_with_all_locks() {
     let mut cluster = Cluster::start(2);
     cluster.settle(0);
-    let held = token(&named(cluster.addresses[0], 'a').ask("A k 30 5 #1"));
+    let held = token(&named(cluster.addresses[0], 'a').request("A k 30 5 #1"));
     cluster.stop(0);
     cluster.wait_for(1, "role=active");
     let mut client = named(cluster.addresses[1], 'a');
-    let shown = client.ask("I k");
+    let shown = client.request("I k");
     assert!(shown.starts_with(&format!("I k held {held} ")), "{shown}");
     cluster.bring_up(0, |_| {});
-    assert_eq!(client.hear(), format!("N {}", cluster.addresses[0]));
+    assert_eq!(client.read_line(), format!("N {}", cluster.addresses[0]));
     cluster.settle(0);
     let mut client = named(cluster.addresses[0], 'a');
-    assert_eq!(client.ask(&format!("K k {held} 30 #2")), "K k ok #2");
-    let next = token(&client.ask("A other 30 5 #3"));
+    assert_eq!(client.request(&format!("K k {held} 30 #2")), "K k ok #2");
+    let next = token(&client.request("A other 30 5 #3"));
     assert!(next > held);
 }
 
@@ -274,16 +274,16 @@ fn a_node_that_knows_of_nobody_parks_and_then_serves() {
         settings.discovery_timeout = Duration::from_millis(800);
     });
     let mut client = named(cluster.addresses[1], 'a');
-    client.say("A k 30 5 #1");
-    client.say("A k 30 0.001 #2");
-    client.say("L - 10 #3");
-    client.say("P #4");
-    client.say("A k 30 - #5");
-    assert_eq!(client.hear(), "P #4");
-    assert_eq!(client.hear(), "T k #2");
-    let refused = client.hear();
+    client.send_line("A k 30 5 #1");
+    client.send_line("A k 30 0.001 #2");
+    client.send_line("L - 10 #3");
+    client.send_line("P #4");
+    client.send_line("A k 30 - #5");
+    assert_eq!(client.read_line(), "P #4");
+    assert_eq!(client.read_line(), "T k #2");
+    let refused = client.read_line();
     assert!(refused.starts_with("E A k unavailable #5 "), "{refused}");
-    let rest: Vec<String> = (0..4).map(|_| client.hear()).collect();
+    let rest: Vec<String> = (0..4).map(|_| client.read_line()).collect();
     token(&rest[0]);
     let own = cluster.addresses[1];
     assert!(rest.contains(&format!("N {own}")), "{rest:?}");
@@ -300,15 +300,15 @@ fn lists_that_were_parked_are_answered_in_the_order_in_which_they_came() {
     cluster.bring_up(1, |settings| {
         settings.discovery_timeout = Duration::from_millis(800);
     });
-    let mut client = Peer::connect(cluster.addresses[1]);
+    let mut client = RawClient::connect(cluster.addresses[1]);
     let lists = 1500;
     let mut lines = "A one 30 5\nA two 30 5\nP\n".to_owned();
     (0..lists).for_each(|number| lines += &format!("L - {}\n", 1 + number % 2));
     client.send(lines.as_bytes());
-    assert_eq!(client.hear(), "P", "before anything that is parked");
+    assert_eq!(client.read_line(), "P", "before anything that is parked");
     let mut answers = Vec::new();
     while answers.len() < lists {
-        let reply = client.hear();
+        let reply = client.read_line();
         if let Some(count) = reply.strip_prefix("L - ") {
             answers.push(count.to_owned());
         }
@@ -326,16 +326,16 @@ fn a_node_that_never_served_leaves_without_having_answered_from_what_it_has() {
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("it is still free");
     cluster.bring_up(1, |_| {});
     let mut client = named(cluster.addresses[1], 'a');
-    client.say("R k 5 #1");
-    client.say("I k #2");
-    client.say("P #3");
-    assert_eq!(client.hear(), "P #3");
+    client.send_line("R k 5 #1");
+    client.send_line("I k #2");
+    client.send_line("P #3");
+    assert_eq!(client.read_line(), "P #3");
     cluster.stop(1);
     for start in ["E R k unavailable #1 ", "E I k unavailable #2 "] {
-        let heard = client.hear();
+        let heard = client.read_line();
         assert!(heard.starts_with(start), "{heard}");
     }
-    client.hear_end();
+    client.expect_eof();
 }
 
 #[test]
@@ -361,22 +361,22 @@ fn peers_that_do_not_belong_together_are_refused_with_a_reason() {
         ("J", "E ? - syntax"),
         ("J 2", "E ? - syntax"),
     ] {
-        let mut peer = Peer::connect(first);
-        let heard = peer.ask(line);
+        let mut peer = RawClient::connect(first);
+        let heard = peer.request(line);
         assert!(heard.starts_with(reply), "{line}: {heard}");
     }
-    let mut liar = Peer::connect(first);
-    let answer = liar.ask(&format!("J 2 node={second} list={list} public={second}"));
+    let mut liar = RawClient::connect(first);
+    let answer = liar.request(&format!("J 2 node={second} list={list} public={second}"));
     assert_eq!(answer, "J 2 ok");
     liar.send(&u32::MAX.to_le_bytes());
-    liar.hear_end();
+    liar.expect_eof();
     let lone = Server::builder().listen("127.0.0.1:0").start_blocking();
     let lone = lone.expect("it can start");
-    let heard =
-        Peer::connect(lone.address()).ask(&format!("J 2 node={second} list={list} public=a:1"));
+    let heard = RawClient::connect(lone.address())
+        .request(&format!("J 2 node={second} list={list} public=a:1"));
     assert_eq!(heard, "E ? - syntax this node has no peers");
     cluster.settle(0);
-    token(&Peer::connect(first).ask("A k 30 5"));
+    token(&RawClient::connect(first).request("A k 30 5"));
 }
 
 /// Goal: a flood of connections beyond the limit keeps no peer out. Method: far more of them than there are places in
@@ -386,19 +386,19 @@ fn a_peer_is_let_in_however_many_silent_clients_there_are_beyond_the_limit() {
     let mut cluster = Cluster::planned(2);
     cluster.bring_up(0, |settings| settings.max_connections = 2);
     let address = cluster.addresses[0];
-    let mut inside: Vec<Peer> = (0..2).map(|_| Peer::connect(address)).collect();
-    inside.iter_mut().for_each(Peer::hear_nothing);
+    let mut inside: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
+    inside.iter_mut().for_each(RawClient::expect_no_reply);
     for _ in 0..20 {
-        let silent: Vec<Peer> = (0..200).map(|_| Peer::connect(address)).collect();
+        let silent: Vec<RawClient> = (0..200).map(|_| RawClient::connect(address)).collect();
         let begin = Instant::now();
-        let mut peer = Peer::connect(address);
+        let mut peer = RawClient::connect(address);
         let greeting = format!(
             "J 2 node={} list={} public={}",
             cluster.addresses[1],
             cluster.list(),
             cluster.addresses[1]
         );
-        assert_eq!(peer.ask(&greeting), "J 2 ok");
+        assert_eq!(peer.request(&greeting), "J 2 ok");
         println!("let in after {:?}", begin.elapsed());
         drop(silent);
     }
@@ -414,14 +414,14 @@ fn beyond_the_limit_nobody_is_let_in_who_only_begins_like_a_peer() {
         settings.cluster_secret = Some(Secret::new("open sesame"));
     });
     let address = cluster.addresses[0];
-    let mut inside: Vec<Peer> = (0..2).map(|_| Peer::connect(address)).collect();
-    inside.iter_mut().for_each(Peer::hear_nothing);
+    let mut inside: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
+    inside.iter_mut().for_each(RawClient::expect_no_reply);
     let connect = |begin: &str| {
-        let mut peer = Peer::connect(address);
+        let mut peer = RawClient::connect(address);
         peer.send(begin.as_bytes());
         peer
     };
-    let begun: Vec<Peer> = (0..20).map(|_| connect("J ")).collect();
+    let begun: Vec<RawClient> = (0..20).map(|_| connect("J ")).collect();
     for peer in begun {
         let mut heard = String::new();
         match peer.socket().read_to_string(&mut heard) {
@@ -432,7 +432,7 @@ fn beyond_the_limit_nobody_is_let_in_who_only_begins_like_a_peer() {
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
         }
     }
-    assert!(inside[0].ask("S").contains(" connections=2 "));
+    assert!(inside[0].request("S").contains(" connections=2 "));
     let greeting = format!(
         "J 2 node={} list={} public=a:1 secret=",
         cluster.addresses[1],
@@ -442,7 +442,7 @@ fn beyond_the_limit_nobody_is_let_in_who_only_begins_like_a_peer() {
     let eventually = |rest: &str, wanted: &str| {
         (0..20).any(|_| {
             let mut peer = connect(&greeting);
-            peer.ask(rest) == wanted
+            peer.request(rest) == wanted
         })
     };
     assert!(eventually(
@@ -450,7 +450,7 @@ fn beyond_the_limit_nobody_is_let_in_who_only_begins_like_a_peer() {
         "E ? - auth wrong or missing cluster secret"
     ));
     assert!(eventually("open%20sesame", "J 2 ok"));
-    inside.iter_mut().for_each(Peer::hear_nothing);
+    inside.iter_mut().for_each(RawClient::expect_no_reply);
 }
 
 #[test]
@@ -466,7 +466,7 @@ fn peers_without_the_secret_stay_outside() {
         settings.cluster_secret = Some(Secret::new("wrong"));
         settings.discovery_timeout = Duration::from_millis(300);
     });
-    let heard = Peer::connect(cluster.addresses[0]).ask(&format!(
+    let heard = RawClient::connect(cluster.addresses[0]).request(&format!(
         "J 2 node={} list={} public=a:1",
         cluster.addresses[1],
         cluster.list()
@@ -474,9 +474,9 @@ fn peers_without_the_secret_stay_outside() {
     assert_eq!(heard, "E ? - auth wrong or missing cluster secret");
     // As long as the other one is there, which may be active: for several times as long as it would wait alone.
     let begun = Instant::now();
-    let mut outside = Peer::connect(cluster.addresses[1]);
+    let mut outside = RawClient::connect(cluster.addresses[1]);
     while begun.elapsed() < Duration::from_millis(1500) {
-        let status = outside.ask("S");
+        let status = outside.request("S");
         assert!(status.contains("role=starting"), "{status}");
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -497,21 +497,21 @@ fn a_grant_that_waits_for_a_standby_is_known_there_when_the_client_hears_of_it()
     cluster.settle(0);
     let mut client = named(cluster.addresses[0], 'a');
     let tokens: Vec<u64> = (0..100)
-        .map(|number| token(&client.ask(&format!("A k{number} 30 5 #{number}"))))
+        .map(|number| token(&client.request(&format!("A k{number} 30 5 #{number}"))))
         .collect();
     assert!(tokens.is_sorted());
     // A waiter's grant waits for the standby as well.
     let mut waiter = named(cluster.addresses[0], 'b');
-    waiter.say("A k0 30 0 #1");
-    waiter.hear_nothing();
+    waiter.send_line("A k0 30 0 #1");
+    waiter.expect_no_reply();
     assert_eq!(
-        client.ask(&format!("R k0 {} #900", tokens[0])),
+        client.request(&format!("R k0 {} #900", tokens[0])),
         "R k0 ok #900"
     );
-    token(&waiter.hear());
+    token(&waiter.read_line());
     // The same request again is answered with the same token.
     assert_eq!(
-        client.ask("A k1 30 5 #1.1"),
+        client.request("A k1 30 5 #1.1"),
         format!("A k1 {} #1.1", tokens[1])
     );
 }
@@ -522,11 +522,11 @@ fn grants_without_enough_standbys() {
     cluster.bring_up(0, waits_for_one);
     cluster.wait_for(0, "role=active");
     let mut client = named(cluster.addresses[0], 'a');
-    token(&client.ask("A k 30 5 #1"));
-    assert!(client.ask("I k").starts_with("I k held"));
+    token(&client.request("A k 30 5 #1"));
+    assert!(client.request("I k").starts_with("I k held"));
     cluster.bring_up(1, waits_for_one);
     cluster.settle(0);
-    token(&client.ask("A other 30 5 #2"));
+    token(&client.request("A other 30 5 #2"));
 }
 
 #[test]
@@ -539,10 +539,10 @@ fn a_standby_that_goes_and_comes_back_holds_up_nobody() {
     cluster.bring_up(1, waits_for_one);
     cluster.settle(0);
     let mut client = named(cluster.addresses[0], 'a');
-    token(&client.ask("A first 30 5 #1"));
+    token(&client.request("A first 30 5 #1"));
     cluster.stop(1);
-    token(&client.ask("A second 30 5 #2"));
+    token(&client.request("A second 30 5 #2"));
     cluster.bring_up(1, waits_for_one);
     cluster.settle(0);
-    token(&client.ask("A third 30 5 #3"));
+    token(&client.request("A third 30 5 #3"));
 }

@@ -1,56 +1,56 @@
-//! How a node ends, and what cannot start.
+//! Startup, startup errors and shutdown.
 
 use crate::nodes::{server, server_with};
-use crate::raw::{LIMIT, Peer, token};
+use crate::raw::{LIMIT, RawClient, token};
 use fairlock::Server;
 use fairlock::ServerError;
 use std::time::Instant;
 
 #[test]
-fn a_stop_tells_who_waits_to_look_elsewhere_and_answers_what_has_come_in() {
+fn shutdown_rejects_waiters() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
-    peer.acquire("A k 30 5");
-    peer.say("A k 30 0 #1");
-    peer.hear_nothing();
-    let mut idle = Peer::connect(server.address());
-    idle.hear_nothing();
-    let begin = Instant::now();
+    let mut client = RawClient::connect(server.address());
+    client.acquire("A k 30 5");
+    client.send_line("A k 30 0 #1");
+    client.expect_no_reply();
+    let mut idle = RawClient::connect(server.address());
+    idle.expect_no_reply();
+    let started = Instant::now();
     let stopping = std::thread::spawn(move || server.stop_blocking());
-    let reply = peer.hear();
+    let reply = client.read_line();
     assert!(reply.starts_with("E A k unavailable #1 "), "{reply}");
-    peer.hear_end();
-    idle.hear_end();
-    drop((peer, idle));
+    client.expect_eof();
+    idle.expect_eof();
+    drop((client, idle));
     stopping
         .join()
         .expect("no panic")
-        .expect("stopped in order");
-    assert!(begin.elapsed() < LIMIT);
+        .expect("graceful shutdown");
+    assert!(started.elapsed() < LIMIT);
 }
 
 #[test]
-fn a_stop_does_not_wait_for_a_client_that_does_not_read() {
+fn shutdown_times_out_slow_consumer() {
     let server = server_with(|settings| {
         settings.drain_timeout = std::time::Duration::from_millis(300);
     });
-    let mut peer = Peer::connect(server.address());
+    let mut client = RawClient::connect(server.address());
     let pad = "k".repeat(500);
     for number in 0..2000 {
-        peer.say(&format!("A {pad}{number} 60 5"));
+        client.send_line(&format!("A {pad}{number} 60 5"));
     }
     for _ in 0..2000 {
-        token(&peer.hear());
+        token(&client.read_line());
     }
-    peer.send("L - 100000\n".repeat(20).as_bytes());
-    peer.hear();
-    let begin = Instant::now();
-    server.stop_blocking().expect("stopped in order");
-    assert!(begin.elapsed() < LIMIT);
+    client.send("L - 100000\n".repeat(20).as_bytes());
+    client.read_line();
+    let started = Instant::now();
+    server.stop_blocking().expect("graceful shutdown");
+    assert!(started.elapsed() < LIMIT);
 }
 
 #[test]
-fn dropping_a_server_frees_its_address() {
+fn drop_frees_address() {
     let server = server();
     let address = server.address();
     drop(server);
@@ -61,7 +61,7 @@ fn dropping_a_server_frees_its_address() {
 }
 
 #[test]
-fn an_address_in_use_is_named() {
+fn address_in_use_error() {
     let server = server();
     let address = server.address();
     let error = Server::builder()
@@ -73,7 +73,7 @@ fn an_address_in_use_is_named() {
 }
 
 #[test]
-fn a_server_starts_and_stops_from_an_async_runtime() {
+fn async_start_and_stop() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .expect("a runtime");
@@ -82,33 +82,36 @@ fn a_server_starts_and_stops_from_an_async_runtime() {
             .listen("127.0.0.1:0")
             .start()
             .await
-            .expect("it starts");
+            .expect("start");
         let address = server.address();
-        Peer::connect(address).hear_nothing();
-        server.stop().await.expect("it stops");
-        std::net::TcpStream::connect(address).expect_err("nobody listens any more");
+        RawClient::connect(address).expect_no_reply();
+        server.stop().await.expect("stop");
+        std::net::TcpStream::connect(address).expect_err("listener closed");
     });
 }
 
 #[test]
-fn a_secret_file_is_read_without_its_line_end_and_a_useless_one_is_named() {
+fn secret_file_is_trimmed_and_validated() {
     let path = std::env::temp_dir().join(format!("fairlock-secret-{}", std::process::id()));
-    std::fs::write(&path, "sesame\r\n").expect("a file");
+    std::fs::write(&path, "sesame\r\n").expect("write file");
     let file = path.clone();
     let server = server_with(move |settings| settings.secret_file = Some(file));
     assert!(
-        Peer::connect(server.address())
-            .ask("H 1 auth=sesame")
+        RawClient::connect(server.address())
+            .request("H 1 auth=sesame")
             .starts_with("H 1 ")
     );
     drop(server);
     for content in ["", "\n"] {
-        std::fs::write(&path, content).expect("a file");
+        std::fs::write(&path, content).expect("write file");
         let builder = Server::builder().listen("127.0.0.1:0").secret_file(&path);
         let error = builder.start_blocking().expect_err("no secret").to_string();
-        assert!(error.contains(path.to_str().expect("plain")), "{error}");
+        assert!(
+            error.contains(path.to_str().expect("UTF-8 path")),
+            "{error}"
+        );
     }
-    std::fs::remove_file(&path).expect("it was there");
+    std::fs::remove_file(&path).expect("remove file");
     let builder = Server::builder().listen("127.0.0.1:0").secret_file(&path);
     let error = builder.start_blocking().expect_err("no file");
     assert!(matches!(error, ServerError::SecretFile { .. }), "{error}");

@@ -1,15 +1,15 @@
-//! Answers of many rows.
+//! Multi-row replies: `L` and `W`.
 
 use crate::nodes::server;
-use crate::raw::{Peer, token, until_waiting};
+use crate::raw::{RawClient, token, until_waiting};
 use std::collections::BTreeSet;
 
-/// Hears rows of `L` until its last line; the keys.
-fn rows(peer: &mut Peer, line: &str) -> Vec<String> {
-    peer.say(line);
+/// Sends a list request and returns the listed keys.
+fn rows(client: &mut RawClient, line: &str) -> Vec<String> {
+    client.send_line(line);
     let mut keys = Vec::new();
     loop {
-        let reply = peer.hear();
+        let reply = client.read_line();
         let fields: Vec<&str> = reply.split(' ').collect();
         match fields[0] {
             "l" => {
@@ -26,11 +26,11 @@ fn rows(peer: &mut Peer, line: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_list_holds_what_begins_with_the_prefix() {
+fn list_filters_by_prefix() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
+    let mut client = RawClient::connect(server.address());
     for key in ["a", "ab", "abc", "b", "-", "-x", "%20"] {
-        peer.acquire(&format!("A {key} 30 5"));
+        client.acquire(&format!("A {key} 30 5"));
     }
     let set = |keys: Vec<String>| keys.into_iter().collect::<BTreeSet<_>>();
     let of = |keys: &[&str]| {
@@ -38,29 +38,29 @@ fn a_list_holds_what_begins_with_the_prefix() {
             .map(|key| (*key).to_owned())
             .collect::<BTreeSet<_>>()
     };
-    assert_eq!(set(rows(&mut peer, "L ab 100")), of(&["ab", "abc"]));
-    assert_eq!(set(rows(&mut peer, "L %2D 100")), of(&["-", "-x"]));
-    assert_eq!(rows(&mut peer, "L - 100").len(), 7);
-    assert_eq!(rows(&mut peer, "L - 2").len(), 2);
-    assert_eq!(rows(&mut peer, "L zzz 2").len(), 0);
+    assert_eq!(set(rows(&mut client, "L ab 100")), of(&["ab", "abc"]));
+    assert_eq!(set(rows(&mut client, "L %2D 100")), of(&["-", "-x"]));
+    assert_eq!(rows(&mut client, "L - 100").len(), 7);
+    assert_eq!(rows(&mut client, "L - 2").len(), 2);
+    assert_eq!(rows(&mut client, "L zzz 2").len(), 0);
 }
 
 #[test]
 fn pages_cover_every_key_once() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
+    let mut client = RawClient::connect(server.address());
     let mut lines = String::new();
     for number in 0..1000 {
         lines.push_str(&format!("A key{number} 30 5\n"));
     }
-    peer.send(lines.as_bytes());
+    client.send(lines.as_bytes());
     for _ in 0..1000 {
-        token(&peer.hear());
+        token(&client.read_line());
     }
     let mut seen = BTreeSet::new();
     let mut after = String::new();
     loop {
-        let page = rows(&mut peer, &format!("L key 77{after}"));
+        let page = rows(&mut client, &format!("L key 77{after}"));
         let Some(last) = page.last() else { break };
         after = format!(" after={last}");
         for key in page {
@@ -71,9 +71,9 @@ fn pages_cover_every_key_once() {
 }
 
 #[test]
-fn a_long_list_reaches_a_slow_reader_whole_and_requests_behind_it_are_answered() {
+fn long_list_reaches_slow_reader() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
+    let mut client = RawClient::connect(server.address());
     let count = 30_000;
     let pad = "x".repeat(400);
     for block in 0..count / 1000 {
@@ -81,22 +81,22 @@ fn a_long_list_reaches_a_slow_reader_whole_and_requests_behind_it_are_answered()
         for number in 0..1000 {
             lines.push_str(&format!("A {pad}{block}-{number} 60 5\n"));
         }
-        peer.send(lines.as_bytes());
+        client.send(lines.as_bytes());
         for _ in 0..1000 {
-            token(&peer.hear());
+            token(&client.read_line());
         }
     }
-    // Far more than the sockets between us hold, three times.
-    let mut reader = Peer::connect(server.address());
+    // Each listing is much larger than the socket buffers.
+    let mut reader = RawClient::connect(server.address());
     reader.send(b"L - 100000 #1\nP #2\nL - 100000 #3\nL x 100000\n");
-    // Others are served while the reader does not read.
+    // Other clients are served while the reader is stalled.
     for _ in 0..100 {
-        peer.hear_nothing();
+        client.expect_no_reply();
     }
     let mut rows = 0;
     for last in ["L - 30000 #1", "P #2", "L - 30000 #3", "L x 30000"] {
         loop {
-            let reply = reader.hear();
+            let reply = reader.read_line();
             if reply == last {
                 break;
             }
@@ -108,21 +108,21 @@ fn a_long_list_reaches_a_slow_reader_whole_and_requests_behind_it_are_answered()
 }
 
 #[test]
-fn the_queue_of_a_key_is_shown_in_order() {
+fn waiters_are_listed_in_order() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
-    peer.acquire("A k 30 5");
+    let mut client = RawClient::connect(server.address());
+    client.acquire("A k 30 5");
     let mut waiters = Vec::new();
     for number in 1..=5 {
-        let mut waiter = Peer::connect(server.address());
-        waiter.ask(&format!("H 1 name=n{number}"));
-        waiter.say("A k 30 0");
-        until_waiting(&mut peer, "k", number);
+        let mut waiter = RawClient::connect(server.address());
+        waiter.request(&format!("H 1 name=n{number}"));
+        waiter.send_line("A k 30 0");
+        until_waiting(&mut client, "k", number);
         waiters.push(waiter);
     }
-    peer.say("W k 3 #9");
+    client.send_line("W k 3 #9");
     for number in 1..=3 {
-        let reply = peer.hear();
+        let reply = client.read_line();
         let fields: Vec<&str> = reply.split(' ').collect();
         let (position, name) = (number.to_string(), format!("n{number}"));
         let address = waiters[number - 1].local().to_string();
@@ -130,47 +130,47 @@ fn the_queue_of_a_key_is_shown_in_order() {
         assert!(fields[3].parse::<f64>().is_ok(), "{reply}");
         assert_eq!(fields[4..], [&name, &address, "#9"]);
     }
-    assert_eq!(peer.hear(), "W k 5 #9");
+    assert_eq!(client.read_line(), "W k 5 #9");
 }
 
 #[test]
-fn a_long_queue_is_shown_whole() {
+fn long_queue_is_listed_completely() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
-    peer.acquire("A k 60 5");
+    let mut client = RawClient::connect(server.address());
+    client.acquire("A k 60 5");
     let count = 5000;
-    let mut waiter = Peer::connect(server.address());
+    let mut waiter = RawClient::connect(server.address());
     let lines: String = (0..count)
         .map(|number| format!("A k 60 0 #{number}\n"))
         .collect();
     waiter.send(lines.as_bytes());
-    until_waiting(&mut peer, "k", count);
-    peer.say("W k 100000");
+    until_waiting(&mut client, "k", count);
+    client.send_line("W k 100000");
     for number in 1..=count {
-        let reply = peer.hear();
+        let reply = client.read_line();
         assert!(reply.starts_with(&format!("w k {number} ")), "{reply}");
     }
-    assert_eq!(peer.hear(), format!("W k {count}"));
+    assert_eq!(client.read_line(), format!("W k {count}"));
 }
 
 #[test]
-fn a_list_that_was_asked_for_is_written_although_the_client_has_ended_its_side() {
+fn list_completes_after_half_close() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
+    let mut client = RawClient::connect(server.address());
     let count = 5000;
     let pad = "x".repeat(400);
     for number in 0..count {
-        peer.say(&format!("A {pad}{number} 60 5"));
+        client.send_line(&format!("A {pad}{number} 60 5"));
     }
     for _ in 0..count {
-        token(&peer.hear());
+        token(&client.read_line());
     }
-    let mut reader = Peer::connect(server.address());
-    reader.say("L - 100000");
-    reader.end_sending();
+    let mut reader = RawClient::connect(server.address());
+    reader.send_line("L - 100000");
+    reader.shutdown_write();
     for _ in 0..count {
-        assert!(reader.hear().starts_with("l "));
+        assert!(reader.read_line().starts_with("l "));
     }
-    assert_eq!(reader.hear(), format!("L - {count}"));
-    reader.hear_end();
+    assert_eq!(reader.read_line(), format!("L - {count}"));
+    reader.expect_eof();
 }

@@ -1,89 +1,89 @@
-//! A client that knows lines and nothing else, and waits for each with a limit.
+//! A blocking client that sends and receives raw protocol lines. Errors and timeouts panic.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// Far longer than anything takes, even on a busy machine.
+/// The timeout for every wait, generous enough for a loaded machine.
 pub const LIMIT: Duration = Duration::from_secs(20);
 
-/// One connection.
-pub struct Peer {
+/// A connection to a server.
+pub struct RawClient {
     lines: BufReader<TcpStream>,
 }
 
-impl Peer {
-    /// Connects.
+impl RawClient {
+    /// Connects without a hello.
     #[must_use]
-    pub fn connect(address: SocketAddr) -> Peer {
-        let socket = TcpStream::connect(address).expect("the node listens");
-        socket.set_nodelay(true).expect("a socket has this option");
+    pub fn connect(address: SocketAddr) -> RawClient {
+        let socket = TcpStream::connect(address).expect("connect");
+        socket.set_nodelay(true).expect("set socket option");
         socket
             .set_read_timeout(Some(LIMIT))
-            .expect("a socket has this option");
+            .expect("set socket option");
         socket
             .set_write_timeout(Some(LIMIT))
-            .expect("a socket has this option");
-        Peer {
+            .expect("set socket option");
+        RawClient {
             lines: BufReader::new(socket),
         }
     }
 
-    /// A connection whose hello names an id made of one digit.
+    /// Connects and sends a hello whose client ID repeats `digit`.
     #[must_use]
-    pub fn named(address: SocketAddr, digit: char) -> Peer {
-        let mut peer = Peer::connect(address);
-        let reply = peer.ask(&format!(
+    pub fn with_id(address: SocketAddr, digit: char) -> RawClient {
+        let mut client = RawClient::connect(address);
+        let reply = client.request(&format!(
             "H 1 id={} name=client-{digit}",
             digit.to_string().repeat(32)
         ));
         assert!(reply.starts_with("H 1 role=active"), "{reply}");
-        peer
+        client
     }
 
-    /// The socket itself.
+    /// Returns the underlying socket.
     #[must_use]
     pub fn socket(&self) -> &TcpStream {
         self.lines.get_ref()
     }
 
-    /// The address of this end.
+    /// Returns the local address.
     #[must_use]
     pub fn local(&self) -> SocketAddr {
-        self.socket().local_addr().expect("it is connected")
+        self.socket().local_addr().expect("connected socket")
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     pub fn send(&mut self, bytes: &[u8]) {
-        self.socket().write_all(bytes).expect("the node reads");
+        self.socket().write_all(bytes).expect("write");
     }
 
-    /// Sends one line.
-    pub fn say(&mut self, line: &str) {
+    /// Sends `line` and a newline.
+    pub fn send_line(&mut self, line: &str) {
         self.send(format!("{line}\n").as_bytes());
     }
 
-    /// The next line.
-    pub fn hear(&mut self) -> String {
+    /// Reads a line, without its newline.
+    pub fn read_line(&mut self) -> String {
         let mut line = String::new();
         match self.lines.read_line(&mut line) {
             Ok(_) if line.ends_with('\n') => {
                 line.pop();
                 line
             }
-            Ok(_) => panic!("the connection ended after {line:?}"),
-            Err(error) => panic!("no line: {error}"),
+            Ok(_) => panic!("connection closed after {line:?}"),
+            Err(error) => panic!("read failed: {error}"),
         }
     }
 
-    /// Sends a line and hears the next one.
-    pub fn ask(&mut self, line: &str) -> String {
-        self.say(line);
-        self.hear()
+    /// Sends a line and returns the next reply.
+    pub fn request(&mut self, line: &str) -> String {
+        self.send_line(line);
+        self.read_line()
     }
 
-    /// Waits for the end of the connection, with nothing before it.
-    pub fn hear_end(&mut self) {
+    /// Asserts that the server closes the connection without sending more data.
+    pub fn expect_eof(&mut self) {
         let mut rest = Vec::new();
         match self.lines.read_to_end(&mut rest) {
             Ok(_) => assert_eq!(String::from_utf8_lossy(&rest), ""),
@@ -91,25 +91,25 @@ impl Peer {
         }
     }
 
-    /// Proves that nothing is on the way: a probe comes back first.
-    pub fn hear_nothing(&mut self) {
-        assert_eq!(self.ask("P #999999"), "P #999999");
+    /// Asserts that the connection is open and that no reply precedes the reply to a ping.
+    pub fn expect_no_reply(&mut self) {
+        assert_eq!(self.request("P #999999"), "P #999999");
     }
 
-    /// Sends no more.
-    pub fn end_sending(&self) {
+    /// Half-closes the connection.
+    pub fn shutdown_write(&self) {
         self.socket()
             .shutdown(Shutdown::Write)
-            .expect("it is connected");
+            .expect("connected socket");
     }
 
-    /// Acquires, and returns the token.
+    /// Sends an acquire and returns the granted token.
     pub fn acquire(&mut self, line: &str) -> u64 {
-        token(&self.ask(line))
+        token(&self.request(line))
     }
 }
 
-/// The token of a grant; anything else fails the test.
+/// Returns the token of a grant. Panics on any other reply.
 pub fn token(reply: &str) -> u64 {
     let mut fields = reply.split(' ');
     assert_eq!(fields.next(), Some("A"), "{reply}");
@@ -119,24 +119,24 @@ pub fn token(reply: &str) -> u64 {
         .unwrap_or_else(|| panic!("{reply}"))
 }
 
-/// Asks until the reply is as wanted.
-pub fn until(peer: &mut Peer, line: &str, wanted: impl Fn(&str) -> bool) -> String {
-    let begin = Instant::now();
+/// Repeats a request until its reply satisfies `predicate`.
+pub fn until(client: &mut RawClient, line: &str, predicate: impl Fn(&str) -> bool) -> String {
+    let started = Instant::now();
     loop {
-        let reply = peer.ask(line);
-        if wanted(&reply) {
+        let reply = client.request(line);
+        if predicate(&reply) {
             return reply;
         }
-        assert!(begin.elapsed() < LIMIT, "still {reply}");
+        assert!(started.elapsed() < LIMIT, "timed out, last reply: {reply}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
 
-/// Waits until this many requests wait for the key.
-pub fn until_waiting(peer: &mut Peer, key: &str, count: usize) {
-    until(peer, &format!("I {key}"), |reply| {
+/// Waits until `key` has `count` waiters.
+pub fn until_waiting(client: &mut RawClient, key: &str, count: usize) {
+    until(client, &format!("I {key}"), |reply| {
         let fields: Vec<&str> = reply.split(' ').collect();
-        let place = if fields[2] == "held" { 5 } else { 3 };
-        fields[place] == count.to_string()
+        let index = if fields[2] == "held" { 5 } else { 3 };
+        fields[index] == count.to_string()
     });
 }

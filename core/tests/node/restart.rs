@@ -1,7 +1,7 @@
 //! Tokens rise whatever a node has forgotten.
 
 use crate::nodes::server;
-use crate::raw::{LIMIT, Peer, token};
+use crate::raw::{LIMIT, RawClient, token};
 use fairlock::{Server, ServerError};
 use std::collections::BTreeSet;
 use std::fs;
@@ -38,7 +38,7 @@ fn tokens_rise_over_restarts() {
     let mut last = 0;
     for round in 0..5 {
         let server = folder.start().expect("it starts");
-        let mut peer = Peer::connect(server.address());
+        let mut peer = RawClient::connect(server.address());
         let token = peer.acquire(&format!("A k{round} 30 5"));
         assert!(token > last, "{token} after {last}");
         last = peer.acquire(&format!("A l{round} 30 5"));
@@ -51,7 +51,7 @@ fn tokens_of_a_node_without_a_folder_rise_within_a_second() {
     let mut last = 0;
     for _ in 0..5 {
         let server = server();
-        let token = Peer::connect(server.address()).acquire("A k 30 5");
+        let token = RawClient::connect(server.address()).acquire("A k 30 5");
         assert!(token > last, "{token} after {last}");
         last = token;
     }
@@ -67,7 +67,7 @@ fn the_term_in_the_folder_counts_even_if_the_clock_is_behind_it() {
     let terms: Vec<u64> = (0..3)
         .map(|round| {
             let server = folder.start().expect("it starts");
-            Peer::connect(server.address()).acquire(&format!("A k{round} 30 5")) >> 32
+            RawClient::connect(server.address()).acquire(&format!("A k{round} 30 5")) >> 32
         })
         .collect();
     assert!(terms[0] < terms[1] && terms[1] < terms[2], "{terms:?}");
@@ -131,32 +131,32 @@ fn a_folder_that_cannot_be_made_is_named() {
 #[test]
 fn a_client_that_has_seen_a_higher_token_gets_one_above_it() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
+    let mut peer = RawClient::connect(server.address());
     let token_now = peer.acquire("A k 30 5");
     let seen = token_now + (1000 << 32);
-    let mut other = Peer::connect(server.address());
+    let mut other = RawClient::connect(server.address());
     other.send(format!("H 1 seen={seen}\nA l 30 5\n").as_bytes());
-    assert!(other.hear().starts_with("H 1 "));
-    assert!(token(&other.hear()) > seen);
+    assert!(other.read_line().starts_with("H 1 "));
+    assert!(token(&other.read_line()) > seen);
     // More than a year beyond the wall clock does not count.
     let absurd = token_now + (40_000_000 << 32);
-    let mut liar = Peer::connect(server.address());
+    let mut liar = RawClient::connect(server.address());
     liar.send(format!("H 1 seen={absurd}\nA m 30 5\n").as_bytes());
-    assert!(liar.hear().starts_with("H 1 "));
-    assert!(token(&liar.hear()) < absurd);
+    assert!(liar.read_line().starts_with("H 1 "));
+    assert!(token(&liar.read_line()) < absurd);
 }
 
 #[test]
 fn clients_raise_the_term_at_most_once_a_second_and_the_last_word_counts() {
     let folder = Folder::new("raise");
     let server = folder.start().expect("it starts");
-    let mut peer = Peer::connect(server.address());
+    let mut peer = RawClient::connect(server.address());
     let first = peer.acquire("A k 30 5");
     let begin = Instant::now();
     let mut terms = BTreeSet::new();
     for step in 1..=200 {
-        let mut other = Peer::connect(server.address());
-        other.ask(&format!("H 1 seen={}", first + ((step * 10) << 32)));
+        let mut other = RawClient::connect(server.address());
+        other.request(&format!("H 1 seen={}", first + ((step * 10) << 32)));
         terms.insert(other.acquire(&format!("A l{step} 30 5")) >> 32);
     }
     let last = (first >> 32) + 2001;

@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::nodes::{server, server_with};
-use crate::raw::{Peer, token, until};
+use crate::raw::{RawClient, token, until};
 use crate::restart::Folder;
 use crate::users::{File, user};
 use fairlock::node::Secret;
@@ -21,10 +21,10 @@ fn users_file(test: &str) -> File {
 }
 
 /// Authenticates as `name`, with a client id that repeats `digit`.
-fn login(address: SocketAddr, name: &str, digit: char) -> Peer {
-    let mut peer = Peer::connect(address);
+fn login(address: SocketAddr, name: &str, digit: char) -> RawClient {
+    let mut peer = RawClient::connect(address);
     let id = digit.to_string().repeat(32);
-    let reply = peer.ask(&format!("H 1 id={id} auth={name}:of-{name}"));
+    let reply = peer.request(&format!("H 1 id={id} auth={name}:of-{name}"));
     assert!(reply.starts_with("H 1 "), "{reply}");
     peer
 }
@@ -32,9 +32,9 @@ fn login(address: SocketAddr, name: &str, digit: char) -> Peer {
 /// Sends one request on a new connection and returns the reply, skipping notifications.
 fn request(address: SocketAddr, name: &str, digit: char, line: &str) -> String {
     let mut peer = login(address, name, digit);
-    let mut reply = peer.ask(line);
+    let mut reply = peer.request(line);
     while reply.starts_with("N ") {
-        reply = peer.hear();
+        reply = peer.read_line();
     }
     reply
 }
@@ -80,14 +80,14 @@ fn client_ids_are_scoped_to_users() {
     let mut alice = login(server.address(), "alice", '1');
     let mut mallory = login(server.address(), "mallory", '1');
     // A shared deduplication entry would drop Alice's first attempt as a stale retry.
-    assert_eq!(mallory.ask("C k #1.9"), "C k none #1.9");
+    assert_eq!(mallory.request("C k #1.9"), "C k none #1.9");
     let held = alice.acquire("A k 60 - #1");
-    alice.say("A k 60 0 #2");
-    alice.hear_nothing();
-    assert_eq!(mallory.ask("A k 60 - #2"), "T k #2");
-    assert_eq!(mallory.ask("C k #2"), "C k none #2");
+    alice.send_line("A k 60 0 #2");
+    alice.expect_no_reply();
+    assert_eq!(mallory.request("A k 60 - #2"), "T k #2");
+    assert_eq!(mallory.request("C k #2"), "C k none #2");
     request(server.address(), "alice", '1', &format!("R k {held}"));
-    assert!(token(&alice.hear()) > held);
+    assert!(token(&alice.read_line()) > held);
 }
 
 #[test]
@@ -133,11 +133,11 @@ fn remembered_releases_are_authorized() {
         let mut peer = login(second, name, '2');
         for term in term..term + 60 {
             for counter in 1..=3 {
-                peer.say(&format!("R {name} {}", term << 32 | counter));
+                peer.send_line(&format!("R {name} {}", term << 32 | counter));
             }
         }
-        peer.say("P");
-        while peer.hear() != "P" {}
+        peer.send_line("P");
+        while peer.read_line() != "P" {}
     }
     start_node(&mut cluster, 0, &users, &data);
     wait_active(first, true);
@@ -174,17 +174,18 @@ fn seen_requires_unrestricted_credentials() {
         let server = users.server(Some("shared"));
         let mut alice = login(server.address(), "alice", '1');
         let seen = alice.acquire("A before 60 -") + (86_400 << 32);
-        let reply = Peer::connect(server.address()).ask(&format!("H 1 seen={seen} auth={auth}"));
+        let reply =
+            RawClient::connect(server.address()).request(&format!("H 1 seen={seen} auth={auth}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
         assert_eq!(alice.acquire("A after 60 -") > seen, honoured, "{auth}");
     }
 }
 
 /// Sends `line` followed by a valid acquire, and expects only an error and end of file.
-fn assert_closes(mut peer: Peer, line: &str) {
-    let reply = peer.ask(&format!("{line}\r\n\r\nA injected 60 -"));
+fn assert_closes(mut peer: RawClient, line: &str) {
+    let reply = peer.request(&format!("{line}\r\n\r\nA injected 60 -"));
     assert!(reply.starts_with("E "), "{reply}");
-    peer.hear_end();
+    peer.expect_eof();
 }
 
 #[test]
@@ -203,16 +204,16 @@ fn malformed_first_line_closes_connection() {
         &long,
     ];
     for line in others {
-        assert_closes(Peer::connect(server.address()), line);
+        assert_closes(RawClient::connect(server.address()), line);
     }
     for method in 'A'..='Z' {
         assert_closes(
-            Peer::connect(server.address()),
+            RawClient::connect(server.address()),
             &format!("{method} / HTTP/1.1"),
         );
     }
     assert_eq!(
-        Peer::connect(server.address()).ask("I injected"),
+        RawClient::connect(server.address()).request("I injected"),
         "I injected free 0"
     );
 }
@@ -221,8 +222,8 @@ fn malformed_first_line_closes_connection() {
 fn http_after_valid_line_closes_connection() {
     let server = server();
     for line in ["POST / HTTP/1.1", "Host: localhost", "host:localhost"] {
-        let mut peer = Peer::connect(server.address());
-        assert_eq!(peer.ask("I /"), "I / free 0");
+        let mut peer = RawClient::connect(server.address());
+        assert_eq!(peer.request("I /"), "I / free 0");
         assert_closes(peer, line);
     }
 }

@@ -1,14 +1,13 @@
-//! Many clients at once that do everything at random and break off anywhere: every token is granted
-//! once, and when they are gone nothing of them is left.
+//! Concurrent clients that send random requests and disconnect at random points.
 
 use crate::nodes::server_with;
-use crate::raw::{Peer, until};
+use crate::raw::{RawClient, until};
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
-/// The same numbers in every run.
+/// A deterministic random number generator.
 struct Random(u64);
 
 impl Random {
@@ -21,17 +20,17 @@ impl Random {
     }
 }
 
-/// One client: connects again and again, and returns the tokens it was granted with the tags.
-fn client(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
+/// Runs one client. Returns each token that it received, with an identifier of the request.
+fn run_client(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
     let mut random = Random(number + 1);
     let mut grants = Vec::new();
     let mut tag = 0;
     let mut held: HashMap<String, u64> = HashMap::new();
     for _ in 0..30 {
-        let mut peer = Peer::connect(address);
-        let named = random.below(3) > 0;
-        if named {
-            peer.ask(&format!("H 1 id={number:032x} name=storm"));
+        let mut client = RawClient::connect(address);
+        let has_id = random.below(3) > 0;
+        if has_id {
+            client.request(&format!("H 1 id={number:032x} name=storm"));
         }
         let mut lines = String::new();
         let mut unanswered = BTreeSet::new();
@@ -46,13 +45,13 @@ fn client(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
                     unanswered.insert(format!("#{tag}"));
                 }
                 4 if tag > 0 => {
-                    let again = 1 + random.below(tag);
+                    let retried = 1 + random.below(tag);
                     let attempt = 1 + random.below(3);
-                    lines.push_str(&format!("A {key} 0.05 0.05 #{again}.{attempt}\n"));
+                    lines.push_str(&format!("A {key} 0.05 0.05 #{retried}.{attempt}\n"));
                 }
                 5 => {
-                    let which = 1 + random.below(tag + 1);
-                    lines.push_str(&format!("C {key} #{which}\n"));
+                    let cancelled = 1 + random.below(tag + 1);
+                    lines.push_str(&format!("C {key} #{cancelled}\n"));
                 }
                 6 => lines.push_str(&format!("I {key}\nW {key} 3\nL - 5\n")),
                 7 => {
@@ -65,13 +64,13 @@ fn client(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
                 }
             }
         }
-        peer.send(lines.as_bytes());
+        client.send(lines.as_bytes());
         if random.below(4) == 0 {
-            // Breaks off with replies on the way.
+            // Disconnect with replies in flight.
             continue;
         }
         while !unanswered.is_empty() {
-            let reply = peer.hear();
+            let reply = client.read_line();
             let fields: Vec<&str> = reply.split(' ').collect();
             let tag = fields
                 .last()
@@ -83,12 +82,12 @@ fn client(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
             match fields[0] {
                 "A" => {
                     let token = fields[2].parse().expect("a token");
-                    let whose = if named {
+                    let request_id = if has_id {
                         format!("{number}{tag}")
                     } else {
                         format!("{token}")
                     };
-                    grants.push((token, whose));
+                    grants.push((token, request_id));
                     held.insert(fields[1].to_owned(), token);
                 }
                 "E" => panic!("{reply}"),
@@ -96,33 +95,33 @@ fn client(address: SocketAddr, number: u64) -> Vec<(u64, String)> {
             }
         }
         if random.below(3) == 0 {
-            peer.end_sending();
+            client.shutdown_write();
         }
     }
     grants
 }
 
 #[test]
-fn a_storm_of_clients_leaves_nothing_behind() {
+fn random_clients_leave_no_state() {
     let server = server_with(|settings| settings.reconnect_grace = Duration::from_millis(50));
     let address = server.address();
     let clients: Vec<_> = (0..16)
-        .map(|number| thread::spawn(move || client(address, number)))
+        .map(|number| thread::spawn(move || run_client(address, number)))
         .collect();
     let mut owners: HashMap<u64, String> = HashMap::new();
     let mut count = 0;
     for client in clients {
-        for (token, whose) in client.join().expect("no client met an error") {
+        for (token, request_id) in client.join().expect("client thread") {
             count += 1;
-            let owner = owners.entry(token).or_insert_with(|| whose.clone());
-            assert_eq!(*owner, whose, "token {token} was granted twice");
+            let owner = owners.entry(token).or_insert_with(|| request_id.clone());
+            assert_eq!(*owner, request_id, "token {token} was granted twice");
         }
     }
-    println!("{count} grants were heard of");
+    println!("{count} grants received");
     assert!(count > 100);
-    let mut watcher = Peer::connect(address);
+    let mut watcher = RawClient::connect(address);
     until(&mut watcher, "S", |reply| {
         reply.contains(" held=0 waiting=0 connections=1 ")
     });
-    assert_eq!(watcher.ask("L - 10"), "L - 0");
+    assert_eq!(watcher.request("L - 10"), "L - 0");
 }

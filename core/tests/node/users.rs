@@ -1,8 +1,7 @@
-//! Users over real sockets: who is let in, what each may do, and what a change of the file does to those who are
-//! connected.
+//! Authentication, permissions and reloading of the users file.
 
 use crate::nodes::server_with;
-use crate::raw::{LIMIT, Peer, until};
+use crate::raw::{LIMIT, RawClient, until};
 use fairlock::Server;
 use fairlock::node::{Limit, hash_secret};
 use fairlock::protocol::ErrorCode;
@@ -10,7 +9,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// A users file that is removed at the end.
+/// A temporary users file, deleted on drop.
 pub(crate) struct File(pub(crate) PathBuf);
 
 impl File {
@@ -22,7 +21,7 @@ impl File {
     }
 
     fn write(&self, text: &str) {
-        std::fs::write(&self.0, text).expect("the folder for temporary files can be written");
+        std::fs::write(&self.0, text).expect("write users file");
     }
 
     pub(crate) fn server(&self, secret: Option<&str>) -> Server {
@@ -39,23 +38,22 @@ impl Drop for File {
     }
 }
 
-pub(crate) fn user(name: &str, keys: &str, rights: &str) -> String {
+pub(crate) fn user(name: &str, keys: &str, permissions: &str) -> String {
     format!(
-        "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\nkey_prefixes = [{keys}]\npermissions = [{rights}]\n"
+        "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\nkey_prefixes = [{keys}]\npermissions = [{permissions}]\n"
     )
 }
 
-fn hello(server: &Server, name: &str, digit: char) -> Peer {
-    let mut peer = Peer::connect(server.address());
+fn hello(server: &Server, name: &str, digit: char) -> RawClient {
+    let mut client = RawClient::connect(server.address());
     let id = digit.to_string().repeat(32);
-    let reply = peer.ask(&format!("H 1 id={id} name={name} auth={name}:of-{name}"));
+    let reply = client.request(&format!("H 1 id={id} name={name} auth={name}:of-{name}"));
     assert!(reply.starts_with("H 1 role=active"), "{reply}");
-    peer
+    client
 }
 
-/// Method: each request on a key that is free, as each kind of user; `may` holds the letters that are not denied.
 #[test]
-fn a_right_allows_what_it_says_and_nothing_else() {
+fn permission_matrix() {
     let all = "\"lock\", \"inspect\", \"list\", \"release_others\"";
     let text = user("lock", "\"ci:\"", "\"lock\"")
         + &user("inspect", "\"ci:\"", "\"inspect\"")
@@ -65,7 +63,7 @@ fn a_right_allows_what_it_says_and_nothing_else() {
         + &user("no-key", "", all)
         + &user("all", "\"ci:\"", all)
         + &user("root", "\"\"", all);
-    let file = File::new("rights", &text);
+    let file = File::new("permissions", &text);
     let server = file.server(Some("plain"));
     let requests = [
         ('A', "A {k} 30 -"),
@@ -78,7 +76,7 @@ fn a_right_allows_what_it_says_and_nothing_else() {
         ('P', "P"),
         ('S', "S"),
     ];
-    for (name, on_its_keys, on_others) in [
+    for (name, inside_prefix, outside_prefix) in [
         ("lock", "ARKC", "C"),
         ("inspect", "CIW", "C"),
         ("list", "CL", "CL"),
@@ -88,13 +86,13 @@ fn a_right_allows_what_it_says_and_nothing_else() {
         ("all", "ARKCIWL", "CL"),
         ("root", "ARKCIWL", "ARKCIWL"),
     ] {
-        for (key, may) in [("ci:1", on_its_keys), ("c%20i:1", on_others)] {
-            let mut peer = hello(&server, name, '1');
-            for (letter, request) in requests.into_iter().chain([('L', "L {k} 5")]) {
+        for (key, opcodes) in [("ci:1", inside_prefix), ("c%20i:1", outside_prefix)] {
+            let mut client = hello(&server, name, '1');
+            for (opcode, request) in requests.into_iter().chain([('L', "L {k} 5")]) {
                 let line = request.replace("{k}", key);
-                let reply = peer.ask(&line);
-                let denied = reply.starts_with(&format!("E {letter} {key} denied "));
-                let allowed = may.contains(letter) || "PS".contains(letter);
+                let reply = client.request(&line);
+                let denied = reply.starts_with(&format!("E {opcode} {key} denied "));
+                let allowed = opcodes.contains(opcode) || "PS".contains(opcode);
                 assert_eq!(denied, !allowed, "{name}: {line}: {reply}");
                 assert_eq!(reply.starts_with('E'), denied, "{name}: {line}: {reply}");
                 if line.ends_with("#1") && denied {
@@ -102,14 +100,17 @@ fn a_right_allows_what_it_says_and_nothing_else() {
                 }
                 if let Some(token) = reply.strip_prefix(&format!("A {key} ")) {
                     let token = token.trim_end_matches(" #1");
-                    assert_eq!(peer.ask(&format!("R {key} {token}")), format!("R {key} ok"));
+                    assert_eq!(
+                        client.request(&format!("R {key} {token}")),
+                        format!("R {key} ok")
+                    );
                 }
             }
         }
     }
-    let mut peer = Peer::connect(server.address());
-    peer.ask("H 1 auth=plain");
-    assert!(peer.ask("A anything 30 -").starts_with("A anything "));
+    let mut client = RawClient::connect(server.address());
+    client.request("H 1 auth=plain");
+    assert!(client.request("A anything 30 -").starts_with("A anything "));
 }
 
 #[test]
@@ -122,37 +123,37 @@ fn grants_belong_to_users() {
     let mut holder = hello(&server, "a", '1');
     let token = holder.acquire("A k 30 - #1");
     let mut other = hello(&server, "b", '2');
-    let (release, keep) = (format!("R k {token}"), format!("K k {token} 60"));
-    for line in [&release, &keep] {
-        let letter = &line[..1];
-        let reply = other.ask(line);
+    let (release, renew) = (format!("R k {token}"), format!("K k {token} 60"));
+    for line in [&release, &renew] {
+        let opcode = &line[..1];
+        let reply = other.request(line);
         assert!(
-            reply.starts_with(&format!("E {letter} k denied ")),
+            reply.starts_with(&format!("E {opcode} k denied ")),
             "{reply}"
         );
     }
     let mut same_user = hello(&server, "a", '3');
-    assert_eq!(same_user.ask(&keep), "K k ok");
-    assert_eq!(same_user.ask(&release), "R k ok");
-    assert_eq!(other.ask(&release), "R k stale");
+    assert_eq!(same_user.request(&renew), "K k ok");
+    assert_eq!(same_user.request(&release), "R k ok");
+    assert_eq!(other.request(&release), "R k stale");
 
     let token = holder.acquire("A k 30 - #2");
     let mut operator = hello(&server, "operator", '4');
-    assert_eq!(operator.ask(&format!("K k {token} 60")), "K k ok");
-    assert_eq!(operator.ask(&format!("R k {token}")), "R k ok");
-    assert!(operator.ask("A k 30 -").starts_with("E A k denied "));
+    assert_eq!(operator.request(&format!("K k {token} 60")), "K k ok");
+    assert_eq!(operator.request(&format!("R k {token}")), "R k ok");
+    assert!(operator.request("A k 30 -").starts_with("E A k denied "));
 
-    // Ownership does not depend on a client id.
-    let mut nameless = Peer::connect(server.address());
-    nameless.ask("H 1 auth=a:of-a");
-    let token = nameless.acquire("A k 30 -");
-    let mut another = Peer::connect(server.address());
-    another.ask("H 1 auth=a:of-a");
-    assert_eq!(another.ask(&format!("R k {token}")), "R k ok");
+    // Ownership does not depend on a client ID.
+    let mut anonymous = RawClient::connect(server.address());
+    anonymous.request("H 1 auth=a:of-a");
+    let token = anonymous.acquire("A k 30 -");
+    let mut another = RawClient::connect(server.address());
+    another.request("H 1 auth=a:of-a");
+    assert_eq!(another.request(&format!("R k {token}")), "R k ok");
 }
 
 #[test]
-fn a_list_has_only_the_rows_that_its_reader_may_see() {
+fn list_is_filtered_by_key_prefixes() {
     let text = user("some", "\"a:\", \"b:\"", "\"list\"")
         + &user("none", "", "\"list\"")
         + &user("root", "\"\"", "\"lock\"");
@@ -169,10 +170,10 @@ fn a_list_has_only_the_rows_that_its_reader_may_see() {
         ("none", "-", &[]),
     ] {
         let mut reader = hello(&server, name, '2');
-        reader.say(&format!("L {prefix} 100"));
+        reader.send_line(&format!("L {prefix} 100"));
         let mut found = Vec::new();
         let last = loop {
-            let line = reader.hear();
+            let line = reader.read_line();
             match line.strip_prefix("l ") {
                 Some(row) => found.push(row.split(' ').next().unwrap_or_default().to_owned()),
                 None => break line,
@@ -184,252 +185,263 @@ fn a_list_has_only_the_rows_that_its_reader_may_see() {
     }
 }
 
-/// Goal: nothing is done for who has not proven yet who it is. Method: everything in one packet, also in two pieces of
-/// the hello, and a secret that takes a hash to check.
 #[test]
-fn what_comes_behind_a_hello_waits_for_its_check_and_ends_with_it() {
-    let hash = hash_secret(b"of-h").expect("random numbers");
+fn pipelined_requests_wait_for_auth() {
+    let hash = hash_secret(b"of-h").expect("hash");
     let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
     let file = File::new(
-        "behind",
+        "pipelined",
         &(text + &user("root", "\"\"", "\"inspect\", \"lock\"")),
     );
     let server = file.server(None);
-    let behind = "A k 30 - #1\nA l 30 - #2\nP #3\n";
+    let pipelined = "A k 30 - #1\nA l 30 - #2\nP #3\n";
     for wrong in ["h:wrong", "nobody:of-h", "root:of-h"] {
-        let mut peer = Peer::connect(server.address());
-        peer.send(format!("H 1 auth={wrong}\n{behind}").as_bytes());
-        assert_eq!(peer.hear(), "E H - auth wrong or missing secret");
-        peer.hear_end();
+        let mut client = RawClient::connect(server.address());
+        client.send(format!("H 1 auth={wrong}\n{pipelined}").as_bytes());
+        assert_eq!(client.read_line(), "E H - auth wrong or missing secret");
+        client.expect_eof();
     }
     let mut root = hello(&server, "root", '1');
-    assert_eq!(root.ask("I k"), "I k free 0");
-    for (begin, rest) in [("H 1 auth=h:", "of-h\n"), ("", "H 1 auth=h:of-h\n")] {
-        let mut peer = Peer::connect(server.address());
-        peer.send(begin.as_bytes());
-        peer.send(format!("{rest}{behind}").as_bytes());
-        assert!(peer.hear().starts_with("H 1 role=active"));
+    assert_eq!(root.request("I k"), "I k free 0");
+    for (head, rest) in [("H 1 auth=h:", "of-h\n"), ("", "H 1 auth=h:of-h\n")] {
+        let mut client = RawClient::connect(server.address());
+        client.send(head.as_bytes());
+        client.send(format!("{rest}{pipelined}").as_bytes());
+        assert!(client.read_line().starts_with("H 1 role=active"));
         let tokens = [("k", 1), ("l", 2)].map(|(key, tag)| {
-            let reply = peer.hear();
+            let reply = client.read_line();
             let token = reply.strip_prefix(&format!("A {key} "));
             let token = token.and_then(|rest| rest.strip_suffix(&format!(" #{tag}")));
             token.unwrap_or_else(|| panic!("{reply}")).to_owned()
         });
-        assert_eq!(peer.hear(), "P #3");
+        assert_eq!(client.read_line(), "P #3");
         for (key, token) in ["k", "l"].into_iter().zip(tokens) {
-            assert_eq!(peer.ask(&format!("R {key} {token}")), format!("R {key} ok"));
+            assert_eq!(
+                client.request(&format!("R {key} {token}")),
+                format!("R {key} ok")
+            );
         }
     }
-    let mut silent = Peer::connect(server.address());
-    assert!(silent.ask("A k 30 -").starts_with("E A k auth "));
-    silent.hear_end();
+    let mut silent = RawClient::connect(server.address());
+    assert!(silent.request("A k 30 -").starts_with("E A k auth "));
+    silent.expect_eof();
 }
 
-/// Goal: many wrong secrets keep nobody out who is known, and those beyond the limit hear so.
 #[test]
-fn a_flood_of_hellos_is_bounded_and_leaves_the_others_alone() {
-    let hash = hash_secret(b"of-h").expect("random numbers");
+fn password_flood_spares_cached_users() {
+    let hash = hash_secret(b"of-h").expect("hash");
     let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
     let file = File::new("flood", &(text + &user("root", "\"\"", "\"lock\"")));
     let server = file.server(None);
-    let known = |begun: Instant| {
-        let mut peer = Peer::connect(server.address());
-        let reply = peer.ask("H 1 auth=h:of-h");
+    let timed_login = |started: Instant| {
+        let mut client = RawClient::connect(server.address());
+        let reply = client.request("H 1 auth=h:of-h");
         assert!(reply.starts_with("H 1 role=active"), "{reply}");
-        begun.elapsed()
+        started.elapsed()
     };
     println!(
         "first hello of a user with a hash: {:?}",
-        known(Instant::now())
+        timed_login(Instant::now())
     );
-    let mut flood: Vec<Peer> = (0..400)
+    let mut flood: Vec<RawClient> = (0..400)
         .map(|number| {
-            let mut peer = Peer::connect(server.address());
-            peer.say(&format!("H 1 auth=h:{number}"));
-            peer
+            let mut client = RawClient::connect(server.address());
+            client.send_line(&format!("H 1 auth=h:{number}"));
+            client
         })
         .collect();
-    let last = flood.last_mut().expect("there are some");
-    assert!(last.hear().starts_with("E H - busy "));
-    last.hear_end();
-    let node = server.view().snapshot().expect("it runs");
+    let last = flood.last_mut().expect("nonempty");
+    assert!(last.read_line().starts_with("E H - busy "));
+    last.expect_eof();
+    let node = server.view().snapshot().expect("server running");
     let busy = node
         .counters
         .refusals()
         .find(|(code, _)| *code == ErrorCode::Busy);
-    let busy = busy.expect("every code is there").1;
+    let busy = busy.expect("busy counter").1;
     assert!(busy > 0);
     assert_eq!(node.counters.limit(Limit::SecretChecks), busy);
-    println!("the next one, under a flood: {:?}", known(Instant::now()));
+    println!(
+        "the next one, under a flood: {:?}",
+        timed_login(Instant::now())
+    );
     let mut root = hello(&server, "root", '1');
     root.acquire("A k 30 -");
-    assert_eq!(flood[0].hear(), "E H - auth wrong or missing secret");
+    assert_eq!(flood[0].read_line(), "E H - auth wrong or missing secret");
 }
 
-/// Goal: rights are what the file says now, at once, and nobody is cut off for them. Method: a connection that holds two
-/// locks and waits for two more, of each of which the user loses one.
 #[test]
-fn who_may_do_less_keeps_its_connection_its_locks_and_its_places_that_are_still_its_own() {
+fn reload_restricts_open_connections() {
     let all = "\"lock\", \"inspect\", \"list\"";
     let root = user("root", "\"\"", all);
     let file = File::new("less", &(user("a", "\"k\", \"l\"", "\"lock\"") + &root));
     let server = file.server(None);
-    let mut root_peer = hello(&server, "root", '3');
-    let k2 = root_peer.acquire("A k2 30 -");
-    let l2 = root_peer.acquire("A l2 30 -");
+    let mut root_client = hello(&server, "root", '3');
+    let k2 = root_client.acquire("A k2 30 -");
+    let l2 = root_client.acquire("A l2 30 -");
     let mut a = hello(&server, "a", '1');
     let (k, l) = (a.acquire("A k 30 - #1"), a.acquire("A l 30 - #2"));
-    a.say("A k2 30 0 #3");
-    a.say("A l2 30 0 #4");
+    a.send_line("A k2 30 0 #3");
+    a.send_line("A l2 30 0 #4");
     let waits = |reply: &str| reply.split(' ').nth(5) == Some("1");
-    until(&mut root_peer, "I k2", waits);
-    until(&mut root_peer, "I l2", waits);
+    until(&mut root_client, "I k2", waits);
+    until(&mut root_client, "I l2", waits);
 
     file.write("[[user]]\nname = \"a\"\n");
     server.reload();
     file.write(&(user("a", "\"l\"", "\"lock\", \"inspect\"") + &root));
     server.reload();
-    assert_eq!(a.hear(), "E A k2 denied #3 no permission to lock this key");
-    until(&mut root_peer, "I k2", |reply| {
+    assert_eq!(
+        a.read_line(),
+        "E A k2 denied #3 no permission to lock this key"
+    );
+    until(&mut root_client, "I k2", |reply| {
         reply.split(' ').nth(5) == Some("0")
     });
-    assert_eq!(root_peer.ask(&format!("R l2 {l2}")), "R l2 ok");
-    let granted = a.hear();
+    assert_eq!(root_client.request(&format!("R l2 {l2}")), "R l2 ok");
+    let granted = a.read_line();
     assert!(
         granted.starts_with("A l2 ") && granted.ends_with(" #4"),
-        "the place that it may keep: {granted}"
+        "the permitted waiter stays queued: {granted}"
     );
-    assert!(a.ask("A k 30 -").starts_with("E A k denied "));
+    assert!(a.request("A k 30 -").starts_with("E A k denied "));
     assert!(
-        a.ask("I l").starts_with("I l held "),
-        "and what it may do now"
+        a.request("I l").starts_with("I l held "),
+        "the new permission applies"
     );
-    assert!(a.ask(&format!("K k {k} 30")).starts_with("E K k denied "));
-    assert_eq!(a.ask(&format!("K l {l} 30")), "K l ok");
+    assert!(
+        a.request(&format!("K k {k} 30"))
+            .starts_with("E K k denied ")
+    );
+    assert_eq!(a.request(&format!("K l {l} 30")), "K l ok");
     assert_eq!(
-        a.ask(&format!("R k {k}")),
+        a.request(&format!("R k {k}")),
         "R k ok",
-        "what it holds it may give back"
+        "a user can always release its own grant"
     );
-    assert_eq!(root_peer.ask(&format!("R k2 {k2}")), "R k2 ok");
+    assert_eq!(root_client.request(&format!("R k2 {k2}")), "R k2 ok");
 
-    // Who may do everything, and less from now on, is no exception.
+    // A user with access to all keys can be restricted too.
     file.write(&(user("a", "\"l\"", "\"lock\"") + &user("root", "\"l\"", all)));
     server.reload();
-    until(&mut root_peer, "I k", |reply| {
+    until(&mut root_client, "I k", |reply| {
         reply.starts_with("E I k denied ")
     });
-    assert!(root_peer.ask("I l").starts_with("I l held "));
+    assert!(root_client.request("I l").starts_with("I l held "));
 }
 
-/// Method: a user that is gone, one with another secret, and a waiting request of each.
 #[test]
-fn who_would_not_be_let_in_any_more_is_let_go_and_loses_its_places_but_not_its_locks() {
+fn revoked_user_keeps_locks_but_not_waiters() {
     let root = user("root", "\"\"", "\"lock\", \"inspect\"");
     let a = user("a", "\"\"", "\"lock\"");
-    let before = a.clone() + &user("gone", "\"\"", "\"lock\"") + &root;
-    let file = File::new("gone", &before);
+    let before = a.clone() + &user("removed", "\"\"", "\"lock\"") + &root;
+    let file = File::new("removed", &before);
     let server = file.server(None);
-    let mut root_peer = hello(&server, "root", '3');
-    let mut peers = [("a", '1'), ("gone", '2')].map(|(name, digit)| {
-        let mut peer = hello(&server, name, digit);
-        let token = peer.acquire(&format!("A of-{name} 30 - #1"));
-        (name, peer, token)
+    let mut root_client = hello(&server, "root", '3');
+    let mut clients = [("a", '1'), ("removed", '2')].map(|(name, digit)| {
+        let mut client = hello(&server, name, digit);
+        let token = client.acquire(&format!("A of-{name} 30 - #1"));
+        (name, client, token)
     });
-    root_peer.acquire("A k 30 -");
-    for (_, peer, _) in &mut peers {
-        peer.say("A k 30 0 #2");
+    root_client.acquire("A k 30 -");
+    for (_, client, _) in &mut clients {
+        client.send_line("A k 30 0 #2");
     }
-    until(&mut root_peer, "I k", |reply| {
+    until(&mut root_client, "I k", |reply| {
         reply.split(' ').nth(5) == Some("2")
     });
     file.write(&(a.replace("of-a", "another") + &root));
     server.reload();
-    for (_, peer, _) in &mut peers {
-        assert!(peer.hear().starts_with("E ? - auth "));
-        peer.hear_end();
+    for (_, client, _) in &mut clients {
+        assert!(client.read_line().starts_with("E ? - auth "));
+        client.expect_eof();
     }
-    until(&mut root_peer, "I k", |reply| {
+    until(&mut root_client, "I k", |reply| {
         reply.split(' ').nth(5) == Some("0")
     });
-    for (name, _, token) in &peers {
-        let held = root_peer.ask(&format!("I of-{name}"));
+    for (name, _, token) in &clients {
+        let held = root_client.request(&format!("I of-{name}"));
         assert!(
             held.starts_with(&format!("I of-{name} held {token} ")),
             "{held}"
         );
     }
-    for said in ["gone:of-gone", "a:of-a"] {
-        let mut peer = Peer::connect(server.address());
+    for auth in ["removed:of-removed", "a:of-a"] {
+        let mut client = RawClient::connect(server.address());
         assert_eq!(
-            peer.ask(&format!("H 1 auth={said}")),
+            client.request(&format!("H 1 auth={auth}")),
             "E H - auth wrong or missing secret"
         );
     }
-    let mut a = Peer::connect(server.address());
+    let mut a = RawClient::connect(server.address());
     let id = "1".repeat(32);
     assert!(
-        a.ask(&format!("H 1 id={id} auth=a:another"))
+        a.request(&format!("H 1 id={id} auth=a:another"))
             .starts_with("H 1 ")
     );
-    let token = &peers[0].2;
-    assert_eq!(a.ask(&format!("R of-a {token}")), "R of-a ok");
+    let token = &clients[0].2;
+    assert_eq!(a.request(&format!("R of-a {token}")), "R of-a ok");
 }
 
-/// Goal: not to read is no way to stay. Method: a client that waits for a key, has asked for more than its socket takes and reads
-/// nothing of it, while its user is removed and the key becomes free.
 #[test]
-fn a_user_that_is_removed_and_does_not_read_loses_its_place_and_is_granted_nothing() {
+fn revocation_applies_to_blocked_client() {
     let root = user("root", "\"\"", "\"lock\", \"inspect\"");
-    let gone = user("gone", "\"\"", "\"lock\", \"inspect\"");
-    let file = File::new("unread", &(gone + &root));
+    let removed = user("removed", "\"\"", "\"lock\", \"inspect\"");
+    let file = File::new("unread", &(removed + &root));
     let server = file.server(None);
-    let mut root_peer = hello(&server, "root", '3');
-    let token = root_peer.acquire("A k 30 -");
-    let mut gone = Peer::connect(server.address());
-    assert!(gone.ask("H 1 auth=gone:of-gone").starts_with("H 1 "));
-    gone.say("A k 30 0");
+    let mut root_client = hello(&server, "root", '3');
+    let token = root_client.acquire("A k 30 -");
+    let mut removed = RawClient::connect(server.address());
+    assert!(
+        removed
+            .request("H 1 auth=removed:of-removed")
+            .starts_with("H 1 ")
+    );
+    removed.send_line("A k 30 0");
     let waiting = |count: &'static str| move |reply: &str| reply.split(' ').nth(5) == Some(count);
-    until(&mut root_peer, "I k", waiting("1"));
+    until(&mut root_client, "I k", waiting("1"));
     let lines = "S\n".repeat(1 << 10);
-    gone.socket().set_nonblocking(true).expect("an option");
+    removed
+        .socket()
+        .set_nonblocking(true)
+        .expect("set socket option");
     let mut full = 0;
     while full < 100 {
-        // It is read only while it takes its replies, so in the end its own socket takes nothing any more.
-        full = match gone.socket().write(lines.as_bytes()) {
+        // Write until backpressure has filled the socket buffers in both directions.
+        full = match removed.socket().write(lines.as_bytes()) {
             Ok(count) if count > 0 => 0,
             _ => full + 1,
         };
-        root_peer.hear_nothing();
+        root_client.expect_no_reply();
     }
     file.write(&root);
     server.reload();
-    until(&mut root_peer, "I k", waiting("0"));
-    assert_eq!(root_peer.ask(&format!("R k {token}")), "R k ok");
-    assert_eq!(root_peer.ask("I k"), "I k free 0");
-    let node = server.view().snapshot().expect("it runs");
+    until(&mut root_client, "I k", waiting("0"));
+    assert_eq!(root_client.request(&format!("R k {token}")), "R k ok");
+    assert_eq!(root_client.request("I k"), "I k free 0");
+    let node = server.view().snapshot().expect("server running");
     assert_eq!(node.counters.users_gone, 1);
 }
 
 #[test]
-fn a_changed_file_is_seen_without_being_told_and_a_broken_one_changes_nothing() {
+fn users_file_is_watched() {
     let file = File::new("seen", &user("a", "\"\"", "\"lock\""));
     let server = file.server(None);
     let mut a = hello(&server, "a", '1');
     a.acquire("A k 30 -");
     file.write("nonsense");
     server.reload();
-    let mut still = hello(&server, "a", '2');
-    still.hear_nothing();
+    let mut second = hello(&server, "a", '2');
+    second.expect_no_reply();
     file.write(&(user("a", "\"\"", "\"lock\"") + &user("b", "\"\"", "\"lock\"")));
-    let begin = Instant::now();
+    let started = Instant::now();
     loop {
-        let mut peer = Peer::connect(server.address());
-        if peer.ask("H 1 auth=b:of-b").starts_with("H 1 ") {
+        let mut client = RawClient::connect(server.address());
+        if client.request("H 1 auth=b:of-b").starts_with("H 1 ") {
             break;
         }
-        assert!(begin.elapsed() < LIMIT, "the new user is still unknown");
+        assert!(started.elapsed() < LIMIT, "the new user is still unknown");
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
-    a.hear_nothing();
+    a.expect_no_reply();
 }

@@ -1,173 +1,175 @@
-//! Requests that wait: their order, what they do not delay, and what becomes of them when their
-//! connection breaks.
+//! Queue order, pipelining and disconnected waiters.
 
 use crate::nodes::{server, server_with};
-use crate::raw::{Peer, token, until, until_waiting};
+use crate::raw::{RawClient, token, until, until_waiting};
 use std::time::Duration;
 
 #[test]
-fn waiters_are_served_in_the_order_in_which_they_were_read() {
+fn waiters_are_served_fifo() {
     let server = server();
-    let mut holder = Peer::connect(server.address());
+    let mut holder = RawClient::connect(server.address());
     let mut held = holder.acquire("A k 30 5");
     let mut waiters = Vec::new();
     for count in 1..=20 {
-        let mut waiter = Peer::connect(server.address());
-        waiter.say("A k 30 0");
+        let mut waiter = RawClient::connect(server.address());
+        waiter.send_line("A k 30 0");
         until_waiting(&mut holder, "k", count);
         waiters.push(waiter);
     }
     for mut waiter in waiters {
-        holder.say(&format!("R k {held}"));
-        assert_eq!(holder.hear(), "R k ok");
-        let next = token(&waiter.hear());
+        holder.send_line(&format!("R k {held}"));
+        assert_eq!(holder.read_line(), "R k ok");
+        let next = token(&waiter.read_line());
         assert_eq!(next, held + 1);
         held = next;
     }
 }
 
 #[test]
-fn a_release_and_a_new_request_in_one_write_do_not_overtake_the_queue() {
+fn reacquire_does_not_overtake_queue() {
     let server = server();
-    let mut holder = Peer::connect(server.address());
-    let mut waiter = Peer::connect(server.address());
+    let mut holder = RawClient::connect(server.address());
+    let mut waiter = RawClient::connect(server.address());
     let held = holder.acquire("A k 30 5");
-    waiter.say("A k 30 0");
+    waiter.send_line("A k 30 0");
     until_waiting(&mut holder, "k", 1);
     holder.send(format!("R k {held}\nA k 30 -\n").as_bytes());
     assert_eq!(
-        (holder.hear(), holder.hear()),
+        (holder.read_line(), holder.read_line()),
         ("R k ok".into(), "T k".into())
     );
-    assert_eq!(token(&waiter.hear()), held + 1);
+    assert_eq!(token(&waiter.read_line()), held + 1);
 }
 
 #[test]
-fn a_hand_over_to_the_own_connection_comes_before_the_reply_to_the_release() {
+fn grant_precedes_release_reply() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
-    let held = peer.acquire("A k 30 5");
-    peer.say(&format!("A k 30 0 #1\nR k {held} #2"));
-    assert_eq!(peer.hear(), format!("A k {} #1", held + 1));
-    assert_eq!(peer.hear(), "R k ok #2");
+    let mut client = RawClient::connect(server.address());
+    let held = client.acquire("A k 30 5");
+    client.send_line(&format!("A k 30 0 #1\nR k {held} #2"));
+    assert_eq!(client.read_line(), format!("A k {} #1", held + 1));
+    assert_eq!(client.read_line(), "R k ok #2");
 }
 
 #[test]
-fn a_waiting_request_delays_nothing_else_on_its_connection() {
+fn waiter_does_not_block_connection() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
-    let held = peer.acquire("A k 30 5");
-    peer.say("A k 30 0 #1");
+    let mut client = RawClient::connect(server.address());
+    let held = client.acquire("A k 30 5");
+    client.send_line("A k 30 0 #1");
     for round in 2..100 {
-        let other = peer.acquire(&format!("A other 30 5 #{round}"));
-        assert_eq!(peer.ask(&format!("R other {other}")), "R other ok");
+        let other = client.acquire(&format!("A other 30 5 #{round}"));
+        assert_eq!(client.request(&format!("R other {other}")), "R other ok");
     }
-    assert_eq!(peer.ask(&format!("K k {held} 60")), "K k ok");
+    assert_eq!(client.request(&format!("K k {held} 60")), "K k ok");
 }
 
 #[test]
-fn the_second_of_two_waits_may_end_first() {
+fn waits_time_out_independently() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
-    peer.acquire("A k 30 5");
-    peer.say("A k 30 0.3 #1\nA k 30 0.1 #2");
+    let mut client = RawClient::connect(server.address());
+    client.acquire("A k 30 5");
+    client.send_line("A k 30 0.3 #1\nA k 30 0.1 #2");
     assert_eq!(
-        (peer.hear(), peer.hear()),
+        (client.read_line(), client.read_line()),
         ("T k #2".into(), "T k #1".into())
     );
 }
 
 #[test]
-fn a_thousand_requests_in_one_write_are_answered_in_order() {
+fn pipelined_replies_are_ordered() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
+    let mut client = RawClient::connect(server.address());
     let mut lines = String::new();
     for round in 0..1000 {
         lines.push_str(&format!("A k{round} 30 5 #{round}\nI k{round}\n"));
     }
-    peer.send(lines.as_bytes());
+    client.send(lines.as_bytes());
     for round in 0..1000 {
-        let reply = peer.hear();
+        let reply = client.read_line();
         assert!(
             reply.starts_with(&format!("A k{round} ")) && reply.ends_with(&format!(" #{round}"))
         );
-        assert!(peer.hear().starts_with(&format!("I k{round} held ")));
+        assert!(client.read_line().starts_with(&format!("I k{round} held ")));
     }
 }
 
 #[test]
-fn a_line_may_come_byte_by_byte() {
+fn line_can_arrive_byte_by_byte() {
     let server = server();
-    let mut peer = Peer::connect(server.address());
+    let mut client = RawClient::connect(server.address());
     for byte in "A caf\u{e9} 30 5\nP #1\nP".as_bytes() {
-        peer.send(&[*byte]);
+        client.send(&[*byte]);
     }
-    token(&peer.hear());
-    assert_eq!(peer.hear(), "P #1");
-    assert_eq!(peer.ask(" #2"), "P #2");
+    token(&client.read_line());
+    assert_eq!(client.read_line(), "P #1");
+    assert_eq!(client.request(" #2"), "P #2");
 }
 
 #[test]
-fn a_dead_waiter_is_never_granted() {
+fn disconnected_waiter_is_skipped() {
     let server = server();
-    let mut holder = Peer::connect(server.address());
+    let mut holder = RawClient::connect(server.address());
     let held = holder.acquire("A k 30 5");
-    let mut dead = Peer::connect(server.address());
-    dead.say("A k 30 0");
+    let mut dead = RawClient::connect(server.address());
+    dead.send_line("A k 30 0");
     until_waiting(&mut holder, "k", 1);
-    let mut alive = Peer::connect(server.address());
-    alive.say("A k 30 0");
+    let mut alive = RawClient::connect(server.address());
+    alive.send_line("A k 30 0");
     until_waiting(&mut holder, "k", 2);
     drop(dead);
     until_waiting(&mut holder, "k", 1);
-    assert_eq!(holder.ask(&format!("R k {held}")), "R k ok");
-    // The next token is the next number, so nobody was granted in between.
-    assert_eq!(token(&alive.hear()), held + 1);
+    assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
+    // Consecutive tokens show that there was no other grant.
+    assert_eq!(token(&alive.read_line()), held + 1);
 }
 
 #[test]
-fn a_waiter_that_can_be_recognised_keeps_its_place_and_its_answer_goes_to_the_new_connection() {
+fn retry_keeps_queue_position() {
     let server = server_with(|settings| settings.reconnect_grace = Duration::from_secs(60));
-    let mut holder = Peer::connect(server.address());
+    let mut holder = RawClient::connect(server.address());
     let held = holder.acquire("A k 30 5");
-    let mut first = Peer::named(server.address(), 'a');
-    first.say("A k 30 0 #7");
+    let mut first = RawClient::with_id(server.address(), 'a');
+    first.send_line("A k 30 0 #7");
     until_waiting(&mut holder, "k", 1);
-    let mut second = Peer::connect(server.address());
-    second.say("A k 30 0");
+    let mut second = RawClient::connect(server.address());
+    second.send_line("A k 30 0");
     until_waiting(&mut holder, "k", 2);
     drop(first);
-    let mut again = Peer::named(server.address(), 'a');
-    again.say("A k 30 0 #7.1");
-    again.hear_nothing();
-    assert_eq!(holder.ask(&format!("R k {held}")), "R k ok");
-    assert_eq!(again.hear(), format!("A k {} #7.1", held + 1));
-    // Sent once more while it is held: the same token.
-    assert_eq!(again.ask("A k 30 0 #7.2"), format!("A k {} #7.2", held + 1));
-    // A late copy of an older attempt is dropped.
-    again.say("A k 30 0 #7.1");
-    again.hear_nothing();
-    assert_eq!(again.ask(&format!("R k {}", held + 1)), "R k ok");
-    assert_eq!(token(&second.hear()), held + 2);
-    // Also when it is over.
-    again.say("A k 30 0 #7.1");
-    again.hear_nothing();
+    let mut reconnected = RawClient::with_id(server.address(), 'a');
+    reconnected.send_line("A k 30 0 #7.1");
+    reconnected.expect_no_reply();
+    assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
+    assert_eq!(reconnected.read_line(), format!("A k {} #7.1", held + 1));
+    // A retry of a granted request returns the same token.
+    assert_eq!(
+        reconnected.request("A k 30 0 #7.2"),
+        format!("A k {} #7.2", held + 1)
+    );
+    // An older attempt is dropped.
+    reconnected.send_line("A k 30 0 #7.1");
+    reconnected.expect_no_reply();
+    assert_eq!(reconnected.request(&format!("R k {}", held + 1)), "R k ok");
+    assert_eq!(token(&second.read_line()), held + 2);
+    // It is still dropped after the release.
+    reconnected.send_line("A k 30 0 #7.1");
+    reconnected.expect_no_reply();
 }
 
 #[test]
-fn a_detached_waiter_that_does_not_come_back_is_passed_over_after_its_grace() {
+fn detached_waiter_expires_after_grace() {
     let server = server_with(|settings| settings.reconnect_grace = Duration::from_millis(100));
-    let mut holder = Peer::connect(server.address());
+    let mut holder = RawClient::connect(server.address());
     let held = holder.acquire("A k 30 5");
-    let mut gone = Peer::named(server.address(), 'a');
-    gone.say("A k 30 0 #7");
+    let mut detached = RawClient::with_id(server.address(), 'a');
+    detached.send_line("A k 30 0 #7");
     until_waiting(&mut holder, "k", 1);
-    let mut next = Peer::connect(server.address());
-    next.say("A k 30 0");
+    let mut next = RawClient::connect(server.address());
+    next.send_line("A k 30 0");
     until_waiting(&mut holder, "k", 2);
-    drop(gone);
-    assert_eq!(holder.ask(&format!("R k {held}")), "R k ok");
-    assert_eq!(token(&next.hear()), held + 1);
+    drop(detached);
+    assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
+    assert_eq!(token(&next.read_line()), held + 1);
     until(&mut holder, "I k", |reply| {
         reply.contains(" held ") && reply.contains(" 0 - ")
     });

@@ -157,8 +157,8 @@ fn measure(rounds: usize, seconds: usize) -> Figures {
 /// What a pair at `node` costs itself, and `other`.
 fn turn(node: &Node, other: &Node, seconds: usize) -> ((f64, f64), (f64, f64)) {
     // Each grant takes the next token.
-    let count = || token(&node.connect().ask("A count 60 -"));
-    let give_back = |token: u64| node.connect().ask(&format!("R count {token}"));
+    let count = || token(&node.connect().request("A count 60 -"));
+    let give_back = |token: u64| node.connect().request(&format!("R count {token}"));
     let (own_before, other_before) = (node.processor_times(), other.processor_times());
     let first = count();
     give_back(first);

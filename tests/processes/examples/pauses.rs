@@ -11,7 +11,7 @@
 
 use fairlock::__internal::Block;
 use fairlock::Client;
-use fairlock_processes::Peer;
+use fairlock_processes::RawClient;
 use fairlock_processes::cluster::Cluster;
 use fairlock_processes::history::{Moment, moment};
 use serde::Serialize;
@@ -209,7 +209,7 @@ fn waiting_on_a_frozen_node() -> f64 {
         *note.lock().expect("nobody panics in it") = Some(moment());
         let _ = send.send(result);
     });
-    let mut watcher = Peer::connect(cluster.address(0));
+    let mut watcher = RawClient::connect(cluster.address(0));
     fairlock_processes::until_waiting(&mut watcher, "k", 1);
     // The copies have it too.
     std::thread::sleep(Duration::from_millis(100));

@@ -1,7 +1,7 @@
 //! A client that does nothing wrong while others do: it acquires and releases a key of its own, once a millisecond, and
 //! knows how long each pair took.
 
-use crate::{Node, Peer, token};
+use crate::{Node, RawClient, token};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -35,15 +35,18 @@ impl Bystander {
 
     /// Begins on a connection that is there already.
     #[must_use]
-    pub fn over(mut peer: Peer) -> Bystander {
+    pub fn over(mut peer: RawClient) -> Bystander {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let mut waits = Vec::new();
             while !stopped.load(Ordering::Relaxed) || waits.is_empty() {
                 let begin = Instant::now();
-                let held = token(&peer.ask("A bystander 600 5"));
-                assert_eq!(peer.ask(&format!("R bystander {held}")), "R bystander ok");
+                let held = token(&peer.request("A bystander 600 5"));
+                assert_eq!(
+                    peer.request(&format!("R bystander {held}")),
+                    "R bystander ok"
+                );
                 waits.push(begin.elapsed());
                 std::thread::sleep(Duration::from_millis(1));
             }

@@ -1,7 +1,7 @@
 //! Several real nodes that know each other, each at an address of its own that stays the same when it is
 //! started again, with what it logs in a file.
 
-use crate::{Folder, LIMIT, Node, Peer, serve};
+use crate::{Folder, LIMIT, Node, RawClient, serve};
 use rustix::process::Signal;
 use std::fs::{self, File, OpenOptions};
 use std::net::{SocketAddr, TcpListener};
@@ -181,12 +181,12 @@ impl Cluster {
     /// What a node says of itself.
     #[must_use]
     pub fn status(&self, index: usize) -> String {
-        Peer::connect(self.addresses[index]).ask("S")
+        RawClient::connect(self.addresses[index]).request("S")
     }
 
     /// Waits until a node's status is as wanted.
     pub fn until(&self, index: usize, wanted: impl Fn(&str) -> bool) -> String {
-        crate::until(&mut Peer::connect(self.addresses[index]), "S", wanted)
+        crate::until(&mut RawClient::connect(self.addresses[index]), "S", wanted)
     }
 
     /// Waits until this node serves, and all others that run have a complete copy of its state.

@@ -12,7 +12,7 @@ pub mod history;
 pub mod load;
 pub mod network;
 
-pub use raw::{LIMIT, Peer, token, until, until_waiting};
+pub use raw::{LIMIT, RawClient, token, until, until_waiting};
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -147,8 +147,8 @@ impl Node {
 
     /// A new connection to it.
     #[must_use]
-    pub fn connect(&self) -> Peer {
-        Peer::connect(self.address)
+    pub fn connect(&self) -> RawClient {
+        RawClient::connect(self.address)
     }
 
     /// Its process.
@@ -317,7 +317,7 @@ impl Drop for Folder {
 }
 
 /// Reads what comes until the end, for at most the limit.
-pub fn drain(peer: &Peer) {
+pub fn drain(peer: &RawClient) {
     let mut sink = vec![0; 1 << 20];
     let begin = Instant::now();
     while peer.socket().read(&mut sink).is_ok_and(|count| count > 0) {

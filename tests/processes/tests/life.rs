@@ -34,7 +34,7 @@ fn tokens_rise_over_kills_while_clients_raise_the_term() {
     for round in 0..5 {
         let mut node = Node::on(&folder.0);
         let mut peer = node.connect();
-        let reply = peer.ask(&format!("H 1 seen={}", last.max(1 << 32) + (1000 << 32)));
+        let reply = peer.request(&format!("H 1 seen={}", last.max(1 << 32) + (1000 << 32)));
         assert!(reply.starts_with("H 1 "), "{reply}");
         let token = peer.acquire(&format!("A k{round} 30 5"));
         assert!(token > last + (999 << 32), "{token} after {last}");
@@ -50,13 +50,13 @@ fn a_signal_ends_it_in_order_and_who_waits_is_told() {
         let mut node = Node::on(&folder.0);
         let mut peer = node.connect();
         peer.acquire("A k 30 5");
-        peer.say("A k 30 0 #1");
-        peer.hear_nothing();
+        peer.send_line("A k 30 0 #1");
+        peer.expect_no_reply();
         let begin = Instant::now();
         node.signal(signal);
-        let reply = peer.hear();
+        let reply = peer.read_line();
         assert!(reply.starts_with("E A k unavailable #1 "), "{reply}");
-        peer.hear_end();
+        peer.expect_eof();
         drop(peer);
         assert!(node.wait().success());
         assert!(begin.elapsed() < LIMIT);
@@ -108,7 +108,7 @@ fn a_folder_in_use_is_named_with_its_holder() {
         fs::read(folder.0.join("term")).expect("still there"),
         before
     );
-    node.connect().hear_nothing();
+    node.connect().expect_no_reply();
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_broken_term_file_is_named_and_left_alone() {
         assert_eq!(fs::read(&file).expect("still there"), content);
     }
     fs::write(&file, &good).expect("it is ours");
-    Node::on(&folder.0).connect().hear_nothing();
+    Node::on(&folder.0).connect().expect_no_reply();
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Many connections, many keys, few descriptors, clients that do not read.
 
-use fairlock_processes::{LIMIT, Node, Peer, binary, drain, token, until};
+use fairlock_processes::{LIMIT, Node, RawClient, binary, drain, token, until};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 fn five_thousand_connections_are_served() {
     let node = Node::ephemeral(&[]);
     let idle = node.resident();
-    let mut peers: Vec<Peer> = Vec::new();
+    let mut peers: Vec<RawClient> = Vec::new();
     for _ in 0..5000 {
         peers.push(node.connect());
     }
@@ -19,10 +19,10 @@ fn five_thousand_connections_are_served() {
     let each = (node.resident() - idle) / 5001;
     println!("{each} bytes for an idle connection");
     for (number, peer) in peers.iter_mut().enumerate() {
-        peer.say(&format!("A k{number} 60 5\nA shared 60 0"));
+        peer.send_line(&format!("A k{number} 60 5\nA shared 60 0"));
     }
     for peer in &mut peers {
-        token(&peer.hear());
+        token(&peer.read_line());
     }
     until(&mut watcher, "S", |reply| reply.contains(" waiting=4999 "));
     let each = (node.resident() - idle) / 5001;
@@ -45,7 +45,7 @@ fn memory_goes_back_after_two_hundred_thousand_keys() {
             peer.send(lines.as_bytes());
             let mut release = String::new();
             for number in 0..1000 {
-                let token = token(&peer.hear());
+                let token = token(&peer.read_line());
                 release.push_str(&format!("R key-{block:04}-{number:010} {token}\n"));
             }
             releases.push(release);
@@ -54,7 +54,7 @@ fn memory_goes_back_after_two_hundred_thousand_keys() {
         for release in releases {
             peer.send(release.as_bytes());
             for _ in 0..1000 {
-                assert!(peer.hear().ends_with(" ok"));
+                assert!(peer.read_line().ends_with(" ok"));
             }
         }
         full
@@ -87,10 +87,10 @@ fn with_forty_descriptors_it_serves_those_it_has_and_does_not_spin() {
     let node = Node::spawn(command);
     let mut first = node.connect();
     first.acquire("A k 600 5");
-    let mut others: Vec<Peer> = (0..100).map(|_| node.connect()).collect();
+    let mut others: Vec<RawClient> = (0..100).map(|_| node.connect()).collect();
     // Of those that were taken none disturbs the first, and none makes the node busy.
     for _ in 0..100 {
-        first.hear_nothing();
+        first.expect_no_reply();
     }
     let before = node.processor_time();
     let begin = Instant::now();
@@ -98,7 +98,7 @@ fn with_forty_descriptors_it_serves_those_it_has_and_does_not_spin() {
     let (used, passed) = (node.processor_time() - before, begin.elapsed());
     println!("{used:?} of processor time in {passed:?}");
     assert!(used < passed / 5, "{used:?} in {passed:?}");
-    let reply = first.ask("S");
+    let reply = first.request("S");
     let taken: usize = reply
         .split(' ')
         .find_map(|field| field.strip_prefix("connections="))
@@ -109,14 +109,14 @@ fn with_forty_descriptors_it_serves_those_it_has_and_does_not_spin() {
     // When some go, others can come.
     others.clear();
     until(&mut first, "S", |reply| reply.contains(" connections=1 "));
-    node.connect().hear_nothing();
+    node.connect().expect_no_reply();
 }
 
 #[test]
 fn slow_readers_are_cut_off_and_others_are_served() {
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
-    let slow: Vec<Peer> = (0..3).map(|_| node.connect()).collect();
+    let slow: Vec<RawClient> = (0..3).map(|_| node.connect()).collect();
     let pad = "k".repeat(480);
     let count = 30_000;
     let mut releases = Vec::new();
@@ -129,7 +129,7 @@ fn slow_readers_are_cut_off_and_others_are_served() {
             holder.send(lines.as_bytes());
             let mut release = String::new();
             for line in 0..1000 {
-                let token = token(&holder.hear());
+                let token = token(&holder.read_line());
                 release.push_str(&format!("R {} {token}\n", key(line)));
             }
             releases.push(release);
@@ -148,10 +148,10 @@ fn slow_readers_are_cut_off_and_others_are_served() {
     for release in releases {
         holder.send(release.as_bytes());
         for _ in 0..1000 {
-            assert!(holder.hear().ends_with(" ok"));
+            assert!(holder.read_line().ends_with(" ok"));
         }
         let begin = Instant::now();
-        bystander.hear_nothing();
+        bystander.expect_no_reply();
         slowest = slowest.max(begin.elapsed());
     }
     let grown = node.resident().saturating_sub(before);
@@ -169,11 +169,11 @@ fn a_waiting_request_delays_nothing_else_on_its_connection() {
     let node = Node::ephemeral(&[]);
     let mut peer = node.connect();
     peer.acquire("A k 600 5");
-    peer.say("A k 600 0 #1");
+    peer.send_line("A k 600 0 #1");
     let begin = Instant::now();
     for _ in 0..1000 {
         let held = peer.acquire("A other 600 5");
-        assert_eq!(peer.ask(&format!("R other {held}")), "R other ok");
+        assert_eq!(peer.request(&format!("R other {held}")), "R other ok");
     }
     println!("{:?} a pair", begin.elapsed() / 1000);
     assert!(begin.elapsed() < LIMIT);

@@ -2,7 +2,7 @@
 
 use fairlock_processes::history::{Allowance, Outcome, check, moment};
 use fairlock_processes::load::{Line, Load};
-use fairlock_processes::{Folder, LIMIT, Node, Peer, run, serve, token, until, until_waiting};
+use fairlock_processes::{Folder, LIMIT, Node, RawClient, run, serve, token, until, until_waiting};
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use std::fs;
 use std::io::{Read, Write};
@@ -129,8 +129,8 @@ fn limit_file_size(node: &Node, bytes: Option<u64>) {
 }
 
 #[track_caller]
-fn assert_reply(peer: &mut Peer, request: &str, prefix: &str) {
-    let reply = peer.ask(request);
+fn assert_reply(peer: &mut RawClient, request: &str, prefix: &str) {
+    let reply = peer.request(request);
     assert!(reply.starts_with(prefix), "{request}: {reply}");
 }
 
@@ -176,10 +176,10 @@ fn kill_under_load_loses_nothing() {
 fn compaction_under_load_keeps_locks() {
     let setup = Setup::new("restart-compaction", &[]);
     let mut node = setup.start();
-    let mut holder = Peer::named(node.address(), '1');
+    let mut holder = RawClient::with_id(node.address(), '1');
     let held = holder.acquire("A held 600 5");
-    let mut waiter = Peer::named(node.address(), '2');
-    waiter.say("A held 600 0 #1");
+    let mut waiter = RawClient::with_id(node.address(), '2');
+    waiter.send_line("A held 600 0 #1");
     until_waiting(&mut holder, "held", 1);
     let mut peer = node.connect();
     let pad = "k".repeat(480);
@@ -193,29 +193,29 @@ fn compaction_under_load_keeps_locks() {
         peer.send(lines.as_bytes());
         let mut release = String::new();
         for number in 0..1000 {
-            let token = token(&peer.hear());
+            let token = token(&peer.read_line());
             release.push_str(&format!("R {pad}-{number} {token}\n"));
         }
         peer.send(release.as_bytes());
-        (0..1000).for_each(|_| assert!(peer.hear().ends_with(" ok")));
-        holder.ask("P");
+        (0..1000).for_each(|_| assert!(peer.read_line().ends_with(" ok")));
+        holder.request("P");
     }
     let last = peer.acquire("A last 600 5");
     node.kill();
     node = setup.start();
     let mut peer = node.connect();
     assert!(
-        peer.ask("I held")
+        peer.request("I held")
             .starts_with(&format!("I held held {held} "))
     );
     assert!(
-        peer.ask("I last")
+        peer.request("I last")
             .starts_with(&format!("I last held {last} "))
     );
-    let mut waiter = Peer::named(node.address(), '2');
-    waiter.say("A held 600 0 #1.2");
-    assert_eq!(peer.ask(&format!("R held {held}")), "R held ok");
-    assert!(token(&waiter.hear()) > last);
+    let mut waiter = RawClient::with_id(node.address(), '2');
+    waiter.send_line("A held 600 0 #1.2");
+    assert_eq!(peer.request(&format!("R held {held}")), "R held ok");
+    assert!(token(&waiter.read_line()) > last);
 }
 
 #[test]
@@ -225,8 +225,8 @@ fn waiters_keep_positions_within_grace() {
     let mut holder = node.connect();
     let held = holder.acquire("A k 600 5");
     for (position, digit) in ['1', '2', '3'].into_iter().enumerate() {
-        let mut waiter = Peer::named(node.address(), digit);
-        waiter.say("A k 600 0 #1");
+        let mut waiter = RawClient::with_id(node.address(), digit);
+        waiter.send_line("A k 600 0 #1");
         until_waiting(&mut holder, "k", position + 1);
         std::mem::forget(waiter);
     }
@@ -234,50 +234,50 @@ fn waiters_keep_positions_within_grace() {
     node.wait();
     node = setup.start();
     // The waiters retry in reverse order, and the first one never does.
-    let mut third = Peer::named(node.address(), '3');
-    third.say("A k 600 0 #1.2");
-    let mut second = Peer::named(node.address(), '2');
-    second.say("A k 600 0 #1.2");
+    let mut third = RawClient::with_id(node.address(), '3');
+    third.send_line("A k 600 0 #1.2");
+    let mut second = RawClient::with_id(node.address(), '2');
+    second.send_line("A k 600 0 #1.2");
     let mut peer = node.connect();
     until_waiting(&mut peer, "k", 3);
     until(&mut peer, "W k 10", |reply| {
         reply == "W k 2" || reply.starts_with("w k 1")
     });
     let mut rows = 1;
-    while !peer.hear().starts_with("W ") {
+    while !peer.read_line().starts_with("W ") {
         rows += 1;
     }
     assert!((2..=3).contains(&rows));
     until_waiting(&mut peer, "k", 2);
-    assert_eq!(peer.ask(&format!("R k {held}")), "R k ok");
-    let next = token(&second.hear());
-    assert_eq!(peer.ask(&format!("R k {next}")), "R k ok");
-    assert!(token(&third.hear()) > next);
+    assert_eq!(peer.request(&format!("R k {held}")), "R k ok");
+    let next = token(&second.read_line());
+    assert_eq!(peer.request(&format!("R k {next}")), "R k ok");
+    assert!(token(&third.read_line()) > next);
 }
 
 #[test]
 fn graceful_stop_keeps_locks_and_queues() {
     let setup = Setup::new("restart-graceful", &["--journal-sync", "batch"]);
     let mut node = setup.start();
-    let mut holder = Peer::named(node.address(), '1');
+    let mut holder = RawClient::with_id(node.address(), '1');
     let held = holder.acquire("A k 600 5 #1");
-    let mut waiter = Peer::named(node.address(), '2');
-    waiter.say("A k 600 0 #1");
+    let mut waiter = RawClient::with_id(node.address(), '2');
+    waiter.send_line("A k 600 0 #1");
     until_waiting(&mut holder, "k", 1);
     node.signal(Signal::INT);
-    assert!(waiter.hear().starts_with("E A k unavailable #1"));
+    assert!(waiter.read_line().starts_with("E A k unavailable #1"));
     drop((holder, waiter));
     assert!(node.wait().success());
     let node = setup.start();
-    let mut late = Peer::named(node.address(), '3');
-    late.say("A k 600 0 #1");
+    let mut late = RawClient::with_id(node.address(), '3');
+    late.send_line("A k 600 0 #1");
     let mut peer = node.connect();
     until_waiting(&mut peer, "k", 2);
-    let mut waiter = Peer::named(node.address(), '2');
-    waiter.say("A k 600 0 #1.2");
-    assert_eq!(peer.ask(&format!("R k {held}")), "R k ok");
-    token(&waiter.hear());
-    late.hear_nothing();
+    let mut waiter = RawClient::with_id(node.address(), '2');
+    waiter.send_line("A k 600 0 #1.2");
+    assert_eq!(peer.request(&format!("R k {held}")), "R k ok");
+    token(&waiter.read_line());
+    late.expect_no_reply();
 }
 
 fn http_get(admin: &str, path: &str) -> String {
@@ -307,7 +307,7 @@ fn full_disk_discards_journal_until_repaired() {
     for number in 0..100 {
         let token = peer.acquire(&format!("A key-{number} 600 5"));
         assert_eq!(
-            peer.ask(&format!("R key-{number} {token}")),
+            peer.request(&format!("R key-{number} {token}")),
             format!("R key-{number} ok")
         );
     }
@@ -343,7 +343,7 @@ fn full_disk_discards_journal_until_repaired() {
     let node = setup.start();
     let mut peer = node.connect();
     for (key, token) in [("before", before), ("after", after), ("last", last)] {
-        let reply = peer.ask(&format!("I {key}"));
+        let reply = peer.request(&format!("I {key}"));
         assert!(
             reply.starts_with(&format!("I {key} held {token} ")),
             "{reply}"
@@ -358,7 +358,7 @@ fn full_disk_rejects_grants_in_batch_mode() {
     let (mut peer, mut waiter) = (node.connect(), node.connect());
     let before = peer.acquire("A before 600 5");
     let released = peer.acquire("A released 600 5");
-    waiter.say("A released 600 0");
+    waiter.send_line("A released 600 0");
     until_waiting(&mut peer, "released", 1);
     setup.segment();
 
@@ -377,7 +377,7 @@ fn full_disk_rejects_grants_in_batch_mode() {
         &format!("R released {released}"),
         "R released ok",
     );
-    assert!(waiter.hear().starts_with("E A released unavailable"));
+    assert!(waiter.read_line().starts_with("E A released unavailable"));
     setup.wait_logged("journal write failed, rejecting grants and renewals");
 
     limit_file_size(&node, None);
@@ -461,7 +461,7 @@ fn old_data_directory_is_rejected() {
 fn other_nodes_journal_is_rejected() {
     let setup = Setup::new("restart-other", &[]);
     let mut cluster = fairlock_processes::cluster::Cluster::start(1);
-    Peer::connect(cluster.address(0)).acquire("A k 600 5");
+    RawClient::connect(cluster.address(0)).acquire("A k 600 5");
     cluster.kill(0);
     fs::create_dir_all(&setup.folder.0).expect("create directory");
     fs::rename(cluster.data_dir(0).join("journal"), setup.journal()).expect("move journal");
@@ -473,10 +473,10 @@ fn other_nodes_journal_is_rejected() {
 fn paging_continues_across_restarts() {
     let page = |node: &Node, request: &str| -> Vec<String> {
         let mut peer = node.connect();
-        peer.say(request);
+        peer.send_line(request);
         std::iter::from_fn(|| {
             Some(
-                peer.hear()
+                peer.read_line()
                     .strip_prefix("l ")?
                     .split(' ')
                     .next()?
@@ -513,14 +513,14 @@ fn disabled_journal_frees_locks() {
     command.arg("--journal=false");
     let mut node = Node::spawn(command);
     let mut peer = node.connect();
-    assert!(peer.ask("I k").starts_with("I k free "));
+    assert!(peer.request("I k").starts_with("I k free "));
     let held = peer.acquire("A k 600 5");
-    assert_eq!(peer.ask(&format!("R k {held}")), "R k ok");
+    assert_eq!(peer.request(&format!("R k {held}")), "R k ok");
     wait_for("journal removal", || {
         list(&setup.journal()).is_empty().then_some(())
     });
     node.kill();
     // The outdated journal must not be recovered.
-    let reply = setup.start().connect().ask("I k");
+    let reply = setup.start().connect().request("I k");
     assert!(reply.starts_with("I k free "), "{reply}");
 }

@@ -1,7 +1,7 @@
 //! Waits and leases: never early, and how late. A busy machine may be late, so lateness is printed and
 //! only bounded generously; being early is wrong on any machine.
 
-use fairlock_processes::{LIMIT, Node, Peer, token, until};
+use fairlock_processes::{LIMIT, Node, RawClient, token, until};
 use std::time::{Duration, Instant};
 
 /// Late by this much is wrong even on a busy machine.
@@ -27,7 +27,7 @@ fn waits_end_never_early() {
     for wait_ms in (1..60).map(|step| step * 3) {
         let wait = Duration::from_millis(wait_ms);
         let begin = Instant::now();
-        assert_eq!(peer.ask(&format!("A k 60 0.{wait_ms:03}")), "T k");
+        assert_eq!(peer.request(&format!("A k 60 0.{wait_ms:03}")), "T k");
         let waited = begin.elapsed();
         late.push(waited.checked_sub(wait).expect("a wait ended early"));
     }
@@ -66,7 +66,7 @@ fn ten_thousand_leases_that_end_together_are_all_handed_over() {
             .collect();
         holder.send(lines.as_bytes());
         for _ in 0..100 {
-            token(&holder.hear());
+            token(&holder.read_line());
         }
         let lines: String = (0..100)
             .map(|number| format!("A {block}.{number} 60 0\n"))
@@ -75,16 +75,16 @@ fn ten_thousand_leases_that_end_together_are_all_handed_over() {
     }
     let mut bystander = node.connect();
     let mut slowest = Duration::ZERO;
-    let first = token(&waiter.hear());
+    let first = token(&waiter.read_line());
     assert!(begin.elapsed() >= Duration::from_millis(1500));
     let handed = std::thread::spawn(move || {
         for _ in 1..count {
-            token(&waiter.hear());
+            token(&waiter.read_line());
         }
     });
     while !handed.is_finished() {
         let begin = Instant::now();
-        bystander.hear_nothing();
+        bystander.expect_no_reply();
         slowest = slowest.max(begin.elapsed());
     }
     handed.join().expect("all were handed over");
@@ -99,27 +99,27 @@ fn a_keep_that_came_while_the_node_was_frozen_counts() {
     let mut holder = node.connect();
     let mut waiter = node.connect();
     let held = holder.acquire("A k 1 5");
-    waiter.say("A k 60 30");
+    waiter.send_line("A k 60 30");
     until(&mut holder, "S", |reply| reply.contains(" waiting=1 "));
     node.freeze();
-    holder.say(&format!("K k {held} 60"));
+    holder.send_line(&format!("K k {held} 60"));
     // The lease has to end while the node stands still.
     std::thread::sleep(Duration::from_millis(1800));
     node.thaw();
-    assert_eq!(holder.hear(), "K k ok");
-    waiter.hear_nothing();
+    assert_eq!(holder.read_line(), "K k ok");
+    waiter.expect_no_reply();
 }
 
 #[test]
 fn a_client_that_spoke_while_the_node_was_frozen_is_not_taken_for_silent() {
     let node = Node::ephemeral(&["--idle-timeout", "1"]);
-    let mut peer = Peer::named(node.address(), 'a');
+    let mut peer = RawClient::with_id(node.address(), 'a');
     node.freeze();
-    peer.say("P #1");
+    peer.send_line("P #1");
     std::thread::sleep(Duration::from_millis(1500));
     node.thaw();
-    assert_eq!(peer.hear(), "P #1");
-    assert_eq!(peer.ask("P #2"), "P #2");
+    assert_eq!(peer.read_line(), "P #1");
+    assert_eq!(peer.request("P #2"), "P #2");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn an_idle_node_uses_no_processor() {
             .collect();
         peer.send(lines.as_bytes());
         for _ in 0..1000 {
-            token(&peer.hear());
+            token(&peer.read_line());
         }
     }
     // Whatever follows the last request has to be over first.

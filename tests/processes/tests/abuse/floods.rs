@@ -2,7 +2,7 @@
 
 use crate::{MIB, USEFUL, memory_goes_back};
 use fairlock_processes::bystander::Bystander;
-use fairlock_processes::{Node, Peer, until};
+use fairlock_processes::{Node, RawClient, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -57,9 +57,9 @@ fn connections_that_come_and_go() {
 fn hellos_of_ever_new_clients() {
     let node = Node::ephemeral(&[]);
     flood("hellos", &node, |number| {
-        let mut peer = Peer::connect(node.address());
+        let mut peer = RawClient::connect(node.address());
         let name = "n".repeat(128);
-        let reply = peer.ask(&format!("H 1 id={number:032x} name={name}"));
+        let reply = peer.request(&format!("H 1 id={number:032x} name={name}"));
         assert!(reply.starts_with("H 1 role=active "), "{reply}");
     });
 }
@@ -68,12 +68,12 @@ fn hellos_of_ever_new_clients() {
 fn a_hello_that_is_said_a_thousand_times() {
     let node = Node::ephemeral(&[]);
     flood("late hellos", &node, |number| {
-        let mut peer = Peer::connect(node.address());
+        let mut peer = RawClient::connect(node.address());
         let hello = format!("H 1 id={number:032x}\n");
         peer.send(hello.repeat(1000).as_bytes());
-        assert!(peer.hear().starts_with("H 1 "));
+        assert!(peer.read_line().starts_with("H 1 "));
         for _ in 1..1000 {
-            assert!(peer.hear().starts_with("E H - syntax "));
+            assert!(peer.read_line().starts_with("E H - syntax "));
         }
     });
 }
@@ -112,9 +112,9 @@ fn clients_that_have_seen_a_higher_term() {
     let node = Node::ephemeral(&[]);
     let term = node.connect().acquire("A k 1 5") >> 32;
     flood("higher terms", &node, |number| {
-        let mut peer = Peer::connect(node.address());
+        let mut peer = RawClient::connect(node.address());
         let seen = (term + 1 + (number % 100_000) as u64) << 32 | 1;
-        let reply = peer.ask(&format!("H 1 seen={seen}"));
+        let reply = peer.request(&format!("H 1 seen={seen}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
     });
 }

@@ -1,6 +1,6 @@
 //! What of all this is logged.
 
-use fairlock_processes::{Folder, LIMIT, Node, Peer, serve, until};
+use fairlock_processes::{Folder, LIMIT, Node, RawClient, serve, until};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -110,9 +110,11 @@ fn whatever_clients_do_the_log_stays_short() {
 fn on_request_the_log_is_json_a_valid_object_a_line() {
     let logged = Logged::start("json", &["--log-format", "json"]);
     abuse(&logged.node, 5);
-    until(&mut Peer::connect(logged.node.address()), "S", |reply| {
-        reply.contains(" connections=1 ")
-    });
+    until(
+        &mut RawClient::connect(logged.node.address()),
+        "S",
+        |reply| reply.contains(" connections=1 "),
+    );
     let log = logged.log();
     let mut events = Vec::new();
     for line in log.lines() {

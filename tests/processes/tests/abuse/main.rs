@@ -8,7 +8,7 @@ mod queues;
 mod readers;
 mod writers;
 
-use fairlock_processes::{LIMIT, Node, Peer};
+use fairlock_processes::{LIMIT, Node, RawClient};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -50,8 +50,8 @@ fn narrow(node: &Node) -> TcpStream {
 }
 
 /// A number in the status line.
-fn status(peer: &mut Peer, name: &str) -> u64 {
-    let reply = peer.ask("S");
+fn status(peer: &mut RawClient, name: &str) -> u64 {
+    let reply = peer.request("S");
     let value = reply
         .split(' ')
         .find_map(|field| field.strip_prefix(name)?.strip_prefix('='));

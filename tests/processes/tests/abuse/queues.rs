@@ -2,7 +2,7 @@
 
 use crate::{MIB, USEFUL, memory_goes_back, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_processes::{Node, Peer};
+use fairlock_processes::{Node, RawClient};
 use std::time::{Duration, Instant};
 
 const DEEP: usize = 100_000;
@@ -16,7 +16,7 @@ fn deep_queue(what: &str, hello: &str, grace: Duration) {
     let before = node.resident();
     let mut deep = node.connect();
     if !hello.is_empty() {
-        deep.ask(hello);
+        deep.request(hello);
     }
     for block in 0..DEEP / 1000 {
         let lines: String = (0..1000)
@@ -25,8 +25,8 @@ fn deep_queue(what: &str, hello: &str, grace: Duration) {
         deep.send(lines.as_bytes());
     }
     while status(&mut holder, "waiting") < DEEP as u64 {}
-    let mut last = Peer::named(node.address(), 'b');
-    last.say("A k 600 0 #1");
+    let mut last = RawClient::with_id(node.address(), 'b');
+    last.send_line("A k 600 0 #1");
     while status(&mut holder, "waiting") <= DEEP as u64 {}
     let most = node.resident();
     let bystander = Bystander::start(&node);
@@ -36,8 +36,8 @@ fn deep_queue(what: &str, hello: &str, grace: Duration) {
     while status(&mut holder, "connections") > 3 {}
     let hand_overs = || node.metric("fairlock_handovers_total");
     let before_it = hand_overs();
-    assert_eq!(holder.ask(&format!("R k {held}")), "R k ok");
-    let next = fairlock_processes::token(&last.hear());
+    assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
+    let next = fairlock_processes::token(&last.read_line());
     let took = begin.elapsed();
     println!("{what}: the one behind had the lock after {took:?}");
     assert!(next > held);

@@ -21,7 +21,7 @@ fn clients_that_ask_and_never_read_fill_no_memory() {
     ]);
     let mut watcher = node.connect();
     // A long name makes long replies to short requests.
-    watcher.ask(&format!("H 1 name={}", "%01".repeat(128)));
+    watcher.request(&format!("H 1 name={}", "%01".repeat(128)));
     watcher.acquire("A k 600 5");
     let readers: Vec<TcpStream> = (0..READERS).map(|_| narrow(&node)).collect();
     while status(&mut watcher, "connections") <= READERS as u64 {}
@@ -33,7 +33,7 @@ fn clients_that_ask_and_never_read_fill_no_memory() {
         // That it is cut off meanwhile is what is expected.
         let _ = reader.write_all(lines.as_bytes());
         // Each answer to somebody else is a turn for this one; after some it does not take its replies any more.
-        (0..25).for_each(|_| watcher.hear_nothing());
+        (0..25).for_each(|_| watcher.expect_no_reply());
         most = most.max(node.resident());
     }
     let waits = bystander.finish("clients that do not read");
@@ -99,7 +99,7 @@ fn clients_that_wait_and_never_read_their_grants_fill_no_memory() {
         holder.send(lines.as_bytes());
         let mut release = String::new();
         for number in 0..keys {
-            let held = fairlock_processes::token(&holder.hear());
+            let held = fairlock_processes::token(&holder.read_line());
             release.push_str(&format!("R {} {held}\n", key(client, number)));
         }
         releases.push(release);
@@ -117,7 +117,7 @@ fn clients_that_wait_and_never_read_their_grants_fill_no_memory() {
     for release in releases {
         holder.send(release.as_bytes());
         for _ in 0..keys {
-            assert!(holder.hear().ends_with(" ok"));
+            assert!(holder.read_line().ends_with(" ok"));
         }
         most = most.max(node.resident());
     }
@@ -139,7 +139,7 @@ fn long_lists_in_a_loop_hold_up_nobody() {
             .collect();
         holder.send(lines.as_bytes());
         for _ in 0..1000 {
-            fairlock_processes::token(&holder.hear());
+            fairlock_processes::token(&holder.read_line());
         }
     }
     let before = node.resident();
@@ -151,8 +151,8 @@ fn long_lists_in_a_loop_hold_up_nobody() {
             std::thread::spawn(move || {
                 let mut lists = 0;
                 while Instant::now() < stop {
-                    peer.say("L - 100000");
-                    while !peer.hear().starts_with("L ") {}
+                    peer.send_line("L - 100000");
+                    while !peer.read_line().starts_with("L ") {}
                     lists += 1;
                 }
                 lists

@@ -2,7 +2,7 @@
 
 use crate::{MIB, USEFUL, memory_goes_back, narrow, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_processes::{LIMIT, Node, Peer, serve, until};
+use fairlock_processes::{LIMIT, Node, RawClient, serve, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -80,7 +80,7 @@ fn half_lines_take_what_they_are_long() {
             socket.write_all(&half).expect("the node reads");
         }
         while status(&mut watcher, "connections") < 2001 {}
-        watcher.hear_nothing();
+        watcher.expect_no_reply();
         let most = node.resident();
         println!("{} bytes for half a line of 4000", (most - before) / 2000);
         assert!(most < before + 2000 * 8192 + MIB);
@@ -104,11 +104,11 @@ fn silent_connections_lose_their_places_where_a_secret_is_asked_for() {
     ]);
     command.env("FAIRLOCK_SECRET", "sesame");
     let node = Node::spawn_watched(command);
-    let mut watcher = Peer::connect(node.address());
-    watcher.ask("H 1 auth=sesame");
+    let mut watcher = RawClient::connect(node.address());
+    watcher.request("H 1 auth=sesame");
     let before = node.resident();
-    let mut good = Peer::connect(node.address());
-    good.ask("H 1 auth=sesame");
+    let mut good = RawClient::connect(node.address());
+    good.request("H 1 auth=sesame");
     let bystander = Bystander::over(good);
     let silent: Vec<TcpStream> = (0..3000).map(|_| narrow(&node)).collect();
     let most = node.resident();
@@ -130,19 +130,19 @@ fn silent_connections_lose_their_places_where_a_secret_is_asked_for() {
 fn silent_connections_keep_nobody_out_where_no_secret_is_asked_for() {
     let node = Node::watched(&["--max-connections", "500", "--handshake-timeout", "1"]);
     let mut watcher = node.connect();
-    watcher.hear_nothing();
+    watcher.expect_no_reply();
     let bystander = Bystander::start(&node);
-    let mut early: Vec<Peer> = (0..10).map(|_| node.connect()).collect();
-    early.iter_mut().for_each(Peer::hear_nothing);
+    let mut early: Vec<RawClient> = (0..10).map(|_| node.connect()).collect();
+    early.iter_mut().for_each(RawClient::expect_no_reply);
     let silent: Vec<TcpStream> = (0..488).map(|_| narrow(&node)).collect();
     while status(&mut watcher, "connections") < 500 {}
     assert_eq!(node.reached("handshake_timeout"), 0, "there was room");
     let begin = Instant::now();
     let mut turned_away = 0;
-    let mut late: Vec<Peer> = Vec::new();
+    let mut late: Vec<RawClient> = Vec::new();
     while late.len() < 50 {
         let mut peer = node.connect();
-        if peer.ask("P #1") == "P #1" {
+        if peer.request("P #1") == "P #1" {
             late.push(peer);
         } else {
             turned_away += 1;
@@ -159,7 +159,7 @@ fn silent_connections_keep_nobody_out_where_no_secret_is_asked_for() {
     early
         .iter_mut()
         .chain(&mut late)
-        .for_each(Peer::hear_nothing);
+        .for_each(RawClient::expect_no_reply);
     let waits = bystander.finish("silence without a secret");
     assert!(waits.p99 < USEFUL);
     drop(silent);

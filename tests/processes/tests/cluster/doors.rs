@@ -1,7 +1,7 @@
 //! Those who do not belong to the cluster, or say that they do and are wrong.
 
 use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::{Folder, Peer, run, serve, token};
+use fairlock_processes::{Folder, RawClient, run, serve, token};
 use std::fs;
 use std::io::{Read, Write};
 use std::process::Command;
@@ -45,7 +45,7 @@ fn a_node_with_the_wrong_cluster_secret_stays_outside_and_both_say_why() {
     cluster.bring_up(0);
     cluster.bring_up(1);
     cluster.settle(0);
-    let held = token(&Peer::connect(cluster.address(0)).ask("A k 600 5"));
+    let held = token(&RawClient::connect(cluster.address(0)).request("A k 600 5"));
     let mut command = cluster.command(2);
     command.arg("--cluster-secret-file").arg(&wrong);
     let mut replaced = Command::new(command.get_program());
@@ -63,7 +63,7 @@ fn a_node_with_the_wrong_cluster_secret_stays_outside_and_both_say_why() {
     cluster.until_logged(2, "wrong or missing cluster secret");
     stays_starting(&cluster, 2);
     cluster.settle_among(0, |index| index != 2);
-    let shown = Peer::connect(cluster.address(0)).ask("I k");
+    let shown = RawClient::connect(cluster.address(0)).request("I k");
     assert!(shown.starts_with(&format!("I k held {held} ")), "{shown}");
     cluster.kill(2);
     cluster.bring_up(2);
@@ -117,7 +117,7 @@ fn wrong_lists_are_refused_before_anything_starts() {
 fn garbage_at_the_door_of_peers_moves_nobody() {
     let cluster = Cluster::start(3);
     let term = field(&cluster.status(0), "term").to_owned();
-    let held = token(&Peer::connect(cluster.address(0)).ask("A k 600 5"));
+    let held = token(&RawClient::connect(cluster.address(0)).request("A k 600 5"));
     let list = cluster.list();
     let welcome = |number: usize| {
         let node = cluster.address(number);
@@ -126,7 +126,7 @@ fn garbage_at_the_door_of_peers_moves_nobody() {
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;
     for round in 0..60 {
         let target = round % 3;
-        let socket = Peer::connect(cluster.address(target));
+        let socket = RawClient::connect(cluster.address(target));
         let mut socket = socket.socket().try_clone().expect("a descriptor");
         let mut bytes = match round % 4 {
             0 => Vec::new(),
@@ -151,7 +151,7 @@ fn garbage_at_the_door_of_peers_moves_nobody() {
     }
     cluster.settle(0);
     assert_eq!(field(&cluster.status(0), "term"), term);
-    let shown = Peer::connect(cluster.address(0)).ask("I k");
+    let shown = RawClient::connect(cluster.address(0)).request("I k");
     assert!(shown.starts_with(&format!("I k held {held} ")), "{shown}");
     for index in 0..3 {
         assert!(
@@ -168,9 +168,9 @@ fn a_node_alone_in_its_list_that_nobody_asked_for_a_while_has_not_stood_still() 
         1,
         &["--failure-timeout", "0.2", "--heartbeat-interval", "0.05"],
     );
-    let mut client = Peer::connect(cluster.address(0));
+    let mut client = RawClient::connect(cluster.address(0));
     for _ in 0..3 {
-        assert!(client.ask("S").starts_with("S "));
+        assert!(client.request("S").starts_with("S "));
         std::thread::sleep(Duration::from_millis(300));
     }
     assert!(

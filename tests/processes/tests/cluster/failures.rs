@@ -4,7 +4,7 @@ use fairlock::__internal::Block;
 use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::history::{Allowance, check, moment};
 use fairlock_processes::load::{Line, Load};
-use fairlock_processes::{LIMIT, Peer, token};
+use fairlock_processes::{LIMIT, RawClient, token};
 use std::time::{Duration, Instant};
 
 const LEASE: Duration = Duration::from_secs(20);
@@ -98,7 +98,7 @@ fn an_active_node_that_stood_still_for_less_than_the_timeout_goes_on() {
 fn when_all_nodes_were_down_tokens_go_on_rising_and_waiting_clients_are_served() {
     let mut cluster = Cluster::start(3);
     let servers = cluster.servers();
-    let before = token(&Peer::connect(cluster.address(0)).ask("A k 0.05 5"));
+    let before = token(&RawClient::connect(cluster.address(0)).request("A k 0.05 5"));
     let client = fairlock::Client::builder()
         .servers(servers)
         .retry_for(Duration::from_secs(60))
@@ -139,14 +139,14 @@ fn a_frozen_standby_costs_the_active_node_bounded_memory_and_catches_up() {
         peer.send(lines.as_bytes());
         let mut releases = String::new();
         for number in 0..1000 {
-            releases.push_str(&format!("R busy-{number} {}\n", token(&peer.hear())));
+            releases.push_str(&format!("R busy-{number} {}\n", token(&peer.read_line())));
         }
         peer.send(releases.as_bytes());
         for _ in 0..1000 {
-            assert!(peer.hear().ends_with(" ok"));
+            assert!(peer.read_line().ends_with(" ok"));
         }
         pairs += 1000;
-        kept.push(token(&peer.ask(&format!("A kept-{pairs} 600 5"))));
+        kept.push(token(&peer.request(&format!("A kept-{pairs} 600 5"))));
         most = most.max(cluster.node(0).resident());
     }
     let grown = most.saturating_sub(before) >> 20;

@@ -1,7 +1,7 @@
 //! Recovery from the journals after all nodes have stopped.
 
 use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::{LIMIT, Peer, skip, until};
+use fairlock_processes::{LIMIT, RawClient, skip, until};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -22,8 +22,8 @@ fn active(cluster: &Cluster, nodes: &[usize]) -> usize {
     }
 }
 
-fn assert_held(peer: &mut Peer, key: &str, token: u64) {
-    let reply = peer.ask(&format!("I {key}"));
+fn assert_held(peer: &mut RawClient, key: &str, token: u64) {
+    let reply = peer.request(&format!("I {key}"));
     let held = format!("I {key} held {token} ");
     assert!(reply.starts_with(&held), "{reply}, not {held}");
 }
@@ -39,29 +39,29 @@ fn newest_journal_wins_in_any_start_order() {
         [0, 1, 2],
     ] {
         let mut cluster = Cluster::start(3);
-        let mut peer = Peer::connect(cluster.address(0));
+        let mut peer = RawClient::connect(cluster.address(0));
         let old = peer.acquire("A old 600 5");
         let ended = peer.acquire("A ended 600 5");
         cluster.settle_among(0, |index| index == 1);
-        until(&mut Peer::connect(cluster.address(1)), "S", |status| {
+        until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
             field(status, "held") == "2"
         });
         cluster.kill(0);
         cluster.settle_among(1, |index| index == 2);
-        let mut peer = Peer::connect(cluster.address(1));
+        let mut peer = RawClient::connect(cluster.address(1));
         let new = peer.acquire("A new 600 5");
-        assert_eq!(peer.ask(&format!("R ended {ended}")), "R ended ok");
+        assert_eq!(peer.request(&format!("R ended {ended}")), "R ended ok");
         // Kill the standby first, so that it cannot take over and start a higher term.
         cluster.kill(2);
         cluster.kill(1);
         for index in order {
             cluster.bring_up(index);
         }
-        let mut peer = Peer::connect(cluster.address(active(&cluster, &[0, 1, 2])));
+        let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1, 2])));
         for (key, token) in [("old", old), ("new", new)] {
             assert_held(&mut peer, key, token);
         }
-        let reply = peer.ask("I ended");
+        let reply = peer.request("I ended");
         assert!(reply.starts_with("I ended free "), "{order:?}: {reply}");
         assert!(peer.acquire("A next 600 5") > new);
     }
@@ -73,19 +73,22 @@ fn first_grants_survive_immediate_kill() {
         let mut cluster = Cluster::planned(2, &[]);
         cluster.bring_up(0);
         cluster.bring_up(1);
-        let mut peer = Peer::connect(cluster.address(0));
+        let mut peer = RawClient::connect(cluster.address(0));
         let released = peer.acquire("A released 600 5");
         let held = peer.acquire("A held 600 5");
-        assert_eq!(peer.ask(&format!("R released {released}")), "R released ok");
+        assert_eq!(
+            peer.request(&format!("R released {released}")),
+            "R released ok"
+        );
         cluster.kill(0);
         // Node 1 may have taken over without the last entries, so its journal is removed.
         cluster.kill(1);
         std::fs::remove_dir_all(cluster.data_dir(1)).expect("remove directory");
         cluster.bring_up(0);
         cluster.bring_up(1);
-        let mut peer = Peer::connect(cluster.address(active(&cluster, &[0, 1])));
+        let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
         assert_held(&mut peer, "held", held);
-        assert!(peer.ask("I released").starts_with("I released free "));
+        assert!(peer.request("I released").starts_with("I released free "));
         assert!(peer.acquire("A next 600 5") > held);
     }
 }
@@ -134,22 +137,25 @@ fn grants_survive_kill_before_snapshot_rename() {
     cluster.node(1).freeze();
     cluster.bring_up(0);
     active(&cluster, &[0]);
-    let released = Peer::connect(cluster.address(0)).acquire("A released 600 5");
+    let released = RawClient::connect(cluster.address(0)).acquire("A released 600 5");
     let Some(mut strace) = delay_rename(&cluster, 1) else {
         return skip("delayed snapshot rename: needs strace");
     };
     cluster.node(1).thaw();
     cluster.settle(0);
-    let mut peer = Peer::connect(cluster.address(0));
+    let mut peer = RawClient::connect(cluster.address(0));
     let replicated = peer.acquire("A replicated 600 5");
-    until(&mut Peer::connect(cluster.address(1)), "S", |status| {
+    until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
         field(status, "held") == "2"
     });
     cluster.kill(0);
     cluster.until(1, |status| field(status, "role") == "active");
-    let mut peer = Peer::connect(cluster.address(1));
+    let mut peer = RawClient::connect(cluster.address(1));
     let held = peer.acquire("A held 600 5");
-    assert_eq!(peer.ask(&format!("R released {released}")), "R released ok");
+    assert_eq!(
+        peer.request(&format!("R released {released}")),
+        "R released ok"
+    );
     // The process cannot exit until strace detaches.
     cluster.node(1).signal(Signal::KILL);
     strace
@@ -162,10 +168,10 @@ fn grants_survive_kill_before_snapshot_rename() {
         for index in order {
             cluster.bring_up(index);
         }
-        let mut peer = Peer::connect(cluster.address(active(&cluster, &[0, 1])));
+        let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
         assert_held(&mut peer, "replicated", replicated);
         assert_held(&mut peer, "held", held);
-        assert!(peer.ask("I released").starts_with("I released free "));
+        assert!(peer.request("I released").starts_with("I released free "));
         for index in order {
             cluster.kill(index);
         }
@@ -176,9 +182,9 @@ fn grants_survive_kill_before_snapshot_rename() {
 fn tokens_increase_despite_late_journal() {
     let mut cluster =
         Cluster::start_with(2, &["--preempt-delay", "0.2", "--discovery-timeout", "0.5"]);
-    let mut peer = Peer::connect(cluster.address(0));
+    let mut peer = RawClient::connect(cluster.address(0));
     peer.acquire("A old 600 5");
-    until(&mut Peer::connect(cluster.address(1)), "S", |status| {
+    until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
         field(status, "held") == "1"
     });
     cluster.kill(1);
@@ -186,12 +192,12 @@ fn tokens_increase_despite_late_journal() {
     cluster.kill(0);
     cluster.bring_up(1);
     cluster.until(1, |status| field(status, "role") == "active");
-    let mut peer = Peer::connect(cluster.address(1));
+    let mut peer = RawClient::connect(cluster.address(1));
     let first = peer.acquire("A first 600 5");
     assert!(first > newest, "{first} after {newest}");
     cluster.bring_up(0);
     cluster.settle(0);
-    let mut peer = Peer::connect(cluster.address(0));
+    let mut peer = RawClient::connect(cluster.address(0));
     assert_held(&mut peer, "first", first);
     let last = peer.acquire("A last 600 5");
     assert!(last > first, "{last} after {first}");
@@ -201,7 +207,7 @@ fn tokens_increase_despite_late_journal() {
 fn late_journal_is_replaced_with_warning() {
     let mut cluster = Cluster::start_with(2, &["--discovery-timeout", "0.5"]);
     cluster.kill(1);
-    Peer::connect(cluster.address(0)).acquire("A k 600 5");
+    RawClient::connect(cluster.address(0)).acquire("A k 600 5");
     cluster.kill(0);
     cluster.bring_up(1);
     active(&cluster, &[1]);
@@ -211,6 +217,6 @@ fn late_journal_is_replaced_with_warning() {
         "WARN replacing recovered locks with the active node's state held=1",
     );
     cluster.settle(0);
-    let reply = Peer::connect(cluster.address(0)).ask("I k");
+    let reply = RawClient::connect(cluster.address(0)).request("I k");
     assert!(reply.starts_with("I k free "), "{reply}");
 }
