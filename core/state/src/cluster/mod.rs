@@ -323,7 +323,11 @@ impl Cluster {
 
     /// Returns the role to report to clients.
     pub fn role(&self) -> Role {
-        role_of(self.election.node_state())
+        match self.election.node_state() {
+            // A single node is a candidate while it writes its first term.
+            NodeState::Candidate if !self.has_peers() => Role::Starting,
+            state => role_of(state),
+        }
     }
 
     /// Returns whether this node is completing a handoff or checking its leadership after a pause.
@@ -746,7 +750,7 @@ impl Cluster {
     fn log_notice(&mut self, cx: &Context<'_>, notice: Notice) {
         let now = cx.now.time;
         match notice {
-            Notice::StateChanged(..) if !self.has_peers() => {}
+            Notice::StateChanged(NodeState::Candidate, _) if !self.has_peers() => {}
             Notice::StateChanged(state, reason) => {
                 let to = role_of(state);
                 let from = std::mem::replace(&mut self.logged_role, to);
