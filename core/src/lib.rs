@@ -3,24 +3,12 @@
 mod client;
 mod error;
 mod fence;
-mod sys;
-
-// Public only so that `__internal` can re-export them.
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod cluster;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod engine;
-#[cfg(feature = "server")]
-mod mutation;
 mod net;
 #[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod node;
+pub mod server;
+mod sys;
 
-#[doc(hidden)]
-pub use fairlock_protocol as protocol;
+use fairlock_protocol as protocol;
 
 pub use client::{
     Acquire, Call, CallFuture, CancelHandle, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT,
@@ -29,9 +17,9 @@ pub use client::{
 };
 pub use error::{Error, ErrorKind, LostReason};
 pub use fence::Fence;
-#[cfg(feature = "server")]
-pub use node::{Server, ServerBuilder, ServerError};
 pub use protocol::{ErrorCode, Role, Token};
+#[cfg(feature = "server")]
+pub use server::{Server, ServerBuilder, ServerError};
 
 /// Internals for the bindings, the `fairlock` command and the tests. Not covered by semver.
 #[doc(hidden)]
@@ -41,16 +29,23 @@ pub mod __internal {
     pub use crate::client::runtime::join_background_thread;
     pub use crate::client::session;
     pub use crate::error::InvalidDuration;
-    #[cfg(feature = "simulation")]
-    pub use crate::mutation::Mutation;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
     pub use crate::sys::thread::SignalMask;
-    #[cfg(feature = "server")]
-    pub use crate::{cluster, engine, node};
     pub use fairlock_protocol as protocol;
+    #[cfg(feature = "server")]
+    pub use fairlock_state as state;
 
     pub mod net {
         pub use crate::net::*;
+    }
+
+    #[cfg(feature = "server")]
+    pub mod server {
+        pub use crate::server::handle::view;
+        pub use crate::server::password::hash_secret;
+        pub use crate::server::secret_file::load_admin_secret;
+        pub use crate::server::settings::{SETTINGS, Setting, SettingKind};
+        pub use crate::server::view::{LocksView, QueueView, ServerView, TopKeys};
     }
 
     /// The default `limit` of `waiters` and `locks` in the bindings.

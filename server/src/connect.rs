@@ -5,7 +5,7 @@ use crate::exit::{Failure, report};
 use crate::text;
 use crate::values::{self, Wait};
 use fairlock::__internal::Block;
-use fairlock::protocol::limits;
+use fairlock::__internal::protocol::limits;
 use fairlock::{CancelHandle, Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock};
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};

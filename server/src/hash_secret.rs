@@ -1,8 +1,8 @@
 //! `fairlock hash-secret`: hashes a password from standard input for the users file.
 
 use crate::exit::{self, Failure, report};
-use fairlock::node::hash_secret;
-use fairlock::protocol::limits;
+use fairlock::__internal::protocol::limits;
+use fairlock::__internal::server::hash_secret;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::{self, IsTerminal, Read, Stdin, Write};
 

@@ -7,8 +7,9 @@ use crate::settings::Given;
 use crate::shutdown::{ShutdownSignals, register};
 use crate::suggest;
 use crate::text;
+use fairlock::__internal::server::view;
 use fairlock::Server;
-use fairlock::node::{ClientAuth, LogFormat, LogLevel, Settings};
+use fairlock::server::{ClientAuth, LogFormat, LogLevel, Settings};
 use sd_notify::NotifyState;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,7 +18,6 @@ use tokio::signal::unix::SignalKind;
 
 pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     memory::enable_trimming();
-    fairlock::node::journal::allow_mapped_journals();
     let (settings, overrides) = options.settings()?;
     init_logging(settings.log_format, settings.log_level);
     for line in overrides {
@@ -46,7 +46,7 @@ async fn run(settings: Settings) -> Result<u8, Failure> {
     let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
     let mut server = Server::builder().settings(settings).start().await?;
-    let admin = admin.map(|admin| admin.serve(server.view())).transpose()?;
+    let admin = admin.map(|admin| admin.serve(view(&server))).transpose()?;
     announce(server.address(), admin, &cluster, &auth);
     notify_systemd(NotifyState::Ready);
     loop {
@@ -121,7 +121,9 @@ fn servers_option(address: SocketAddr, cluster: &str) -> String {
     let local = [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].map(IpAddr::from);
     match address.port() {
         _ if !cluster.is_empty() => format!("--servers {cluster} "),
-        fairlock::protocol::limits::DEFAULT_PORT if local.contains(&address.ip()) => String::new(),
+        fairlock::__internal::protocol::limits::DEFAULT_PORT if local.contains(&address.ip()) => {
+            String::new()
+        }
         _ => format!("--servers {address} "),
     }
 }

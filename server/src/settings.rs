@@ -5,7 +5,8 @@ use crate::exit::Failure;
 use crate::suggest;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, FromArgMatches};
-use fairlock::node::{Setting, SettingError, SettingKind, Settings};
+use fairlock::__internal::server::{SETTINGS, Setting, SettingKind};
+use fairlock::server::{SettingError, Settings};
 use std::collections::HashMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -87,7 +88,7 @@ impl Args for Given {
             .value_parser(clap::value_parser!(PathBuf))
             .help("TOML configuration file; see fairlock.sample.toml [default: none]");
         let defaults = Settings::default();
-        let options = Settings::ALL
+        let options = SETTINGS
             .iter()
             .filter(|setting| setting.kind != SettingKind::Secret)
             .map(|setting| argument(setting, &defaults));
@@ -142,7 +143,7 @@ impl FromArgMatches for Given {
             config: matches.get_one::<PathBuf>("config").cloned(),
             values: Vec::new(),
         };
-        for setting in Settings::ALL {
+        for setting in SETTINGS {
             if setting.kind == SettingKind::Secret {
                 continue;
             }
@@ -196,7 +197,7 @@ impl Given {
 
 /// Reads secrets directly: they have no command-line option, so clap does not see them.
 fn secrets_from_env() -> Result<Vec<Value>, Failure> {
-    let secrets = Settings::ALL
+    let secrets = SETTINGS
         .iter()
         .filter(|setting| setting.kind == SettingKind::Secret);
     let mut values = Vec::new();
@@ -333,7 +334,7 @@ fn parse_file(path: &Path, text: &str) -> Result<Vec<Value>, Failure> {
     for (key, value) in table.get_ref() {
         let offset = key.span().start;
         let name: &str = key.get_ref();
-        let Some(setting) = Settings::ALL.iter().find(|setting| setting.name == name) else {
+        let Some(setting) = SETTINGS.iter().find(|setting| setting.name == name) else {
             let nearest = suggest::nearest(name)
                 .map_or(String::new(), |near| format!("; did you mean {near}?"));
             return Err(error_at(
@@ -376,7 +377,7 @@ fn lacks_quotes(text: &str, line: usize) -> bool {
                 SettingKind::Flag | SettingKind::Number | SettingKind::Seconds
             )
     };
-    value.trim_start().starts_with(is_bare) && Settings::ALL.iter().any(takes_text)
+    value.trim_start().starts_with(is_bare) && SETTINGS.iter().any(takes_text)
 }
 
 /// Converts a TOML value to text, or describes the expected type.

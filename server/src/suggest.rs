@@ -2,7 +2,7 @@
 //!
 //! Unknown `FAIRLOCK_*` variables are not errors, because container platforms inject their own.
 
-use fairlock::node::Settings;
+use fairlock::__internal::server::SETTINGS;
 
 const CLIENT_VARIABLES: [&str; 8] = [
     "servers",
@@ -20,7 +20,7 @@ const OTHER_VARIABLES: [&str; 3] = ["config", "key", "token"];
 
 /// Returns the setting whose name is closest to `input`, if any is close.
 pub(crate) fn nearest(input: &str) -> Option<&'static str> {
-    closest_match(input, Settings::ALL.iter().map(|setting| setting.name))
+    closest_match(input, SETTINGS.iter().map(|setting| setting.name))
 }
 
 /// Returns `(variable, suggestion)` for each variable that resembles a server setting.
@@ -46,7 +46,7 @@ fn env_typos(nearest: impl Fn(&str) -> Option<&'static str>) -> Vec<(String, Str
 
 /// Accepts both server and client variables, since the two often share an environment.
 fn is_known(setting: &str) -> bool {
-    Settings::ALL.iter().any(|known| known.name == setting)
+    SETTINGS.iter().any(|known| known.name == setting)
         || CLIENT_VARIABLES.contains(&setting)
         || OTHER_VARIABLES.contains(&setting)
 }

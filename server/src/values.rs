@@ -1,7 +1,7 @@
 //! Parsers for argument values. Out-of-range input is rejected, never rounded or clamped.
 
+use fairlock::__internal::protocol::limits;
 use fairlock::Token;
-use fairlock::protocol::limits;
 use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;

@@ -1,6 +1,7 @@
 //! Checks the settings table in `docs/configuration.md`. Run with `UPDATE=1` to regenerate it.
 
-use fairlock::node::{SettingKind, Settings};
+use fairlock::__internal::server::{SETTINGS, SettingKind};
+use fairlock::server::Settings;
 use std::path::Path;
 
 #[allow(dead_code, reason = "only the descriptions are used")]
@@ -29,7 +30,7 @@ fn settings_table_is_current() {
 fn table() -> String {
     let defaults = Settings::default();
     let mut table = String::from("| Setting | Default | Description |\n|---|---|---|\n");
-    for setting in Settings::ALL {
+    for setting in SETTINGS {
         let name = setting.name;
         let default = match (defaults::describe(name), defaults.show(name)) {
             (Some(description), _) => description.to_owned(),

@@ -4,8 +4,8 @@ use crate::args::{output, required, string};
 use crate::error::{Error, Result, catch, catch_or_default, to_buffer};
 use crate::types::fairlock_status::{self, FAIRLOCK_SERVER_FAILED};
 use crate::types::nul_terminated;
-use fairlock::__internal::node::Settings;
 use fairlock::Server;
+use fairlock::server::Settings;
 use std::ffi::c_char;
 
 /// The size of the buffer for fairlock_server_reserve_address(), including the NUL.

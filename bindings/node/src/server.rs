@@ -3,8 +3,9 @@
 use crate::convert::to_duration;
 use crate::error::{ErrorInfo, Result, camel_case};
 use crate::queue::{CallId, CompletionQueue};
-use fairlock::__internal::node::{Setting, SettingKind, Settings};
+use fairlock::__internal::server::{SETTINGS, Setting, SettingKind};
 use fairlock::ServerError;
+use fairlock::server::Settings;
 use napi::bindgen_prelude::Either3;
 use napi_derive::napi;
 use std::collections::HashMap;
@@ -26,7 +27,7 @@ impl Server {
     /// Returns the JavaScript names of all settings.
     #[napi(catch_unwind)]
     pub fn option_names() -> Vec<String> {
-        Settings::ALL.iter().map(option_name).collect()
+        SETTINGS.iter().map(option_name).collect()
     }
 
     #[napi(catch_unwind)]
@@ -89,7 +90,7 @@ fn option_name(setting: &Setting) -> String {
 
 fn to_settings(mut options: HashMap<String, OptionValue>) -> Result<Settings> {
     let mut settings = Settings::default();
-    for setting in Settings::ALL.iter() {
+    for setting in SETTINGS.iter() {
         if let Some((name, value)) = options.remove_entry(&option_name(setting)) {
             let text = format_value(setting.kind, &name, value)?;
             settings

@@ -1,8 +1,9 @@
 //! The handle behind `fairlock.Server`.
 
 use crate::error;
-use fairlock::__internal::node::Settings;
+use fairlock::__internal::server::SETTINGS;
 use fairlock::ServerError;
+use fairlock::server::Settings;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use std::path::PathBuf;
@@ -45,7 +46,7 @@ impl Server {
 
     #[staticmethod]
     fn setting_names() -> Vec<&'static str> {
-        Settings::ALL.iter().map(|setting| setting.name).collect()
+        SETTINGS.iter().map(|setting| setting.name).collect()
     }
 
     #[staticmethod]

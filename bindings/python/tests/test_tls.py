@@ -73,7 +73,7 @@ def test_plaintext_client_is_refused(files: Path) -> None:
     with (
         fairlock.Server(tls_cert=files / "server.pem", tls_key=files / "server.key") as server,
         fairlock.Client(server.address, tls=False) as client,
-        pytest.raises(fairlock.Refused, match="this port speaks TLS"),
+        pytest.raises(fairlock.Refused, match="this port requires TLS"),
     ):
         client.connect()
 

@@ -12,7 +12,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, timeout_at};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// An established connection, with or without TLS.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
@@ -37,6 +38,7 @@ impl Transport for tokio_rustls::client::TlsStream<Socket> {
 #[derive(Debug)]
 pub struct Dialer {
     timeout: Duration,
+    redial: Option<Duration>,
     resolver: Resolver,
     #[cfg(feature = "tls")]
     tls: Option<Arc<Connector>>,
@@ -47,6 +49,7 @@ impl Dialer {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             timeout,
+            redial: None,
             resolver: Resolver::new(),
             #[cfg(feature = "tls")]
             tls: None,
@@ -57,6 +60,23 @@ impl Dialer {
     pub(crate) fn with_tls(mut self, connector: Connector) -> Self {
         self.tls = Some(Arc::new(connector));
         self
+    }
+
+    /// Starts another TCP attempt every `interval` until one completes. This detects the end of a
+    /// partition sooner than the kernel's SYN retransmissions.
+    #[cfg(feature = "server")]
+    pub(crate) fn with_redial(mut self, interval: Duration) -> Self {
+        self.redial = Some(interval);
+        self
+    }
+
+    /// Adds the last TLS reload error, if any, as a likely cause of `error`.
+    #[cfg(feature = "tls")]
+    pub(crate) fn annotate(&self, error: ConnectionError) -> ConnectionError {
+        match &self.tls {
+            Some(tls) => error.map_message(|text| tls.annotate(text)),
+            None => error,
+        }
     }
 
     /// Connects to the first IP address of `address` that accepts the connection.
@@ -74,9 +94,7 @@ impl Dialer {
         }
         let mut ips = until(deadline, self.resolver.resolve(address, self.timeout / 2))
             .await
-            .map_err(|error| {
-                ConnectionError::new(format!("cannot resolve host: {error}"), error)
-            })?;
+            .map_err(ConnectionError::unresolved)?;
         rotate(&mut ips, rotation);
 
         let mut errors = Vec::new();
@@ -100,17 +118,30 @@ impl Dialer {
         deadline: Instant,
     ) -> Result<Box<dyn Transport>, ConnectionError> {
         tracing::trace!(%address, %ip, "connecting");
-        let socket = until(deadline, Socket::connect(ip)).await?;
+        let socket = until(deadline, self.connect_tcp(ip)).await?;
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
             tls.reload_in_background((deadline - Instant::now()) / 2)
                 .await;
             return match until(deadline, tls.connect(address.as_str(), socket)).await {
                 Ok(stream) => Ok(Box::new(stream)),
-                Err(error) => Err(handshake_error(error).map_message(|text| tls.annotate(text))),
+                Err(error) => Err(self.annotate(handshake_error(error))),
             };
         }
         Ok(Box::new(socket))
+    }
+
+    async fn connect_tcp(&self, ip: SocketAddr) -> io::Result<Socket> {
+        let Some(interval) = self.redial else {
+            return Socket::connect(ip).await;
+        };
+        let mut attempts = JoinSet::new();
+        loop {
+            attempts.spawn(Socket::connect(ip));
+            if let Ok(Some(result)) = timeout(interval, attempts.join_next()).await {
+                return result?;
+            }
+        }
     }
 }
 

@@ -7,23 +7,37 @@ use std::{fmt, io};
 #[derive(Clone, Debug)]
 pub struct ConnectionError {
     message: String,
-    is_tls: bool,
+    layer: Layer,
     source: Arc<io::Error>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Layer {
+    Dns,
+    Tcp,
+    Tls,
+}
+
 impl ConnectionError {
-    pub(super) fn new(message: impl Into<String>, source: io::Error) -> Self {
+    fn new(message: impl Into<String>, source: io::Error) -> Self {
         Self {
             message: message.into(),
-            is_tls: false,
+            layer: Layer::Tcp,
             source: Arc::new(source),
+        }
+    }
+
+    pub(super) fn unresolved(source: io::Error) -> Self {
+        Self {
+            layer: Layer::Dns,
+            ..Self::new(format!("cannot resolve host: {source}"), source)
         }
     }
 
     /// The server is reachable, but TLS failed.
     pub fn tls(message: impl Into<String>, source: io::Error) -> Self {
         Self {
-            is_tls: true,
+            layer: Layer::Tls,
             ..Self::new(message, source)
         }
     }
@@ -36,7 +50,17 @@ impl ConnectionError {
 
     /// Returns whether TLS failed, which usually indicates a configuration error.
     pub fn is_tls(&self) -> bool {
-        self.is_tls
+        self.layer == Layer::Tls
+    }
+
+    /// Returns whether name resolution failed.
+    pub fn is_unresolved(&self) -> bool {
+        self.layer == Layer::Dns
+    }
+
+    /// Returns the underlying error.
+    pub fn io_error(&self) -> &io::Error {
+        &self.source
     }
 
     pub(super) fn map_message(mut self, map: impl FnOnce(String) -> String) -> Self {
@@ -47,7 +71,13 @@ impl ConnectionError {
     /// Combines the failures of two IP addresses of one server.
     pub(super) fn merge(self, other: Self) -> Self {
         let message = format!("{self}, {other}");
-        let primary = if self.is_tls { self } else { other };
+        // After a timeout the server may be running, even if another address refuses.
+        let timed_out = self.source.kind() == io::ErrorKind::TimedOut && !other.is_tls();
+        let primary = if self.is_tls() || timed_out {
+            self
+        } else {
+            other
+        };
         Self { message, ..primary }
     }
 }

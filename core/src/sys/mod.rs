@@ -1,4 +1,4 @@
-//! Platform-specific code, and all of the client's `unsafe` code.
+//! Platform-specific code, and all of this crate's `unsafe` code.
 
 #![allow(unsafe_code)]
 
@@ -6,5 +6,9 @@ pub(crate) mod clock;
 pub(crate) mod fork;
 #[cfg(feature = "tls")]
 pub(crate) mod fs;
+#[cfg(feature = "server")]
+pub(crate) mod server;
 pub(crate) mod socket;
 pub(crate) mod thread;
+#[cfg(feature = "server")]
+pub(crate) mod timer;

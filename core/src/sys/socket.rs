@@ -32,8 +32,21 @@ impl Socket {
         socket.stream.writable().await?;
         match socket.stream.take_error()? {
             Some(error) => Err(error),
+            // A socket can connect to itself if nothing listens on a local ephemeral port.
+            None if socket
+                .stream
+                .local_addr()
+                .is_ok_and(|local| local == address) =>
+            {
+                Err(io::ErrorKind::ConnectionRefused.into())
+            }
             None => Ok(socket),
         }
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn stream(&self) -> &TcpStream {
+        &self.stream
     }
 
     /// Makes `drop` reset the connection and discard unsent data.

@@ -3,7 +3,7 @@
 use crate::certificates::{Authority, CertOptions};
 use crate::support::{Fixture, start};
 use fairlock::__internal::Block;
-use fairlock::node::{ClientAuth, Settings};
+use fairlock::server::{ClientAuth, Settings};
 use fairlock::{Client, ErrorKind, Server, ServerError};
 use std::fs;
 use std::path::Path;

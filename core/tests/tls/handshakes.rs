@@ -2,7 +2,7 @@
 
 use crate::support::{Fixture, TIMEOUT, refused, start};
 use fairlock::__internal::Block;
-use fairlock::node::ClientAuth;
+use fairlock::server::ClientAuth;
 use fairlock::{Client, ErrorKind, Server};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 fn handshake_limit_evicts_oldest() {
     let fixture = Fixture::new();
     let [certificate, key] = fixture.identity("server");
-    let mut settings = fairlock::node::Settings::default();
+    let mut settings = fairlock::server::Settings::default();
     settings.listen = Some("127.0.0.1:0".to_owned());
     (settings.tls_cert, settings.tls_key) = (Some(certificate), Some(key));
     settings.max_handshakes = 3;
@@ -185,7 +185,7 @@ fn detects_plaintext_client() {
         "{:?}",
         begin.elapsed()
     );
-    assert_message(&error, "this port speaks TLS");
+    assert_message(&error, "this port requires TLS");
     let mut socket = TcpStream::connect(server.address()).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(b"A k 30 5\n").unwrap();
@@ -193,7 +193,7 @@ fn detects_plaintext_client() {
     socket.read_to_string(&mut answer).unwrap();
     assert_eq!(
         answer,
-        "E ? - syntax this port speaks TLS; set ca_file (or tls) of the client\n"
+        "E ? - syntax this port requires TLS; set the client's ca_file or tls option\n"
     );
     fixture.client(&server).connected().block().unwrap();
 }
@@ -243,7 +243,7 @@ fn malformed_handshake_closes_connection() {
 #[test]
 fn handshakes_count_as_connections() {
     let fixture = Fixture::new();
-    let mut settings = fairlock::node::Settings::default();
+    let mut settings = fairlock::server::Settings::default();
     settings.listen = Some("127.0.0.1:0".into());
     settings.max_connections = 3;
     let [certificate, key] = fixture.identity("server");

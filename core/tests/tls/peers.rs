@@ -2,7 +2,7 @@
 
 use crate::support::{Fixture, TIMEOUT, eventually};
 use fairlock::__internal::Block;
-use fairlock::node::{Secret, Settings};
+use fairlock::server::{Secret, Settings};
 use fairlock::{Client, Role, Server};
 use std::net::TcpListener;
 use std::time::Duration;

@@ -3,6 +3,7 @@
 use crate::certificates::{Authority, CertOptions};
 use crate::support::{Fixture, TIMEOUT, eventually, start};
 use fairlock::__internal::Block;
+use fairlock::__internal::server::view;
 use fairlock::{Client, Server};
 use std::fs;
 use std::time::Duration;
@@ -80,12 +81,7 @@ fn reload_keeps_open_connections() {
 fn reports_certificate_expiry() {
     let fixture = Fixture::new();
     let server = fixture.server();
-    let end = || {
-        server
-            .view()
-            .snapshot()
-            .and_then(|node| node.certificate_ends)
-    };
+    let end = || view(&server).certificate_expiry();
     assert_eq!(end(), Some(67_090_118_400), "the year 4096");
     let [certificate, key] = fixture.identity("server");
     let options = CertOptions {

@@ -2,16 +2,17 @@
 //! are in seconds. Scripts depend on the field names.
 
 use crate::commands::{Key, seconds, text};
-use fairlock::engine::Histogram;
-use fairlock::node::{
-    Busiest, LockView, LocksView, NodeView, Outcome, QueueView, Snapshot, WaiterView,
-};
+use fairlock::__internal::server::{LocksView, QueueView, TopKeys};
+use fairlock::__internal::state::engine::Histogram;
+use fairlock::__internal::state::metrics::Outcome;
+use fairlock::__internal::state::view::{LockView, NodeView, Status, WaiterView};
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// `/status.json`
 #[derive(Serialize)]
-pub(super) struct Status {
+pub(super) struct StatusBody {
     version: &'static str,
     role: String,
     node: String,
@@ -129,50 +130,50 @@ pub(super) struct ErrorBody {
     pub(super) error: String,
 }
 
-impl Status {
-    pub(super) fn new(node: &Snapshot, busiest: &Busiest) -> Status {
-        let queues = busiest.queues.iter().map(|(key, waiters)| QueueLength {
+impl StatusBody {
+    pub(super) fn new(node: &Status, top_keys: &TopKeys, uptime: Duration) -> StatusBody {
+        let queues = top_keys.queues.iter().map(|(key, waiters)| QueueLength {
             key: key.as_slice().into(),
             waiters: *waiters,
         });
-        Status {
+        StatusBody {
             version: env!("CARGO_PKG_VERSION"),
             role: node.role.to_string(),
-            node: node.node.clone(),
+            node: node.node.clone().unwrap_or_default(),
             active: node.active.clone(),
             term: node.term,
             ready: node.not_ready.is_none(),
             not_ready_reason: node.not_ready,
-            journal_healthy: node.keeps_state,
-            uptime: seconds(node.up),
+            journal_healthy: node.journal_healthy,
+            uptime: seconds(uptime),
             held: node.stats.held,
             keys: node.stats.keys,
             waiting: node.stats.waiting,
             detached: node.stats.detached,
-            pending: node.parked,
+            pending: node.pending,
             connections: node.connections,
             nodes: node.nodes.iter().map(Node::from).collect(),
             totals: Totals::new(node),
             histograms: Histograms {
-                wait: Buckets::from(&node.waits),
-                hold: Buckets::from(&node.holds),
+                wait: Buckets::from(&node.wait_times),
+                hold: Buckets::from(&node.hold_times),
                 handover: Buckets::from(&node.counters.hand_over),
             },
             longest_queues: queues.collect(),
-            oldest_locks: busiest.oldest.iter().map(Lock::from).collect(),
-            scan_complete: busiest.complete,
+            oldest_locks: top_keys.oldest.iter().map(Lock::from).collect(),
+            scan_complete: top_keys.complete,
         }
     }
 }
 
 impl Totals {
-    fn new(node: &Snapshot) -> Totals {
+    fn new(node: &Status) -> Totals {
         let mut requests: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        for (operation, outcome, count) in node.counters.answers() {
+        for (operation, outcome, count) in node.counters.requests() {
             let outcomes = requests.entry(operation).or_default();
             outcomes.insert(Outcome::as_str(outcome), count);
         }
-        let errors = node.counters.refusals();
+        let errors = node.counters.errors();
         Totals {
             requests,
             errors: errors.map(|(code, count)| (code.as_str(), count)).collect(),
@@ -185,8 +186,8 @@ impl Totals {
             handovers: node.stats.handed_over,
             released: node.stats.released,
             expired: node.stats.expired,
-            deferred: node.counters.parked,
-            redirects: node.counters.moved,
+            deferred: node.counters.deferred,
+            redirects: node.counters.redirects,
             accepted: node.counters.accepted,
         }
     }
@@ -196,12 +197,12 @@ impl From<&NodeView> for Node {
     fn from(node: &NodeView) -> Node {
         Node {
             address: node.address.clone(),
-            local: node.own,
-            up: node.lives,
+            local: node.is_self,
+            up: node.alive,
             role: node.role.to_string(),
             active: node.active,
             term: node.term,
-            synced: node.complete,
+            synced: node.synced,
             lag: node.lag,
         }
     }
@@ -209,7 +210,7 @@ impl From<&NodeView> for Node {
 
 impl From<&Histogram> for Buckets {
     fn from(histogram: &Histogram) -> Buckets {
-        let buckets = histogram.steps().filter(|(_, count)| *count > 0);
+        let buckets = histogram.buckets().filter(|(_, count)| *count > 0);
         Buckets {
             count: histogram.count(),
             sum: histogram.sum(),

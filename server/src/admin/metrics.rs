@@ -1,9 +1,11 @@
 //! Prometheus metrics.
 
 use super::process::ProcessStats;
-use fairlock::engine::Histogram;
-use fairlock::node::{Busiest, Limit, ServerView, Snapshot};
-use fairlock::protocol::Role;
+use fairlock::__internal::protocol::Role;
+use fairlock::__internal::server::{ServerView, TopKeys};
+use fairlock::__internal::state::engine::Histogram;
+use fairlock::__internal::state::metrics::Limit;
+use fairlock::__internal::state::view::Status;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
@@ -42,13 +44,15 @@ impl Format {
 
 /// Renders all metrics, or returns `None` if the server has stopped.
 pub(super) fn render(view: &ServerView, format: Format, auth_failures: u64) -> Option<String> {
-    let busiest = view.busiest()?;
-    let node = view.snapshot()?;
+    let top_keys = view.top_keys()?;
+    let node = view.status()?;
     let process = ProcessStats::read();
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Metrics {
         node,
-        busiest,
+        top_keys,
+        uptime: view.uptime(),
+        certificate_expiry: view.certificate_expiry(),
         process,
         auth_failures,
     }));
@@ -95,8 +99,10 @@ fn to_classic_format(text: &str) -> String {
 /// The values for one scrape.
 #[derive(Debug)]
 struct Metrics {
-    node: Snapshot,
-    busiest: Busiest,
+    node: Status,
+    top_keys: TopKeys,
+    uptime: Duration,
+    certificate_expiry: Option<u64>,
     process: ProcessStats,
     auth_failures: u64,
 }
@@ -139,9 +145,9 @@ impl Metrics {
         out.gauge(
             "fairlock_journal_healthy",
             "1 if the journal is enabled and writable.",
-            u64::from(self.node.keeps_state),
+            u64::from(self.node.journal_healthy),
         )?;
-        if let Some(end) = self.node.certificate_ends {
+        if let Some(end) = self.certificate_expiry {
             out.single(
                 "fairlock_tls_certificate_not_after",
                 "Expiry of the server's TLS certificate, as a Unix timestamp.",
@@ -177,7 +183,7 @@ impl Metrics {
             (
                 "fairlock_requests_pending",
                 "Requests waiting for a node to become active.",
-                self.node.parked,
+                self.node.pending,
             ),
             (
                 "fairlock_connections_open",
@@ -187,18 +193,18 @@ impl Metrics {
             (
                 "fairlock_dedup_entries",
                 "Completed requests in the deduplication cache.",
-                stats.attempts_remembered,
+                stats.dedup_entries,
             ),
         ] {
             out.gauge(name, help, value)?;
         }
-        let longest = self.busiest.queues.first();
+        let longest = self.top_keys.queues.first();
         out.gauge(
             "fairlock_longest_queue_requests",
             "Length of the longest wait queue. Large tables are scanned over several scrapes.",
             longest.map_or(0, |(_, length)| *length),
         )?;
-        let oldest = self.busiest.oldest.first();
+        let oldest = self.top_keys.oldest.first();
         out.single(
             "fairlock_oldest_hold",
             "Age of the oldest held lock. Large tables are scanned over several scrapes.",
@@ -212,7 +218,7 @@ impl Metrics {
         out.counters(
             "fairlock_requests",
             "Completed requests, by operation and result.",
-            counters.answers().map(|(operation, outcome, count)| {
+            counters.requests().map(|(operation, outcome, count)| {
                 let labels = [("operation", operation), ("result", outcome.as_str())];
                 (labels, count)
             }),
@@ -221,7 +227,7 @@ impl Metrics {
             "fairlock_request_errors",
             "Rejected requests, by error code.",
             counters
-                .refusals()
+                .errors()
                 .map(|(code, count)| ([("code", code.as_str())], count)),
         )?;
         out.counters(
@@ -260,27 +266,27 @@ impl Metrics {
             (
                 "fairlock_stale_retries_dropped",
                 "Retries ignored because the request was superseded or complete.",
-                stats.dropped,
+                stats.stale_retries_dropped,
             ),
             (
                 "fairlock_dedup_evictions",
                 "Entries evicted early from the full deduplication cache.",
-                stats.attempts_forgotten,
+                stats.dedup_evictions,
             ),
             (
                 "fairlock_requests_deferred",
                 "Requests that had to wait for a node to become active.",
-                counters.parked,
+                counters.deferred,
             ),
             (
                 "fairlock_redirects",
                 "Requests redirected to the active node.",
-                counters.moved,
+                counters.redirects,
             ),
             (
                 "fairlock_journal_errors",
                 "Journal write failures and fsync timeouts.",
-                counters.journal_failures,
+                counters.journal_errors,
             ),
             (
                 "fairlock_lines_read",
@@ -308,7 +314,7 @@ impl Metrics {
         out.counter(
             "fairlock_accept_pauses",
             "Pauses after a failed accept, usually for lack of file descriptors.",
-            counters.accept_paused,
+            counters.accept_errors,
         )?;
         out.counter(
             "fairlock_admin_auth_failures",
@@ -318,14 +324,14 @@ impl Metrics {
         let dropped = [
             (
                 "slow_consumer",
-                counters.limit(Limit::Unread) + counters.limit(Limit::UnreadInAll),
+                counters.limit(Limit::OutputBuffer) + counters.limit(Limit::OutputBufferTotal),
             ),
             ("idle_timeout", counters.limit(Limit::IdleTimeout)),
             ("handshake_timeout", counters.limit(Limit::HandshakeTimeout)),
-            ("line_too_long", counters.too_long),
-            ("auth_failed", counters.not_admitted),
-            ("credentials_revoked", counters.users_gone),
-            ("tls_error", counters.not_secured),
+            ("line_too_long", counters.lines_too_long),
+            ("auth_failed", counters.auth_failures),
+            ("credentials_revoked", counters.credentials_revoked),
+            ("tls_error", counters.tls_errors),
             ("max_handshakes", counters.limit(Limit::Handshakes)),
         ];
         out.counters(
@@ -339,13 +345,13 @@ impl Metrics {
         out.histogram(
             "fairlock_wait",
             "Time from acquire to grant, including immediate grants.",
-            &self.node.waits,
+            &self.node.wait_times,
             6..=32,
         )?;
         out.histogram(
             "fairlock_hold",
             "Time from grant to release or expiry.",
-            &self.node.holds,
+            &self.node.hold_times,
             6..=36,
         )?;
         out.histogram(
@@ -357,16 +363,16 @@ impl Metrics {
     }
 
     fn cluster(&self, out: &mut Writer<'_>) -> Result<(), Error> {
-        let peers = || self.node.nodes.iter().filter(|node| !node.own);
+        let peers = || self.node.nodes.iter().filter(|node| !node.is_self);
         out.gauges(
             "fairlock_peer_up",
             "1 if this node considers the peer alive.",
-            peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.lives))),
+            peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.alive))),
         )?;
         out.gauges(
             "fairlock_peer_synced",
             "1 if the peer is active or has a complete replica.",
-            peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.complete))),
+            peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.synced))),
         )?;
         out.gauges(
             "fairlock_replication_lag_records",
@@ -387,7 +393,7 @@ impl Metrics {
             "process_start_time",
             "Start time of the server, as a Unix timestamp.",
             Some(&Unit::Seconds),
-            &ConstGauge::new(started(self.node.up).as_millis() as f64 / 1e3),
+            &ConstGauge::new(started(self.uptime).as_millis() as f64 / 1e3),
         )?;
         for (name, help, unit, value) in [
             (
@@ -502,7 +508,7 @@ impl Writer<'_> {
     ) -> Result<(), Error> {
         let mut buckets: Vec<(f64, u64)> = Vec::new();
         let mut below = 0;
-        for (power, count) in times.steps() {
+        for (power, count) in times.buckets() {
             below += count;
             if powers.contains(&power) {
                 let end = 2_f64.powi(power.cast_signed()) / 1e6;

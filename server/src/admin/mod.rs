@@ -13,7 +13,8 @@ mod routes;
 
 use crate::exit::{self, Failure};
 use auth::Auth;
-use fairlock::node::{ServerView, Settings};
+use fairlock::__internal::server::{ServerView, load_admin_secret};
+use fairlock::server::Settings;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
@@ -30,9 +31,8 @@ impl Admin {
         let Some(first) = addresses.first() else {
             return Ok(None);
         };
-        let secret = settings
-            .load_admin_secret()
-            .map_err(|error| Failure::new(exit::FAILED, error))?;
+        let secret =
+            load_admin_secret(settings).map_err(|error| Failure::new(exit::FAILED, error))?;
         let listener = TcpListener::bind(&*addresses).map_err(|error| bind_error(first, &error))?;
         listener
             .set_nonblocking(true)

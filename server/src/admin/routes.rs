@@ -1,7 +1,7 @@
 //! Routes and handlers. Only GET and HEAD are supported.
 
 use super::auth::Auth;
-use super::json::{ErrorBody, Locks, Queue, Status};
+use super::json::{ErrorBody, Locks, Queue, StatusBody};
 use super::metrics::{self, Format};
 use super::query::Query;
 use axum::extract::{RawQuery, Request, State};
@@ -10,7 +10,7 @@ use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use fairlock::node::ServerView;
+use fairlock::__internal::server::ServerView;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,16 +149,16 @@ async fn metrics(State(app): Shared, headers: HeaderMap) -> HttpResult<Response>
 
 /// Succeeds if the server's state can be read in time.
 async fn health(State(app): Shared) -> HttpResult<&'static str> {
-    app.probes.run(&app.view, ServerView::snapshot).await?;
+    app.probes.run(&app.view, ServerView::status).await?;
     Ok("ok\n")
 }
 
 /// Succeeds on the active node and on synced standbys.
 async fn readiness(State(app): Shared) -> HttpResult<String> {
-    let node = app.probes.run(&app.view, ServerView::snapshot).await?;
+    let node = app.probes.run(&app.view, ServerView::status).await?;
     match node.not_ready {
         // A node with a failing journal still serves requests, so it stays ready.
-        None => Ok(match node.not_kept {
+        None => Ok(match node.journal_error {
             None => format!("ready: {}\n", node.role),
             Some(reason) => format!("ready: {}, but {reason}\n", node.role),
         }),
@@ -170,10 +170,10 @@ async fn readiness(State(app): Shared) -> HttpResult<String> {
     }
 }
 
-async fn status(State(app): Shared) -> HttpResult<Json<Status>> {
+async fn status(State(app): Shared) -> HttpResult<Json<StatusBody>> {
     let read = |view: &ServerView| {
-        let busiest = view.busiest()?;
-        Some(Status::new(&view.snapshot()?, &busiest))
+        let top_keys = view.top_keys()?;
+        Some(StatusBody::new(&view.status()?, &top_keys, view.uptime()))
     };
     app.stats.run(&app.view, read).await.map(Json)
 }
@@ -291,7 +291,10 @@ mod tests {
             .ephemeral()
             .start_blocking()
             .expect("start");
-        let app = Arc::new(App::new(server.view(), Auth::new(None, "127.0.0.1:0")));
+        let app = Arc::new(App::new(
+            fairlock::__internal::server::view(&server),
+            Auth::new(None, "127.0.0.1:0"),
+        ));
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS)
@@ -306,7 +309,7 @@ mod tests {
                 tokio::spawn(async move {
                     let endless = move |view: &ServerView| {
                         started_tx.send(()).expect("send");
-                        while view.snapshot().is_some() {
+                        while view.status().is_some() {
                             std::thread::sleep(Duration::from_millis(1));
                         }
                         finished_tx.send(()).expect("send");
@@ -325,9 +328,9 @@ mod tests {
             let error = one_more.expect_err("pool is full");
             assert_eq!(error.status, StatusCode::SERVICE_UNAVAILABLE);
             assert_eq!(error.text, "too many concurrent requests");
-            let probe = app.probes.run(&app.view, ServerView::snapshot).await;
+            let probe = app.probes.run(&app.view, ServerView::status).await;
             assert!(probe.is_ok());
-            let stats = app.stats.run(&app.view, ServerView::snapshot).await;
+            let stats = app.stats.run(&app.view, ServerView::status).await;
             assert!(stats.is_ok());
             // Simulate the clients disconnecting.
             for list in in_flight {

@@ -3,7 +3,7 @@
 use crate::exit::{self, Failure};
 use bytes::BytesMut;
 use fairlock::__internal::net::{Address, Dialer, Transport};
-use fairlock::protocol::{
+use fairlock::__internal::protocol::{
     Hello, Key, Millis, NameRef, Reply, Request, Role, SecretRef, Tag, Token, Wait, take_line,
 };
 use std::io;

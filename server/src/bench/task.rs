@@ -5,7 +5,7 @@ use super::host::Process;
 use super::report::Stats;
 use super::workload::{Kind, Workload};
 use crate::exit::Failure;
-use fairlock::protocol::{Key, Millis, Token, Wait};
+use fairlock::__internal::protocol::{Key, Millis, Token, Wait};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -7,7 +7,7 @@ use crate::text::{self, Table};
 use crate::values::format_seconds;
 use fairlock::__internal::Block;
 use fairlock::__internal::DEFAULT_ROWS;
-use fairlock::protocol::limits;
+use fairlock::__internal::protocol::limits;
 use fairlock::{Client, HeldLock, KeyState};
 use std::io::{self, BufWriter, Write};
 

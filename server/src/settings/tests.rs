@@ -50,7 +50,7 @@ fn sample_matches_defaults() {
     let values =
         parse_file(Path::new("fairlock.sample.toml"), &uncommented).expect("the sample is right");
     let defaults = Settings::default();
-    for setting in Settings::ALL {
+    for setting in SETTINGS {
         let shown = values
             .iter()
             .find(|value| value.name == setting.name)
@@ -62,7 +62,7 @@ fn sample_matches_defaults() {
             assert_eq!(copy.show(setting.name), Some(default), "{}", setting.name);
         }
     }
-    assert_eq!(values.len(), Settings::ALL.len());
+    assert_eq!(values.len(), SETTINGS.len());
 }
 
 #[test]

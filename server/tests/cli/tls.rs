@@ -70,7 +70,7 @@ fn reads_tls_flags_and_env() {
     );
     let plain = server.run(&["status"]);
     assert_eq!(plain.code, 77, "{plain:?}");
-    assert!(plain.err.contains("this port speaks TLS"), "{plain:?}");
+    assert!(plain.err.contains("this port requires TLS"), "{plain:?}");
     let wrong = server.run(&["status", "--ca-file", "/no/such.pem"]);
     assert_eq!(wrong.code, 64, "{wrong:?}");
     assert!(wrong.err.contains("/no/such.pem"), "{wrong:?}");

@@ -3,7 +3,7 @@
 //! builds it.
 
 // The client of the tests that run a node in their own process.
-#[path = "../../../core/tests/node/raw.rs"]
+#[path = "../../../core/tests/server/raw.rs"]
 mod raw;
 
 pub mod bystander;

@@ -94,7 +94,7 @@ static void handshake_errors(void)
           FAIRLOCK_CONNECTION_FAILED);
     options = options_with_ca(NULL);
     options.tls = FAIRLOCK_TLS_OFF;
-    CHECK(try_connect(untrusted, options, "this port speaks TLS") == FAIRLOCK_REFUSED);
+    CHECK(try_connect(untrusted, options, "this port requires TLS") == FAIRLOCK_REFUSED);
     OK(fairlock_server_stop(untrusted));
     fairlock_server *plain = start_server();
     options = options_with_ca(cert_path("ca.pem"));

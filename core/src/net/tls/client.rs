@@ -113,7 +113,7 @@ impl Connector {
     }
 
     /// Reads the files again if they changed. Blocks on the file system.
-    pub(crate) fn reload(&self) {
+    fn reload(&self) {
         let tls = self.current().clone();
         let tls = tls.reloaded();
         *self.current() = tls;
@@ -146,10 +146,7 @@ impl Connector {
     }
 
     /// Returns the configuration, and the name that the certificate of `address` must match.
-    pub(crate) fn parameters(
-        &self,
-        address: &str,
-    ) -> io::Result<(Arc<ClientConfig>, ServerName<'static>)> {
+    fn parameters(&self, address: &str) -> io::Result<(Arc<ClientConfig>, ServerName<'static>)> {
         let tls = self.current();
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = match &tls.server_name {

@@ -329,7 +329,7 @@ fn binary_keys_round_trip() {
     assert!(rows.iter().all(|row| row["name"] == "</script>\"'<b>\n"));
     let mut waiter = Client::new(&server.address);
     for (key, _) in &tokens {
-        let encoded = fairlock::protocol::Key::encode(key).expect("a key");
+        let encoded = fairlock::__internal::protocol::Key::encode(key).expect("a key");
         let mut line = b"A ".to_vec();
         line.extend_from_slice(encoded.encoded());
         line.extend_from_slice(b" 30 0");

@@ -8,7 +8,7 @@ mod rules;
 
 use crate::support::{Process, Server, TempDir, eventually, fairlock, outcome};
 use exposition::Scrape;
-use fairlock::protocol::Key;
+use fairlock::__internal::protocol::Key;
 use http::{Response, connect, exchange, get, read_response, request};
 use rustix::process::Signal;
 use serde_json::{Value, json};

@@ -102,7 +102,10 @@ fn all_limits_are_documented() {
         assert!(operations.contains(&format!("\n| `{limit}` |")), "{series}");
         count += 1;
     }
-    assert_eq!(count, fairlock::node::Limit::ALL.len());
+    assert_eq!(
+        count,
+        fairlock::__internal::state::metrics::Limit::ALL.len()
+    );
 }
 
 #[test]

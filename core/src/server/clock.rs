@@ -1,0 +1,56 @@
+//! Reads the clocks for the node.
+
+use crate::sys;
+use fairlock_state::time::{Now, Time};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// 2026-01-01 UTC, in Unix seconds.
+const TERM_EPOCH: u64 = 1_767_225_600;
+/// A later reading is an error, and following it would exhaust the terms.
+const YEAR_2090: u64 = 3_786_912_000;
+
+pub(super) fn time() -> Time {
+    Time(sys::clock::now())
+}
+
+pub(super) fn now() -> Now {
+    Now {
+        wall: wall_seconds(unix_time()).unwrap_or(0),
+        time: time(),
+    }
+}
+
+pub(super) fn is_wall_clock_plausible() -> bool {
+    wall_seconds(unix_time()).is_some()
+}
+
+/// Maps the fraction of the current second to the lower half of the token counter, so that an
+/// ephemeral node that starts twice within a second does not repeat tokens.
+pub(super) fn first_token_counter() -> u32 {
+    ((u64::from(unix_time().subsec_nanos()) << 27) / 1_000_000_000) as u32
+}
+
+fn unix_time() -> Duration {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+}
+
+fn wall_seconds(unix_time: Duration) -> Option<u32> {
+    let seconds = unix_time.as_secs();
+    (seconds < YEAR_2090).then(|| seconds.saturating_sub(TERM_EPOCH) as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wall_clock_range() {
+        let at = |seconds| wall_seconds(Duration::from_secs(seconds));
+        assert_eq!(at(0), Some(0));
+        assert_eq!(at(TERM_EPOCH + 5), Some(5));
+        assert!(at(YEAR_2090 - 1).unwrap() < 1 << 31);
+        assert_eq!(at(YEAR_2090), None);
+    }
+}

@@ -1,0 +1,177 @@
+//! Non-blocking reads and writes on a client or peer connection.
+
+use super::ready::Registration;
+use crate::net::Transport;
+use bytes::{Buf, Bytes};
+use fairlock_state::cluster::DialError;
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{Poll, ready};
+use std::{io, mem};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+
+/// A TCP or TLS stream.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send {
+    /// The most bytes to pass to one `poll_write`.
+    fn max_write(&self) -> usize {
+        usize::MAX
+    }
+}
+
+impl Stream for TcpStream {}
+
+impl Stream for Box<dyn Transport> {}
+
+impl Stream for TlsStream<TcpStream> {
+    /// One record. A longer write could fail after delivering some records, and the node would
+    /// then revoke grants that the client has received.
+    fn max_write(&self) -> usize {
+        16 << 10
+    }
+}
+
+/// A dial or an incoming TLS handshake. Dropping it closes the socket.
+pub(super) type Connecting = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
+/// The result of [`Connecting`].
+pub(super) enum Outcome {
+    Connected(Pin<Box<dyn Stream>>),
+    DialFailed(DialError),
+    /// An incoming handshake failed. The future delivers the error to the client.
+    TlsFailed(Connecting),
+    Closed,
+}
+
+/// The reason that [`Connection::read`] returned.
+pub(super) enum ReadStatus {
+    WouldBlock,
+    BufferFull,
+    Eof,
+    Failed(io::Error),
+}
+
+/// An established connection. It has no read buffer, so an idle one takes little memory.
+pub(super) struct Connection {
+    stream: Pin<Box<dyn Stream>>,
+    registration: Registration,
+    dialed: bool,
+    eof: bool,
+    output: VecDeque<Bytes>,
+    /// Bytes that rustls has accepted and may still be buffering.
+    unflushed: usize,
+    /// Flushed bytes that have not been reported yet.
+    sent: usize,
+    shutdown_pending: bool,
+}
+
+impl Connection {
+    pub(super) fn new(
+        stream: Pin<Box<dyn Stream>>,
+        registration: Registration,
+        dialed: bool,
+    ) -> Self {
+        registration.wake();
+        Self {
+            stream,
+            registration,
+            dialed,
+            eof: false,
+            output: VecDeque::new(),
+            unflushed: 0,
+            sent: 0,
+            shutdown_pending: false,
+        }
+    }
+
+    pub(super) fn registration(&self) -> &Registration {
+        &self.registration
+    }
+
+    pub(super) fn is_dialed(&self) -> bool {
+        self.dialed
+    }
+
+    /// Reads as much as is available and fits. Reports the end of the stream only once.
+    pub(super) fn read(&mut self, buffer: &mut ReadBuf<'_>) -> ReadStatus {
+        let cx = &mut self.registration.context();
+        // After a short read, tokio registers the waker without another system call.
+        while !self.eof && buffer.remaining() > 0 {
+            let before = buffer.remaining();
+            match self.stream.as_mut().poll_read(cx, buffer) {
+                Poll::Pending => break,
+                Poll::Ready(Ok(())) if buffer.remaining() == 0 => {
+                    self.registration.wake();
+                    return ReadStatus::BufferFull;
+                }
+                Poll::Ready(Ok(())) if buffer.remaining() < before => {}
+                // A missing TLS `close_notify` is harmless: truncated requests are not executed.
+                Poll::Ready(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                    return ReadStatus::Failed(error);
+                }
+                Poll::Ready(_) => {
+                    self.eof = true;
+                    return ReadStatus::Eof;
+                }
+            }
+        }
+        ReadStatus::WouldBlock
+    }
+
+    pub(super) fn queue(&mut self, data: Bytes) {
+        if !data.is_empty() {
+            self.output.push_back(data);
+        }
+    }
+
+    /// Shuts down the write half after the queued data.
+    pub(super) fn queue_shutdown(&mut self) {
+        self.shutdown_pending = true;
+    }
+
+    /// Writes until the socket is full. Returns how many more bytes have reached the kernel.
+    pub(super) fn write(&mut self) -> io::Result<usize> {
+        match self.poll_write() {
+            Poll::Ready(Err(error)) => Err(error),
+            _ => Ok(mem::take(&mut self.sent)),
+        }
+    }
+
+    /// Returns whether the last write stopped because the socket was full.
+    pub(super) fn is_write_blocked(&self) -> bool {
+        self.unflushed > 0 || !self.output.is_empty()
+    }
+
+    fn poll_write(&mut self) -> Poll<io::Result<()>> {
+        let cx = &mut self.registration.context();
+        loop {
+            if self.unflushed > 0 {
+                ready!(self.stream.as_mut().poll_flush(cx))?;
+                self.sent += mem::take(&mut self.unflushed);
+            }
+            let Some(data) = self.output.front_mut() else {
+                break;
+            };
+            let chunk = &data[..data.len().min(self.stream.max_write())];
+            self.unflushed = ready!(self.stream.as_mut().poll_write(cx, chunk))?;
+            if self.unflushed == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            data.advance(self.unflushed);
+            if data.is_empty() {
+                self.output.pop_front();
+            }
+        }
+        if self.shutdown_pending {
+            ready!(self.stream.as_mut().poll_shutdown(cx))?;
+            self.shutdown_pending = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Closes the socket. Returns the number of unreported bytes that may have been delivered.
+    pub(super) fn close(self) -> usize {
+        self.sent + self.unflushed
+    }
+}

@@ -1,0 +1,423 @@
+//! The event loop: passes I/O events to the node and executes its outputs.
+//!
+//! One task owns the node and all sockets. Each round polls the operating system once, gives every
+//! ready socket one bounded read, and then runs the timers. Outputs are drained after a batch of
+//! reads, so the connections in a batch share one journal write.
+
+use super::busy_poll::BusyPoller;
+use super::command::Command;
+use super::connection::{Connecting, Connection, Outcome, ReadStatus};
+use super::disk::Disk;
+use super::error::ServerError;
+use super::listener::Listener;
+use super::password::PasswordWorkers;
+use super::ready::{ReadyQueue, Registration, Source};
+use super::settings::Settings;
+use super::{clock, dial, tls};
+use crate::net::tls::Acceptor;
+use crate::net::{ConnectionError, Dialer};
+use crate::sys::{self, timer::Timer};
+use fairlock_protocol::{Millis, Role};
+use fairlock_state::cluster::DialError;
+use fairlock_state::io::MAX_READ;
+use fairlock_state::journal::{Completion, Queue};
+use fairlock_state::metrics::Limit;
+use fairlock_state::time::Time;
+use fairlock_state::{Input, Node, Output, SocketId, log_rate_limited};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use std::task::Poll;
+use std::{io, mem};
+use tokio::io::ReadBuf;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+
+/// A batch ends after this many sockets or bytes. Larger ones would leave clients idle.
+const BATCH_SOCKETS: usize = 32;
+const BATCH_BYTES: usize = 4096;
+const ACCEPTS_PER_ROUND: usize = 64;
+const HANDSHAKE_TIME_PER_ROUND: Millis = Millis(1);
+/// A round that takes this long may have been interrupted by a pause of the process.
+const STALLED_ROUND: Millis = Millis(10);
+
+/// Breaks with the server's result when it stops.
+type Flow<T = ()> = ControlFlow<Result<(), ServerError>, T>;
+
+/// Everything that is opened at startup.
+pub(super) struct Resources {
+    pub(super) listener: Option<Listener>,
+    pub(super) acceptor: Option<Arc<Acceptor>>,
+    pub(super) dialer: Arc<Dialer>,
+    pub(super) timer: Timer,
+    pub(super) passwords: PasswordWorkers,
+    pub(super) commands: mpsc::UnboundedReceiver<Command>,
+}
+
+// Fields are dropped in order: peers that lose their connections must find the listener closed,
+// and dropping the disk can block.
+pub(super) struct Driver {
+    resources: Resources,
+    connections: BTreeMap<SocketId, Connection>,
+    connecting: BTreeMap<SocketId, (Connecting, Registration)>,
+    /// The incoming TLS handshakes in `connecting`. The lowest ID is the oldest.
+    handshakes: BTreeSet<SocketId>,
+    ready_handshakes: VecDeque<SocketId>,
+    disk: Disk,
+    node: Node,
+    settings: Settings,
+    ready: ReadyQueue,
+    control: Registration,
+    read_buffer: Vec<u8>,
+    /// The number of sockets that had more input than their share, in this round and the last.
+    backlogged: usize,
+    previously_backlogged: usize,
+    timeout_postponed: bool,
+    on_started: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl Driver {
+    pub(super) fn new(node: Node, disk: Disk, resources: Resources, settings: Settings) -> Self {
+        let ready = ReadyQueue::default();
+        Self {
+            resources,
+            connections: BTreeMap::new(),
+            connecting: BTreeMap::new(),
+            handshakes: BTreeSet::new(),
+            ready_handshakes: VecDeque::new(),
+            disk,
+            node,
+            settings,
+            control: ready.register(Source::Control),
+            ready,
+            read_buffer: vec![0; MAX_READ],
+            backlogged: 0,
+            previously_backlogged: 0,
+            timeout_postponed: false,
+            on_started: None,
+        }
+    }
+
+    /// Runs until the node stops. A single node calls `on_started` once it is active, and a
+    /// cluster member at once.
+    pub(super) async fn run(
+        mut self,
+        on_started: impl FnOnce() + Send + 'static,
+    ) -> Result<(), ServerError> {
+        self.on_started = Some(Box::new(on_started));
+        // The loop bounds its own work, so tokio's budget would only cause spurious `Pending`s.
+        let flow = tokio::task::coop::unconstrained(self.event_loop()).await;
+        flow.break_value().unwrap_or(Ok(()))
+    }
+
+    async fn event_loop(&mut self) -> Flow {
+        let mut busy_poller = BusyPoller::new(self.settings.busy_poll);
+        let mut sources = Vec::new();
+        let mut received = 0;
+        self.drain_outputs()?;
+        loop {
+            let started = self.node.cluster().has_peers() || self.node.role() == Role::Active;
+            if started && let Some(on_started) = self.on_started.take() {
+                on_started();
+            }
+            let start = clock::time();
+            let deadline = self.node.poll_timeout().unwrap_or(Time::NEVER);
+            let timeout_due = deadline <= start;
+            let has_work =
+                timeout_due || !self.ready.is_empty() || !self.ready_handshakes.is_empty();
+            if busy_poller.should_poll(start, received > 0) || has_work {
+                // The runtime polls the sockets before it resumes this task.
+                tokio::task::yield_now().await;
+            } else {
+                self.resources
+                    .timer
+                    .wake_by(deadline.0, &mut self.control.context());
+                self.ready.wait().await;
+            }
+
+            self.ready.drain_into(&mut sources);
+            received = self.poll_sources(&sources)?;
+            sources.clear();
+            self.poll_handshakes()?;
+            if timeout_due {
+                self.handle_timeout(start)?;
+            }
+        }
+    }
+
+    /// Returns the number of bytes read.
+    fn poll_sources(&mut self, sources: &[Source]) -> Flow<usize> {
+        self.previously_backlogged = mem::take(&mut self.backlogged);
+        let mut total = 0;
+        let mut sources = sources.iter().peekable();
+        while sources.peek().is_some() {
+            let mut bytes = 0;
+            for source in sources.by_ref().take(BATCH_SOCKETS) {
+                match *source {
+                    Source::Control => self.poll_control()?,
+                    Source::Socket(id) if self.handshakes.contains(&id) => {
+                        self.ready_handshakes.push_back(id)
+                    }
+                    Source::Socket(id) if self.connecting.contains_key(&id) => {
+                        self.poll_connecting(id)
+                    }
+                    Source::Socket(id) => bytes += self.poll_connection(id),
+                }
+                if bytes >= BATCH_BYTES {
+                    break;
+                }
+            }
+            self.drain_outputs()?;
+            total += bytes;
+        }
+        Continue(total)
+    }
+
+    /// Runs the timers. After a pause, the sockets are first read once more, so that connections
+    /// with unread input do not look idle.
+    fn handle_timeout(&mut self, polled_at: Time) -> Flow {
+        let now = clock::now();
+        self.timeout_postponed =
+            !self.timeout_postponed && now.time > polled_at.after(STALLED_ROUND);
+        if !self.timeout_postponed {
+            self.node.handle(now, Input::Timeout);
+        }
+        self.drain_outputs()
+    }
+
+    fn poll_control(&mut self) -> Flow {
+        let control = self.control.clone();
+        control.rearm();
+        let cx = &mut control.context();
+        while let Poll::Ready(completion) = self.disk.poll_completion(cx) {
+            self.complete_disk_job(completion)?;
+        }
+        if let Poll::Ready(Some(command)) = self.resources.commands.poll_recv(cx) {
+            control.wake();
+            self.handle_command(command)?;
+        }
+        for _ in 0..ACCEPTS_PER_ROUND {
+            let listener = self.resources.listener.as_mut();
+            match listener.map(|listener| listener.poll_accept(cx)) {
+                Some(Poll::Ready(Ok((stream, remote)))) => self.accept(stream, remote),
+                Some(Poll::Ready(Err(error))) => {
+                    self.node.counters_mut().accept_errors += 1;
+                    log_rate_limited!(clock::time(), error, %error, "accept failed, pausing");
+                }
+                Some(Poll::Pending) | None => return Continue(()),
+            }
+            // Frees the descriptor of a connection that was evicted for this one.
+            self.drain_outputs()?;
+        }
+        control.wake();
+        Continue(())
+    }
+
+    fn complete_disk_job(&mut self, completion: Completion) -> Flow {
+        // The node would keep retrying, but a server that cannot start must report it.
+        if self.on_started.is_some()
+            && completion.queue == Queue::Term
+            && let (Err(error), Some(path)) = (&completion.result, &self.settings.data_dir)
+        {
+            let (path, source) = (path.clone(), io::Error::other(error.clone()));
+            return Break(Err(ServerError::DataDir { path, source }));
+        }
+        self.input(Input::Disk(completion));
+        Continue(())
+    }
+
+    fn handle_command(&mut self, command: Command) -> Flow {
+        match command {
+            Command::Inspect(query) => {
+                self.drain_outputs()?;
+                query(&self.node);
+            }
+            Command::PasswordChecked { id, valid } => {
+                self.input(Input::PasswordChecked { id, valid })
+            }
+            Command::UsersReloaded(users) => self.input(Input::UsersReloaded(users)),
+            Command::Shutdown => self.input(Input::Shutdown),
+            Command::Kill => return Break(Ok(())),
+        }
+        Continue(())
+    }
+
+    fn accept(&mut self, stream: TcpStream, remote: SocketAddr) {
+        let now = clock::now();
+        let local = stream.local_addr().ok();
+        let Some(socket) = local.and_then(|local| self.node.accept(now, remote, local)) else {
+            return;
+        };
+        sys::server::configure_socket(&stream);
+        let registration = self.ready.register(Source::Socket(socket));
+        let Some(acceptor) = self.resources.acceptor.clone() else {
+            let connection = Connection::new(Box::pin(stream), registration, false);
+            return self.establish(socket, connection);
+        };
+        let limit = self.settings.max_handshakes;
+        if self.handshakes.len() >= limit as usize
+            && let Some(&oldest) = self.handshakes.first()
+        {
+            self.node.counters_mut().record_limit(Limit::Handshakes);
+            log_rate_limited!(
+                now.time,
+                warn,
+                limit,
+                "max_handshakes reached, closing the oldest TLS handshake"
+            );
+            self.close(oldest, None);
+        }
+        let handshake = tls::accept(acceptor, stream, remote);
+        self.connecting.insert(socket, (handshake, registration));
+        self.handshakes.insert(socket);
+    }
+
+    /// Handshakes are expensive, so a burst of them gets only a slice of each round.
+    fn poll_handshakes(&mut self) -> Flow {
+        let mut deadline = None;
+        while let Some(socket) = self.ready_handshakes.pop_front() {
+            let deadline = *deadline.get_or_insert(clock::time().after(HANDSHAKE_TIME_PER_ROUND));
+            self.poll_connecting(socket);
+            self.drain_outputs()?;
+            if clock::time() >= deadline {
+                break;
+            }
+        }
+        Continue(())
+    }
+
+    fn poll_connecting(&mut self, socket: SocketId) {
+        let Some((future, registration)) = self.connecting.get_mut(&socket) else {
+            return;
+        };
+        registration.rearm();
+        let Poll::Ready(outcome) = future.as_mut().poll(&mut registration.context()) else {
+            return;
+        };
+        let dialed = !self.handshakes.contains(&socket);
+        match outcome {
+            Outcome::Connected(stream) => {
+                let connection = Connection::new(stream, registration.clone(), dialed);
+                self.establish(socket, connection);
+            }
+            Outcome::TlsFailed(linger) => {
+                self.node.counters_mut().tls_errors += 1;
+                *future = linger;
+                registration.wake();
+            }
+            Outcome::DialFailed(error) => self.close(socket, Some(error)),
+            Outcome::Closed => self.close(socket, None),
+        }
+    }
+
+    fn establish(&mut self, socket: SocketId, connection: Connection) {
+        self.connecting.remove(&socket);
+        self.handshakes.remove(&socket);
+        self.connections.insert(socket, connection);
+        self.input(Input::Connected(socket));
+    }
+
+    /// Reads once and resumes blocked writes. Returns the number of bytes read.
+    fn poll_connection(&mut self, socket: SocketId) -> usize {
+        let Some(connection) = self.connections.get_mut(&socket) else {
+            return 0;
+        };
+        connection.registration().rearm();
+        // Smaller reads keep the rounds short when many clients flood the node.
+        let backlogged = self.backlogged.max(self.previously_backlogged);
+        let share = MAX_READ / (1 + backlogged / 4).min(64);
+        let limit = self.node.read_capacity(socket).min(share);
+        let mut buffer = ReadBuf::new(&mut self.read_buffer[..limit]);
+        let status = connection.read(&mut buffer);
+        let data = buffer.filled();
+        let len = data.len();
+        if len > 0 {
+            self.node
+                .handle(clock::now(), Input::Received { socket, data });
+        }
+        match status {
+            ReadStatus::WouldBlock => {}
+            ReadStatus::BufferFull => self.backlogged += 1,
+            ReadStatus::Eof => self.input(Input::Eof(socket)),
+            ReadStatus::Failed(error) => {
+                // In TLS 1.3, the first read reports that the peer rejected our certificate.
+                let error = ConnectionError::from(error);
+                let rejected = (connection.is_dialed() && error.is_tls()).then(|| {
+                    DialError::Rejected(self.resources.dialer.annotate(error).to_string())
+                });
+                self.close(socket, rejected);
+            }
+        }
+        self.write(socket, |_| {});
+        len
+    }
+
+    fn drain_outputs(&mut self) -> Flow {
+        while let Some(output) = self.node.poll_output(clock::now()) {
+            match output {
+                Output::Send { socket, data } => {
+                    self.write(socket, |connection| connection.queue(data))
+                }
+                Output::CloseWrite(socket) => self.write(socket, Connection::queue_shutdown),
+                Output::Close(socket) => self.close(socket, None),
+                Output::ResumeReading(socket) => {
+                    if let Some(connection) = self.connections.get(&socket) {
+                        connection.registration().wake();
+                    }
+                }
+                Output::Dial { socket, address } => {
+                    let dial = dial::dial(self.resources.dialer.clone(), address);
+                    let registration = self.ready.register(Source::Socket(socket));
+                    self.connecting.insert(socket, (dial, registration));
+                }
+                Output::Disk(job) => {
+                    if let Some(completion) = self.disk.submit(job) {
+                        self.complete_disk_job(completion)?;
+                    }
+                }
+                Output::CheckPassword(check) => self.resources.passwords.submit(check),
+                Output::StopListening => self.resources.listener = None,
+                Output::Stopped => return Break(Ok(())),
+                Output::Fatal(reason) => return Break(Err(ServerError::Internal(reason))),
+            }
+        }
+        Continue(())
+    }
+
+    /// Lets `queue` add to the connection's output, and writes as much of it as possible.
+    fn write(&mut self, socket: SocketId, queue: impl FnOnce(&mut Connection)) {
+        let Some(connection) = self.connections.get_mut(&socket) else {
+            return;
+        };
+        queue(connection);
+        let Ok(len) = connection.write() else {
+            return self.close(socket, None);
+        };
+        let blocked = connection.is_write_blocked();
+        if len > 0 {
+            self.input(Input::Sent { socket, len });
+        }
+        if blocked {
+            self.input(Input::WriteBlocked(socket));
+        }
+    }
+
+    /// Drops a socket in any state and reports that to the node, unless it is already closed.
+    fn close(&mut self, socket: SocketId, error: Option<DialError>) {
+        self.handshakes.remove(&socket);
+        match self.connections.remove(&socket).map(Connection::close) {
+            Some(len @ 1..) => self.input(Input::Sent { socket, len }),
+            None if self.connecting.remove(&socket).is_none() => return,
+            _ => {}
+        }
+        self.input(match error {
+            Some(error) => Input::DialFailed { socket, error },
+            None => Input::Closed(socket),
+        });
+    }
+
+    fn input(&mut self, input: Input<'_>) {
+        self.node.handle(clock::now(), input);
+    }
+}

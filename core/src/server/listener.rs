@@ -1,0 +1,144 @@
+//! The listening socket, reserved addresses and the file descriptor budget.
+
+use super::error::ServerError;
+use super::settings::Settings;
+use crate::sys;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::{Sleep, sleep};
+
+/// Large enough for the clients that reconnect together after a failover.
+const BACKLOG: u32 = 4096;
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
+
+pub(super) struct Listener {
+    socket: TcpListener,
+    backoff: Option<Pin<Box<Sleep>>>,
+}
+
+impl Listener {
+    /// Listens on the first of `addresses` that can be bound.
+    pub(super) fn bind(addresses: &[SocketAddr]) -> Result<Self, ServerError> {
+        let mut error = io::Error::other("no listen address").into();
+        for &address in addresses {
+            let socket = take_reserved(address).map_or_else(|| bind_socket(address), Ok);
+            error = match socket.and_then(|socket| socket.listen(BACKLOG)) {
+                Ok(socket) => {
+                    return Ok(Self {
+                        socket,
+                        backoff: None,
+                    });
+                }
+                Err(source) if source.kind() == ErrorKind::AddrInUse => {
+                    ServerError::AddressInUse { address }
+                }
+                Err(source) => ServerError::Listen { address, source },
+            };
+        }
+        Err(error)
+    }
+
+    pub(super) fn address(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    /// Accepts a connection. After an error, such as descriptor exhaustion, it pauses briefly.
+    pub(super) fn poll_accept(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
+        if let Some(backoff) = &mut self.backoff {
+            ready!(backoff.as_mut().poll(cx));
+            self.backoff = None;
+        }
+        loop {
+            let result = ready!(self.socket.poll_accept(cx));
+            match result.as_ref().map_err(io::Error::kind) {
+                Ok(_) => {}
+                // These concern one connection, not the listener.
+                Err(
+                    ErrorKind::ConnectionAborted
+                    | ErrorKind::ConnectionReset
+                    | ErrorKind::ConnectionRefused
+                    | ErrorKind::Interrupted,
+                ) => continue,
+                Err(_) => self.backoff = Some(Box::pin(sleep(ERROR_BACKOFF))),
+            }
+            return Poll::Ready(result);
+        }
+    }
+}
+
+fn bind_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+/// Binds a loopback port without listening, so connections are refused until a server takes it.
+pub(super) fn reserve_address() -> io::Result<SocketAddr> {
+    let socket = bind_socket((Ipv4Addr::LOCALHOST, 0).into())?;
+    let address = socket.local_addr()?;
+    reserved().push((address, socket));
+    Ok(address)
+}
+
+fn take_reserved(address: SocketAddr) -> Option<TcpSocket> {
+    let mut reserved = reserved();
+    let index = reserved.iter().position(|(bound, _)| *bound == address)?;
+    let (_, socket) = reserved.swap_remove(index);
+    // Leaves no allocation behind for leak checkers to report.
+    reserved.shrink_to_fit();
+    Some(socket)
+}
+
+fn reserved() -> MutexGuard<'static, Vec<(SocketAddr, TcpSocket)>> {
+    static RESERVED: Mutex<Vec<(SocketAddr, TcpSocket)>> = Mutex::new(Vec::new());
+    RESERVED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Raises the open file limit for `max_connections`, and returns how many connections fit.
+pub(super) fn connection_limit(settings: &Settings, peers: usize) -> u32 {
+    let configured = settings.max_connections;
+    let overhead = sys::server::open_files() + reserved_descriptors(settings, peers);
+    let open_files = sys::server::raise_open_file_limit(overhead + u64::from(configured));
+    let effective = open_files
+        .saturating_sub(overhead)
+        .clamp(1, configured.into()) as u32;
+    if effective < configured {
+        tracing::info!(
+            open_files,
+            configured,
+            effective,
+            "max_connections reduced to fit the open file limit"
+        );
+    }
+    effective
+}
+
+fn reserved_descriptors(settings: &Settings, peers: usize) -> u64 {
+    /// Reloaded files, and connections that are accepted only to be rejected.
+    const BASE: u64 = 8;
+    /// Segments, a snapshot, the term file and directories.
+    const DATA_DIR: u64 = 8;
+    /// A connection in each direction, and a replacement for each.
+    const PER_PEER: u64 = 4;
+    /// Connections above the limit that may turn out to be peers.
+    const UNIDENTIFIED: u64 = 64;
+    /// The admin listener and its connections.
+    const ADMIN: u64 = 1 + 64;
+
+    BASE + DATA_DIR * u64::from(settings.data_dir.is_some())
+        + PER_PEER * peers as u64
+        + UNIDENTIFIED * u64::from(peers > 0)
+        + ADMIN * u64::from(settings.admin.is_some())
+}

@@ -1,0 +1,32 @@
+//! Runs a lock server inside this process. Start with [`Server`].
+
+// The server's logic is `fairlock_state::Node`. This module supplies its sockets, clocks, files
+// and threads: `handle` spawns the thread, `startup` opens the resources, and `driver` is the
+// event loop.
+
+#![forbid(unsafe_code)]
+
+mod busy_poll;
+mod clock;
+mod command;
+mod connection;
+mod dial;
+mod disk;
+mod driver;
+mod error;
+pub(crate) mod handle;
+mod listener;
+pub(crate) mod password;
+mod ready;
+mod reload;
+pub(crate) mod secret_file;
+pub(crate) mod settings;
+mod startup;
+mod tls;
+mod users;
+pub(crate) mod view;
+
+pub use error::{ServerError, SettingError};
+pub use fairlock_state::secret::Secret;
+pub use handle::{Server, ServerBuilder};
+pub use settings::{BusyPoll, ByteSize, ClientAuth, JournalSync, LogFormat, LogLevel, Settings};

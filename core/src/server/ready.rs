@@ -1,0 +1,132 @@
+//! Records which event sources were woken, so that one task can serve many sockets without
+//! polling them all. `FuturesUnordered` uses the same technique.
+
+use fairlock_state::SocketId;
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The listener, the timer, the disk threads or a command.
+    Control,
+    Socket(SocketId),
+}
+
+/// The woken sources, in order. Each appears at most once.
+#[derive(Clone, Default)]
+pub(super) struct ReadyQueue(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    sources: Vec<Source>,
+    task: Option<Waker>,
+}
+
+impl ReadyQueue {
+    /// Adds a source, which starts out ready.
+    pub(super) fn register(&self, source: Source) -> Registration {
+        let entry = Arc::new(Entry {
+            source,
+            queued: AtomicBool::new(false),
+            queue: self.clone(),
+        });
+        entry.wake_by_ref();
+        Registration {
+            waker: entry.clone().into(),
+            entry,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().sources.is_empty()
+    }
+
+    pub(super) fn drain_into(&self, sources: &mut Vec<Source>) {
+        sources.append(&mut self.lock().sources);
+    }
+
+    /// Waits until a source is ready.
+    pub(super) async fn wait(&self) {
+        poll_fn(|cx| {
+            let mut state = self.lock();
+            if !state.sources.is_empty() {
+                return Poll::Ready(());
+            }
+            state.task = Some(cx.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The waker of one source.
+#[derive(Clone)]
+pub(super) struct Registration {
+    entry: Arc<Entry>,
+    waker: Waker,
+}
+
+impl Registration {
+    pub(super) fn context(&self) -> Context<'_> {
+        Context::from_waker(&self.waker)
+    }
+
+    /// Lets a dequeued source be queued again. Call it before polling the source.
+    pub(super) fn rearm(&self) {
+        self.entry.queued.swap(false, Ordering::AcqRel);
+    }
+
+    pub(super) fn wake(&self) {
+        self.waker.wake_by_ref();
+    }
+}
+
+struct Entry {
+    source: Source,
+    queued: AtomicBool,
+    queue: ReadyQueue,
+}
+
+impl Wake for Entry {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if self.queued.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let mut state = self.queue.lock();
+        state.sources.push(self.source);
+        let task = state.task.take();
+        drop(state);
+        if let Some(task) = task {
+            task.wake();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queues_once_until_rearmed() {
+        let (queue, mut sources) = (ReadyQueue::default(), Vec::new());
+        let registration = queue.register(Source::Control);
+        registration.wake();
+        queue.drain_into(&mut sources);
+        assert_eq!(sources, [Source::Control]);
+        registration.wake();
+        assert!(queue.is_empty());
+        registration.rearm();
+        registration.wake();
+        assert!(!queue.is_empty());
+    }
+}

@@ -1,0 +1,161 @@
+//! Validation and resolution of listen addresses.
+//!
+//! Host names are resolved only when binding, so that a DNS outage is not reported as a
+//! configuration error.
+
+use super::check::{check_secret, is_host_and_port};
+use super::{SettingError, Settings};
+use crate::server::error::ServerError;
+use std::net::{SocketAddr, ToSocketAddrs};
+
+impl Settings {
+    /// Returns `listen`, falling back to `node` and then to `127.0.0.1:7420`.
+    #[must_use]
+    pub fn listen_address(&self) -> &str {
+        let own = self.listen.as_ref().or(self.node.as_ref());
+        own.map_or("127.0.0.1:7420", String::as_str)
+    }
+
+    /// Resolves the listen address, rejecting non-loopback results without authentication.
+    pub(crate) fn addresses(&self) -> Result<Vec<SocketAddr>, ServerError> {
+        let addresses = resolve(self.listen_name(), self.listen_address())?;
+        self.check_listen(&addresses)?;
+        Ok(addresses)
+    }
+
+    /// Resolves `admin`. Returns an empty list if it is unset.
+    ///
+    /// # Errors
+    ///
+    /// Fails if resolution fails, or yields a non-loopback address without authentication.
+    pub fn admin_addresses(&self) -> Result<Vec<SocketAddr>, ServerError> {
+        let Some(admin) = &self.admin else {
+            return Ok(Vec::new());
+        };
+        let addresses = resolve("admin", admin)?;
+        self.check_admin(&addresses)?;
+        Ok(addresses)
+    }
+
+    /// Validates the addresses without resolving host names.
+    pub(super) fn check_addresses(&self) -> Result<(), SettingError> {
+        let listen = self.listen_address();
+        if !is_host_and_port(listen) {
+            return Err(
+                self.invalid_listen("must be `host:port`, such as 127.0.0.1:7420 or [::1]:7420")
+            );
+        }
+        let clients = literal(listen);
+        self.check_listen(clients.as_slice())?;
+        if self.admin_secret.is_some() && self.admin_secret_file.is_some() {
+            return Err(self.invalid("admin_secret_file", "conflicts with `admin_secret`"));
+        }
+        if let Some(secret) = &self.admin_secret {
+            check_secret("admin_secret", secret)?;
+        }
+        let Some(admin) = &self.admin else {
+            return Ok(());
+        };
+        if !is_host_and_port(admin) {
+            return Err(self.invalid(
+                "admin",
+                "must be `host:port`, such as 127.0.0.1:7429 or [::1]:7429",
+            ));
+        }
+        let page = literal(admin);
+        self.check_admin(page.as_slice())?;
+        let clash = match (page, clients) {
+            (Some(page), Some(clients)) => ports_conflict(&page, &clients),
+            _ => admin == listen,
+        };
+        if clash {
+            let name = self.listen_name();
+            let text = format!("uses the same port as `{name}` ({listen})");
+            return Err(self.invalid("admin", text));
+        }
+        Ok(())
+    }
+
+    /// Rejects `user:password@host` without echoing the credentials.
+    pub(super) fn reject_credentials_in_addresses(&self) -> Result<(), SettingError> {
+        for (name, value) in [
+            ("listen", &self.listen),
+            ("advertise", &self.advertise),
+            ("admin", &self.admin),
+            ("peers", &self.peers),
+            ("node", &self.node),
+        ] {
+            if let Some((_, host)) = value.as_deref().and_then(|value| value.rsplit_once('@')) {
+                let expected = "an address must not contain credentials";
+                return Err(SettingError::new(name, format!("***@{host}"), expected));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_listen(&self, addresses: &[SocketAddr]) -> Result<(), SettingError> {
+        let protected = self.secret.is_some()
+            || self.secret_file.is_some()
+            || self.users_file.is_some()
+            || self.requires_client_certificates()
+            || self.insecure;
+        if !protected && addresses.iter().any(|address| !address.ip().is_loopback()) {
+            return Err(self.invalid_listen(
+                "a non-loopback address requires authentication: set `secret_file`, `secret`, \
+                 `users_file` or `tls_client_ca`, or set `insecure` to give everyone full access",
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_admin(&self, addresses: &[SocketAddr]) -> Result<(), SettingError> {
+        let protected =
+            self.admin_secret.is_some() || self.admin_secret_file.is_some() || self.insecure;
+        if !protected && addresses.iter().any(|address| !address.ip().is_loopback()) {
+            return Err(self.invalid(
+                "admin",
+                "a non-loopback address requires authentication: set `admin_secret_file` or \
+                 `admin_secret`, or set `insecure` to let everyone see all keys and clients",
+            ));
+        }
+        Ok(())
+    }
+
+    fn invalid_listen(&self, expected: impl Into<String>) -> SettingError {
+        SettingError::new(self.listen_name(), self.listen_address(), expected)
+    }
+
+    fn listen_name(&self) -> &'static str {
+        match (&self.listen, &self.node) {
+            (None, Some(_)) => "node",
+            _ => "listen",
+        }
+    }
+}
+
+fn literal(address: &str) -> Option<SocketAddr> {
+    address.parse().ok()
+}
+
+fn resolve(setting: &'static str, address: &str) -> Result<Vec<SocketAddr>, ServerError> {
+    let found = address.to_socket_addrs().and_then(|found| {
+        let found: Vec<SocketAddr> = found.collect();
+        match found.is_empty() {
+            true => Err(std::io::Error::other("host name resolved to no addresses")),
+            false => Ok(found),
+        }
+    });
+    found.map_err(|source| ServerError::Resolve {
+        setting,
+        address: address.to_owned(),
+        source,
+    })
+}
+
+/// Whether binding both addresses would fail.
+fn ports_conflict(one: &SocketAddr, other: &SocketAddr) -> bool {
+    let everywhere = |address: &SocketAddr| address.ip().is_unspecified();
+    one.port() != 0
+        && one.port() == other.port()
+        && (one.ip() == other.ip() || everywhere(one) || everywhere(other))
+}

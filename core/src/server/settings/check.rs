@@ -1,0 +1,316 @@
+//! Validation of settings, and values derived from them. Performs no I/O.
+
+use super::values::{BusyPoll, ClientAuth, JournalSync};
+use super::{SettingError, Settings};
+use crate::protocol::{Millis, limits};
+use fairlock_state::cluster::{ClusterConfig, Membership, MembershipError, Timing};
+use fairlock_state::secret::Secret;
+use std::time::Duration;
+
+const YEAR: Duration = Duration::from_millis(limits::TIME_MAX_MS);
+
+impl Settings {
+    /// Validates the settings without reading files or resolving host names.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first setting that is out of range or conflicts with another.
+    pub fn check(&self) -> Result<(), SettingError> {
+        // This comes first because later errors quote addresses.
+        self.reject_credentials_in_addresses()?;
+        if self.ephemeral && self.data_dir.is_some() {
+            return Err(self.invalid("ephemeral", "conflicts with `data_dir`"));
+        }
+        if self.journal_sync != JournalSync::None && (self.data_dir.is_none() || !self.journal) {
+            return Err(self.invalid("journal_sync", "requires `data_dir` and `journal`"));
+        }
+        if let Some(advertise) = &self.advertise
+            && (!is_host_and_port(advertise) || advertise.len() > limits::ADDRESS_BYTES)
+        {
+            return Err(self.invalid(
+                "advertise",
+                "must be `host:port` (IPv6 as `[::1]:7420`), at most 255 bytes",
+            ));
+        }
+        if let Some(secret) = &self.secret {
+            if self.secret_file.is_some() {
+                return Err(self.invalid("secret_file", "conflicts with `secret`"));
+            }
+            check_secret("secret", secret)?;
+        }
+        for (name, value, min, max) in [
+            ("max_lease", self.max_lease, Duration::from_millis(1), YEAR),
+            (
+                "handshake_timeout",
+                self.handshake_timeout,
+                Duration::from_millis(10),
+                YEAR,
+            ),
+            (
+                "idle_timeout",
+                self.idle_timeout,
+                Duration::from_millis(10),
+                YEAR,
+            ),
+            (
+                "reconnect_grace",
+                self.reconnect_grace,
+                Duration::ZERO,
+                Duration::from_secs(3600),
+            ),
+            (
+                "drain_timeout",
+                self.drain_timeout,
+                Duration::ZERO,
+                Duration::from_secs(3600),
+            ),
+            (
+                "restart_grace",
+                self.restart_grace,
+                Duration::ZERO,
+                Duration::from_secs(3600),
+            ),
+        ] {
+            if value < min || value > max {
+                let range = format!(
+                    "must be between {} and {} seconds",
+                    min.as_secs_f64(),
+                    max.as_secs()
+                );
+                return Err(self.invalid(name, range));
+            }
+        }
+        for (name, value) in [
+            ("max_keys", self.max_keys),
+            ("max_waiters_per_key", self.max_waiters_per_key),
+            ("max_waiters", self.max_waiters),
+            ("max_connections", self.max_connections),
+            ("max_handshakes", self.max_handshakes),
+            (
+                "max_waiting_per_connection",
+                self.max_waiting_per_connection,
+            ),
+        ] {
+            if value == 0 || value > 1_000_000_000 {
+                return Err(self.invalid(name, "must be between 1 and 1000000000"));
+            }
+        }
+        if self.max_output_buffer.0 < 64 << 10 || self.max_output_buffer.0 > 1 << 30 {
+            return Err(self.invalid("max_output_buffer", "must be between 64KiB and 1GiB"));
+        }
+        if self.max_output_buffer_total.0 < self.max_output_buffer.0
+            || self.max_output_buffer_total.0 > 1 << 50
+        {
+            return Err(self.invalid(
+                "max_output_buffer_total",
+                "must be at least `max_output_buffer`, and at most 1048576GiB",
+            ));
+        }
+        if let BusyPoll::Micros(micros) = self.busy_poll
+            && micros > 1_000_000
+        {
+            return Err(self.invalid("busy_poll", "must be at most 1000000 microseconds"));
+        }
+        self.check_cluster()?;
+        self.check_tls()?;
+        self.check_addresses()
+    }
+
+    fn check_cluster(&self) -> Result<(), SettingError> {
+        for (name, value, min, max) in [
+            ("heartbeat_interval", self.heartbeat_interval, 10, 60_000),
+            ("failure_timeout", self.failure_timeout, 50, 600_000),
+            ("discovery_timeout", self.discovery_timeout, 50, 600_000),
+            ("preempt_delay", self.preempt_delay, 0, 300_000),
+            (
+                "failover_wait_timeout",
+                self.failover_wait_timeout,
+                0,
+                600_000,
+            ),
+            ("failover_grace", self.failover_grace, 0, 3_600_000),
+        ] {
+            if value < Duration::from_millis(min) || value > Duration::from_millis(max) {
+                let range = format!(
+                    "must be between {} and {} seconds",
+                    min as f64 / 1e3,
+                    max as f64 / 1e3
+                );
+                return Err(self.invalid(name, range));
+            }
+        }
+        if self.failure_timeout < self.heartbeat_interval * 3 {
+            return Err(self.invalid(
+                "failure_timeout",
+                "must be at least three times `heartbeat_interval`",
+            ));
+        }
+        if let Some(secret) = &self.cluster_secret {
+            if self.cluster_secret_file.is_some() {
+                return Err(self.invalid("cluster_secret_file", "conflicts with `cluster_secret`"));
+            }
+            check_secret("cluster_secret", secret)?;
+        }
+        let Some(members) = self.membership()? else {
+            return self.check_single_node();
+        };
+        let secret = self.peer_secret().is_some()
+            || self.secret_file.is_some()
+            || self.cluster_secret_file.is_some();
+        // Peers are fully trusted, so a user's password or a client certificate must not admit one.
+        for (name, enabled) in [
+            ("users_file", self.users_file.is_some()),
+            ("tls_client_ca", self.requires_client_certificates()),
+        ] {
+            if enabled && !secret {
+                return Err(self.invalid(
+                    name,
+                    "does not authenticate peers; set `cluster_secret_file` or `cluster_secret`",
+                ));
+            }
+        }
+        let max = members.peers().count();
+        if self.sync_standbys as usize > max {
+            let expected = format!("this cluster has only {max} other nodes");
+            return Err(self.invalid("sync_standbys", expected));
+        }
+        if self.cluster_config()?.handshake_line().len() > limits::LINE_BYTES {
+            return Err(self.invalid(
+                "peers",
+                "too long for the peer handshake; use shorter host names",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Rejects cluster settings when `peers` is unset.
+    fn check_single_node(&self) -> Result<(), SettingError> {
+        if self.node.is_some() {
+            return Err(self.invalid("node", "requires `peers`"));
+        }
+        if self.sync_standbys > 0 {
+            return Err(self.invalid("sync_standbys", "requires `peers`"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn cluster_config(&self) -> Result<ClusterConfig, SettingError> {
+        let defaults = ClusterConfig::default();
+        Ok(ClusterConfig {
+            membership: self.membership()?.unwrap_or(defaults.membership),
+            advertise: self.advertise.clone(),
+            secret: self.peer_secret().cloned(),
+            timing: Timing {
+                heartbeat_interval: Millis::at_least(self.heartbeat_interval),
+                failure_timeout: Millis::at_least(self.failure_timeout),
+                discovery_timeout: Millis::at_least(self.discovery_timeout),
+                preempt_delay: Millis::at_least(self.preempt_delay),
+                drain_timeout: Millis::at_least(self.drain_timeout),
+                preempt: self.preempt,
+                ..defaults.timing
+            },
+            failover_grace: Millis::at_least(self.failover_grace),
+            restart_grace: Millis::at_least(self.restart_grace),
+            sync_standbys: self.sync_standbys,
+            ..defaults
+        })
+    }
+
+    /// Parses the cluster membership, if `peers` is set.
+    pub(crate) fn membership(&self) -> Result<Option<Membership>, SettingError> {
+        let Some(peers) = &self.peers else {
+            return Ok(None);
+        };
+        let Some(node) = &self.node else {
+            return Err(self.invalid("node", "required when `peers` is set"));
+        };
+        let list = peers.split(',').map(str::trim);
+        let members = Membership::new(list, node).map_err(|error| match error {
+            MembershipError::NotListed(_) => {
+                self.invalid("node", format!("must be one of `peers` ({peers})"))
+            }
+            _ => self.invalid("peers", error.to_string()),
+        })?;
+        let invalid = members
+            .peers()
+            .chain([members.own_id()])
+            .find(|id| !members.address(*id).is_some_and(is_host_and_port));
+        if invalid.is_some() {
+            return Err(self.invalid(
+                "peers",
+                "must be `host:port,host:port,…` (IPv6 as `[::1]:7420`)",
+            ));
+        }
+        Ok(Some(members))
+    }
+
+    /// The secret that authenticates peers.
+    pub(crate) fn peer_secret(&self) -> Option<&Secret> {
+        self.cluster_secret.as_ref().or(self.secret.as_ref())
+    }
+
+    /// Whether client certificates are required.
+    pub(crate) fn requires_client_certificates(&self) -> bool {
+        match self.tls_client_auth {
+            None => self.tls_client_ca.is_some(),
+            Some(ClientAuth::Required) => true,
+            Some(ClientAuth::Off | ClientAuth::Optional) => false,
+        }
+    }
+
+    /// Whether client certificates are required or optional.
+    pub(crate) fn verifies_client_certificates(&self) -> bool {
+        self.requires_client_certificates() || self.tls_client_auth == Some(ClientAuth::Optional)
+    }
+
+    fn check_tls(&self) -> Result<(), SettingError> {
+        if self.tls_cert.is_some() != self.tls_key.is_some() {
+            let name = if self.tls_cert.is_some() {
+                "tls_cert"
+            } else {
+                "tls_key"
+            };
+            return Err(self.invalid(name, "`tls_cert` and `tls_key` must be set together"));
+        }
+        for (name, given) in [
+            ("tls_client_ca", self.tls_client_ca.is_some()),
+            ("tls_ca", self.tls_ca.is_some()),
+            ("tls_client_auth", self.verifies_client_certificates()),
+        ] {
+            if given && self.tls_cert.is_none() {
+                return Err(self.invalid(name, "requires `tls_cert` and `tls_key`"));
+            }
+        }
+        if self.verifies_client_certificates() && self.tls_client_ca.is_none() {
+            return Err(self.invalid("tls_client_auth", "requires `tls_client_ca`"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn invalid(&self, name: &str, expected: impl Into<String>) -> SettingError {
+        SettingError::new(name, self.show(name).unwrap_or_default(), expected)
+    }
+}
+
+/// Checks that a secret fits in a hello line after escaping.
+pub(crate) fn check_secret(name: &str, secret: &Secret) -> Result<(), SettingError> {
+    const MAX_BYTES: usize = limits::SECRET_BYTES;
+    if secret.is_empty() || secret.as_bytes().len() > MAX_BYTES {
+        let expected = format!("a secret must be between 1 and {MAX_BYTES} bytes long");
+        let shown = if secret.is_empty() { "" } else { "…" };
+        return Err(SettingError::new(name, shown, expected));
+    }
+    Ok(())
+}
+
+pub(super) fn is_host_and_port(text: &str) -> bool {
+    text.rsplit_once(':').is_some_and(|(host, port)| {
+        let bare = host
+            .strip_prefix('[')
+            .and_then(|rest| rest.strip_suffix(']'));
+        let clean = bare.map_or(!host.contains(':'), |inner| inner.contains(':'));
+        let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+        let printable = text.bytes().all(|byte| byte > b' ' && byte != 0x7f);
+        !host.is_empty() && clean && digits && printable && port.parse::<u16>().is_ok()
+    })
+}

@@ -1,0 +1,196 @@
+//! Server settings: names, types, defaults and help texts.
+//!
+//! The command line, environment variables and configuration file are derived from
+//! [`SETTINGS`]. To add a setting, extend the table below, validate it in `check.rs`, and add
+//! it to `fairlock.sample.toml`.
+
+mod addresses;
+mod check;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub(crate) use check::check_secret;
+pub use values::{BusyPoll, ByteSize, ClientAuth, JournalSync, LogFormat, LogLevel, SettingKind};
+
+use super::error::SettingError;
+use crate::protocol::limits;
+use fairlock_state::secret::Secret;
+use std::path::PathBuf;
+use std::time::Duration;
+use values::Value;
+
+/// The description of a setting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Setting {
+    /// The name in the configuration file, such as `max_keys`.
+    pub name: &'static str,
+    /// The help text.
+    pub help: &'static str,
+    /// The type of the value.
+    pub kind: SettingKind,
+}
+
+/// Generates `Settings`, its defaults and its by-name accessors from one table.
+macro_rules! settings {
+    ($($(#[doc = $doc:literal])+ $name:ident: $type:ty = $default:expr,)+) => {
+        /// Server configuration. `docs/configuration.md` lists the defaults.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub struct Settings {
+            $($(#[doc = $doc])+ pub $name: $type,)+
+        }
+
+        impl Default for Settings {
+            fn default() -> Settings {
+                Settings { $($name: $default,)+ }
+            }
+        }
+
+        /// Descriptions of all settings.
+        pub const SETTINGS: &[Setting] = &[$(Setting {
+            name: stringify!($name),
+            help: concat!($($doc),+).trim_ascii(),
+            kind: <$type as Value>::KIND,
+        },)+];
+
+        impl Settings {
+            /// Parses `text` and assigns it to the setting `name`.
+            ///
+            /// # Errors
+            ///
+            /// Fails if the name is unknown or the text cannot be parsed. Ranges are validated
+            /// later, by [`check`](Self::check).
+            pub fn set(&mut self, name: &str, text: &str) -> Result<(), SettingError> {
+                match name {
+                    $(stringify!($name) => {
+                        self.$name = Value::read(text).map_err(|expected| SettingError::new(name, text, expected))?;
+                        Ok(())
+                    })+
+                    // The name may be a misspelling of `secret`, so redact the value.
+                    _ => Err(SettingError::new(name, "…", "unknown setting")),
+                }
+            }
+
+            /// Formats a setting's value. Returns `None` if it is unset, unknown or a secret.
+            pub fn show(&self, name: &str) -> Option<String> {
+                match name {
+                    $(stringify!($name) => self.$name.show(),)+
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+settings! {
+    /// Address for client and peer connections, as `host:port`. Port 0 picks a free port. A
+    /// non-loopback address requires authentication or `insecure`.
+    listen: Option<String> = None,
+    /// Directory for the journal and the fencing token term. Created if missing. Each node needs
+    /// its own.
+    data_dir: Option<PathBuf> = None,
+    /// Run without a data directory. A restart loses all locks, and token order across restarts
+    /// depends on the wall clock.
+    ephemeral: bool = false,
+    /// Persist locks and wait queues in the data directory. If false, a restart loses all locks.
+    journal: bool = true,
+    /// When to fsync the journal. With `none`, grants survive a process crash. With `batch`, they
+    /// are fsynced before the reply and also survive power loss.
+    journal_sync: JournalSync = JournalSync::None,
+    /// Time for waiters to reconnect after a restart before they lose their queue position.
+    restart_grace: Duration = Duration::from_secs(5),
+    /// Address sent to clients in redirects, as `host:port`. Set it behind NAT or a port mapping.
+    advertise: Option<String> = None,
+    /// Shared secret that authenticates clients and grants full access.
+    secret: Option<Secret> = None,
+    /// File containing `secret`. A trailing newline is ignored.
+    secret_file: Option<PathBuf> = None,
+    /// TOML file of users and their permissions. Reloaded when it changes.
+    users_file: Option<PathBuf> = None,
+    /// PEM certificate chain of this node. When set, `listen` accepts only TLS 1.3. Reloaded when
+    /// it changes.
+    tls_cert: Option<PathBuf> = None,
+    /// Unencrypted PEM private key for `tls_cert`.
+    tls_key: Option<PathBuf> = None,
+    /// PEM CA bundle for verifying client certificates.
+    tls_client_ca: Option<PathBuf> = None,
+    /// Client certificate policy: `off`, `optional` or `required`. If unset, certificates are
+    /// required when `tls_client_ca` is set.
+    tls_client_auth: Option<ClientAuth> = None,
+    /// PEM CA bundle for verifying peers. Falls back to `tls_client_ca`, then to the system roots.
+    tls_ca: Option<PathBuf> = None,
+    /// Allow non-loopback addresses without authentication. Anyone who can connect can acquire and
+    /// release any lock.
+    insecure: bool = false,
+    /// Longest lease that a client may request.
+    max_lease: Duration = Duration::from_millis(limits::DEFAULT_MAX_LEASE_MS),
+    /// Maximum number of held keys.
+    max_keys: u32 = 10_000_000,
+    /// Maximum number of waiters for one key.
+    max_waiters_per_key: u32 = 100_000,
+    /// Maximum number of waiters across all keys.
+    max_waiters: u32 = 10_000_000,
+    /// Maximum number of client connections. Reduced if the open file limit is lower.
+    max_connections: u32 = 100_000,
+    /// Maximum number of waiting requests on one connection.
+    max_waiting_per_connection: u32 = 100_000,
+    /// Maximum size of unsent replies for one client. A client that exceeds it is disconnected.
+    max_output_buffer: ByteSize = ByteSize(8 << 20),
+    /// Maximum size of unsent replies for all clients. Once half is used, clients with more than an
+    /// equal share of that half are disconnected.
+    max_output_buffer_total: ByteSize = ByteSize(1 << 30),
+    /// Maximum number of concurrent TLS handshakes. At the limit, the oldest is closed.
+    max_handshakes: u32 = 1000,
+    /// Time for a new connection to authenticate. Without authentication, a connection that has
+    /// sent nothing by then may be closed when `max_connections` is reached.
+    handshake_timeout: Duration = Duration::from_secs(5),
+    /// Idle time after which a connection is closed. Applies only to clients that sent a client ID.
+    idle_timeout: Duration = Duration::from_secs(15),
+    /// Time for a disconnected waiter to reconnect before it loses its queue position.
+    reconnect_grace: Duration = Duration::from_millis(500),
+    /// HTTP address for the admin page, metrics and health checks, as `host:port`. Disabled if
+    /// unset. A non-loopback address requires an admin secret or `insecure`. Not served by embedded
+    /// servers.
+    admin: Option<String> = None,
+    /// Secret for the admin endpoint, sent as a bearer token or a Basic authentication password.
+    admin_secret: Option<Secret> = None,
+    /// File containing `admin_secret`. A trailing newline is ignored.
+    admin_secret_file: Option<PathBuf> = None,
+    /// Comma-separated `host:port` list of all cluster nodes, highest priority first. Use the same
+    /// list on every node. Append new nodes, and replace removed ones with `-`.
+    peers: Option<String> = None,
+    /// This node's entry in `peers`. Also the default for `listen`.
+    node: Option<String> = None,
+    /// Shared secret that authenticates peers. Falls back to `secret`.
+    cluster_secret: Option<Secret> = None,
+    /// File containing `cluster_secret`. A trailing newline is ignored.
+    cluster_secret_file: Option<PathBuf> = None,
+    /// Interval between heartbeats to peers.
+    heartbeat_interval: Duration = Duration::from_millis(250),
+    /// Time without a heartbeat after which a peer is considered down. At least three times
+    /// `heartbeat_interval`.
+    failure_timeout: Duration = Duration::from_secs(1),
+    /// Time that a starting node waits for unresponsive peers before an election.
+    discovery_timeout: Duration = Duration::from_secs(3),
+    /// Hand the active role back to a higher-priority node once it is synced.
+    preempt: bool = true,
+    /// Time that a higher-priority node must stay synced before it preempts.
+    preempt_delay: Duration = Duration::from_secs(2),
+    /// Time that a request waits for a node to become active before it is rejected.
+    failover_wait_timeout: Duration = Duration::from_secs(5),
+    /// Time for waiters to reconnect after a failover before they lose their queue position.
+    failover_grace: Duration = Duration::from_secs(2),
+    /// Number of standbys that should acknowledge a grant before the reply. Best effort: if too few
+    /// do, the node logs a warning and replies anyway.
+    sync_standbys: u32 = 0,
+    /// Time limit for a graceful shutdown.
+    drain_timeout: Duration = Duration::from_secs(2),
+    /// Time to busy-poll for requests before sleeping: `auto`, `off` or microseconds. Trades CPU
+    /// time for latency.
+    busy_poll: BusyPoll = BusyPoll::Auto,
+    /// Format of the log on standard error: `text` or `json`. Ignored by embedded servers.
+    log_format: LogFormat = LogFormat::Text,
+    /// Minimum log level: `error`, `warn` or `info`. Ignored by embedded servers.
+    log_level: LogLevel = LogLevel::Info,
+}

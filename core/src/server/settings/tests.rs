@@ -1,0 +1,291 @@
+use super::*;
+use crate::server::error::ServerError;
+
+fn refused(change: impl FnOnce(&mut Settings)) -> SettingError {
+    let mut settings = Settings::default();
+    change(&mut settings);
+    settings.check().expect_err("invalid settings")
+}
+
+#[test]
+fn defaults_round_trip() {
+    let defaults = Settings::default();
+    defaults.check().expect("valid settings");
+    let mut copy = Settings::default();
+    for setting in SETTINGS {
+        if let Some(text) = defaults.show(setting.name) {
+            copy.set(setting.name, &text).expect("valid settings");
+        }
+        assert!(!setting.help.trim().is_empty());
+    }
+    assert_eq!(copy, defaults);
+}
+
+#[test]
+fn public_admin_requires_secret() {
+    let error = refused(|settings| settings.admin = Some("0.0.0.0:0".to_owned()));
+    assert_eq!(error.name, "admin");
+    assert!(
+        error.expected.contains("admin_secret_file"),
+        "{}",
+        error.expected
+    );
+    // The client secret does not protect the admin endpoint.
+    let error = refused(|settings| {
+        settings.admin = Some("0.0.0.0:0".to_owned());
+        settings.secret = Some(Secret::new("x"));
+    });
+    assert_eq!(error.name, "admin");
+    let error = refused(|settings| {
+        settings.admin_secret = Some(Secret::new("x"));
+        settings.admin_secret_file = Some("y".into());
+    });
+    assert_eq!(error.name, "admin_secret_file");
+    let error = refused(|settings| settings.admin = Some("nowhere".to_owned()));
+    assert_eq!(error.name, "admin");
+    let mut settings = Settings::default();
+    assert!(settings.admin_addresses().is_ok_and(|none| none.is_empty()));
+    settings.admin = Some("0.0.0.0:0".to_owned());
+    settings.admin_secret = Some(Secret::new("x"));
+    settings.check().expect("valid settings");
+}
+
+#[test]
+fn parses_values() {
+    let mut settings = Settings::default();
+    for (name, text) in [
+        ("listen", "[::1]:0"),
+        ("max_lease", "0.5"),
+        ("max_output_buffer", "1MiB"),
+        ("busy_poll", "50"),
+        ("insecure", "true"),
+        ("secret", "open sesame"),
+    ] {
+        settings.set(name, text).expect(name);
+    }
+    assert_eq!(settings.listen_address(), "[::1]:0");
+    assert_eq!(settings.max_lease, Duration::from_millis(500));
+    assert_eq!(settings.max_output_buffer, ByteSize(1 << 20));
+    assert_eq!(settings.busy_poll, BusyPoll::Micros(50));
+    assert!(settings.insecure);
+    settings.check().expect("valid settings");
+    assert_eq!(settings.show("secret"), None);
+    assert!(!format!("{settings:?}").contains("sesame"));
+}
+
+#[test]
+fn parse_error_names_setting_and_value() {
+    let mut settings = Settings::default();
+    for (name, text) in [
+        ("max_keys", "many"),
+        ("max_keys", "-1"),
+        ("max_lease", "NaN"),
+        ("max_lease", "-1"),
+        ("max_lease", "inf"),
+        ("max_lease", "1e300"),
+        ("max_output_buffer", "8 apples"),
+        ("max_output_buffer", "99999999999999999999GiB"),
+        ("ephemeral", "perhaps"),
+        ("busy_poll", "always"),
+        ("data_dir", ""),
+    ] {
+        let error = settings.set(name, text).expect_err(text);
+        assert_eq!((error.name.as_str(), error.value.as_str()), (name, text));
+        assert!(!error.expected.is_empty());
+    }
+    assert_eq!(settings, Settings::default());
+}
+
+#[test]
+fn rejects_invalid_settings() {
+    for (name, error) in [
+        ("listen", refused(|s| s.listen = Some("0.0.0.0:0".into()))),
+        ("listen", refused(|s| s.listen = Some("[::]:0".into()))),
+        ("listen", refused(|s| s.listen = Some("localhost".into()))),
+        ("listen", refused(|s| s.listen = Some("::1:7420".into()))),
+        (
+            "listen",
+            refused(|s| s.listen = Some("127.0.0.1:99999".into())),
+        ),
+        (
+            "advertise",
+            refused(|s| s.advertise = Some("nowhere".into())),
+        ),
+        ("max_lease", refused(|s| s.max_lease = Duration::ZERO)),
+        ("max_keys", refused(|s| s.max_keys = 0)),
+        (
+            "max_output_buffer",
+            refused(|s| s.max_output_buffer = ByteSize(1)),
+        ),
+        (
+            "busy_poll",
+            refused(|s| s.busy_poll = BusyPoll::Micros(2_000_000)),
+        ),
+        ("secret", refused(|s| s.secret = Some(Secret::new("")))),
+        (
+            "secret",
+            refused(|s| s.secret = Some(Secret::new([b'x'; 513]))),
+        ),
+        (
+            "ephemeral",
+            refused(|s| {
+                s.ephemeral = true;
+                s.data_dir = Some("x".into());
+            }),
+        ),
+        (
+            "secret_file",
+            refused(|s| {
+                s.secret = Some(Secret::new("x"));
+                s.secret_file = Some("x".into());
+            }),
+        ),
+    ] {
+        assert_eq!(error.name, name, "{error}");
+    }
+}
+
+type Change = fn(&mut Settings);
+
+#[test]
+fn rejects_invalid_cluster() {
+    let cases: [(&str, &str, Change); 11] = [
+        ("node", "must be one of `peers`", |s| {
+            s.node = Some("d:1".into())
+        }),
+        ("node", "required when `peers` is set", |s| s.node = None),
+        ("node", "requires `peers`", |s| s.peers = None),
+        ("peers", "twice", |s| {
+            s.peers = Some("127.0.0.1:1,b:1,b:1".into())
+        }),
+        ("peers", "not an address", |s| {
+            s.peers = Some("127.0.0.1:1,b".into())
+        }),
+        ("peers", "at most 16", |s| {
+            let all: Vec<String> = (1..=17).map(|port| format!("127.0.0.1:{port}")).collect();
+            s.peers = Some(all.join(","));
+        }),
+        ("sync_standbys", "only 2 other", |s| s.sync_standbys = 3),
+        ("failure_timeout", "three times", |s| {
+            s.heartbeat_interval = Duration::from_millis(400)
+        }),
+        ("cluster_secret", "between 1 and", |s| {
+            s.cluster_secret = Some(Secret::new(""))
+        }),
+        ("users_file", "cluster_secret", |s| {
+            s.users_file = Some("x".into())
+        }),
+        ("cluster_secret_file", "conflicts with", |s| {
+            s.cluster_secret = Some(Secret::new("x"));
+            s.cluster_secret_file = Some("x".into());
+        }),
+    ];
+    let good = Settings {
+        peers: Some("127.0.0.1:1,b:1,-,c:1".into()),
+        node: Some("127.0.0.1:1".into()),
+        ..Settings::default()
+    };
+    good.check().expect("valid settings");
+    assert_eq!(good.listen_address(), "127.0.0.1:1");
+    for (name, reason, mutate) in cases {
+        let mut settings = good.clone();
+        mutate(&mut settings);
+        let error = settings.check().expect_err(reason);
+        assert_eq!(error.name, name, "{error}");
+        assert!(error.expected.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn public_listen_with_auth_or_insecure() {
+    for protect in [
+        |s: &mut Settings| s.secret = Some(Secret::new("x")),
+        |s: &mut Settings| s.secret_file = Some("x".into()),
+        |s: &mut Settings| s.insecure = true,
+        |s: &mut Settings| s.users_file = Some("x".into()),
+    ] {
+        let mut settings = Settings {
+            listen: Some("0.0.0.0:0".into()),
+            ..Settings::default()
+        };
+        protect(&mut settings);
+        settings.check().expect("protected");
+    }
+}
+
+#[test]
+fn check_does_not_resolve_names() {
+    let settings = Settings {
+        listen: Some("no-such-host.invalid:7420".into()),
+        admin: Some("no-such-host.invalid:7429".into()),
+        ..Settings::default()
+    };
+    settings.check().expect("valid settings");
+    for (found, name) in [
+        (settings.addresses(), "listen"),
+        (settings.admin_addresses(), "admin"),
+    ] {
+        match found {
+            Err(ServerError::Resolve { setting, .. }) => assert_eq!(setting, name),
+            other => panic!("{other:?}"),
+        }
+    }
+    // A port conflict is detected without resolving the name.
+    let error = refused(|settings| {
+        settings.listen = Some("same.example:7420".into());
+        settings.admin = Some("same.example:7420".into());
+    });
+    assert_eq!(error.name, "admin");
+}
+
+#[test]
+fn unknown_setting_redacts_value() {
+    let error = Settings::default()
+        .set("secert", "sesame")
+        .expect_err("unknown setting");
+    assert_eq!(
+        error.to_string(),
+        "setting `secert` is `…`: unknown setting"
+    );
+}
+
+#[test]
+fn client_credentials_do_not_authenticate_peers() {
+    for (users, certificates) in [(true, false), (false, true), (true, true)] {
+        for insecure in [false, true] {
+            let mut settings = Settings {
+                peers: Some("a:1,b:1".into()),
+                node: Some("a:1".into()),
+                tls_cert: Some("node.pem".into()),
+                tls_key: Some("node.key".into()),
+                tls_client_ca: certificates.then(|| "ca.pem".into()),
+                users_file: users.then(|| "users.toml".into()),
+                insecure,
+                ..Settings::default()
+            };
+            let error = settings.check().expect_err("no cluster secret");
+            assert!(error.expected.contains("cluster_secret"), "{error}");
+            settings.cluster_secret = Some(Secret::new("x"));
+            settings.check().expect("valid settings");
+        }
+    }
+}
+
+#[test]
+fn errors_redact_credentials() {
+    for name in ["listen", "advertise", "admin", "peers", "node"] {
+        for value in [
+            "user:needle@a:1",
+            "needle@a:1",
+            "fairlock://user:needle@,needle@a:1,b:1",
+        ] {
+            let mut settings = Settings::default();
+            let error = settings
+                .set(name, value)
+                .and_then(|()| settings.check())
+                .expect_err(value);
+            assert_eq!(error.name, name);
+            assert!(!format!("{error:?}").contains("needle"), "{error}");
+        }
+    }
+}

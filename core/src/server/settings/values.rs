@@ -1,0 +1,256 @@
+//! Parsing and formatting of setting values.
+
+use fairlock_state::secret::Secret;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// The type of a setting's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingKind {
+    /// A string, such as an address.
+    Text,
+    /// A file or directory path.
+    Path,
+    /// `true` or `false`.
+    Flag,
+    /// A non-negative integer.
+    Number,
+    /// A duration in seconds, optionally fractional.
+    Seconds,
+    /// A size in bytes, with an optional `KiB`, `MiB` or `GiB` suffix.
+    Bytes,
+    /// A secret. Not accepted on the command line, which other processes can read.
+    Secret,
+    /// `auto`, `off` or a number of microseconds.
+    BusyPoll,
+    /// One of the listed values.
+    Choice(&'static [&'static str]),
+}
+
+/// How long the server busy-polls for requests before sleeping.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BusyPoll {
+    /// Poll while recent polls have found requests and the CPU is not contended.
+    #[default]
+    Auto,
+    /// Never poll.
+    Off,
+    /// Poll for this many microseconds after each request.
+    Micros(u32),
+}
+
+/// A type that a setting can have.
+pub(super) trait Value: Sized {
+    const KIND: SettingKind;
+    /// Parses a value. The error describes the expected format.
+    fn read(text: &str) -> Result<Self, &'static str>;
+    /// Formats the value so that `read` accepts it.
+    fn show(&self) -> Option<String>;
+}
+
+impl Value for String {
+    const KIND: SettingKind = SettingKind::Text;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        Ok(text.to_owned())
+    }
+    fn show(&self) -> Option<String> {
+        Some(self.clone())
+    }
+}
+
+impl Value for PathBuf {
+    const KIND: SettingKind = SettingKind::Path;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        if text.is_empty() {
+            return Err("must be a path");
+        }
+        Ok(PathBuf::from(text))
+    }
+    fn show(&self) -> Option<String> {
+        Some(self.display().to_string())
+    }
+}
+
+impl Value for bool {
+    const KIND: SettingKind = SettingKind::Flag;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        text.parse().map_err(|_| "must be `true` or `false`")
+    }
+    fn show(&self) -> Option<String> {
+        Some(self.to_string())
+    }
+}
+
+impl Value for u32 {
+    const KIND: SettingKind = SettingKind::Number;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        text.parse()
+            .map_err(|_| "must be an integer between 0 and 4294967295")
+    }
+    fn show(&self) -> Option<String> {
+        Some(self.to_string())
+    }
+}
+
+impl Value for Duration {
+    const KIND: SettingKind = SettingKind::Seconds;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        let seconds =
+            f64::from_str(text).map_err(|_| "must be a number of seconds, such as 0.5")?;
+        let micros = (seconds * 1e6).round();
+        if !(0.0..1e15).contains(&micros) {
+            return Err("must be a non-negative number of seconds below 1000000000");
+        }
+        Ok(Duration::from_micros(micros as u64))
+    }
+    fn show(&self) -> Option<String> {
+        Some(self.as_secs_f64().to_string())
+    }
+}
+
+/// A number of bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ByteSize(pub u64);
+
+impl Value for ByteSize {
+    const KIND: SettingKind = SettingKind::Bytes;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        let units = [
+            ("KiB", 1 << 10),
+            ("MiB", 1 << 20),
+            ("GiB", 1 << 30),
+            ("", 1),
+        ];
+        let (digits, unit) = units
+            .iter()
+            .find_map(|(unit, size)| {
+                text.strip_suffix(unit)
+                    .map(|digits| (digits.trim_end(), *size))
+            })
+            .expect("the empty suffix always matches");
+        digits
+            .parse::<u64>()
+            .ok()
+            .and_then(|count| count.checked_mul(unit))
+            .map(ByteSize)
+            .ok_or("must be a number of bytes, such as 8388608 or 8MiB")
+    }
+    fn show(&self) -> Option<String> {
+        let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+        let unit = units
+            .iter()
+            .find(|(_, size)| self.0 >= *size && self.0.is_multiple_of(*size));
+        Some(unit.map_or_else(
+            || self.0.to_string(),
+            |(unit, size)| format!("{}{unit}", self.0 / size),
+        ))
+    }
+}
+
+impl Value for Secret {
+    const KIND: SettingKind = SettingKind::Secret;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        Ok(Secret::new(text))
+    }
+    fn show(&self) -> Option<String> {
+        None
+    }
+}
+
+impl Value for BusyPoll {
+    const KIND: SettingKind = SettingKind::BusyPoll;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        match text {
+            "auto" => Ok(BusyPoll::Auto),
+            "off" => Ok(BusyPoll::Off),
+            _ => text
+                .parse()
+                .map(BusyPoll::Micros)
+                .map_err(|_| "must be `auto`, `off` or a number of microseconds"),
+        }
+    }
+    fn show(&self) -> Option<String> {
+        Some(match self {
+            BusyPoll::Auto => "auto".to_owned(),
+            BusyPoll::Off => "off".to_owned(),
+            BusyPoll::Micros(micros) => micros.to_string(),
+        })
+    }
+}
+
+/// Defines an enum whose variants are parsed from keywords.
+macro_rules! choice {
+    ($(#[doc = $doc:literal])+ $name:ident: $expected:literal, $($(#[doc = $meaning:literal])+ $variant:ident = $word:literal,)+) => {
+        $(#[doc = $doc])+
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $name {
+            $($(#[doc = $meaning])+ $variant,)+
+        }
+
+        impl Value for $name {
+            const KIND: SettingKind = SettingKind::Choice(&[$($word),+]);
+            fn read(text: &str) -> Result<Self, &'static str> {
+                match text {
+                    $($word => Ok($name::$variant),)+
+                    _ => Err($expected),
+                }
+            }
+            fn show(&self) -> Option<String> {
+                Some(match self {
+                    $($name::$variant => $word.to_owned(),)+
+                })
+            }
+        }
+    };
+}
+
+choice! {
+    /// The TLS client certificate policy.
+    ClientAuth: "must be `off`, `optional` or `required`",
+    /// Do not request a certificate.
+    Off = "off",
+    /// Verify a certificate if the client presents one.
+    Optional = "optional",
+    /// Reject clients without a valid certificate.
+    Required = "required",
+}
+
+choice! {
+    /// The log output format.
+    LogFormat: "must be `text` or `json`",
+    /// One line of text per event.
+    Text = "text",
+    /// One JSON object per line.
+    Json = "json",
+}
+
+choice! {
+    /// The minimum log level.
+    LogLevel: "must be `error`, `warn` or `info`",
+    /// Failed operations.
+    Error = "error",
+    /// Also conditions that need attention, such as a failover.
+    Warn = "warn",
+    /// Also routine events, such as role changes and reloads.
+    Info = "info",
+}
+
+choice! {
+    /// The durability of a grant when the client receives it.
+    JournalSync: "must be `none` or `batch`",
+    /// Written to the operating system. Survives a process crash.
+    None = "none",
+    /// Fsynced, using group commit. Survives power loss.
+    Batch = "batch",
+}
+
+impl<T: Value> Value for Option<T> {
+    const KIND: SettingKind = T::KIND;
+    fn read(text: &str) -> Result<Self, &'static str> {
+        T::read(text).map(Some)
+    }
+    fn show(&self) -> Option<String> {
+        self.as_ref().and_then(T::show)
+    }
+}

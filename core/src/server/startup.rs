@@ -1,0 +1,190 @@
+//! The body of the server thread: turns settings into a node and runs it.
+
+use super::command::{Command, CommandSender};
+use super::disk::Disk;
+use super::driver::{Driver, Resources};
+use super::error::ServerError;
+use super::listener::{self, Listener};
+use super::password::PasswordWorkers;
+use super::secret_file::read_secret;
+use super::settings::{JournalSync, Settings};
+use super::view::ServerView;
+use super::{clock, reload, tls, users};
+use crate::net::Dialer;
+use crate::sys::fs::FileFingerprints;
+use crate::sys::timer::Timer;
+use fairlock_protocol::Millis;
+use fairlock_state::acl::User;
+use fairlock_state::engine::EngineConfig;
+use fairlock_state::journal::{Durability, JournalConfig, Recovered};
+use fairlock_state::{Config, Node};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// Enough for one poll to report every socket, so that all are read before the timers run.
+const MAX_EVENTS_PER_POLL: usize = 1 << 17;
+/// How long to wait for the blocking pool, where name resolution or a reload may hang.
+const BLOCKING_POOL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Tokens are below 2^63.
+const MAX_TERM: u32 = (1 << 31) - 1;
+
+/// The server thread's ends of the channels to its handle.
+pub(super) struct Channels {
+    pub(super) sender: CommandSender,
+    pub(super) commands: mpsc::UnboundedReceiver<Command>,
+    pub(super) reloads: watch::Receiver<()>,
+}
+
+/// Runs a server until it stops. `on_started` is dropped uncalled if it fails to start.
+pub(super) fn run(
+    settings: Settings,
+    channels: Channels,
+    on_started: impl FnOnce(ServerView) + Send + 'static,
+) -> Result<(), ServerError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .max_io_events_per_tick(MAX_EVENTS_PER_POLL)
+        .build()?;
+    let result = runtime.block_on(runtime.spawn(async {
+        let (driver, view) = open(settings, channels)?;
+        driver.run(|| on_started(view)).await
+    }));
+    runtime.shutdown_timeout(BLOCKING_POOL_TIMEOUT);
+    // The text includes the panic message.
+    result.map_err(|panic| ServerError::Internal(panic.to_string()))?
+}
+
+/// Opens the data directory last, so that a misconfigured server leaves it untouched.
+fn open(mut settings: Settings, channels: Channels) -> Result<(Driver, ServerView), ServerError> {
+    settings.check()?;
+    if let Some(path) = &settings.secret_file {
+        settings.secret = Some(read_secret(path)?);
+    }
+    if let Some(path) = &settings.cluster_secret_file {
+        settings.cluster_secret = Some(read_secret(path)?);
+    }
+    let acceptor = tls::acceptor(&settings)?;
+    let users = load_and_watch_users(&settings, &channels)?;
+    if let Some(acceptor) = acceptor.clone() {
+        tokio::spawn(reload::watch_certificates(acceptor, channels.reloads));
+    }
+    let mut dialer =
+        Dialer::new(settings.failure_timeout * 2).with_redial(settings.heartbeat_interval);
+    if let Some(connector) = tls::connector(&settings)? {
+        dialer = dialer.with_tls(connector);
+    }
+    let listener = Listener::bind(&settings.addresses()?)?;
+    let address = listener.address()?;
+    let (disk, recovered) = open_disk(&settings)?;
+    tracing::info!(version = %env!("CARGO_PKG_VERSION"), %address, "starting fairlock");
+    log_warnings(&settings);
+
+    let view = ServerView::new(channels.sender.clone(), address, acceptor.clone());
+    let resources = Resources {
+        listener: Some(listener),
+        acceptor,
+        dialer: Arc::new(dialer),
+        timer: Timer::new()?,
+        passwords: PasswordWorkers::new(channels.sender),
+        commands: channels.commands,
+    };
+    let mut entropy = [0; 32];
+    getrandom::fill(&mut entropy).map_err(io::Error::from)?;
+    let config = node_config(&settings, address, users)?;
+    let node = Node::new(config, clock::now(), recovered, entropy);
+    Ok((Driver::new(node, disk, resources, settings), view))
+}
+
+fn load_and_watch_users(
+    settings: &Settings,
+    channels: &Channels,
+) -> Result<Option<Vec<User>>, ServerError> {
+    let Some(path) = &settings.users_file else {
+        return Ok(None);
+    };
+    let fingerprints = FileFingerprints::of([path]);
+    let users = users::read(path, settings.secret.as_ref())?;
+    tokio::spawn(reload::watch_users(
+        path.clone(),
+        fingerprints,
+        settings.secret.clone(),
+        channels.reloads.clone(),
+        channels.sender.clone(),
+    ));
+    Ok(Some(users))
+}
+
+fn open_disk(settings: &Settings) -> Result<(Disk, Recovered), ServerError> {
+    let durability = match settings.journal_sync {
+        _ if settings.data_dir.is_none() => Durability::Ephemeral,
+        _ if !settings.journal => Durability::TermOnly,
+        JournalSync::None => Durability::Write,
+        JournalSync::Batch => Durability::Fsync,
+    };
+    let config = JournalConfig {
+        durability,
+        node: settings.node.clone(),
+        ..JournalConfig::default()
+    };
+    let (disk, recovered) = Disk::open(settings.data_dir.as_deref(), config, clock::now())?;
+    let last = recovered
+        .table
+        .highest_term()
+        .max(recovered.term.unwrap_or(0));
+    if last >= MAX_TERM {
+        return Err(ServerError::TermsExhausted { last });
+    }
+    Ok((disk, recovered))
+}
+
+fn log_warnings(settings: &Settings) {
+    if !clock::is_wall_clock_plausible() {
+        tracing::warn!("wall clock is past 2090, ignoring it for fencing tokens");
+    }
+    if settings.data_dir.is_none() {
+        tracing::warn!("no data directory, a restart will lose all locks");
+    } else if !settings.journal {
+        tracing::warn!("journal disabled, a restart will lose all locks");
+    }
+}
+
+fn node_config(
+    settings: &Settings,
+    address: SocketAddr,
+    users: Option<Vec<User>>,
+) -> Result<Config, ServerError> {
+    let mut cluster = settings.cluster_config()?;
+    if settings.data_dir.is_none() {
+        cluster.first_counter = clock::first_token_counter();
+    }
+    let bound = (!address.ip().is_unspecified()).then(|| address.to_string());
+    Ok(Config {
+        engine: EngineConfig {
+            max_keys: settings.max_keys,
+            max_waiters_per_key: settings.max_waiters_per_key,
+            max_waiters: settings.max_waiters,
+            max_waiting_per_connection: settings.max_waiting_per_connection,
+            reconnect_grace: Millis::at_least(settings.reconnect_grace),
+            ..EngineConfig::default()
+        },
+        advertise: settings
+            .advertise
+            .clone()
+            .or(settings.node.clone())
+            .or(bound),
+        secret: settings.secret.clone(),
+        users,
+        max_lease: Millis::at_least(settings.max_lease),
+        handshake_timeout: Millis::at_least(settings.handshake_timeout),
+        idle_timeout: Millis::at_least(settings.idle_timeout),
+        failover_wait_timeout: Millis::at_least(settings.failover_wait_timeout),
+        max_connections: listener::connection_limit(settings, cluster.membership.peers().count()),
+        max_output_buffer: settings.max_output_buffer.0,
+        max_output_buffer_total: settings.max_output_buffer_total.0,
+        cluster,
+        ..Config::default()
+    })
+}

@@ -1,0 +1,341 @@
+//! Parses the users file. Errors have a line number and never quote a secret.
+
+use super::error::ServerError;
+use super::password::validate_hash;
+use super::secret_file::read_credentials;
+use fairlock_protocol::{Key, limits};
+use fairlock_state::acl::{Credential, Permission, User};
+use fairlock_state::secret::Secret;
+use serde::Deserialize;
+use std::collections::{HashMap, HashSet};
+use std::fmt::Display;
+use std::path::Path;
+use toml::Spanned;
+
+const MAX_NAME_BYTES: usize = 128;
+
+/// Reads the users. No user's credentials may equal `shared_secret`, which grants full access.
+pub(super) fn read(path: &Path, shared_secret: Option<&Secret>) -> Result<Vec<User>, ServerError> {
+    let invalid = |line, problem| ServerError::UsersFile {
+        path: path.to_owned(),
+        line,
+        problem,
+    };
+    let text =
+        read_credentials("users file", path).map_err(|error| invalid(None, error.to_string()))?;
+    parse(&text, shared_secret).map_err(|error| invalid(Some(error.line(&text)), error.message))
+}
+
+fn parse(text: &[u8], shared_secret: Option<&Secret>) -> Result<Vec<User>, ParseError> {
+    let file: UsersFile = toml::from_slice(text)?;
+    if file.user.is_empty() {
+        return Err(ParseError {
+            offset: 0,
+            message: "no [[user]] entries".to_owned(),
+        });
+    }
+    let (mut users, mut names, mut secrets) = (Vec::new(), HashSet::new(), HashMap::new());
+    for entry in &file.user {
+        let name = entry.name()?;
+        if !names.insert(name) {
+            return Err(ParseError::at(
+                &entry.name,
+                format!("duplicate user {name}"),
+            ));
+        }
+        let (secret, credential) = entry.credential(shared_secret)?;
+        if let Some(other) = secrets.insert(secret.get_ref(), name) {
+            return Err(entry.error(secret, format!("same secret as user {other}")));
+        }
+        let (prefixes, permissions) = (entry.key_prefixes()?, entry.permissions()?);
+        users.push(User::new(
+            name.to_owned(),
+            credential,
+            &permissions,
+            prefixes,
+        ));
+    }
+    Ok(users)
+}
+
+type Text = Spanned<String>;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct UsersFile {
+    #[serde(default)]
+    user: Vec<Entry>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a [[user]] table")]
+struct Entry {
+    name: Text,
+    secret: Option<Text>,
+    secret_hash: Option<Text>,
+    key_prefixes: Option<Vec<Text>>,
+    permissions: Option<Vec<Text>>,
+}
+
+impl Entry {
+    fn name(&self) -> Result<&str, ParseError> {
+        let name = self.name.get_ref();
+        let forbidden = |c: char| c == ':' || c.is_control();
+        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(forbidden) {
+            let message =
+                format!("name must be a string of 1 to {MAX_NAME_BYTES} bytes without a colon");
+            return Err(ParseError::at(&self.name, message));
+        }
+        Ok(name)
+    }
+
+    fn credential(
+        &self,
+        shared_secret: Option<&Secret>,
+    ) -> Result<(&Text, Credential), ParseError> {
+        match (&self.secret, &self.secret_hash) {
+            (Some(field), None) => {
+                let (name, password) = (self.name.get_ref(), field.get_ref().as_str());
+                let max = limits::SECRET_BYTES - name.len() - 1;
+                if password.is_empty() || password.len() > max {
+                    let message = format!("secret must be a string of 1 to {max} bytes");
+                    return Err(self.error(field, message));
+                }
+                let login = format!("{name}:{password}");
+                if shared_secret.is_some_and(|secret| secret.matches(login.as_bytes())) {
+                    let message = "name:secret must differ from the `secret` of the server";
+                    return Err(self.error(field, message));
+                }
+                Ok((field, Credential::Password(Secret::new(password))))
+            }
+            (None, Some(field)) => {
+                let hash = field.get_ref().as_str();
+                validate_hash(hash)
+                    .map_err(|problem| self.error(field, format!("secret_hash {problem}")))?;
+                Ok((field, Credential::Hash(Secret::new(hash))))
+            }
+            (Some(_), Some(field)) => {
+                Err(self.error(field, "cannot set both secret and secret_hash"))
+            }
+            (None, None) => {
+                let message = "missing secret or secret_hash (see `fairlock hash-secret`)";
+                Err(self.error(&self.name, message))
+            }
+        }
+    }
+
+    /// Returns `None` if the user has access to all keys.
+    fn key_prefixes(&self) -> Result<Option<Vec<Key>>, ParseError> {
+        let Some(fields) = &self.key_prefixes else {
+            let message = r#"missing key_prefixes, such as ["order:"], or [""] for all keys"#;
+            return Err(self.error(&self.name, message));
+        };
+        let mut prefixes = Vec::new();
+        for field in fields.iter().filter(|field| !field.get_ref().is_empty()) {
+            let (user, prefix) = (self.name.get_ref(), field.get_ref());
+            if prefix.contains('*') {
+                tracing::warn!(
+                    user,
+                    prefix,
+                    "`*` in key_prefixes is literal, not a wildcard"
+                );
+            }
+            let key = Key::encode(prefix.as_bytes());
+            prefixes.push(key.map_err(|_| self.error(field, "key prefix exceeds 512 bytes"))?);
+        }
+        Ok((prefixes.len() == fields.len()).then_some(prefixes))
+    }
+
+    fn permissions(&self) -> Result<Vec<Permission>, ParseError> {
+        let Some(fields) = &self.permissions else {
+            return Ok(vec![Permission::Lock]);
+        };
+        let parse = |field: &Text| {
+            let name = field.get_ref();
+            let known = Permission::ALL.into_iter().find(|p| p.as_str() == name);
+            known.ok_or_else(|| {
+                let all = Permission::ALL.map(Permission::as_str).join(", ");
+                self.error(
+                    field,
+                    format!("unknown permission `{name}`, expected {all}"),
+                )
+            })
+        };
+        fields.iter().map(parse).collect()
+    }
+
+    fn error(&self, field: &Text, message: impl Display) -> ParseError {
+        ParseError::at(field, format!("user {}: {message}", self.name.get_ref()))
+    }
+}
+
+#[derive(Debug)]
+struct ParseError {
+    offset: usize,
+    message: String,
+}
+
+impl ParseError {
+    fn at(field: &Text, message: String) -> Self {
+        let offset = field.span().start;
+        Self { offset, message }
+    }
+
+    fn line(&self, text: &[u8]) -> usize {
+        let before = text.iter().take(self.offset);
+        1 + before.filter(|&&byte| byte == b'\n').count()
+    }
+}
+
+impl From<toml::de::Error> for ParseError {
+    fn from(error: toml::de::Error) -> Self {
+        // serde quotes a value of the wrong type, which may be a secret.
+        let message = match error.message().rsplit_once(", expected ") {
+            Some((found, expected)) if found.starts_with("invalid type") => match expected {
+                "a sequence" if found == "invalid type: map" => {
+                    "expected an array or [[user]], found a table".to_owned()
+                }
+                "a sequence" => "expected an array".to_owned(),
+                _ => format!("expected {expected}"),
+            },
+            _ => error.message().to_owned(),
+        };
+        let offset = error.span().map_or(0, |span| span.start);
+        Self { offset, message }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_users() {
+        let text = br#"
+            [[user]]
+            name = "ci"
+            secret = "x"
+            key_prefixes = ["ci:", "a b"]
+            [[user]]
+            name = "ops"
+            secret = "y"
+            key_prefixes = ["a", ""]
+            permissions = ["lock", "inspect", "list", "release_others"]
+        "#;
+        let password = |text: &str| Credential::Password(Secret::new(text));
+        let prefixes = [b"ci:", b"a b"].map(|prefix| Key::encode(prefix).unwrap());
+        let expected = [
+            User::new(
+                "ci".into(),
+                password("x"),
+                &[Permission::Lock],
+                Some(prefixes.into()),
+            ),
+            User::new("ops".into(), password("y"), &Permission::ALL, None),
+        ];
+        assert_eq!(parse(text, None).unwrap(), expected);
+    }
+
+    #[test]
+    fn errors_have_line_and_no_secret() {
+        let hash =
+            "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc";
+        let good = "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\"a\"]\n";
+        let hashed =
+            format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = []\n");
+        let twice = format!("{hashed}{}", hashed.replace("\"h\"", "\"i\""));
+        let cases: &[(&str, usize, &str)] = &[
+            ("", 1, "no [[user]]"),
+            ("user = \"a:sesame\"", 1, "expected an array"),
+            ("user = [\"a:sesame\"]", 1, "[[user]]"),
+            ("[user]\nname = \"a\"", 1, "[[user]]"),
+            ("\n[[users]]\nname = \"a\"", 2, "unknown field `users`"),
+            ("[[user]]\nname = \"a\"\nsecret = \"sesame", 3, ""),
+            ("[[user]]\nname = \"a\"\nsecret = sesame", 3, ""),
+            (
+                "[[user]]\nsecret = \"sesame\"\nkey_prefixes = [\"\"]",
+                1,
+                "missing field `name`",
+            ),
+            ("[[user]]\nname = \"a:b\"", 2, "without a colon"),
+            ("[[user]]\nname = \"\"", 2, "1 to 128"),
+            ("[[user]]\nname = 5", 2, "expected a string"),
+            (
+                "[[user]]\nname = \"a\"\nkey_prefixes = []",
+                2,
+                "missing secret",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"\"\nkey_prefixes = []",
+                3,
+                "1 to 510",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = 8675309\nkey_prefixes = []",
+                3,
+                "expected a string",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret_hash = \"sesame\"",
+                3,
+                "Argon2",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nsecret_hash = \"x\"",
+                4,
+                "both",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"",
+                2,
+                "missing key_prefixes",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = \"a\"",
+                4,
+                "expected an array",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = [\n5]",
+                5,
+                "expected a string",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = []\npermissions = [\"fly\"]",
+                5,
+                "unknown permission `fly`",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nkey_prefixes = []\npermissions = true",
+                5,
+                "expected an array",
+            ),
+            (
+                "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nprefixes = []",
+                4,
+                "unknown field `prefixes`",
+            ),
+            (&format!("{good}{good}"), 6, "duplicate user a"),
+            (
+                &format!("{good}{}", good.replace("\"a\"", "\"b\"")),
+                7,
+                "user b: same secret as user a",
+            ),
+            (&twice, 7, "user i: same secret as user h"),
+            (
+                &good.replace("sesame", "server"),
+                3,
+                "`secret` of the server",
+            ),
+        ];
+        let shared_secret = Secret::new("a:server");
+        for (text, line, expected) in cases {
+            let error = parse(text.as_bytes(), Some(&shared_secret)).expect_err(text);
+            assert_eq!(error.line(text.as_bytes()), *line, "{text}: {error:?}");
+            assert!(error.message.contains(expected), "{text}: {error:?}");
+            for secret in ["sesame", "8675309", hash] {
+                assert!(!error.message.contains(secret), "{error:?}");
+            }
+        }
+    }
+}

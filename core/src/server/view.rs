@@ -1,0 +1,238 @@
+//! Read-only access to a running node from other threads, for the admin endpoint.
+//!
+//! Queries run on the node's thread, so scans are split into short steps.
+
+use super::clock;
+use super::command::{Command, CommandSender};
+use crate::net::tls::Acceptor;
+use fairlock_protocol::{Key, Prefix, Role};
+use fairlock_state::Node;
+use fairlock_state::engine::{ListCursor, TopKeysScan};
+use fairlock_state::view::{LockView, Status, WaiterView};
+use std::net::SocketAddr;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
+use std::{mem, thread};
+
+const ROWS_PER_STEP: usize = 64;
+/// Limits the share of the node's time that a scan takes.
+const STEP_PAUSE: Duration = Duration::from_micros(200);
+const TOP_KEYS: usize = 10;
+/// The node's time that one refresh of the top keys may take.
+const TOP_KEYS_BUDGET: Duration = Duration::from_millis(2);
+const TOP_KEYS_MAX_AGE: Duration = Duration::from_secs(1);
+
+/// A page of locks, in an arbitrary but stable order.
+#[derive(Debug, Default)]
+pub struct LocksView {
+    /// The locks.
+    pub locks: Vec<LockView>,
+    /// The cursor for the next page, or `None` on the last page.
+    pub next: Option<Vec<u8>>,
+}
+
+/// The queue of a key.
+#[derive(Debug, Default)]
+pub struct QueueView {
+    /// The number of waiters.
+    pub length: u64,
+    /// The first waiters, in queue order.
+    pub waiters: Vec<WaiterView>,
+}
+
+/// The longest queues and the oldest locks.
+#[derive(Clone, Debug)]
+pub struct TopKeys {
+    /// Keys and their queue lengths, longest first.
+    pub queues: Vec<(Vec<u8>, u64)>,
+    /// Held locks, oldest first.
+    pub oldest: Vec<LockView>,
+    /// Whether every key has been scanned at least once.
+    pub complete: bool,
+}
+
+#[derive(Debug, Default)]
+struct TopKeysCache {
+    scan: TopKeysScan,
+    latest: Option<(Instant, TopKeys)>,
+}
+
+/// A read-only handle to a server. Queries block, and return `None` once the server has stopped.
+#[derive(Clone, Debug)]
+pub struct ServerView {
+    commands: CommandSender,
+    address: SocketAddr,
+    started: Instant,
+    acceptor: Option<Arc<Acceptor>>,
+    top_keys: Arc<Mutex<TopKeysCache>>,
+    requester: Option<Weak<()>>,
+}
+
+impl ServerView {
+    pub(super) fn new(
+        commands: CommandSender,
+        address: SocketAddr,
+        acceptor: Option<Arc<Acceptor>>,
+    ) -> Self {
+        Self {
+            commands,
+            address,
+            started: Instant::now(),
+            acceptor,
+            top_keys: Arc::default(),
+            requester: None,
+        }
+    }
+
+    /// Returns a view that yields `None` once `requester` is dropped, to cancel long scans.
+    #[must_use]
+    pub fn while_alive(&self, requester: &Arc<()>) -> Self {
+        Self {
+            requester: Some(Arc::downgrade(requester)),
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the time since the server started.
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Returns the expiry of the server's TLS certificate, in Unix seconds.
+    pub fn certificate_expiry(&self) -> Option<u64> {
+        self.acceptor.as_ref()?.not_after()
+    }
+
+    /// Returns the status and counters. The node's address defaults to the listen address.
+    pub fn status(&self) -> Option<Status> {
+        let mut status = self.query(Node::status)?;
+        let address = status.node.get_or_insert(self.address.to_string());
+        if status.role == Role::Active {
+            status.active.get_or_insert(address.clone());
+        }
+        Some(status)
+    }
+
+    /// Returns up to `limit` held keys that start with `prefix`, resuming after the key `after`.
+    /// The scan is not atomic.
+    pub fn locks(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Option<LocksView> {
+        let key = Key::encode(prefix);
+        let prefix = Prefix::from_encoded(match &key {
+            Ok(key) => key.encoded(),
+            Err(_) if prefix.is_empty() => b"",
+            Err(_) => return Some(LocksView::default()),
+        });
+        let after = after.and_then(|after| Key::encode(after).ok());
+        let cursor = ListCursor::new(prefix, after.as_ref().map(Key::as_ref));
+        let (page, _) = self.scan(
+            (LocksView::default(), cursor),
+            move |(page, cursor), node| {
+                let (table, locks) = (node.engine().table(), &mut page.locks);
+                let rows = ROWS_PER_STEP.min(limit - locks.len());
+                let more =
+                    cursor.next_rows(table, clock::time(), rows, |row| locks.push(row.into()));
+                page.next = locks.last().filter(|_| more).map(|lock| lock.key.clone());
+                more && locks.len() < limit
+            },
+        )?;
+        Some(page)
+    }
+
+    /// Returns the first `limit` waiters for `key`.
+    pub fn waiters(&self, key: &[u8], limit: usize) -> Option<QueueView> {
+        let Ok(key) = Key::encode(key) else {
+            return Some(QueueView::default());
+        };
+        let state = (QueueView::default(), key, None);
+        let (queue, ..) = self.scan(state, move |(queue, key, cursor), node| {
+            let table = node.engine().table();
+            queue.length = table.queue_length(Key::as_ref(key));
+            let mut rows = table.waiters(clock::time(), Key::as_ref(key), *cursor);
+            let count = ROWS_PER_STEP.min(limit - queue.waiters.len());
+            for row in rows.by_ref().take(count) {
+                *cursor = Some(row.cursor);
+                queue.waiters.push(row.into());
+            }
+            queue.waiters.len() < limit && rows.next().is_some()
+        })?;
+        Some(queue)
+    }
+
+    /// Returns the longest queues and the oldest locks, cached for one second. Large tables are
+    /// scanned incrementally over several calls.
+    pub fn top_keys(&self) -> Option<TopKeys> {
+        let mut cache = self.top_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((taken, top)) = &cache.latest
+            && taken.elapsed() < TOP_KEYS_MAX_AGE
+        {
+            return Some(top.clone());
+        }
+        // Cancelling would lose the scan's progress.
+        let view = Self {
+            requester: None,
+            ..self.clone()
+        };
+        let rounds = cache.scan.rounds();
+        let state = (mem::take(&mut cache.scan), Duration::ZERO);
+        let (scan, _) = view.scan(state, move |(scan, spent), node| {
+            let start = Instant::now();
+            scan.step(node.engine().table());
+            *spent += start.elapsed();
+            scan.rounds() == rounds && *spent < TOP_KEYS_BUDGET
+        })?;
+        let (scan, top) = view.query(|node| {
+            let table = node.engine().table();
+            let queues = scan.longest_queues(table, TOP_KEYS).into_iter();
+            let oldest = scan.oldest_grants(table, clock::time(), TOP_KEYS);
+            let top = TopKeys {
+                queues: queues.map(|(key, length)| (key.decode(), length)).collect(),
+                oldest: oldest.into_iter().map(LockView::from).collect(),
+                complete: scan.rounds() > 0,
+            };
+            (scan, top)
+        })?;
+        cache.scan = scan;
+        cache.latest = Some((Instant::now(), top.clone()));
+        Some(top)
+    }
+
+    /// Runs `step` on the node's thread until it returns false.
+    fn scan<S: Send + 'static>(
+        &self,
+        mut state: S,
+        step: impl Fn(&mut S, &Node) -> bool + Copy + Send + 'static,
+    ) -> Option<S> {
+        loop {
+            let more;
+            (more, state) = self.query(move |node| (step(&mut state, node), state))?;
+            if !more {
+                return Some(state);
+            }
+            thread::sleep(STEP_PAUSE);
+        }
+    }
+
+    fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Node) -> T + Send + 'static,
+    ) -> Option<T> {
+        if let Some(requester) = &self.requester {
+            requester.upgrade()?;
+        }
+        let (sender, answer) = mpsc::sync_channel(1);
+        let command = Command::Inspect(Box::new(move |node| drop(sender.send(query(node)))));
+        self.commands.send(command).ok()?;
+        loop {
+            // A command that is sent while the channel closes may be neither run nor dropped.
+            match answer.recv_timeout(Duration::from_secs(1)) {
+                Err(RecvTimeoutError::Timeout) if !self.commands.is_closed() => {}
+                result => return result.ok(),
+            }
+        }
+    }
+}

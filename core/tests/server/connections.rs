@@ -1,0 +1,273 @@
+//! Half-closed, slow, idle and excess connections.
+
+use crate::nodes::{server, server_with};
+use crate::raw::{LIMIT, RawClient, token, until, until_waiting};
+use fairlock::__internal::server::view;
+use fairlock::__internal::state::metrics::Limit;
+use fairlock::server::ByteSize;
+use std::io::Read;
+use std::time::{Duration, Instant};
+
+#[test]
+fn half_close_delivers_pending_replies() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    client.send(b"A k 30 5\nP #1\nA k 30 0\nhalf a li");
+    client.shutdown_write();
+    token(&client.read_line());
+    assert_eq!(client.read_line(), "P #1");
+    client.expect_eof();
+    let mut other = RawClient::connect(server.address());
+    // The lock outlives the connection, but the waiter does not.
+    until_waiting(&mut other, "k", 0);
+    assert!(other.request("I k").starts_with("I k held "));
+}
+
+#[test]
+fn release_on_another_connection() {
+    let server = server();
+    let mut first = RawClient::connect(server.address());
+    let held = first.acquire("A k 30 5");
+    drop(first);
+    let mut second = RawClient::connect(server.address());
+    assert_eq!(second.request(&format!("R k {held}")), "R k ok");
+}
+
+#[test]
+fn slow_consumer_is_disconnected() {
+    let server = server();
+    let mut holder = RawClient::connect(server.address());
+    let mut slow = RawClient::connect(server.address());
+    let pad = "k".repeat(480);
+    let count = 40_000;
+    let mut releases = Vec::new();
+    for block in 0..count / 1000 {
+        let lines: String = (0..1000)
+            .map(|number| format!("A {pad}{block}-{number} 60 5\n"))
+            .collect();
+        holder.send(lines.as_bytes());
+        for number in 0..1000 {
+            let token = token(&holder.read_line());
+            releases.push(format!("R {pad}{block}-{number} {token}\n"));
+        }
+        let lines: String = (0..1000)
+            .map(|number| format!("A {pad}{block}-{number} 60 0\n"))
+            .collect();
+        slow.send(lines.as_bytes());
+    }
+    until(&mut holder, "S", |reply| {
+        reply.contains(&format!(" waiting={count} "))
+    });
+    // Each release grants a key to the slow client, until its output buffer overflows.
+    let mut bystander = RawClient::connect(server.address());
+    let mut worst = Duration::ZERO;
+    for block in releases.chunks(1000) {
+        holder.send(block.concat().as_bytes());
+        for _ in block {
+            assert!(holder.read_line().ends_with(" ok"));
+        }
+        let started = Instant::now();
+        bystander.expect_no_reply();
+        worst = worst.max(started.elapsed());
+    }
+    println!("slowest reply to a bystander: {worst:?}");
+    until(&mut holder, "S", |reply| reply.contains(" connections=2 "));
+    let node = view(&server).status().expect("server running");
+    assert_eq!(node.counters.limit(Limit::OutputBuffer), 1);
+    // The server closes the connection and revokes the unsent grants.
+    let mut sink = vec![0; 1 << 20];
+    let started = Instant::now();
+    while slow.socket().read(&mut sink).is_ok_and(|count| count > 0) {
+        assert!(started.elapsed() < LIMIT);
+    }
+    until(&mut holder, "S", |reply| reply.contains(" waiting=0 "));
+    let reply = holder.request("S");
+    let held: usize = reply
+        .split(' ')
+        .find_map(|field| field.strip_prefix("held="))
+        .and_then(|held| held.parse().ok())
+        .expect("a number");
+    assert!(
+        held < count * 9 / 10,
+        "unsent grants are still held: {reply}"
+    );
+}
+
+#[test]
+fn backpressure_loses_no_replies() {
+    let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));
+    let mut client = RawClient::connect(server.address());
+    let key = "k".repeat(500);
+    let held = client.acquire(&format!("A {key} 60 5"));
+    let mut writer = client.socket().try_clone().expect("clone socket");
+    let count = 30_000;
+    let sender = std::thread::spawn(move || {
+        let line = format!("I {key}\n");
+        for _ in 0..count {
+            std::io::Write::write_all(&mut writer, line.as_bytes()).expect("write");
+        }
+    });
+    // Other clients are served while backpressure blocks the sender.
+    let mut other = RawClient::connect(server.address());
+    for _ in 0..1000 {
+        other.expect_no_reply();
+    }
+    for _ in 0..count {
+        assert!(client.read_line().contains(&format!(" held {held} ")));
+    }
+    sender.join().expect("sender thread");
+}
+
+#[test]
+fn idle_timeout_requires_client_id() {
+    let server = server_with(|settings| settings.idle_timeout = Duration::from_millis(200));
+    let mut anonymous = RawClient::connect(server.address());
+    anonymous.expect_no_reply();
+    // Start before the hello, so that the measured time is never too short.
+    let started = Instant::now();
+    let mut silent = RawClient::with_id(server.address(), 'a');
+    let mut alive = RawClient::with_id(server.address(), 'b');
+    let mut writer = alive.socket().try_clone().expect("clone socket");
+    let pings = std::thread::spawn(move || {
+        for _ in 0..30 {
+            std::io::Write::write_all(&mut writer, b"P\n").expect("write");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    });
+    silent.expect_eof();
+    assert!(started.elapsed() >= Duration::from_millis(200));
+    let node = view(&server).status().expect("server running");
+    assert_eq!(node.counters.limit(Limit::IdleTimeout), 1);
+    pings.join().expect("sender thread");
+    for _ in 0..30 {
+        assert_eq!(alive.read_line(), "P");
+    }
+    anonymous.expect_no_reply();
+}
+
+#[test]
+fn excess_connection_is_rejected() {
+    let server = server_with(|settings| settings.max_connections = 3);
+    let mut clients: Vec<RawClient> = (0..3)
+        .map(|_| RawClient::connect(server.address()))
+        .collect();
+    for client in &mut clients {
+        client.expect_no_reply();
+    }
+    let mut fourth = RawClient::connect(server.address());
+    let reply = fourth.read_line();
+    assert!(
+        reply.starts_with("E ? - busy ") && reply.contains("max_connections"),
+        "{reply}"
+    );
+    fourth.expect_eof();
+    let node = view(&server).status().expect("server running");
+    assert_eq!(node.counters.limit(Limit::Connections), 1);
+    clients.pop();
+    until(&mut clients[0], "S", |reply| {
+        reply.contains(" connections=2 ")
+    });
+    RawClient::connect(server.address()).expect_no_reply();
+}
+
+#[test]
+fn full_server_evicts_silent_connections() {
+    let timeout = Duration::from_millis(1500);
+    let server = server_with(|settings| {
+        settings.max_connections = 3;
+        settings.handshake_timeout = timeout;
+    });
+    let reached = |limit| {
+        let node = view(&server).status().expect("server running");
+        node.counters.limit(limit)
+    };
+    let mut silent = RawClient::connect(server.address());
+    let mut partial = RawClient::connect(server.address());
+    partial.send(b"P #1");
+    std::thread::sleep(2 * timeout);
+    let mut established = RawClient::connect(server.address());
+    established.expect_no_reply();
+    // The server is now full, so a new connection evicts the oldest silent one.
+    let mut fourth = RawClient::connect(server.address());
+    silent.expect_eof();
+    assert_eq!(reached(Limit::HandshakeTimeout), 1);
+    // An incomplete line does not prevent eviction.
+    let mut fifth = RawClient::connect(server.address());
+    fifth.expect_no_reply();
+    partial.expect_eof();
+    // The fourth connection is still within its handshake timeout.
+    let mut sixth = RawClient::connect(server.address());
+    let reply = sixth.read_line();
+    assert!(reply.starts_with("E ? - busy max_connections "), "{reply}");
+    sixth.expect_eof();
+    assert_eq!(
+        (
+            reached(Limit::HandshakeTimeout),
+            reached(Limit::Connections)
+        ),
+        (2, 1)
+    );
+    std::thread::sleep(timeout);
+    let mut seventh = RawClient::connect(server.address());
+    seventh.expect_no_reply();
+    fourth.expect_eof();
+    for client in [&mut established, &mut fifth, &mut seventh] {
+        client.expect_no_reply();
+    }
+    // Connections that have sent a line are never evicted.
+    let mut eighth = RawClient::connect(server.address());
+    assert!(
+        eighth
+            .read_line()
+            .starts_with("E ? - busy max_connections ")
+    );
+    assert_eq!(
+        (
+            reached(Limit::HandshakeTimeout),
+            reached(Limit::Connections)
+        ),
+        (3, 2)
+    );
+}
+
+#[test]
+fn connection_churn_leaves_no_waiters() {
+    let server = server();
+    let mut watcher = RawClient::connect(server.address());
+    for _ in 0..2 {
+        let mut clients: Vec<RawClient> = (0..1000)
+            .map(|_| RawClient::connect(server.address()))
+            .collect();
+        for (number, client) in clients.iter_mut().enumerate() {
+            client.send_line(&format!("A own{number} 60 5\nA shared 60 0"));
+        }
+        for client in &mut clients {
+            token(&client.read_line());
+        }
+        until(&mut watcher, "S", |reply| {
+            reply.contains(" connections=1001 ")
+        });
+        drop(clients);
+        until(&mut watcher, "S", |reply| {
+            reply.contains(" connections=1 ") && reply.contains(" waiting=0 ")
+        });
+        let reply = watcher.request("I shared");
+        if let Some(held) = reply.strip_prefix("I shared held ") {
+            let token = held.split(' ').next().expect("a token");
+            watcher.request(&format!("R shared {token}"));
+        }
+        watcher.send_line("L own 100000");
+        let mut releases = Vec::new();
+        loop {
+            let reply = watcher.read_line();
+            let fields: Vec<&str> = reply.split(' ').collect();
+            if fields[0] == "L" {
+                break;
+            }
+            releases.push(format!("R {} {}", fields[1], fields[2]));
+        }
+        for release in releases {
+            assert!(watcher.request(&release).ends_with(" ok"));
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Isolation between users, and rejection of other protocols on the lock port.
+
+use crate::cluster::Cluster;
+use crate::nodes::{server, server_with};
+use crate::raw::{RawClient, token, until};
+use crate::restart::Folder;
+use crate::users::{File, user};
+use fairlock::server::Secret;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+fn users_file(test: &str) -> File {
+    let users = [
+        ("alice", r#""lock""#),
+        ("mallory", r#""lock""#),
+        ("operator", r#""release_others""#),
+        ("root", r#""lock", "inspect", "list", "release_others""#),
+    ];
+    let entries = users.map(|(name, permissions)| user(name, r#""""#, permissions));
+    File::new(test, &entries.concat())
+}
+
+/// Authenticates as `name`, with a client id that repeats `digit`.
+fn login(address: SocketAddr, name: &str, digit: char) -> RawClient {
+    let mut peer = RawClient::connect(address);
+    let id = digit.to_string().repeat(32);
+    let reply = peer.request(&format!("H 1 id={id} auth={name}:of-{name}"));
+    assert!(reply.starts_with("H 1 "), "{reply}");
+    peer
+}
+
+/// Sends one request on a new connection and returns the reply, skipping notifications.
+fn request(address: SocketAddr, name: &str, digit: char, line: &str) -> String {
+    let mut peer = login(address, name, digit);
+    let mut reply = peer.request(line);
+    while reply.starts_with("N ") {
+        reply = peer.read_line();
+    }
+    reply
+}
+
+fn start_node(cluster: &mut Cluster, index: usize, users: &File, data: &Folder) {
+    cluster.bring_up(index, |settings| {
+        settings.users_file = Some(users.0.clone());
+        settings.ephemeral = false;
+        settings.data_dir = Some(data.0.join(index.to_string()));
+        settings.cluster_secret = Some(Secret::new("cluster"));
+        settings.discovery_timeout = Duration::from_secs(1);
+    });
+}
+
+fn wait_active(address: SocketAddr, with_standby: bool) {
+    until(&mut login(address, "root", '0'), "S", |status| {
+        status.contains("role=active") && !(with_standby && status.ends_with("standbys=-"))
+    });
+}
+
+/// Checks that the grant of `k` belongs to request 1 of Alice's client 1, then releases it.
+fn assert_alice_owns(address: SocketAddr, held: u64) {
+    assert_eq!(request(address, "mallory", '1', "A k 60 - #1"), "T k #1");
+    assert_eq!(request(address, "mallory", '1', "C k #1"), "C k none #1");
+    // A retry sets the owner again, so check the recovered owner first.
+    assert_eq!(
+        request(address, "alice", '2', &format!("K k {held} 60")),
+        "K k ok"
+    );
+    assert_eq!(token(&request(address, "alice", '1', "A k 60 - #1")), held);
+    for line in [format!("K k {held} 60"), format!("R k {held}")] {
+        let reply = request(address, "mallory", '1', &line);
+        assert!(reply.contains(" denied "), "{reply}");
+        let reply = request(address, "alice", '2', &line);
+        assert!(reply.ends_with(" ok"), "{reply}");
+    }
+}
+
+#[test]
+fn client_ids_are_scoped_to_users() {
+    let users = users_file("client-ids");
+    let server = users.server(None);
+    let mut alice = login(server.address(), "alice", '1');
+    let mut mallory = login(server.address(), "mallory", '1');
+    // A shared deduplication entry would drop Alice's first attempt as a stale retry.
+    assert_eq!(mallory.request("C k #1.9"), "C k none #1.9");
+    let held = alice.acquire("A k 60 - #1");
+    alice.send_line("A k 60 0 #2");
+    alice.expect_no_reply();
+    assert_eq!(mallory.request("A k 60 - #2"), "T k #2");
+    assert_eq!(mallory.request("C k #2"), "C k none #2");
+    request(server.address(), "alice", '1', &format!("R k {held}"));
+    assert!(token(&alice.read_line()) > held);
+}
+
+#[test]
+fn ownership_survives_restart() {
+    let (users, data) = (users_file("restart"), Folder::new("ownership"));
+    let start = || {
+        server_with(|settings| {
+            settings.users_file = Some(users.0.clone());
+            settings.data_dir = Some(data.0.clone());
+        })
+    };
+    let server = start();
+    let held = token(&request(server.address(), "alice", '1', "A k 60 - #1"));
+    server.stop_blocking().expect("clean shutdown");
+    assert_alice_owns(start().address(), held);
+}
+
+#[test]
+fn ownership_survives_handoff() {
+    let (users, data) = (users_file("handoff"), Folder::new("handoff"));
+    let mut cluster = Cluster::planned(2);
+    let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
+    start_node(&mut cluster, 0, &users, &data);
+    start_node(&mut cluster, 1, &users, &data);
+    wait_active(first, true);
+    let held = token(&request(first, "alice", '1', "A k 60 - #1"));
+    cluster.stop(0);
+    wait_active(second, false);
+    assert_alice_owns(second, held);
+}
+
+#[test]
+fn remembered_releases_are_authorized() {
+    let (users, data) = (users_file("remembered"), Folder::new("remembered"));
+    let mut cluster = Cluster::planned(2);
+    let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
+    start_node(&mut cluster, 1, &users, &data);
+    wait_active(second, false);
+    let term = token(&request(second, "root", '0', "A probe 60 -")) >> 32;
+    // Each user releases the key named after it, guessing the first node's future tokens.
+    let cases = [("mallory", "held"), ("alice", "free"), ("operator", "free")];
+    for (name, _) in cases {
+        let mut peer = login(second, name, '2');
+        for term in term..term + 60 {
+            for counter in 1..=3 {
+                peer.send_line(&format!("R {name} {}", term << 32 | counter));
+            }
+        }
+        peer.send_line("P");
+        while peer.read_line() != "P" {}
+    }
+    start_node(&mut cluster, 0, &users, &data);
+    wait_active(first, true);
+    for (key, _) in cases {
+        token(&request(first, "alice", '1', &format!("A {key} 60 -")));
+    }
+    cluster.stop(0);
+    wait_active(second, false);
+    for (key, state) in cases {
+        let reply = request(second, "root", '0', &format!("I {key}"));
+        assert!(reply.starts_with(&format!("I {key} {state} ")), "{reply}");
+    }
+}
+
+#[test]
+fn deferred_requests_are_authorized() {
+    let (users, data) = (users_file("deferred"), Folder::new("deferred"));
+    let mut cluster = Cluster::planned(2);
+    // A peer that never answers keeps the node in discovery.
+    let _silent = std::net::TcpListener::bind(cluster.addresses[1]).expect("free port");
+    start_node(&mut cluster, 0, &users, &data);
+    let reply = request(cluster.addresses[0], "operator", '1', "A k 60 0");
+    assert!(reply.starts_with("E A k denied "), "{reply}");
+}
+
+#[test]
+fn seen_requires_unrestricted_credentials() {
+    let users = users_file("seen-field");
+    for (auth, honoured) in [
+        ("mallory:of-mallory", false),
+        ("root:of-root", true),
+        ("shared", true),
+    ] {
+        let server = users.server(Some("shared"));
+        let mut alice = login(server.address(), "alice", '1');
+        let seen = alice.acquire("A before 60 -") + (86_400 << 32);
+        let reply =
+            RawClient::connect(server.address()).request(&format!("H 1 seen={seen} auth={auth}"));
+        assert!(reply.starts_with("H 1 "), "{reply}");
+        assert_eq!(alice.acquire("A after 60 -") > seen, honoured, "{auth}");
+    }
+}
+
+/// Sends `line` followed by a valid acquire, and expects only an error and end of file.
+fn assert_closes(mut peer: RawClient, line: &str) {
+    let reply = peer.request(&format!("{line}\r\n\r\nA injected 60 -"));
+    assert!(reply.starts_with("E "), "{reply}");
+    peer.expect_eof();
+}
+
+#[test]
+fn malformed_first_line_closes_connection() {
+    let server = server();
+    let long = format!("POST /{} HTTP/1.1", "x".repeat(5000));
+    let others = [
+        "POST / HTTP/1.1",
+        "PRI * HTTP/2.0",
+        "GET /",
+        "A / RTSP/1.0",
+        "",
+        "EHLO host",
+        "*1",
+        "\0\x01",
+        &long,
+    ];
+    for line in others {
+        assert_closes(RawClient::connect(server.address()), line);
+    }
+    for method in 'A'..='Z' {
+        assert_closes(
+            RawClient::connect(server.address()),
+            &format!("{method} / HTTP/1.1"),
+        );
+    }
+    assert_eq!(
+        RawClient::connect(server.address()).request("I injected"),
+        "I injected free 0"
+    );
+}
+
+#[test]
+fn http_after_valid_line_closes_connection() {
+    let server = server();
+    for line in ["POST / HTTP/1.1", "Host: localhost", "host:localhost"] {
+        let mut peer = RawClient::connect(server.address());
+        assert_eq!(peer.request("I /"), "I / free 0");
+        assert_closes(peer, line);
+    }
+}

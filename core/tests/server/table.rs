@@ -1,0 +1,413 @@
+//! The requests, replies and error codes of `docs/protocol.md`.
+
+use crate::nodes::{server, server_with};
+use crate::raw::{LIMIT, RawClient, token, until_waiting};
+use fairlock::__internal::server::view;
+use fairlock::__internal::state::metrics::Limit;
+use fairlock::server::Secret;
+use std::time::{Duration, Instant};
+
+#[test]
+fn acquire_release_and_stale() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    let token = client.acquire("A order:42 30 5");
+    assert_eq!(
+        client.request(&format!("R order:42 {token}")),
+        "R order:42 ok"
+    );
+    assert_eq!(
+        client.request(&format!("R order:42 {token}")),
+        "R order:42 stale"
+    );
+    assert_eq!(
+        client.request(&format!("R never {token} #9")),
+        "R never stale #9"
+    );
+    assert!(client.acquire("A order:42 30 5") > token);
+}
+
+#[test]
+fn tokens_increase_across_keys() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    let first = client.acquire("A a 30 5");
+    assert_eq!(client.acquire("A b 30 0"), first + 1);
+    assert_eq!(client.acquire("A c 30 -"), first + 2);
+}
+
+#[test]
+fn replies_echo_tag() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    let reply = client.request("A k 30 5 #18446744073709551615");
+    let token = token(&reply);
+    assert!(reply.ends_with(" #18446744073709551615"), "{reply}");
+    assert_eq!(client.request("A k 30 - #2.1"), "T k #2.1");
+    assert_eq!(client.request(&format!("K k {token} 5 #3")), "K k ok #3");
+    assert_eq!(client.request(&format!("R k {token} #4")), "R k ok #4");
+    assert_eq!(client.request("I k #5"), "I k free 0 #5");
+    assert_eq!(client.request("W k 5 #6"), "W k 0 #6");
+    assert_eq!(client.request("L - 5 #7"), "L - 0 #7");
+    assert_eq!(client.request("P #8"), "P #8");
+    assert_eq!(client.request("P"), "P");
+}
+
+#[test]
+fn try_acquire_does_not_wait() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    client.acquire("A k 30 5");
+    assert_eq!(client.request("A k 30 -"), "T k");
+    client.expect_no_reply();
+}
+
+#[test]
+fn wait_never_times_out_early() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    let token = client.acquire("A k 30 5");
+    let started = Instant::now();
+    assert_eq!(client.request("A k 30 0.2"), "T k");
+    assert!(started.elapsed() >= Duration::from_millis(200));
+    assert!(started.elapsed() < LIMIT);
+    assert_eq!(client.request(&format!("R k {token}")), "R k ok");
+    assert_eq!(client.request("I k"), "I k free 0");
+}
+
+#[test]
+fn expired_lease_passes_to_waiter() {
+    let server = server();
+    let mut holder = RawClient::connect(server.address());
+    let mut waiter = RawClient::connect(server.address());
+    let started = Instant::now();
+    let old = holder.acquire("A k 0.2 5");
+    let new = waiter.acquire("A k 30 0");
+    assert!(started.elapsed() >= Duration::from_millis(200));
+    assert!(new > old);
+    assert_eq!(holder.request(&format!("R k {old}")), "R k stale");
+    assert_eq!(holder.request(&format!("K k {old} 5")), "K k stale");
+    assert_eq!(waiter.request(&format!("R k {new}")), "R k ok");
+}
+
+#[test]
+fn renewal_never_shortens_lease() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    let token = client.acquire("A k 100 5");
+    assert_eq!(client.request(&format!("K k {token} 0.001")), "K k ok");
+    let remaining = |reply: String| -> f64 {
+        reply
+            .split(' ')
+            .nth(4)
+            .expect("held")
+            .parse()
+            .expect("seconds")
+    };
+    assert!(remaining(client.request("I k")) > 50.0);
+    assert_eq!(client.request(&format!("K k {token} 1000")), "K k ok");
+    assert!(remaining(client.request("I k")) > 900.0);
+    assert_eq!(
+        client.request(&format!("K other {token} 1000")),
+        "K other stale"
+    );
+}
+
+#[test]
+fn cancel_removes_waiter() {
+    let server = server();
+    let mut client = RawClient::with_id(server.address(), 'a');
+    let token = client.acquire("A k 30 5 #1");
+    client.send_line("A k 30 0 #2");
+    assert_eq!(client.request("C k #2"), "C k ok #2");
+    assert_eq!(client.request("C k #2"), "C k none #2");
+    assert_eq!(client.request(&format!("R k {token}")), "R k ok");
+    client.expect_no_reply();
+    assert_eq!(client.request("I k"), "I k free 0");
+}
+
+#[test]
+fn cancel_releases_grant() {
+    let server = server();
+    let mut client = RawClient::with_id(server.address(), 'a');
+    let token = client.acquire("A k 30 5 #1");
+    assert_eq!(client.request("C k #1.3"), "C k ok #1.3");
+    assert_eq!(client.request(&format!("R k {token}")), "R k stale");
+}
+
+#[test]
+fn inspect_shows_holder_and_queue() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    assert!(
+        client
+            .request("H 1 name=worker%201")
+            .starts_with("H 1 role=active")
+    );
+    let token = client.acquire("A k 30 5");
+    client.send_line("A k 30 0");
+    let reply = client.request("I k");
+    let fields: Vec<&str> = reply.split(' ').collect();
+    let (token, local) = (token.to_string(), client.local().to_string());
+    assert_eq!(fields[..4], ["I", "k", "held", &token]);
+    let remaining: f64 = fields[4].parse().expect("seconds");
+    assert!((1.0..=30.0).contains(&remaining), "{reply}");
+    assert_eq!(fields[5..], ["1", "worker%201", &local]);
+}
+
+#[test]
+fn unnamed_holder_is_a_dash() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    client.acquire("A k 30 5");
+    let reply = client.request("I k");
+    assert!(
+        reply.ends_with(&format!(" 0 - {}", client.local())),
+        "{reply}"
+    );
+}
+
+#[test]
+fn hello_describes_node() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    let address = server.address();
+    let version = env!("CARGO_PKG_VERSION");
+    assert_eq!(
+        client.request("H 1 id=00112233445566778899aabbccddeeff name=x seen=1 auth=ignored"),
+        format!("H 1 role=active node={address} active={address} peers={address} server={version}")
+    );
+}
+
+#[test]
+fn hello_uses_advertised_address() {
+    let server = server_with(|settings| settings.advertise = Some("lock.example:7000".into()));
+    let mut client = RawClient::connect(server.address());
+    let reply = client.request("H 1");
+    assert!(
+        reply.contains("node=lock.example:7000 active=lock.example:7000"),
+        "{reply}"
+    );
+}
+
+#[test]
+fn wildcard_listener_uses_local_address() {
+    let server = server_with(|settings| {
+        settings.listen = Some("0.0.0.0:0".to_owned());
+        settings.insecure = true;
+    });
+    let mut reached = server.address();
+    reached.set_ip([127, 0, 0, 1].into());
+    let mut client = RawClient::connect(reached);
+    let reply = client.request("H 1");
+    assert!(reply.contains(&format!("node={reached} ")), "{reply}");
+}
+
+#[test]
+fn status_counts() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    let address = server.address();
+    let token = client.acquire("A k 30 5");
+    client.acquire("A l 30 5");
+    client.send_line("A k 30 0");
+    let reply = client.request("S");
+    let term = token >> 32;
+    assert_eq!(
+        reply,
+        format!(
+            "S role=active node={address} active={address} term={term} held=2 waiting=1 connections=1 standbys=-"
+        )
+    );
+}
+
+#[test]
+fn invalid_requests_keep_connection_open() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    client.expect_no_reply();
+    let long = "x".repeat(513);
+    for (line, start) in [
+        ("", "E ? - syntax "),
+        ("X k", "E ? - syntax "),
+        ("a k 30 5", "E ? - syntax "),
+        ("A", "E A - syntax "),
+        ("A k", "E A k syntax "),
+        ("A k 30", "E A k syntax "),
+        ("A k 30 5 extra", "E A k syntax "),
+        ("A k 30 5 #1 #2", "E A k syntax #2 "),
+        ("A  k 30 5", "E A - key "),
+        ("A a%41 30 5", "E A - key "),
+        ("A a%zz 30 5", "E A - key "),
+        ("A k -1 5", "E A k lease "),
+        ("A k 0 5", "E A k lease "),
+        ("A k 1e3 5", "E A k lease "),
+        ("A k 0.0001 5", "E A k lease "),
+        ("A k 86401 5 #7", "E A k lease #7 "),
+        ("A k 30 31536001", "E A k wait "),
+        ("A k 30 0.0", "E A k wait "),
+        ("A k 30 NaN #7", "E A k wait #7 "),
+        ("R k", "E R k syntax "),
+        ("R k 0", "E R k syntax "),
+        ("R k 9223372036854775808", "E R k syntax "),
+        ("K k 1 86401 #8", "E K k lease #8 "),
+        ("C k", "E C k syntax "),
+        ("I", "E I - syntax "),
+        ("W k 0", "E W k syntax "),
+        ("L - 100001", "E L - syntax "),
+        ("P 5", "E P - syntax "),
+        ("S 5", "E S - syntax "),
+        ("H 1", "E H - syntax "),
+        ("H 1 id=00112233445566778899aabbccddeeff", "E H - syntax "),
+    ] {
+        let reply = client.request(line);
+        assert!(reply.starts_with(start), "{line} → {reply}");
+    }
+    let reply = client.request(&format!("A {long} 30 5"));
+    assert!(reply.starts_with("E A - key "), "{reply}");
+    client.acquire("A k 86400 31536000");
+}
+
+#[test]
+fn carriage_return_is_ignored() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    client.send(b"P #1\r\nP #2\n");
+    assert_eq!(
+        (client.read_line(), client.read_line()),
+        ("P #1".into(), "P #2".into())
+    );
+}
+
+#[test]
+fn unknown_version_closes_connection() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    client.send(b"H 2\nP\n");
+    let reply = client.read_line();
+    assert!(
+        reply.starts_with("E H - version ") && reply.contains('1'),
+        "{reply}"
+    );
+    client.expect_eof();
+}
+
+#[test]
+fn line_length_limit() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    client.expect_no_reply();
+    let longest = format!("P{}\n", " ".repeat(4094));
+    assert_eq!(longest.len(), 4096);
+    client.send(longest.as_bytes());
+    assert!(client.read_line().starts_with("E P - syntax "));
+    client.send(format!("P #1\nP{}\nP #2\n", " ".repeat(4095)).as_bytes());
+    assert_eq!(client.read_line(), "P #1");
+    assert!(client.read_line().starts_with("E ? - toolong "));
+    client.expect_eof();
+}
+
+#[test]
+fn error_arrives_despite_unread_input() {
+    let server = server();
+    let mut client = RawClient::connect(server.address());
+    client.send(&vec![b'x'; 300_000]);
+    assert!(client.read_line().starts_with("E ? - toolong "));
+    client.expect_eof();
+}
+
+#[test]
+fn secret_requires_hello() {
+    let server = server_with(|settings| settings.secret = Some(Secret::new("open sesame")));
+    for (line, start) in [
+        ("A k 30 5", "E A k auth "),
+        ("A k 30 5 #7", "E A k auth #7 "),
+        ("P", "E P - auth "),
+        ("what", "E ? - auth "),
+        ("H 1", "E H - auth "),
+        ("H 1 auth=open", "E H - auth "),
+        ("H 1 auth=open%20sesam", "E H - auth "),
+        ("H 1 auth=open%20sesame2", "E H - auth "),
+    ] {
+        let mut client = RawClient::connect(server.address());
+        client.send(format!("{line}\nA k 30 5\n").as_bytes());
+        let reply = client.read_line();
+        assert!(reply.starts_with(start), "{line} → {reply}");
+        client.expect_eof();
+    }
+    let mut client = RawClient::connect(server.address());
+    assert!(
+        client
+            .request("H 1 auth=open%20sesame")
+            .starts_with("H 1 role=active")
+    );
+    assert_eq!(client.request("I k"), "I k free 0");
+}
+
+#[test]
+fn handshake_timeout_closes_connection() {
+    let server = server_with(|settings| {
+        settings.secret = Some(Secret::new("x"));
+        settings.handshake_timeout = Duration::from_millis(50);
+    });
+    let mut silent = RawClient::connect(server.address());
+    let mut slow = RawClient::connect(server.address());
+    slow.send(b"H 1 auth=");
+    silent.expect_eof();
+    slow.expect_eof();
+    let node = view(&server).status().expect("server running");
+    assert_eq!(node.counters.limit(Limit::HandshakeTimeout), 2);
+}
+
+#[test]
+fn limits_are_exact() {
+    let server = server_with(|settings| {
+        settings.max_keys = 3;
+        settings.max_waiters_per_key = 2;
+        settings.max_waiters = 5;
+        settings.max_waiting_per_connection = 4;
+    });
+    let mut client = RawClient::connect(server.address());
+    let token = client.acquire("A a 30 5");
+    client.acquire("A b 30 5");
+    client.acquire("A c 30 5");
+    let reached = || {
+        let node = view(&server).status().expect("server running");
+        let reached = node.counters.limits().filter(|(_, count)| *count > 0);
+        reached.collect::<Vec<_>>()
+    };
+    let mut expected = Vec::new();
+    let mut assert_rejected = |reply: String, start: &str, limit: Limit| {
+        let name = format!("{} reached", limit.as_str());
+        assert!(
+            reply.starts_with(start) && reply.ends_with(&name),
+            "{reply}"
+        );
+        expected.push((limit, 1));
+        expected.sort_by_key(|(limit, _)| *limit as usize);
+        assert_eq!(reached(), expected);
+    };
+    assert_rejected(client.request("A d 30 5 #1"), "E A d busy #1 ", Limit::Keys);
+    client.send_line("A a 30 0\nA a 30 0");
+    assert_rejected(
+        client.request("A a 30 0"),
+        "E A a busy ",
+        Limit::WaitersPerKey,
+    );
+    client.send_line("A b 30 0\nA b 30 0");
+    assert_rejected(
+        client.request("A c 30 0"),
+        "E A c busy ",
+        Limit::WaitingPerConnection,
+    );
+    let mut other = RawClient::connect(server.address());
+    other.send_line("A c 30 0");
+    assert_rejected(other.request("A c 30 0"), "E A c busy ", Limit::Waiters);
+    until_waiting(&mut other, "c", 1);
+    // Releases and hand-overs still work at the limits.
+    client.send_line(&format!("R a {token}"));
+    let next = crate::raw::token(&client.read_line());
+    assert_eq!(client.read_line(), "R a ok");
+    assert_eq!(client.request("A a 30 -"), "T a");
+    assert!(next > token);
+}

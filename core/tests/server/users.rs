@@ -1,0 +1,448 @@
+//! Authentication, permissions and reloading of the users file.
+
+use crate::nodes::server_with;
+use crate::raw::{LIMIT, RawClient, until};
+use fairlock::__internal::protocol::ErrorCode;
+use fairlock::__internal::server::{hash_secret, view};
+use fairlock::__internal::state::metrics::Limit;
+use fairlock::Server;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// A temporary users file, deleted on drop.
+pub(crate) struct File(pub(crate) PathBuf);
+
+impl File {
+    pub(crate) fn new(name: &str, text: &str) -> File {
+        let name = format!("fairlock-users-{}-{name}.toml", std::process::id());
+        let file = File(std::env::temp_dir().join(name));
+        file.write(text);
+        file
+    }
+
+    fn write(&self, text: &str) {
+        std::fs::write(&self.0, text).expect("write users file");
+    }
+
+    pub(crate) fn server(&self, secret: Option<&str>) -> Server {
+        server_with(|settings| {
+            settings.users_file = Some(self.0.clone());
+            settings.secret = secret.map(fairlock::server::Secret::new);
+        })
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+pub(crate) fn user(name: &str, keys: &str, permissions: &str) -> String {
+    format!(
+        "[[user]]\nname = \"{name}\"\nsecret = \"of-{name}\"\nkey_prefixes = [{keys}]\npermissions = [{permissions}]\n"
+    )
+}
+
+fn hello(server: &Server, name: &str, digit: char) -> RawClient {
+    let mut client = RawClient::connect(server.address());
+    let id = digit.to_string().repeat(32);
+    let reply = client.request(&format!("H 1 id={id} name={name} auth={name}:of-{name}"));
+    assert!(reply.starts_with("H 1 role=active"), "{reply}");
+    client
+}
+
+#[test]
+fn permission_matrix() {
+    let all = "\"lock\", \"inspect\", \"list\", \"release_others\"";
+    let text = user("lock", "\"ci:\"", "\"lock\"")
+        + &user("inspect", "\"ci:\"", "\"inspect\"")
+        + &user("list", "\"ci:\"", "\"list\"")
+        + &user("operator", "\"ci:\"", "\"release_others\"")
+        + &user("nothing", "\"ci:\"", "")
+        + &user("no-key", "", all)
+        + &user("all", "\"ci:\"", all)
+        + &user("root", "\"\"", all);
+    let file = File::new("permissions", &text);
+    let server = file.server(Some("plain"));
+    let requests = [
+        ('A', "A {k} 30 -"),
+        ('A', "A {k} 1.5 0.001 #1"),
+        ('R', "R {k} 5"),
+        ('K', "K {k} 5 30"),
+        ('C', "C {k} #7"),
+        ('I', "I {k}"),
+        ('W', "W {k} 1"),
+        ('P', "P"),
+        ('S', "S"),
+    ];
+    for (name, inside_prefix, outside_prefix) in [
+        ("lock", "ARKC", "C"),
+        ("inspect", "CIW", "C"),
+        ("list", "CL", "CL"),
+        ("operator", "RKC", "C"),
+        ("nothing", "C", "C"),
+        ("no-key", "CL", "CL"),
+        ("all", "ARKCIWL", "CL"),
+        ("root", "ARKCIWL", "ARKCIWL"),
+    ] {
+        for (key, opcodes) in [("ci:1", inside_prefix), ("c%20i:1", outside_prefix)] {
+            let mut client = hello(&server, name, '1');
+            for (opcode, request) in requests.into_iter().chain([('L', "L {k} 5")]) {
+                let line = request.replace("{k}", key);
+                let reply = client.request(&line);
+                let denied = reply.starts_with(&format!("E {opcode} {key} denied "));
+                let allowed = opcodes.contains(opcode) || "PS".contains(opcode);
+                assert_eq!(denied, !allowed, "{name}: {line}: {reply}");
+                assert_eq!(reply.starts_with('E'), denied, "{name}: {line}: {reply}");
+                if line.ends_with("#1") && denied {
+                    assert!(reply.contains(" denied #1 "), "{reply}");
+                }
+                if let Some(token) = reply.strip_prefix(&format!("A {key} ")) {
+                    let token = token.trim_end_matches(" #1");
+                    assert_eq!(
+                        client.request(&format!("R {key} {token}")),
+                        format!("R {key} ok")
+                    );
+                }
+            }
+        }
+    }
+    let mut client = RawClient::connect(server.address());
+    client.request("H 1 auth=plain");
+    assert!(client.request("A anything 30 -").starts_with("A anything "));
+}
+
+#[test]
+fn grants_belong_to_users() {
+    let text = user("a", "\"k\"", "\"lock\"")
+        + &user("b", "\"k\"", "\"lock\"")
+        + &user("operator", "\"k\"", "\"release_others\"");
+    let file = File::new("others", &text);
+    let server = file.server(None);
+    let mut holder = hello(&server, "a", '1');
+    let token = holder.acquire("A k 30 - #1");
+    let mut other = hello(&server, "b", '2');
+    let (release, renew) = (format!("R k {token}"), format!("K k {token} 60"));
+    for line in [&release, &renew] {
+        let opcode = &line[..1];
+        let reply = other.request(line);
+        assert!(
+            reply.starts_with(&format!("E {opcode} k denied ")),
+            "{reply}"
+        );
+    }
+    let mut same_user = hello(&server, "a", '3');
+    assert_eq!(same_user.request(&renew), "K k ok");
+    assert_eq!(same_user.request(&release), "R k ok");
+    assert_eq!(other.request(&release), "R k stale");
+
+    let token = holder.acquire("A k 30 - #2");
+    let mut operator = hello(&server, "operator", '4');
+    assert_eq!(operator.request(&format!("K k {token} 60")), "K k ok");
+    assert_eq!(operator.request(&format!("R k {token}")), "R k ok");
+    assert!(operator.request("A k 30 -").starts_with("E A k denied "));
+
+    // Ownership does not depend on a client ID.
+    let mut anonymous = RawClient::connect(server.address());
+    anonymous.request("H 1 auth=a:of-a");
+    let token = anonymous.acquire("A k 30 -");
+    let mut another = RawClient::connect(server.address());
+    another.request("H 1 auth=a:of-a");
+    assert_eq!(another.request(&format!("R k {token}")), "R k ok");
+}
+
+#[test]
+fn list_is_filtered_by_key_prefixes() {
+    let text = user("some", "\"a:\", \"b:\"", "\"list\"")
+        + &user("none", "", "\"list\"")
+        + &user("root", "\"\"", "\"lock\"");
+    let file = File::new("list", &text);
+    let server = file.server(None);
+    let mut root = hello(&server, "root", '1');
+    for key in ["a:1", "a:2", "b:1", "c:1", "a%20:", "a"] {
+        root.acquire(&format!("A {key} 30 -"));
+    }
+    for (name, prefix, keys) in [
+        ("some", "-", &["a:1", "a:2", "b:1"][..]),
+        ("some", "a", &["a:1", "a:2"]),
+        ("some", "c", &[]),
+        ("none", "-", &[]),
+    ] {
+        let mut reader = hello(&server, name, '2');
+        reader.send_line(&format!("L {prefix} 100"));
+        let mut found = Vec::new();
+        let last = loop {
+            let line = reader.read_line();
+            match line.strip_prefix("l ") {
+                Some(row) => found.push(row.split(' ').next().unwrap_or_default().to_owned()),
+                None => break line,
+            }
+        };
+        found.sort();
+        assert_eq!(found, keys, "{name} {prefix}");
+        assert_eq!(last, format!("L {prefix} {}", keys.len()));
+    }
+}
+
+#[test]
+fn pipelined_requests_wait_for_auth() {
+    let hash = hash_secret(b"of-h").expect("hash");
+    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
+    let file = File::new(
+        "pipelined",
+        &(text + &user("root", "\"\"", "\"inspect\", \"lock\"")),
+    );
+    let server = file.server(None);
+    let pipelined = "A k 30 - #1\nA l 30 - #2\nP #3\n";
+    for wrong in ["h:wrong", "nobody:of-h", "root:of-h"] {
+        let mut client = RawClient::connect(server.address());
+        client.send(format!("H 1 auth={wrong}\n{pipelined}").as_bytes());
+        assert_eq!(client.read_line(), "E H - auth wrong or missing secret");
+        client.expect_eof();
+    }
+    let mut root = hello(&server, "root", '1');
+    assert_eq!(root.request("I k"), "I k free 0");
+    for (head, rest) in [("H 1 auth=h:", "of-h\n"), ("", "H 1 auth=h:of-h\n")] {
+        let mut client = RawClient::connect(server.address());
+        client.send(head.as_bytes());
+        client.send(format!("{rest}{pipelined}").as_bytes());
+        assert!(client.read_line().starts_with("H 1 role=active"));
+        let tokens = [("k", 1), ("l", 2)].map(|(key, tag)| {
+            let reply = client.read_line();
+            let token = reply.strip_prefix(&format!("A {key} "));
+            let token = token.and_then(|rest| rest.strip_suffix(&format!(" #{tag}")));
+            token.unwrap_or_else(|| panic!("{reply}")).to_owned()
+        });
+        assert_eq!(client.read_line(), "P #3");
+        for (key, token) in ["k", "l"].into_iter().zip(tokens) {
+            assert_eq!(
+                client.request(&format!("R {key} {token}")),
+                format!("R {key} ok")
+            );
+        }
+    }
+    let mut silent = RawClient::connect(server.address());
+    assert!(silent.request("A k 30 -").starts_with("E A k auth "));
+    silent.expect_eof();
+}
+
+#[test]
+fn password_flood_spares_cached_users() {
+    let hash = hash_secret(b"of-h").expect("hash");
+    let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
+    let file = File::new("flood", &(text + &user("root", "\"\"", "\"lock\"")));
+    let server = file.server(None);
+    let timed_login = |started: Instant| {
+        let mut client = RawClient::connect(server.address());
+        let reply = client.request("H 1 auth=h:of-h");
+        assert!(reply.starts_with("H 1 role=active"), "{reply}");
+        started.elapsed()
+    };
+    println!(
+        "first hello of a user with a hash: {:?}",
+        timed_login(Instant::now())
+    );
+    let mut flood: Vec<RawClient> = (0..400)
+        .map(|number| {
+            let mut client = RawClient::connect(server.address());
+            client.send_line(&format!("H 1 auth=h:{number}"));
+            client
+        })
+        .collect();
+    let last = flood.last_mut().expect("nonempty");
+    assert!(last.read_line().starts_with("E H - busy "));
+    last.expect_eof();
+    let node = view(&server).status().expect("server running");
+    let busy = node
+        .counters
+        .refusals()
+        .find(|(code, _)| *code == ErrorCode::Busy);
+    let busy = busy.expect("busy counter").1;
+    assert!(busy > 0);
+    assert_eq!(node.counters.limit(Limit::AuthQueue), busy);
+    println!(
+        "the next one, under a flood: {:?}",
+        timed_login(Instant::now())
+    );
+    let mut root = hello(&server, "root", '1');
+    root.acquire("A k 30 -");
+    assert_eq!(flood[0].read_line(), "E H - auth wrong or missing secret");
+}
+
+#[test]
+fn reload_restricts_open_connections() {
+    let all = "\"lock\", \"inspect\", \"list\"";
+    let root = user("root", "\"\"", all);
+    let file = File::new("less", &(user("a", "\"k\", \"l\"", "\"lock\"") + &root));
+    let server = file.server(None);
+    let mut root_client = hello(&server, "root", '3');
+    let k2 = root_client.acquire("A k2 30 -");
+    let l2 = root_client.acquire("A l2 30 -");
+    let mut a = hello(&server, "a", '1');
+    let (k, l) = (a.acquire("A k 30 - #1"), a.acquire("A l 30 - #2"));
+    a.send_line("A k2 30 0 #3");
+    a.send_line("A l2 30 0 #4");
+    let waits = |reply: &str| reply.split(' ').nth(5) == Some("1");
+    until(&mut root_client, "I k2", waits);
+    until(&mut root_client, "I l2", waits);
+
+    file.write("[[user]]\nname = \"a\"\n");
+    server.reload();
+    file.write(&(user("a", "\"l\"", "\"lock\", \"inspect\"") + &root));
+    server.reload();
+    assert_eq!(
+        a.read_line(),
+        "E A k2 denied #3 no permission to lock this key"
+    );
+    until(&mut root_client, "I k2", |reply| {
+        reply.split(' ').nth(5) == Some("0")
+    });
+    assert_eq!(root_client.request(&format!("R l2 {l2}")), "R l2 ok");
+    let granted = a.read_line();
+    assert!(
+        granted.starts_with("A l2 ") && granted.ends_with(" #4"),
+        "the permitted waiter stays queued: {granted}"
+    );
+    assert!(a.request("A k 30 -").starts_with("E A k denied "));
+    assert!(
+        a.request("I l").starts_with("I l held "),
+        "the new permission applies"
+    );
+    assert!(
+        a.request(&format!("K k {k} 30"))
+            .starts_with("E K k denied ")
+    );
+    assert_eq!(a.request(&format!("K l {l} 30")), "K l ok");
+    assert_eq!(
+        a.request(&format!("R k {k}")),
+        "R k ok",
+        "a user can always release its own grant"
+    );
+    assert_eq!(root_client.request(&format!("R k2 {k2}")), "R k2 ok");
+
+    // A user with access to all keys can be restricted too.
+    file.write(&(user("a", "\"l\"", "\"lock\"") + &user("root", "\"l\"", all)));
+    server.reload();
+    until(&mut root_client, "I k", |reply| {
+        reply.starts_with("E I k denied ")
+    });
+    assert!(root_client.request("I l").starts_with("I l held "));
+}
+
+#[test]
+fn revoked_user_keeps_locks_but_not_waiters() {
+    let root = user("root", "\"\"", "\"lock\", \"inspect\"");
+    let a = user("a", "\"\"", "\"lock\"");
+    let before = a.clone() + &user("removed", "\"\"", "\"lock\"") + &root;
+    let file = File::new("removed", &before);
+    let server = file.server(None);
+    let mut root_client = hello(&server, "root", '3');
+    let mut clients = [("a", '1'), ("removed", '2')].map(|(name, digit)| {
+        let mut client = hello(&server, name, digit);
+        let token = client.acquire(&format!("A of-{name} 30 - #1"));
+        (name, client, token)
+    });
+    root_client.acquire("A k 30 -");
+    for (_, client, _) in &mut clients {
+        client.send_line("A k 30 0 #2");
+    }
+    until(&mut root_client, "I k", |reply| {
+        reply.split(' ').nth(5) == Some("2")
+    });
+    file.write(&(a.replace("of-a", "another") + &root));
+    server.reload();
+    for (_, client, _) in &mut clients {
+        assert!(client.read_line().starts_with("E ? - auth "));
+        client.expect_eof();
+    }
+    until(&mut root_client, "I k", |reply| {
+        reply.split(' ').nth(5) == Some("0")
+    });
+    for (name, _, token) in &clients {
+        let held = root_client.request(&format!("I of-{name}"));
+        assert!(
+            held.starts_with(&format!("I of-{name} held {token} ")),
+            "{held}"
+        );
+    }
+    for auth in ["removed:of-removed", "a:of-a"] {
+        let mut client = RawClient::connect(server.address());
+        assert_eq!(
+            client.request(&format!("H 1 auth={auth}")),
+            "E H - auth wrong or missing secret"
+        );
+    }
+    let mut a = RawClient::connect(server.address());
+    let id = "1".repeat(32);
+    assert!(
+        a.request(&format!("H 1 id={id} auth=a:another"))
+            .starts_with("H 1 ")
+    );
+    let token = &clients[0].2;
+    assert_eq!(a.request(&format!("R of-a {token}")), "R of-a ok");
+}
+
+#[test]
+fn revocation_applies_to_blocked_client() {
+    let root = user("root", "\"\"", "\"lock\", \"inspect\"");
+    let removed = user("removed", "\"\"", "\"lock\", \"inspect\"");
+    let file = File::new("unread", &(removed + &root));
+    let server = file.server(None);
+    let mut root_client = hello(&server, "root", '3');
+    let token = root_client.acquire("A k 30 -");
+    let mut removed = RawClient::connect(server.address());
+    assert!(
+        removed
+            .request("H 1 auth=removed:of-removed")
+            .starts_with("H 1 ")
+    );
+    removed.send_line("A k 30 0");
+    let waiting = |count: &'static str| move |reply: &str| reply.split(' ').nth(5) == Some(count);
+    until(&mut root_client, "I k", waiting("1"));
+    let lines = "S\n".repeat(1 << 10);
+    removed
+        .socket()
+        .set_nonblocking(true)
+        .expect("set socket option");
+    let mut full = 0;
+    while full < 100 {
+        // Write until backpressure has filled the socket buffers in both directions.
+        full = match removed.socket().write(lines.as_bytes()) {
+            Ok(count) if count > 0 => 0,
+            _ => full + 1,
+        };
+        root_client.expect_no_reply();
+    }
+    file.write(&root);
+    server.reload();
+    until(&mut root_client, "I k", waiting("0"));
+    assert_eq!(root_client.request(&format!("R k {token}")), "R k ok");
+    assert_eq!(root_client.request("I k"), "I k free 0");
+    let node = view(&server).status().expect("server running");
+    assert_eq!(node.counters.credentials_revoked, 1);
+}
+
+#[test]
+fn users_file_is_watched() {
+    let file = File::new("seen", &user("a", "\"\"", "\"lock\""));
+    let server = file.server(None);
+    let mut a = hello(&server, "a", '1');
+    a.acquire("A k 30 -");
+    file.write("nonsense");
+    server.reload();
+    let mut second = hello(&server, "a", '2');
+    second.expect_no_reply();
+    file.write(&(user("a", "\"\"", "\"lock\"") + &user("b", "\"\"", "\"lock\"")));
+    let started = Instant::now();
+    loop {
+        let mut client = RawClient::connect(server.address());
+        if client.request("H 1 auth=b:of-b").starts_with("H 1 ") {
+            break;
+        }
+        assert!(started.elapsed() < LIMIT, "the new user is still unknown");
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+    a.expect_no_reply();
+}
