@@ -3,6 +3,8 @@
 use super::context::Context;
 use super::event::{Effect, ServingMode};
 use super::handoff::Outgoing;
+#[cfg(test)]
+use super::normalize::{Normalize, Normalizer};
 use super::peers::Peer;
 use crate::cluster::membership::{NodeId, NodeSet};
 use crate::cluster::message::{Heartbeat, Message, NodeState};
@@ -344,4 +346,23 @@ fn preempts_at(cx: &Context, peer: &Peer) -> Option<Time> {
     let since = peer.synced_since?;
     (cx.timing.preempt && peer.id < cx.id)
         .then(|| since.after(peer.backoff.delay(cx.now, &cx.timing)))
+}
+
+#[cfg(test)]
+impl Normalize for Active {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        n.ages(
+            &mut self.advanced_at,
+            n.timing.heartbeat_interval.max(REPORTED_TERM_INTERVAL),
+        );
+        n.deadlines(&mut self.shutdown_deadline);
+        if let Some(handoff) = &mut self.handoff {
+            handoff.normalize(n);
+        }
+        let split_brain = self.split_brain.as_mut().map(|(_, probe)| probe);
+        for probe in self.leadership_check.iter_mut().chain(split_brain) {
+            n.deadlines([&mut probe.deadline]);
+            n.round(n.own, &mut probe.round);
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! The preemption backoff, which stops a crash-looping node from repeatedly becoming active.
 
+#[cfg(test)]
+use super::normalize::{Normalize, Normalizer};
 use super::timing::Timing;
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -25,5 +27,12 @@ impl PreemptBackoff {
             doubled.min(timing.preempt_delay_max),
             now.after(timing.backoff_reset_after),
         ));
+    }
+}
+
+#[cfg(test)]
+impl Normalize for PreemptBackoff {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        n.deadlines(self.penalty.as_mut().map(|(_, reset_at)| reset_at));
     }
 }

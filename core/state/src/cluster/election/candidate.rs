@@ -4,6 +4,8 @@
 
 use super::context::Context;
 use super::event::{Effect, PromotionReason};
+#[cfg(test)]
+use super::normalize::{Normalize, Normalizer};
 use crate::cluster::membership::{NodeId, NodeSet};
 use crate::cluster::message::{Message, ReplicaStatus};
 use crate::log::Position;
@@ -150,4 +152,13 @@ fn is_discovery_complete(cx: &Context, since: Time) -> bool {
         // A peer that rejects this node may be active, so it blocks the election indefinitely.
         !peer.is_rejecting(cx.now) && (timed_out || absent || peer.was_seen_since(since))
     })
+}
+
+#[cfg(test)]
+impl Normalize for Candidate {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        n.ages([&mut self.searching_since], n.timing.discovery_timeout);
+        n.deadlines([&mut self.catch_up_deadline]);
+        n.round(n.own, &mut self.round);
+    }
 }

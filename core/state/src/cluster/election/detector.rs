@@ -4,6 +4,8 @@
 //! detects a crash within milliseconds, or has been silent for the failure timeout.
 
 use super::event::LinkEvent;
+#[cfg(test)]
+use super::normalize::{Normalize, Normalizer};
 use super::timing::Timing;
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -247,6 +249,19 @@ impl Dialer {
     fn finish_attempt(&mut self) {
         self.attempt = Attempt::Idle;
         self.aborted_handshakes = 0;
+    }
+}
+
+#[cfg(test)]
+impl Normalize for FailureDetector {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        n.ages(
+            [&mut self.silent_since],
+            self.timeout.max(n.timing.discovery_timeout),
+        );
+        n.ages(&mut self.rejected_at, self.timeout);
+        n.ages(&mut self.dialer.connected_at, self.dialer.interval);
+        n.deadlines(&mut self.dialer.next);
     }
 }
 

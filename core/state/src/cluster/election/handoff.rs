@@ -2,6 +2,8 @@
 
 use super::context::Context;
 use super::event::{Effect, Notice};
+#[cfg(test)]
+use super::normalize::{Normalize, Normalizer};
 use crate::cluster::membership::NodeId;
 use crate::cluster::message::{HandoffStep, Heartbeat, NodeState};
 use crate::log::Position;
@@ -142,4 +144,12 @@ impl Incoming {
 
 fn is_synced_with(cx: &Context, active: NodeId) -> bool {
     cx.replica.synced && cx.replica.position.node == active.0
+}
+
+#[cfg(test)]
+impl Normalize for Outgoing {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        n.deadlines([&mut self.deadline]);
+        n.round(n.own, &mut self.round);
+    }
 }

@@ -27,8 +27,12 @@ mod context;
 mod detector;
 mod event;
 mod handoff;
+#[cfg(test)]
+mod normalize;
 mod peers;
 mod terms;
+#[cfg(test)]
+mod tests;
 mod timing;
 
 pub use event::{Effect, Event, LinkEvent, Notice, PromotionReason, ServingMode};
@@ -42,6 +46,8 @@ use active::{Active, Demotion};
 use candidate::{Candidate, Outcome};
 use context::Context;
 use handoff::Incoming;
+#[cfg(test)]
+use normalize::{Normalize, Normalizer};
 use peers::Peers;
 use std::collections::VecDeque;
 use terms::{DiskHealth, Terms};
@@ -599,6 +605,25 @@ impl Election {
             self.announced = Some(summary);
             self.next_heartbeat = self.cx.now.after(self.cx.timing.heartbeat_interval);
             self.cx.broadcast(Message::Heartbeat(heartbeat));
+        }
+    }
+}
+
+#[cfg(test)]
+impl Normalize for Election {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        self.cx.normalize(n);
+        n.deadlines([&mut self.next_heartbeat]);
+        n.deadlines(self.probation.as_mut().map(|(_, until)| until));
+        if let Some(handoff) = &mut self.incoming {
+            n.round(handoff.from, &mut handoff.round);
+        }
+        match &mut self.state {
+            State::Searching { since } => n.ages([since], n.timing.discovery_timeout),
+            State::Candidate(candidate) => candidate.normalize(n),
+            State::Active(active) => active.normalize(n),
+            State::Leaving { deadline, .. } => n.deadlines([deadline]),
+            State::Following { .. } | State::Exited => {}
         }
     }
 }

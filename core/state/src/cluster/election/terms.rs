@@ -4,6 +4,8 @@
 //! above every term it knows. Unlike in Raft, a higher term does not depose the active node, which
 //! advances past it instead.
 
+#[cfg(test)]
+use super::normalize::{Normalize, Normalizer};
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
@@ -117,5 +119,13 @@ impl DiskHealth {
 
     pub(super) fn deadlines(&self) -> [Option<Time>; 2] {
         [self.retry_at, self.writing.map(|(_, deadline)| deadline)]
+    }
+}
+
+#[cfg(test)]
+impl Normalize for DiskHealth {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        n.deadlines(self.writing.as_mut().map(|(_, deadline)| deadline));
+        n.deadlines(&mut self.retry_at);
     }
 }

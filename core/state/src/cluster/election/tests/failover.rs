@@ -1,0 +1,175 @@
+//! Failure detection and the choice of the next active node.
+
+use super::checker::optional_steps;
+use super::scenario::*;
+
+/// Node 1 has missed an entry that node 2 has.
+fn lagging_standby() -> Scenario {
+    let mut s = Scenario::converged(3);
+    s.link(Partition, 0, 1);
+    s.node(Grant, 0);
+    s.run(2000);
+    s
+}
+
+/// Covers longer executions and other cluster sizes than the exhaustive search.
+fn random_walks(allowed: fn(Step) -> bool) {
+    for seed in 0..200 {
+        println!("seed {seed}");
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut s = Scenario::converged(rng.usize(2..=5));
+        for _ in 0..40 {
+            let mut steps = optional_steps(&s.world);
+            steps.retain(|step| allowed(*step));
+            s.step(steps[rng.usize(..steps.len())]);
+            if rng.bool() {
+                s.run(rng.u64(..3000));
+            }
+        }
+        s.assert_converges();
+    }
+}
+
+#[test]
+fn crash_needs_no_timeout() {
+    let mut s = Scenario::converged(3);
+    for node in [1, 2] {
+        s.node(Crash, node - 1);
+        assert_eq!(s.until_serving(node), 0);
+        assert_eq!(s.promotions()[node], (node, PromotionReason::Failover));
+        s.run(0);
+    }
+}
+
+#[test]
+fn aborted_handshakes_are_retried_quickly() {
+    let mut s = Scenario::converged(3);
+    s.world.link_mut(1, 0).state.dial_error = Some(LinkEvent::HandshakeAborted);
+    s.node(Crash, 0);
+    s.run(10);
+    s.world.link_mut(1, 0).state.dial_error = None;
+    assert_eq!(s.until_serving(1), 5);
+}
+
+#[test]
+fn silence_takes_failure_timeout() {
+    let mut s = Scenario::converged(3);
+    s.node(Pause, 0);
+    assert_eq!(s.until_serving(1), 1000);
+}
+
+#[test]
+fn synced_standby_beats_rebooted_active() {
+    for journals in [false, true] {
+        let mut s = Scenario::converged(3);
+        s.world.journals = journals;
+        s.reboot(0);
+        assert!(s.until_serving(1) <= 250);
+        assert_eq!(s.promotions().len(), 2);
+    }
+}
+
+#[test]
+fn witness_prevents_failover() {
+    let mut s = Scenario::converged(3);
+    s.link(Partition, 0, 1);
+    s.always(10_000, |s| s.mode(1) == ServingMode::Redirect(id(0)));
+    s.node(Crash, 0);
+    assert_eq!(s.until_serving(1), 0);
+}
+
+#[test]
+fn witness_counts_across_reconnect() {
+    let mut s = Scenario::converged(3);
+    s.link(Reset, 1, 2);
+    s.inject(1, Event::Link(id(0), LinkEvent::Refused));
+    s.run(100);
+    assert_eq!(s.promotions().len(), 1);
+}
+
+#[test]
+fn witness_overrides_old_incarnation() {
+    let mut s = Scenario::converged(3);
+    s.link(Partition, 0, 1);
+    s.node(FailDisk, 1);
+    s.inject(1, Event::TermFailed(1));
+    s.run(3000);
+    s.reboot(0);
+    s.until_serving(2);
+    s.until_serving(0);
+    s.run(100);
+    assert_eq!(s.mode(1), ServingMode::Redirect(id(0)));
+    s.step(Step::RepairDisk(1));
+    s.always(3000, |s| s.world.serving() == [0]);
+}
+
+#[test]
+fn restarted_peer_is_not_assumed_active() {
+    let mut s = Scenario::converged(3);
+    s.node(Crash, 0);
+    s.run(50);
+    s.node(Start, 0);
+    s.always(500, |s| s.world.serving() == [1]);
+}
+
+#[test]
+fn candidate_fetches_missed_entries() {
+    let mut s = lagging_standby();
+    let missed = s.election(0).replica().position;
+    s.node(Crash, 0);
+    s.until_serving(1);
+    assert_eq!(s.promotions().len(), 2);
+    assert!(s.world.node_mut(1).log.contains(&missed));
+}
+
+#[test]
+fn standby_behind_backlog_loses() {
+    let mut s = lagging_standby();
+    let node = s.world.node_mut(2);
+    node.log = vec![node.last()];
+    s.run(500);
+    s.node(Crash, 0);
+    s.run(0);
+    assert_eq!(s.world.serving(), [2]);
+}
+
+#[test]
+fn standby_in_older_term_loses() {
+    let mut s = lagging_standby();
+    s.inject(0, Event::TermSeen(1000));
+    s.run(500);
+    s.node(Crash, 0);
+    s.run(0);
+    assert_eq!(s.world.serving(), [2]);
+}
+
+#[test]
+fn skips_node_with_bad_disk() {
+    for (disk, delay, pending_writes) in [(Disk::Failing, 0, 0), (Disk::Hung, 1000, 1)] {
+        let mut s = Scenario::converged(3);
+        s.world.hosts[1].disk = disk;
+        s.node(Crash, 0);
+        assert_eq!(s.until_serving(2), delay);
+        s.run(5000);
+        assert_eq!(
+            s.count(|effect| matches!(effect, Effect::Notice(Notice::TermWriteFailed(_)))),
+            1
+        );
+        assert_eq!(s.world.node_mut(1).writes.len(), pending_writes);
+        s.step(Step::RepairDisk(1));
+        assert!(s.until_serving(1) <= 1000);
+    }
+}
+
+#[test]
+fn random_crashes_never_split() {
+    random_walks(|step| matches!(step, Step::Node(Crash | Start | Grant, _)));
+}
+
+#[test]
+fn converges_after_random_faults() {
+    random_walks(|step| match step {
+        Step::Link(fault, ..) => fault == Partition,
+        step => !matches!(step, Step::Node(StartWiped, _)),
+    });
+}

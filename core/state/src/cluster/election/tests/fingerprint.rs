@@ -1,0 +1,107 @@
+//! Hashes a world so that states with the same future are equal, and an idle cluster is a cycle.
+
+use super::world::{Packet, World, id};
+use crate::cluster::election::normalize::{Normalize, Normalizer};
+use crate::cluster::membership::NodeId;
+use crate::cluster::message::{HandoffStep, Message};
+use std::hash::{Hash, Hasher};
+
+/// `ordered` includes the global order of packets and writes, which matters if the search limits
+/// reordering.
+pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64 {
+    let mut hasher = WordHasher(0x243f_6a88_85a3_08d3);
+    let stable_for = world.stable_since.map(|since| world.now.since(since));
+    (extra, &world.hosts, world.split_allowed, stable_for).hash(&mut hasher);
+
+    let last_round = |index| {
+        world
+            .node(index)
+            .map_or(0, |node| node.election.cx.last_round)
+    };
+    let last_rounds: Vec<u64> = (0..world.nodes.len()).map(last_round).collect();
+    let mut order = Vec::new();
+    for from in 0..world.nodes.len() {
+        let n = Normalizer {
+            now: world.now,
+            timing: world.timing,
+            own: id(from),
+            last_rounds: &last_rounds,
+        };
+        let mut node = world.node(from).cloned();
+        if let Some(node) = &mut node {
+            node.election.normalize(&n);
+            n.deadlines(&mut node.sync_retry);
+            n.ages(&mut node.paused_at, world.timing.failure_timeout);
+            for (sequence, _) in &mut node.writes {
+                order.push((std::mem::take(sequence), from, from));
+            }
+        }
+        node.hash(&mut hasher);
+        for to in world.others(from) {
+            let link = world.link(from, to);
+            (link.state, link.packets.len()).hash(&mut hasher);
+            for &(sequence, mut packet) in &link.packets {
+                if let Packet::Election(message) = &mut packet {
+                    normalize_round(message, id(to), &n);
+                }
+                packet.hash(&mut hasher);
+                order.push((sequence, from, to));
+            }
+        }
+    }
+    if ordered {
+        order.sort_unstable();
+        for (_, from, to) in order {
+            (from, to).hash(&mut hasher);
+        }
+    }
+    hasher.finish()
+}
+
+fn normalize_round(message: &mut Message, receiver: NodeId, n: &Normalizer<'_>) {
+    match message {
+        Message::Heartbeat(_) => {}
+        Message::Reply { round }
+        | Message::Handoff {
+            round,
+            step: HandoffStep::Ready | HandoffStep::Done,
+        } => n.round(receiver, round),
+        Message::Probe { round }
+        | Message::CatchUpRequest { round, .. }
+        | Message::Handoff { round, .. } => n.round(n.own, round),
+    }
+}
+
+/// A folded-multiply hash with one round per integer, because hashing dominates the search.
+struct WordHasher(u64);
+
+impl Hasher for WordHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u8(*byte));
+    }
+
+    #[inline]
+    fn write_u8(&mut self, word: u8) {
+        self.write_u64(word.into());
+    }
+
+    #[inline]
+    fn write_u32(&mut self, word: u32) {
+        self.write_u64(word.into());
+    }
+
+    #[inline]
+    fn write_usize(&mut self, word: usize) {
+        self.write_u64(word as u64);
+    }
+
+    #[inline]
+    fn write_u64(&mut self, word: u64) {
+        let product = u128::from(self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = ((product >> 64) as u64 ^ product as u64).wrapping_add(word.rotate_left(32) | 1);
+    }
+}

@@ -1,0 +1,180 @@
+//! Handoffs for graceful shutdown, preemption and disk failure.
+
+use super::scenario::*;
+
+fn is_commit(step: HandoffStep) -> bool {
+    matches!(step, HandoffStep::Commit(_))
+}
+
+/// Node 1 has taken over, and node 0 is its synced standby.
+fn restarted_first_node(size: usize) -> Scenario {
+    let mut s = Scenario::converged(size);
+    s.node(Crash, 0);
+    s.run(1000);
+    s.node(Start, 0);
+    s.until(|s| s.election(0).replica().synced);
+    s.run(0);
+    s
+}
+
+#[test]
+fn shutdown_hands_off() {
+    let mut s = Scenario::converged(3);
+    s.node(Shutdown, 0);
+    s.run(0);
+    assert_eq!(s.promotions()[1..], [(1, PromotionReason::Handoff)]);
+    assert_eq!(s.mode(0), ServingMode::Leave(Some(id(1))));
+    assert_eq!(s.until(|s| s.world.node(0).is_none()), 2000);
+    assert_eq!(s.term_advances(), 0);
+}
+
+#[test]
+fn shutdown_without_live_peers() {
+    let mut s = Scenario::converged(2);
+    s.node(Crash, 1);
+    s.run(500);
+    s.node(Shutdown, 0);
+    assert_eq!(s.mode(0), ServingMode::Leave(None));
+}
+
+#[test]
+fn tries_next_successor() {
+    let mut s = Scenario::converged(3);
+    s.node(Pause, 1);
+    s.node(Shutdown, 0);
+    assert_eq!(s.until_serving(2), 1000);
+}
+
+#[test]
+fn skips_standby_behind_backlog() {
+    let mut s = Scenario::converged(3);
+    s.link(Stall, 0, 1);
+    s.node(Grant, 0);
+    let node = s.world.node_mut(0);
+    node.log = vec![node.last()];
+    s.run(500);
+    s.node(Shutdown, 0);
+    assert_eq!(s.until_serving(2), 0);
+}
+
+#[test]
+fn successor_waits_for_last_entry() {
+    let mut s = Scenario::converged(2);
+    s.node(Grant, 0);
+    let entry = s.world.link_mut(0, 1).packets.remove(0);
+    s.node(Shutdown, 0);
+    s.always(100, |s| !s.is_active(1));
+    s.world.link_mut(0, 1).packets.push(entry);
+    assert_eq!(s.until_serving(1), 0);
+}
+
+#[test]
+fn completes_if_done_is_lost() {
+    let mut s = Scenario::converged(3);
+    s.node(Shutdown, 0);
+    s.until_in_flight(1, 0, |step| step == HandoffStep::Done);
+    s.link(Lose, 1, 0);
+    s.run(0);
+    assert_eq!(s.mode(0), ServingMode::Leave(Some(id(1))));
+    assert_eq!(s.world.serving(), [1]);
+}
+
+#[test]
+fn no_term_advance_while_frozen() {
+    let mut s = Scenario::converged(3);
+    s.world.hosts[0].disk = Disk::Hung;
+    s.node(Shutdown, 0);
+    s.inject(0, Event::TermSeen(1000));
+    s.until(|s| s.election(0).node_state() == NodeState::Suspended);
+    s.step(Step::FinishWrite(0));
+    assert_eq!(s.world.hosts[0].term, 1001);
+    assert_eq!(s.term_advances(), 0);
+}
+
+#[test]
+fn paused_successor_ignores_commit() {
+    let mut s = Scenario::converged(3);
+    s.node(Shutdown, 0);
+    s.until_in_flight(0, 1, is_commit);
+    s.node(Pause, 1);
+    s.run(1500);
+    s.step(Step::Resume(1));
+    s.always(100, |s| s.world.serving() == [2]);
+}
+
+#[test]
+fn late_commit_is_ignored() {
+    let mut s = restarted_first_node(3);
+    s.until_in_flight(1, 0, is_commit);
+    s.link(Stall, 1, 0);
+    s.run(1500);
+    s.step(Step::Deliver(1, 0));
+    s.always(100, |s| s.world.serving() == [1]);
+}
+
+#[test]
+fn preempts_after_delay() {
+    let mut s = Scenario::new(2);
+    s.node(Start, 1);
+    s.until_serving(1);
+    s.node(Start, 0);
+    s.until(|s| s.election(0).replica().synced);
+    assert_eq!(s.until_serving(0), 2000);
+    assert_eq!(s.promotions()[1..], [(0, PromotionReason::Handoff)]);
+}
+
+#[test]
+fn preemption_backs_off() {
+    let mut s = Scenario::converged(3);
+    for (uptime, delay) in [(0, 4000), (0, 8000), (600_000, 2000)] {
+        s.run(uptime);
+        s.node(Crash, 0);
+        s.run(1000);
+        s.node(Start, 0);
+        s.until(|s| s.election(0).replica().synced);
+        assert_eq!(s.until_serving(0), delay);
+    }
+}
+
+#[test]
+fn silence_restarts_preemption_delay() {
+    let mut s = restarted_first_node(2);
+    s.link(Stall, 0, 1);
+    s.run(5000);
+    s.step(Step::Heal);
+    assert_eq!(s.until_serving(0), 4000);
+}
+
+#[test]
+fn preemption_can_be_disabled() {
+    let mut s = Scenario::new(2);
+    s.world.timing.preempt = false;
+    s.node(Start, 1);
+    s.until_serving(1);
+    s.node(Start, 0);
+    s.always(20_000, |s| s.world.serving() == [1]);
+}
+
+#[test]
+fn predecessor_stays_synced() {
+    let mut s = restarted_first_node(2);
+    s.until(|s| !s.is_active(1));
+    s.node(Crash, 0);
+    assert_eq!(s.until_serving(1), 0);
+    assert_eq!(s.promotions().last(), Some(&(1, PromotionReason::Failover)));
+    assert_eq!(
+        s.count(|effect| effect == Effect::Notice(Notice::PromotedUnsynced)),
+        0
+    );
+}
+
+#[test]
+fn failed_disk_retries_handoff() {
+    let mut s = Scenario::converged(2);
+    s.node(FailDisk, 0);
+    s.world.hosts[1].disk = Disk::Hung;
+    s.inject(0, Event::TermSeen(1000));
+    s.always(2000, |s| s.world.serving().is_empty());
+    s.step(Step::RepairDisk(1));
+    assert!(s.until_serving(1) <= 1000);
+}

@@ -1,0 +1,122 @@
+//! Exhaustive checks of a three-node cluster.
+//!
+//! `FAIRLOCK_MODEL_FAULTS=n` adds `n` faults to every search, which takes far longer. Some
+//! combinations have infinitely many states and are left to the simulator: terms rise without bound
+//! under two permanent partitions, and packets accumulate under a permanent stall and a crash.
+
+use super::checker::{Budget, check};
+use super::step::{LinkFault::*, NodeAction::*, Step};
+use super::world::World;
+use crate::cluster::election::Timing;
+use fairlock_protocol::Millis;
+
+/// Small multiples of one interval, so that timers coincide in every possible order.
+const TIMING: Timing = Timing {
+    heartbeat_interval: Millis(500),
+    failure_timeout: Millis(1500),
+    discovery_timeout: Millis(2000),
+    preempt_delay: Millis(1000),
+    preempt_delay_max: Millis(2000),
+    backoff_reset_after: Millis(3000),
+    drain_timeout: Millis(1000),
+    preempt: true,
+};
+
+fn starting() -> World {
+    let mut world = World::new(3, TIMING);
+    for node in 0..3 {
+        world.apply(Step::Node(Start, node));
+    }
+    world
+}
+
+fn converged() -> World {
+    let mut world = starting();
+    for _ in 0..200 {
+        world.apply(world.ready_steps()[0]);
+    }
+    assert!(world.has_converged(), "{world}");
+    world
+}
+
+#[test]
+fn startup_in_any_order() {
+    check(&starting(), Budget::faults(0));
+}
+
+#[test]
+fn fault_during_startup() {
+    let budget = Budget::faults(1)
+        .node(1, &[Crash, Shutdown, Pause, FailDisk])
+        .link(1, &[Reset]);
+    check(&starting(), budget.reorderings(0));
+}
+
+#[test]
+fn simple_fault_in_any_order() {
+    let budget = Budget::faults(1)
+        .node(1, &[Crash, Shutdown, FailDisk])
+        .link(1, &[Reset, Block, Partition, Stall]);
+    check(&converged(), budget);
+}
+
+#[test]
+fn single_fault_and_restart() {
+    let budget = Budget::faults(1)
+        .node(
+            1,
+            &[Crash, Shutdown, Pause, Isolate, FailDisk, Start, StartWiped],
+        )
+        .link(1, &[Block, Partition, Stall, Reset]);
+    check(&converged(), budget.reorderings(2));
+}
+
+#[test]
+fn two_failures() {
+    let budget = Budget::faults(2)
+        .node(2, &[Crash, Shutdown, FailDisk])
+        .node(1, &[Start])
+        .link(2, &[Reset]);
+    check(&converged(), budget.reorderings(0));
+}
+
+#[test]
+fn pauses_and_unreliable_messages() {
+    let budget = Budget::faults(2)
+        .node(1, &[Pause, Shutdown])
+        .link(1, &[Lose, Duplicate, Replay]);
+    check(&converged(), budget.reorderings(0));
+}
+
+#[test]
+fn partition_and_crash() {
+    let crash = Budget::faults(2).node(1, &[Crash]).reorderings(0);
+    check(&converged(), crash.node(1, &[Isolate]));
+    check(&converged(), crash.link(1, &[Partition]));
+    check(&converged(), crash.link(1, &[Block]));
+}
+
+#[test]
+fn grants_during_faults() {
+    let budget = Budget::faults(1)
+        .node(2, &[Grant])
+        .node(1, &[Crash, Shutdown])
+        .link(1, &[Reset, Stall]);
+    check(&converged(), budget.reorderings(1));
+}
+
+#[test]
+fn restart_without_wall_clock() {
+    for journals in [false, true] {
+        let mut world = converged();
+        world.wall_clocks = false;
+        world.journals = journals;
+        check(
+            &world,
+            Budget::faults(3)
+                .node(3, &[Crash])
+                .node(1, &[Start])
+                .reorderings(0),
+        );
+    }
+}

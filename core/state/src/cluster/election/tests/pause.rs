@@ -1,0 +1,100 @@
+//! Recovery from a process pause. The invariants catch any moment at which two nodes serve.
+
+use super::scenario::*;
+
+#[test]
+fn replaced_node_steps_down() {
+    let mut s = Scenario::converged(3);
+    s.node(Pause, 0);
+    s.run(2000);
+    s.step(Step::Resume(0));
+    s.always(100, |s| s.mode(0) != ServingMode::Serve && s.is_active(1));
+    assert_eq!(s.mode(0), ServingMode::Redirect(id(1)));
+    assert_eq!(s.world.serving(), [1]);
+    s.assert_converges();
+}
+
+#[test]
+fn steps_down_despite_higher_term() {
+    let mut s = Scenario::converged(2);
+    s.link(Partition, 0, 1);
+    s.inject(0, Event::TermSeen(1000));
+    s.run(0);
+    s.node(Pause, 0);
+    s.run(2000);
+    s.step(Step::Heal);
+    s.step(Step::Resume(0));
+    s.always(100, |s| s.is_active(1));
+    assert_eq!(s.mode(0), ServingMode::Redirect(id(1)));
+}
+
+#[test]
+fn steps_down_even_if_replacement_fails() {
+    let mut s = Scenario::converged(3);
+    s.node(Pause, 0);
+    s.run(2000);
+    s.node(Pause, 1);
+    s.step(Step::Resume(0));
+    s.always(2500, |s| s.mode(0) != ServingMode::Serve);
+    assert_eq!(s.world.serving(), [2]);
+}
+
+#[test]
+fn resumes_once_peers_reply() {
+    let mut s = Scenario::converged(3);
+    s.node(Pause, 0);
+    s.run(600);
+    s.step(Step::Resume(0));
+    assert_eq!(s.mode(0), ServingMode::Freeze);
+    assert_eq!(s.until_serving(0), 0);
+    assert_eq!(s.promotions().len(), 1);
+}
+
+#[test]
+fn earlier_refusal_is_discarded() {
+    let mut s = Scenario::new(2);
+    s.node(Start, 0);
+    s.until(|s| s.election(0).node_state() == NodeState::Candidate);
+    s.node(Pause, 0);
+    s.node(Start, 1);
+    s.run(4000);
+    s.link(Reset, 0, 1);
+    s.step(Step::Resume(0));
+    s.always(500, |s| s.world.serving() == [1]);
+}
+
+#[test]
+fn standby_delays_failover() {
+    let mut s = Scenario::converged(2);
+    s.node(Pause, 1);
+    s.run(2000);
+    s.node(Crash, 0);
+    s.step(Step::Resume(1));
+    assert_eq!(s.until_serving(1), 1000);
+}
+
+#[test]
+fn probes_peers_that_were_down() {
+    let mut s = Scenario::converged(2);
+    s.node(Crash, 1);
+    s.run(1000);
+    s.node(Pause, 0);
+    s.node(Start, 1);
+    s.run(4000);
+    s.link(Reset, 0, 1);
+    s.step(Step::Resume(0));
+    s.always(500, |s| s.world.serving() == [1]);
+}
+
+#[test]
+fn does_not_revive_failed_peer() {
+    let mut s = Scenario::split(3);
+    for node in [1, 2] {
+        s.inject(node, Event::PauseDetected);
+        assert_eq!(s.world.view(node, 0), None);
+        s.always(1100, |s| {
+            s.is_active(1) && s.mode(2) == ServingMode::Redirect(id(1))
+        });
+        assert_eq!(s.world.serving(), [0, 1]);
+    }
+}

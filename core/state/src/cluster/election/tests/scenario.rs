@@ -1,0 +1,190 @@
+//! Drives the model through one scripted execution, with the default timing. Times are in ms.
+
+use super::invariants;
+use super::step::{LinkFault, NodeAction};
+pub(super) use super::step::{LinkFault::*, NodeAction::*, Step};
+pub(super) use super::world::{Disk, Packet, World, id};
+use crate::cluster::election::Election;
+pub(super) use crate::cluster::election::{
+    Effect, Event, LinkEvent, Notice, PromotionReason, ServingMode, Timing,
+};
+pub(super) use crate::cluster::message::{HandoffStep, Heartbeat, Message, NodeState};
+use fairlock_protocol::Millis;
+
+pub(super) struct Scenario {
+    pub(super) world: World,
+    effects: Vec<(usize, Effect)>,
+}
+
+impl Scenario {
+    /// All nodes are down.
+    pub(super) fn new(size: usize) -> Self {
+        let mut world = World::new(size, Timing::default());
+        world.effects = Some(Vec::new());
+        Self {
+            world,
+            effects: Vec::new(),
+        }
+    }
+
+    /// Node 0 is active, and the others are synced.
+    pub(super) fn converged(size: usize) -> Self {
+        let mut s = Self::new(size);
+        (0..size).for_each(|node| s.node(Start, node));
+        s.run(3000);
+        assert!(s.world.has_converged(), "{}", s.world);
+        s
+    }
+
+    /// Node 0 is isolated, and both it and node 1 are active.
+    pub(super) fn split(size: usize) -> Self {
+        let mut s = Self::converged(size);
+        s.node(Isolate, 0);
+        s.run(3000);
+        assert_eq!(s.world.serving(), [0, 1]);
+        s
+    }
+
+    pub(super) fn step(&mut self, step: Step) {
+        let before = self.world.clone();
+        self.world.apply(step);
+        self.collect_effects();
+        if let Err(error) = invariants::check(&before, step, &self.world) {
+            panic!("{error}\n{before}{step:?}\n{}", self.world);
+        }
+    }
+
+    pub(super) fn node(&mut self, action: NodeAction, node: usize) {
+        self.step(Step::Node(action, node));
+    }
+
+    pub(super) fn link(&mut self, fault: LinkFault, from: usize, to: usize) {
+        self.step(Step::Link(fault, from, to));
+    }
+
+    pub(super) fn inject(&mut self, node: usize, event: Event) {
+        self.world.inject(node, event);
+        self.collect_effects();
+    }
+
+    pub(super) fn inject_heartbeat(&mut self, from: usize, to: usize, heartbeat: Heartbeat) {
+        self.inject(to, Event::Received(id(from), Message::Heartbeat(heartbeat)));
+    }
+
+    /// Restarts a node without closing its connections, like a power cycle.
+    pub(super) fn reboot(&mut self, node: usize) {
+        self.node(Crash, node);
+        for other in self.world.others(node) {
+            self.world.link_mut(node, other).packets.clear();
+        }
+        self.node(Start, node);
+    }
+
+    pub(super) fn run(&mut self, millis: u64) {
+        self.try_until(millis, |_| false);
+    }
+
+    /// Runs for `millis` and asserts `condition` after every step.
+    #[track_caller]
+    pub(super) fn always(&mut self, millis: u64, condition: impl Fn(&Self) -> bool) {
+        let violated = self.try_until(millis, |s| !condition(s));
+        assert!(!violated, "condition violated in\n{}", self.world);
+    }
+
+    /// Runs until `condition` holds, and returns the elapsed time.
+    #[track_caller]
+    pub(super) fn until(&mut self, condition: impl Fn(&Self) -> bool) -> u64 {
+        let start = self.world.now;
+        assert!(
+            self.try_until(600_000, condition),
+            "timed out in\n{}",
+            self.world
+        );
+        self.world.now.since(start).0
+    }
+
+    /// Runs until only `node` serves, and returns the elapsed time.
+    #[track_caller]
+    pub(super) fn until_serving(&mut self, node: usize) -> u64 {
+        self.until(|s| s.world.serving() == [node])
+    }
+
+    /// Runs until a matching handoff message is the next packet on a link.
+    #[track_caller]
+    pub(super) fn until_in_flight(
+        &mut self,
+        from: usize,
+        to: usize,
+        wanted: fn(HandoffStep) -> bool,
+    ) {
+        self.until(|s| match s.world.link(from, to).packets.first() {
+            Some((_, Packet::Election(Message::Handoff { step, .. }))) => wanted(*step),
+            _ => false,
+        });
+    }
+
+    #[track_caller]
+    pub(super) fn assert_converges(&mut self) {
+        self.world.end_faults();
+        self.until(|s| s.world.has_converged());
+    }
+
+    pub(super) fn election(&self, node: usize) -> &Election {
+        &self.world.node(node).expect("node is up").election
+    }
+
+    pub(super) fn mode(&self, node: usize) -> ServingMode {
+        self.election(node).mode()
+    }
+
+    pub(super) fn is_active(&self, node: usize) -> bool {
+        self.election(node).serving_term().is_some()
+    }
+
+    pub(super) fn term(&self, node: usize) -> u32 {
+        self.election(node).serving_term().expect("node is active")
+    }
+
+    /// Counts the matching effects of all nodes so far.
+    pub(super) fn count(&self, wanted: fn(Effect) -> bool) -> usize {
+        self.effects
+            .iter()
+            .filter(|(_, effect)| wanted(*effect))
+            .count()
+    }
+
+    pub(super) fn term_advances(&self) -> usize {
+        self.count(|effect| matches!(effect, Effect::AdvanceTerm(_)))
+    }
+
+    pub(super) fn promotions(&self) -> Vec<(usize, PromotionReason)> {
+        self.effects
+            .iter()
+            .filter_map(|(node, effect)| match effect {
+                Effect::Promote { reason, .. } => Some((*node, *reason)),
+                _ => None,
+            })
+            .collect()
+    }
+
+    fn collect_effects(&mut self) {
+        self.effects
+            .append(self.world.effects.get_or_insert_default());
+    }
+
+    fn try_until(&mut self, millis: u64, condition: impl Fn(&Self) -> bool) -> bool {
+        let end = self.world.now.after(Millis(millis));
+        for _ in 0..1_000_000 {
+            if condition(self) {
+                return true;
+            }
+            let step = self.world.ready_steps()[0];
+            if step == Step::AdvanceTime && self.world.next_deadline().is_none_or(|at| at > end) {
+                self.world.now = end;
+                return false;
+            }
+            self.step(step);
+        }
+        panic!("livelock in\n{}", self.world);
+    }
+}

@@ -1,0 +1,109 @@
+//! Discovery and the first promotion.
+
+use super::scenario::*;
+
+fn reject_each_other(s: &mut Scenario, a: usize, b: usize) {
+    for (from, to) in [(a, b), (b, a)] {
+        s.world.link_mut(from, to).state.dial_error = Some(LinkEvent::Rejected);
+    }
+}
+
+#[test]
+fn single_node_serves_after_term_write() {
+    let mut s = Scenario::new(1);
+    s.node(Start, 0);
+    assert_eq!(s.mode(0), ServingMode::Defer);
+    s.step(Step::FinishWrite(0));
+    assert_eq!(s.mode(0), ServingMode::Serve);
+}
+
+#[test]
+fn highest_priority_wins() {
+    let mut s = Scenario::new(3);
+    (0..3).for_each(|node| s.node(Start, node));
+    assert_eq!(s.until_serving(0), 0);
+    s.run(5000);
+    assert_eq!(s.promotions(), [(0, PromotionReason::Start)]);
+}
+
+#[test]
+fn waits_for_silent_peer() {
+    let mut s = Scenario::new(2);
+    s.node(Isolate, 1);
+    s.node(Start, 1);
+    assert_eq!(s.until_serving(1), 3000);
+}
+
+#[test]
+fn does_not_wait_for_refusing_peers() {
+    let mut s = Scenario::new(3);
+    s.node(Start, 2);
+    assert_eq!(s.until_serving(2), 0);
+}
+
+#[test]
+fn newest_journal_wins() {
+    let mut s = Scenario::converged(2);
+    s.world.journals = true;
+    s.node(Pause, 0);
+    s.until_serving(1);
+    s.node(Crash, 0);
+    s.node(Crash, 1);
+    s.node(Start, 0);
+    s.run(2000);
+    s.node(Start, 1);
+    s.until_serving(1);
+    assert_eq!(s.promotions()[2..], [(1, PromotionReason::Restart)]);
+}
+
+#[test]
+fn waits_while_rejected() {
+    let mut s = Scenario::new(2);
+    reject_each_other(&mut s, 0, 1);
+    s.node(Start, 1);
+    s.until_serving(1);
+    s.node(Start, 0);
+    s.always(60_000, |s| s.world.serving() == [1]);
+    s.node(Crash, 1);
+    assert_eq!(s.until_serving(0), 0);
+}
+
+#[test]
+fn one_rejecting_node_blocks_startup() {
+    let mut s = Scenario::new(3);
+    reject_each_other(&mut s, 0, 2);
+    reject_each_other(&mut s, 1, 2);
+    // Drop the first dials, so that none is refused.
+    (0..3).for_each(|node| s.node(Isolate, node));
+    (0..3).for_each(|node| s.node(Start, node));
+    s.step(Step::Heal);
+    s.always(60_000, |s| s.world.serving().is_empty());
+    s.node(Crash, 2);
+    assert_eq!(s.until_serving(0), 0);
+}
+
+#[test]
+fn rejection_does_not_block_synced_standby() {
+    let mut s = Scenario::converged(2);
+    reject_each_other(&mut s, 0, 1);
+    s.node(Crash, 0);
+    s.node(Start, 0);
+    assert_eq!(s.until_serving(1), 1000);
+    s.always(60_000, |s| s.world.serving() == [1]);
+}
+
+#[test]
+fn does_not_redirect_to_unlisted_node() {
+    let mut s = Scenario::new(2);
+    s.node(Start, 1);
+    let heartbeat = Heartbeat {
+        incarnation: 99,
+        state: NodeState::Standby,
+        active: Some((id(7), 1)),
+        ..Heartbeat::default()
+    };
+    s.inject_heartbeat(0, 1, heartbeat);
+    assert_eq!(s.election(1).node_state(), NodeState::Standby);
+    assert_eq!(s.mode(1), ServingMode::Defer);
+    assert_eq!(s.election(1).active(), None);
+}

@@ -1,0 +1,68 @@
+//! The transitions of the model.
+
+/// Fields are node indexes. In a pair, the sender comes first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    /// The oldest packet on a link arrives.
+    Deliver(usize, usize),
+    /// The oldest term write completes or fails.
+    FinishWrite(usize),
+    Tick(usize),
+    /// The clock jumps to the next deadline.
+    AdvanceTime,
+    Drained(usize),
+    Resume(usize),
+    RepairDisk(usize),
+    /// All partitions and stalls end.
+    Heal,
+    Node(NodeAction, usize),
+    Link(LinkFault, usize, usize),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum NodeAction {
+    /// The active node appends an entry.
+    Grant,
+    Start,
+    StartWiped,
+    Crash,
+    Shutdown,
+    Pause,
+    Isolate,
+    FailDisk,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LinkFault {
+    /// Packets in one direction are dropped.
+    Block,
+    /// Packets in both directions are dropped.
+    Partition,
+    /// Packets in one direction are delayed.
+    Stall,
+    /// The connection closes, and packets in flight are lost.
+    Reset,
+    /// One message is lost. TCP does not do this or the next two, but the rules tolerate them.
+    Lose,
+    Duplicate,
+    /// One message arrives again, after everything sent since.
+    Replay,
+}
+
+impl Step {
+    pub(super) fn is_fault(self) -> bool {
+        use NodeAction::{Grant, Start, StartWiped};
+        match self {
+            Step::Node(action, _) => !matches!(action, Grant | Start | StartWiped),
+            step => matches!(step, Step::Link(..)),
+        }
+    }
+
+    /// Returns whether the step can make a live node look failed, or corrupt a handoff.
+    pub(super) fn may_split(self) -> bool {
+        match self {
+            Step::Link(fault, ..) => !matches!(fault, LinkFault::Reset | LinkFault::Duplicate),
+            step => matches!(step, Step::Node(NodeAction::Isolate, _)),
+        }
+    }
+}

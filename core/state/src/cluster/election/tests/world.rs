@@ -1,0 +1,740 @@
+//! One state of the modelled cluster. Only the election is real code.
+//!
+//! Messages and disk writes take no time: the clock advances only when nothing else can happen.
+//! Links are FIFO. A log is a list of positions, and a snapshot is a single packet.
+
+use super::step::{LinkFault, NodeAction, Step};
+use crate::cluster::election::{
+    Effect, Election, Event, InitialState, LinkEvent, PromotionReason, ServingMode, Timing,
+};
+use crate::cluster::membership::NodeId;
+use crate::cluster::message::{Heartbeat, Message, ReplicaStatus};
+use crate::log::Position;
+use crate::time::{Now, Time};
+use fairlock_protocol::Millis;
+use std::fmt;
+use std::rc::Rc;
+
+const SYNC_RETRY_INTERVAL: Millis = Millis(1000);
+
+pub(super) fn id(index: usize) -> NodeId {
+    NodeId(index as u8)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Packet {
+    Election(Message),
+    SyncRequest(Position),
+    /// Ends a sync at this position. It acts as a snapshot if the receiver is elsewhere.
+    SyncDone(Position),
+    Append {
+        previous: Position,
+        entry: Position,
+    },
+    /// A dial reached this incarnation of the peer.
+    Connected(u64),
+    Disconnected(LinkEvent),
+}
+
+/// One direction between two nodes.
+#[derive(Clone, Hash, Default)]
+pub(super) struct Link {
+    /// Packets in flight, with their sequence numbers.
+    pub(super) packets: Vec<(u32, Packet)>,
+    pub(super) state: LinkState,
+}
+
+#[derive(Clone, Copy, Hash, Default)]
+pub(super) struct LinkState {
+    pub(super) blocked: bool,
+    pub(super) stalled: bool,
+    /// A packet was dropped, so the connection is reset when the partition heals.
+    damaged: bool,
+    /// The incarnation of the receiver that the sender is connected to.
+    pub(super) connection: Option<u64>,
+    /// Overrides the result of dials.
+    pub(super) dial_error: Option<LinkEvent>,
+}
+
+impl LinkState {
+    pub(super) fn is_faulty(self) -> bool {
+        self.blocked || self.stalled
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub(super) enum Disk {
+    #[default]
+    Healthy,
+    Failing,
+    Hung,
+}
+
+/// The state of a node that survives a crash.
+#[derive(Clone, Copy, Hash, Default)]
+pub(super) struct Host {
+    pub(super) disk: Disk,
+    pub(super) term: u32,
+    journal: Position,
+    starts: u32,
+    /// The highest term in which it has ever served.
+    pub(super) served_term: u32,
+}
+
+/// A running process.
+#[derive(Clone, Hash)]
+pub(super) struct Node {
+    pub(super) election: Election,
+    /// The base of the backlog, followed by its entries.
+    pub(super) log: Vec<Position>,
+    pub(super) synced: bool,
+    source: Option<usize>,
+    pub(super) sync_retry: Option<Time>,
+    /// A bit for each node that replicates from this one.
+    standbys: u16,
+    /// Term writes in flight, with their sequence numbers.
+    pub(super) writes: Vec<(u32, u32)>,
+    pub(super) paused_at: Option<Time>,
+    /// The highest term on its disk at startup or in any packet since.
+    received_term: u32,
+}
+
+impl Node {
+    pub(super) fn is_running(&self) -> bool {
+        self.paused_at.is_none()
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.election.serving_term().is_some()
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        self.is_running() && self.election.mode() == ServingMode::Serve
+    }
+
+    pub(super) fn last(&self) -> Position {
+        self.log[self.log.len() - 1]
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.election
+            .poll_timeout()
+            .into_iter()
+            .chain(self.sync_retry)
+            .min()
+    }
+
+    fn replica(&self) -> ReplicaStatus {
+        ReplicaStatus {
+            position: self.last(),
+            base: self.log[0],
+            synced: self.synced,
+        }
+    }
+}
+
+/// A promotion or term advance, with the node's state just before it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NewTerm {
+    pub(super) node: usize,
+    pub(super) term: u32,
+    /// `None` for a term advance.
+    pub(super) reason: Option<PromotionReason>,
+    pub(super) replica: ReplicaStatus,
+    pub(super) received_term: u32,
+}
+
+#[derive(Clone)]
+pub(super) struct World {
+    pub(super) timing: Timing,
+    pub(super) wall_clocks: bool,
+    pub(super) journals: bool,
+    pub(super) now: Time,
+    pub(super) hosts: Vec<Host>,
+    pub(super) nodes: Vec<Option<Rc<Node>>>,
+    links: Vec<Link>,
+    /// Set by a fault that can cause a split brain, until the cluster has been stable for a while.
+    pub(super) split_allowed: bool,
+    pub(super) stable_since: Option<Time>,
+    /// The terms started since the beginning of the last step.
+    pub(super) new_terms: Vec<NewTerm>,
+    /// Every effect so far, if recording is enabled.
+    pub(super) effects: Option<Vec<(usize, Effect)>>,
+    /// Orders all packets and writes.
+    sequence: u32,
+    /// Heartbeats that carry no news. They bypass the link, which saves interleavings.
+    redundant: Vec<(usize, usize, Packet)>,
+}
+
+impl World {
+    pub(super) fn new(size: usize, timing: Timing) -> Self {
+        Self {
+            timing,
+            wall_clocks: true,
+            journals: false,
+            now: Time(0),
+            hosts: vec![Host::default(); size],
+            nodes: vec![None; size],
+            links: vec![Link::default(); size * size],
+            split_allowed: false,
+            stable_since: None,
+            new_terms: Vec::new(),
+            effects: None,
+            sequence: 0,
+            redundant: Vec::new(),
+        }
+    }
+
+    pub(super) fn others(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
+        (0..self.nodes.len()).filter(move |other| *other != node)
+    }
+
+    pub(super) fn node(&self, index: usize) -> Option<&Node> {
+        self.nodes.get(index)?.as_deref()
+    }
+
+    pub(super) fn node_mut(&mut self, index: usize) -> &mut Node {
+        Rc::make_mut(self.nodes[index].as_mut().expect("node is up"))
+    }
+
+    pub(super) fn up(&self) -> impl Iterator<Item = (usize, &Node)> {
+        (0..self.nodes.len()).filter_map(|index| Some((index, self.node(index)?)))
+    }
+
+    pub(super) fn running(&self) -> impl Iterator<Item = (usize, &Node)> {
+        self.up().filter(|(_, node)| node.is_running())
+    }
+
+    pub(super) fn serving(&self) -> Vec<usize> {
+        self.up()
+            .filter(|(_, node)| node.is_serving())
+            .map(|(index, _)| index)
+            .collect()
+    }
+
+    pub(super) fn link(&self, from: usize, to: usize) -> &Link {
+        &self.links[from * self.nodes.len() + to]
+    }
+
+    pub(super) fn link_mut(&mut self, from: usize, to: usize) -> &mut Link {
+        &mut self.links[from * self.nodes.len() + to]
+    }
+
+    pub(super) fn has_faulty_link(&self) -> bool {
+        self.links.iter().any(|link| link.state.is_faulty())
+    }
+
+    /// Returns the last heartbeat of `peer` if `observer` considers it alive.
+    pub(super) fn view(&self, observer: usize, peer: usize) -> Option<Heartbeat> {
+        let mut peers = self.node(observer)?.election.peers(self.now);
+        peers.find_map(|(node, status, alive)| (node == id(peer) && alive).then_some(status))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.running().filter_map(|(_, node)| node.deadline()).min()
+    }
+
+    /// Returns whether the highest-priority node serves and all others replicate from it.
+    pub(super) fn has_converged(&self) -> bool {
+        self.up().next().is_none_or(|(best, active)| {
+            active.is_serving()
+                && self.up().skip(1).all(|(_, node)| {
+                    node.election.mode() == ServingMode::Redirect(id(best))
+                        && node.synced
+                        && node.last() == active.last()
+                })
+        })
+    }
+
+    /// Returns the steps that happen without intervention: timers first, then the oldest I/O.
+    pub(super) fn ready_steps(&self) -> Vec<Step> {
+        let mut steps = Vec::new();
+        for (to, node) in self.running() {
+            for from in self.others(to) {
+                let link = self.link(from, to);
+                if let Some((sequence, _)) = link.packets.first()
+                    && !link.state.stalled
+                {
+                    steps.push((*sequence, Step::Deliver(from, to)));
+                }
+            }
+            if let Some((sequence, _)) = node.writes.first()
+                && self.hosts[to].disk != Disk::Hung
+            {
+                steps.push((*sequence, Step::FinishWrite(to)));
+            }
+            if node.deadline().is_some_and(|at| at <= self.now) {
+                steps.push((0, Step::Tick(to)));
+            }
+        }
+        if steps.is_empty() {
+            return vec![Step::AdvanceTime];
+        }
+        steps.sort_by_key(|(sequence, _)| *sequence);
+        steps.into_iter().map(|(_, step)| step).collect()
+    }
+
+    pub(super) fn apply(&mut self, step: Step) {
+        self.new_terms.clear();
+        match step {
+            Step::Deliver(from, to) => {
+                let (_, packet) = self.link_mut(from, to).packets.remove(0);
+                self.receive(from, to, packet);
+            }
+            Step::FinishWrite(index) => {
+                let (_, term) = self.node_mut(index).writes.remove(0);
+                let host = &mut self.hosts[index];
+                if host.disk == Disk::Failing {
+                    self.handle(index, Event::TermFailed(term));
+                } else {
+                    host.term = host.term.max(term);
+                    self.handle(index, Event::TermWritten(term));
+                }
+            }
+            Step::Tick(index) => {
+                self.handle(index, Event::Tick);
+                if self
+                    .node(index)
+                    .and_then(|node| node.sync_retry)
+                    .is_some_and(|at| at <= self.now)
+                {
+                    self.request_sync(index);
+                }
+            }
+            Step::AdvanceTime => self.advance_time(),
+            Step::Drained(index) => self.handle(index, Event::Drained),
+            Step::Resume(index) => {
+                let paused_at = self.node_mut(index).paused_at.take().unwrap_or(self.now);
+                if self.now.since(paused_at).0 > self.timing.failure_timeout.0 / 2 {
+                    self.handle(index, Event::PauseDetected);
+                }
+            }
+            Step::RepairDisk(index) => self.hosts[index].disk = Disk::Healthy,
+            Step::Heal => self.heal(),
+            Step::Node(action, index) => self.apply_to_node(action, index),
+            Step::Link(fault, from, to) => self.apply_to_link(fault, from, to),
+        }
+        self.deliver_redundant();
+        if step.may_split() {
+            self.split_allowed = true;
+            self.stable_since = None;
+        }
+    }
+
+    /// Passes an event to a node outside of any step.
+    pub(super) fn inject(&mut self, index: usize, event: Event) {
+        self.handle(index, event);
+        self.deliver_redundant();
+    }
+
+    pub(super) fn end_faults(&mut self) {
+        self.apply(Step::Heal);
+        for index in 0..self.nodes.len() {
+            self.apply(Step::RepairDisk(index));
+            if self.node(index).is_some_and(|node| !node.is_running()) {
+                self.apply(Step::Resume(index));
+            }
+        }
+    }
+
+    fn apply_to_node(&mut self, action: NodeAction, index: usize) {
+        match action {
+            NodeAction::Grant => {
+                let term = self.node_mut(index).last().term;
+                self.append(index, term);
+                self.run_effects(index);
+            }
+            NodeAction::Start => self.start(index),
+            NodeAction::StartWiped => {
+                self.hosts[index].term = 0;
+                self.hosts[index].journal = Position::default();
+                self.start(index);
+            }
+            NodeAction::Crash => self.crash(index),
+            NodeAction::Shutdown => self.handle(index, Event::Shutdown),
+            NodeAction::Pause => self.node_mut(index).paused_at = Some(self.now),
+            NodeAction::Isolate => {
+                for other in self.others(index) {
+                    self.apply_to_link(LinkFault::Partition, index, other);
+                }
+            }
+            NodeAction::FailDisk => self.hosts[index].disk = Disk::Failing,
+        }
+    }
+
+    fn apply_to_link(&mut self, fault: LinkFault, from: usize, to: usize) {
+        let Link { packets, state } = self.link_mut(from, to);
+        match fault {
+            LinkFault::Block => {
+                state.blocked = true;
+                state.damaged |= !packets.is_empty();
+                packets.clear();
+            }
+            LinkFault::Partition => {
+                self.apply_to_link(LinkFault::Block, from, to);
+                self.apply_to_link(LinkFault::Block, to, from);
+            }
+            LinkFault::Stall => state.stalled = true,
+            LinkFault::Reset => {
+                for (from, to) in [(from, to), (to, from)] {
+                    let link = self.link_mut(from, to);
+                    link.packets.clear();
+                    link.state.connection = None;
+                    link.state.damaged = false;
+                    self.notify_closed(from, to);
+                }
+            }
+            LinkFault::Lose => _ = packets.remove(0),
+            LinkFault::Duplicate => packets.insert(0, packets[0]),
+            LinkFault::Replay => {
+                let (_, packet) = packets[0];
+                self.enqueue(from, to, packet);
+            }
+        }
+    }
+
+    fn heal(&mut self) {
+        for link in &mut self.links {
+            link.state.blocked = false;
+            link.state.stalled = false;
+        }
+        for from in 0..self.nodes.len() {
+            for to in self.others(from) {
+                if self.link(from, to).state.damaged {
+                    self.apply_to_link(LinkFault::Reset, from.min(to), from.max(to));
+                }
+            }
+        }
+    }
+
+    fn advance_time(&mut self) {
+        let since = self.stable_since.take().unwrap_or(self.now);
+        if self.split_allowed && self.is_stable() {
+            self.split_allowed = self.now <= since.after(self.timing.failure_timeout);
+            self.stable_since = self.split_allowed.then_some(since);
+        }
+        self.now = self.next_deadline().unwrap_or(self.now);
+    }
+
+    fn is_stable(&self) -> bool {
+        let knows_active = |node: &Node| match node.election.mode() {
+            ServingMode::Serve | ServingMode::Leave(_) => true,
+            ServingMode::Redirect(active) => self.node(active.index()).is_some_and(Node::is_active),
+            ServingMode::Defer | ServingMode::Freeze => false,
+        };
+        !self.has_faulty_link()
+            && self.up().filter(|(_, node)| node.is_active()).count() <= 1
+            && self
+                .up()
+                .all(|(_, node)| node.is_running() && knows_active(node))
+    }
+
+    /// The wall clock only moves when a process starts, which keeps the state space finite. It then
+    /// passes all terms so far, as a real clock does unless terms start more than once per second.
+    fn clocks(&self) -> Now {
+        let starts: u32 = self.hosts.iter().map(|host| host.starts).sum();
+        Now {
+            time: self.now,
+            wall: if self.wall_clocks { 100 * starts } else { 0 },
+        }
+    }
+
+    fn start(&mut self, index: usize) {
+        self.hosts[index].starts += 1;
+        let Host {
+            term,
+            journal,
+            starts,
+            ..
+        } = self.hosts[index];
+        let initial = InitialState {
+            incarnation: u64::from(starts) << 32,
+            disk_term: term,
+            replica: ReplicaStatus {
+                position: journal,
+                base: journal,
+                synced: false,
+            },
+        };
+        let peers = self.others(index).map(id);
+        self.nodes[index] = Some(Rc::new(Node {
+            election: Election::new(self.clocks(), id(index), peers, self.timing, initial),
+            log: vec![journal],
+            synced: false,
+            source: None,
+            sync_retry: None,
+            standbys: 0,
+            writes: Vec::new(),
+            paused_at: None,
+            received_term: term.max(journal.term),
+        }));
+        self.run_effects(index);
+    }
+
+    fn crash(&mut self, index: usize) {
+        if let Some(node) = self.nodes[index].take()
+            && self.journals
+        {
+            self.hosts[index].journal = node.last();
+        }
+        for other in self.others(index) {
+            self.link_mut(other, index).packets.clear();
+            self.link_mut(index, other).state.connection = None;
+            if !self.link(index, other).state.blocked {
+                self.notify_closed(index, other);
+            }
+        }
+    }
+
+    fn handle(&mut self, index: usize, event: Event) {
+        let now = self.clocks();
+        self.node_mut(index).election.handle(now, event);
+        self.run_effects(index);
+    }
+
+    fn run_effects(&mut self, index: usize) {
+        while self.nodes[index].is_some()
+            && let Some(effect) = self.node_mut(index).election.poll_effect()
+        {
+            if let Some(effects) = &mut self.effects {
+                effects.push((index, effect));
+            }
+            self.run_effect(index, effect);
+        }
+        if let Some(node) = self.node(index)
+            && node.replica() != node.election.replica()
+        {
+            self.handle(index, Event::ReplicaChanged(node.replica()));
+        }
+    }
+
+    fn run_effect(&mut self, index: usize, effect: Effect) {
+        self.sequence += 1;
+        let sequence = self.sequence;
+        let node = self.node_mut(index);
+        match effect {
+            Effect::Send(to, message) => self.send(index, to.index(), Packet::Election(message)),
+            Effect::Dial(to) => self.dial(index, to.index()),
+            Effect::WriteTerm(term) => node.writes.push((sequence, term)),
+            Effect::SendCatchUp {
+                to,
+                round,
+                position,
+            } => {
+                self.send_entries(index, to.index(), position);
+                self.send(
+                    index,
+                    to.index(),
+                    Packet::Election(Message::Reply { round }),
+                );
+            }
+            Effect::Promote { term, reason } => self.start_term(index, term, Some(reason)),
+            Effect::AdvanceTerm(term) => self.start_term(index, term, None),
+            Effect::Follow(active) => {
+                node.source = Some(active.index());
+                self.request_sync(index);
+            }
+            Effect::Retire => node.standbys = 0,
+            Effect::StepDown { .. } => {
+                node.standbys = 0;
+                node.synced = false;
+            }
+            Effect::Freeze => {
+                let last = node.last();
+                self.handle(index, Event::Frozen(last));
+            }
+            Effect::Exit => self.crash(index),
+            Effect::Mode(_) | Effect::Notice(_) => {}
+        }
+    }
+
+    fn start_term(&mut self, index: usize, term: u32, reason: Option<PromotionReason>) {
+        let node = self.node_mut(index);
+        let new = NewTerm {
+            node: index,
+            term,
+            reason,
+            replica: node.replica(),
+            received_term: node.received_term,
+        };
+        node.synced = true;
+        node.source = None;
+        node.sync_retry = None;
+        self.new_terms.push(new);
+        self.hosts[index].served_term = term;
+        self.append(index, term);
+    }
+
+    fn append(&mut self, index: usize, term: u32) {
+        let node = self.node_mut(index);
+        let (previous, standbys) = (node.last(), node.standbys);
+        let entry = Position {
+            term,
+            node: id(index).0,
+            index: previous.index + 1,
+        };
+        node.log.push(entry);
+        for to in self.others(index).filter(|to| standbys & (1 << to) != 0) {
+            self.send(index, to, Packet::Append { previous, entry });
+        }
+    }
+
+    fn send_entries(&mut self, from: usize, to: usize, after: Position) {
+        let log = self.node_mut(from).log.clone();
+        for pair in log.windows(2).skip_while(|pair| pair[0] != after) {
+            self.send(
+                from,
+                to,
+                Packet::Append {
+                    previous: pair[0],
+                    entry: pair[1],
+                },
+            );
+        }
+    }
+
+    fn request_sync(&mut self, index: usize) {
+        let (retry, size) = (self.now.after(SYNC_RETRY_INTERVAL), self.nodes.len());
+        let node = self.node_mut(index);
+        node.sync_retry = Some(retry);
+        if let Some(source) = node.source.filter(|source| *source < size) {
+            let request = Packet::SyncRequest(node.last());
+            self.send(index, source, request);
+        }
+    }
+
+    fn receive(&mut self, from: usize, to: usize, packet: Packet) {
+        let node = self.node_mut(to);
+        match packet {
+            Packet::Election(message) => {
+                if let Message::Heartbeat(heartbeat) = message {
+                    node.received_term = node.received_term.max(heartbeat.term);
+                }
+                self.handle(to, Event::Received(id(from), message));
+            }
+            Packet::SyncRequest(position) if node.is_active() => {
+                node.standbys |= 1 << from;
+                let last = node.last();
+                self.send_entries(to, from, position);
+                self.send(to, from, Packet::SyncDone(last));
+            }
+            Packet::SyncDone(last) if node.source == Some(from) => {
+                if node.last() != last {
+                    node.log = vec![last];
+                }
+                node.synced = true;
+                node.sync_retry = None;
+                self.run_effects(to);
+            }
+            Packet::Append { previous, entry } if !node.is_active() && node.last() == previous => {
+                node.log.push(entry);
+                self.run_effects(to);
+            }
+            Packet::Append { entry, .. }
+                if node.source == Some(from)
+                    && node.sync_retry.is_none()
+                    && !node.log.contains(&entry) =>
+            {
+                self.request_sync(to)
+            }
+            Packet::SyncRequest(_) | Packet::SyncDone(_) | Packet::Append { .. } => {}
+            Packet::Connected(incarnation) => {
+                let resync = node.source == Some(from);
+                self.link_mut(to, from).state.connection = Some(incarnation);
+                if resync {
+                    self.request_sync(to);
+                }
+                self.handle(to, Event::Link(id(from), LinkEvent::Connected));
+            }
+            Packet::Disconnected(event) => {
+                node.standbys &= !(1 << from);
+                self.link_mut(to, from).state.connection = None;
+                self.handle(to, Event::Link(id(from), event));
+            }
+        }
+    }
+
+    fn dial(&mut self, from: usize, to: usize) {
+        let state = self.link(from, to).state;
+        if state.blocked || self.link(to, from).state.blocked {
+            return;
+        }
+        let result = match (state.dial_error, self.node(to)) {
+            (None, Some(node)) => Packet::Connected(node.election.cx.incarnation),
+            (None | Some(LinkEvent::Rejected), None) => Packet::Disconnected(LinkEvent::Refused),
+            (Some(error), _) => Packet::Disconnected(error),
+        };
+        self.enqueue(to, from, result);
+    }
+
+    fn send(&mut self, from: usize, to: usize, packet: Packet) {
+        let Link { packets, state } = self.link(from, to);
+        let Some(incarnation) = state.connection else {
+            return;
+        };
+        if state.blocked {
+            self.link_mut(from, to).state.damaged = true;
+            return;
+        }
+        let Some(receiver) = self
+            .node(to)
+            .filter(|node| node.election.cx.incarnation == incarnation)
+        else {
+            // The receiver's kernel answers with a reset.
+            if !self.link(to, from).state.blocked {
+                self.link_mut(from, to).state.connection = None;
+                self.notify_closed(to, from);
+            }
+            return;
+        };
+        if let Packet::Election(Message::Heartbeat(heartbeat)) = packet {
+            // Coalescing identical heartbeats bounds the queue of a paused receiver.
+            if packets.last().is_some_and(|(_, last)| *last == packet) {
+                return;
+            }
+            let immediate = packets.is_empty() && !state.stalled && receiver.is_running();
+            if immediate && self.view(to, from) == Some(heartbeat) {
+                return self.redundant.push((from, to, packet));
+            }
+        }
+        self.enqueue(from, to, packet);
+    }
+
+    fn deliver_redundant(&mut self) {
+        while let Some((from, to, packet)) = self.redundant.pop() {
+            if self.nodes[to].is_some() {
+                self.receive(from, to, packet);
+            }
+        }
+    }
+
+    fn notify_closed(&mut self, from: usize, to: usize) {
+        if self.nodes[to].is_some() {
+            self.enqueue(from, to, Packet::Disconnected(LinkEvent::OutboundClosed));
+        }
+    }
+
+    fn enqueue(&mut self, from: usize, to: usize, packet: Packet) {
+        self.sequence += 1;
+        let sequence = self.sequence;
+        self.link_mut(from, to).packets.push((sequence, packet));
+    }
+}
+
+impl fmt::Display for World {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "    time: {} ms", self.now.0 / 1000)?;
+        for (index, host) in self.hosts.iter().enumerate() {
+            write!(f, "    node {index}: term {} on disk, ", host.term)?;
+            let Some(node) = self.node(index) else {
+                writeln!(f, "down")?;
+                continue;
+            };
+            let (state, mode) = (node.election.node_state(), node.election.mode());
+            let synced = if node.synced { ", synced" } else { "" };
+            let paused = if node.is_running() { "" } else { ", paused" };
+            writeln!(f, "{state:?}, {mode:?}, {:?}{synced}{paused}", node.last())?;
+        }
+        Ok(())
+    }
+}
