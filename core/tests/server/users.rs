@@ -257,7 +257,7 @@ fn password_flood_spares_cached_users() {
     let node = view(&server).status().expect("server running");
     let busy = node
         .counters
-        .refusals()
+        .errors()
         .find(|(code, _)| *code == ErrorCode::Busy);
     let busy = busy.expect("busy counter").1;
     assert!(busy > 0);
