@@ -8,11 +8,11 @@ mod nodes;
 mod raw;
 
 mod connections;
-mod ends;
+mod lifecycle;
 mod lists;
+mod protocol;
 mod restart;
 mod security;
-mod storm;
-mod table;
+mod stress;
 mod users;
 mod waiting;
