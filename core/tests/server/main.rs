@@ -1,5 +1,4 @@
-//! A node over real sockets, spoken to in raw lines: what the protocol page says, and what happens to
-//! connections that break, stall or lie.
+//! Tests of embedded servers, using the wire protocol over real sockets.
 #![cfg(feature = "server")]
 
 mod cluster;

@@ -1,9 +1,9 @@
-//! Nodes inside the test's own process.
+//! Helpers that start embedded servers.
 
 use fairlock::Server;
 use fairlock::server::Settings;
 
-/// A node on a free port, with changed settings.
+/// Starts a server on a free port, with changed settings.
 pub(crate) fn server_with(change: impl FnOnce(&mut Settings)) -> Server {
     let mut settings = Settings::default();
     settings.listen = Some("127.0.0.1:0".to_owned());
@@ -11,10 +11,10 @@ pub(crate) fn server_with(change: impl FnOnce(&mut Settings)) -> Server {
     Server::builder()
         .settings(settings)
         .start_blocking()
-        .expect("a node on a free port starts")
+        .expect("start server")
 }
 
-/// A node on a free port.
+/// Starts a server on a free port.
 pub(crate) fn server() -> Server {
     server_with(|_| {})
 }

@@ -181,7 +181,7 @@ settings! {
     failover_wait_timeout: Duration = Duration::from_secs(5),
     /// Time for waiters to reconnect after a failover before they lose their queue position.
     failover_grace: Duration = Duration::from_secs(2),
-    /// Number of standbys that should acknowledge a grant before the reply. Best effort: if too few
+    /// Number of standbys that should acknowledge each grant and renewal. Best effort: if too few
     /// do, the node logs a warning and replies anyway.
     sync_standbys: u32 = 0,
     /// Time limit for a graceful shutdown.
