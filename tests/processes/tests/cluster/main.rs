@@ -7,4 +7,5 @@ mod failures;
 mod journals;
 mod names;
 mod networks;
+mod resync;
 mod stops;

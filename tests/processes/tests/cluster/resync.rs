@@ -1,0 +1,66 @@
+//! Replicas and journals across changes of the active node.
+
+use fairlock_processes::Peer;
+use fairlock_processes::cluster::{Cluster, field};
+use fairlock_processes::network::Host::Node;
+use fairlock_processes::network::Network;
+use rustix::process::Signal;
+
+#[test]
+fn crash_right_after_handoff_loses_no_locks() {
+    let mut cluster = Cluster::start(3);
+    let mut client = Peer::connect(cluster.address(0));
+    for batch in 0..50 {
+        let requests: String = (0..1000)
+            .map(|n| format!("A k{batch}.{n} 600 -\n"))
+            .collect();
+        client.send(requests.as_bytes());
+        for _ in 0..1000 {
+            assert!(client.hear().starts_with("A "));
+        }
+    }
+    let complete = |status: &str| field(status, "held") == "50000";
+    cluster.until(2, complete);
+    cluster.node(0).signal(Signal::TERM);
+    // Crash the successor as soon as the standby has resynced, or has dropped any lock to do so.
+    let standby = cluster.address(2).to_string();
+    cluster.until(1, |status| {
+        !complete(&cluster.status(2)) || field(status, "standbys").contains(&standby)
+    });
+    cluster.kill(1);
+    let status = cluster.until(2, |status| field(status, "role") == "active");
+    assert!(complete(&status), "{status}");
+}
+
+#[test]
+fn journal_from_losing_side_does_not_win() {
+    let Some(network) = Network::lay(3) else {
+        return;
+    };
+    let mut cluster = Cluster::at(network.addresses(), &["--insecure"], network.prefix());
+    (0..3).for_each(|index| cluster.bring_up(index));
+    cluster.settle(0);
+    network.cut(Node(0), Node(1));
+    network.cut(Node(0), Node(2));
+    cluster.settle_among(1, |index| index == 2);
+    let merged = Peer::connect(cluster.address(1)).acquire("A merged 600 5");
+    cluster.until(2, |status| field(status, "held") == "1");
+    // A graceful stop completes the journal, which ends in the term of the losing side.
+    cluster.stop(2);
+    network.heal();
+    cluster.until(0, |status| field(status, "held") == "1");
+    let later = Peer::connect(cluster.address(0)).acquire("A later 600 5");
+    cluster.kill(1);
+    cluster.kill(0);
+
+    (0..3).for_each(|index| cluster.bring_up(index));
+    cluster.settle(0);
+    let mut client = Peer::connect(cluster.address(0));
+    for (key, token) in [("merged", merged), ("later", later)] {
+        let reply = client.ask(&format!("I {key}"));
+        assert!(
+            reply.starts_with(&format!("I {key} held {token} ")),
+            "{reply}"
+        );
+    }
+}
