@@ -1,5 +1,4 @@
-//! Three nodes in this process over real sockets, spoken to in raw lines: who serves, what the others
-//! answer, what happens when one ends.
+//! In-process clusters over real sockets: roles, redirects, handoff and peer authentication.
 
 use crate::raw::{LIMIT, RawClient, token};
 use fairlock::__internal::Block;
@@ -10,7 +9,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// A cluster of nodes that can be ended and started again, each at its own address.
+/// Nodes that can be stopped and restarted at fixed addresses.
 pub(crate) struct Cluster {
     pub(crate) addresses: Vec<SocketAddr>,
     nodes: Vec<Option<Server>>,
@@ -33,15 +32,15 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn bring_up(&mut self, index: usize, change: impl FnOnce(&mut Settings)) {
+    pub(crate) fn bring_up(&mut self, index: usize, configure: impl FnOnce(&mut Settings)) {
         let mut settings = Settings::default();
         settings.peers = Some(self.list());
         settings.node = Some(self.addresses[index].to_string());
         settings.ephemeral = true;
         settings.preempt_delay = Duration::from_millis(200);
-        change(&mut settings);
+        configure(&mut settings);
         let server = Server::builder().settings(settings).start_blocking();
-        self.nodes[index] = Some(server.expect("it can start"));
+        self.nodes[index] = Some(server.expect("start the server"));
     }
 
     fn list(&self) -> String {
@@ -50,25 +49,25 @@ impl Cluster {
     }
 
     pub(crate) fn stop(&mut self, index: usize) {
-        let node = self.nodes[index].take().expect("it runs");
-        node.stop_blocking().expect("stopped in order");
+        let node = self.nodes[index].take().expect("node is running");
+        node.stop_blocking().expect("graceful shutdown");
     }
 
-    /// Waits until a node says so of itself.
-    fn wait_for(&self, index: usize, what: &str) {
-        let begin = Instant::now();
+    /// Waits until a node's status contains `text`.
+    fn wait_for(&self, index: usize, text: &str) {
+        let started = Instant::now();
         let mut peer = RawClient::connect(self.addresses[index]);
         loop {
             let status = peer.request("S");
-            if status.contains(what) {
+            if status.contains(text) {
                 return;
             }
-            assert!(begin.elapsed() < LIMIT, "{status}");
+            assert!(started.elapsed() < LIMIT, "{status}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// Waits until a node serves and all others have a copy.
+    /// Waits until `active` is active and all other running nodes are synced.
     fn settle(&self, active: usize) {
         self.wait_for(active, "role=active");
         for (index, node) in self.nodes.iter().enumerate() {
@@ -78,7 +77,7 @@ impl Cluster {
             }
         }
         let others = self.nodes.iter().flatten().count() - 1;
-        let begin = Instant::now();
+        let started = Instant::now();
         let mut peer = RawClient::connect(self.addresses[active]);
         loop {
             let status = peer.request("S");
@@ -86,14 +85,14 @@ impl Cluster {
             if standbys.split(',').filter(|name| *name != "-").count() == others {
                 return;
             }
-            assert!(begin.elapsed() < LIMIT, "{status}");
+            assert!(started.elapsed() < LIMIT, "{status}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 }
 
-/// A connection whose hello names an id made of one digit, to whatever node.
-fn named(address: SocketAddr, digit: char) -> RawClient {
+/// Connects to a node in any role, with a client id that repeats `digit`.
+fn connect_with_id(address: SocketAddr, digit: char) -> RawClient {
     let mut peer = RawClient::connect(address);
     let id = digit.to_string().repeat(32);
     let reply = peer.request(&format!("H 1 id={id}"));
@@ -102,7 +101,7 @@ fn named(address: SocketAddr, digit: char) -> RawClient {
 }
 
 #[test]
-fn the_first_of_the_list_serves_and_the_others_say_where() {
+fn standbys_redirect_to_first_node() {
     let cluster = Cluster::start(3);
     cluster.settle(0);
     let first = cluster.addresses[0];
@@ -113,7 +112,7 @@ fn the_first_of_the_list_serves_and_the_others_say_where() {
         let list = cluster.list();
         let expected = format!("H 1 role=standby node={address} active={first} peers={list} ");
         assert!(hello.starts_with(&expected), "{hello}");
-        for (line, reply) in [
+        for (line, expected) in [
             ("A k 30 5 #1", format!("M A k {first} #1")),
             ("A k 30 -", format!("M A k {first}")),
             ("R k 5 #2", format!("M R k {first} #2")),
@@ -124,20 +123,20 @@ fn the_first_of_the_list_serves_and_the_others_say_where() {
             ("L - 10 #7", format!("M L - {first} #7")),
             ("P #8", "P #8".to_owned()),
         ] {
-            assert_eq!(peer.request(line), reply);
+            assert_eq!(peer.request(line), expected);
         }
     }
     token(&RawClient::connect(first).request("A k 30 5"));
 }
 
 #[test]
-fn an_orderly_stop_hands_over_locks_queues_and_clients() {
+fn shutdown_hands_off_locks_and_queues() {
     let mut cluster = Cluster::start(3);
     cluster.settle(0);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
-    let mut holder = named(first, 'a');
-    let mut waiter = named(first, 'b');
-    let mut watcher = named(second, 'c');
+    let mut holder = connect_with_id(first, 'a');
+    let mut waiter = connect_with_id(first, 'b');
+    let mut watcher = connect_with_id(second, 'c');
     let held = token(&holder.request("A k 30 5 #1"));
     waiter.send_line("A k 30 0 #1");
     waiter.expect_no_reply();
@@ -146,31 +145,29 @@ fn an_orderly_stop_hands_over_locks_queues_and_clients() {
     assert_eq!(waiter.read_line(), format!("N {second}"));
     waiter.expect_eof();
     assert_eq!(watcher.read_line(), format!("N {second}"));
-    let mut waiter = named(second, 'b');
+    let mut waiter = connect_with_id(second, 'b');
     waiter.send_line("A k 30 0 #1");
-    let mut holder = named(second, 'a');
+    let mut holder = connect_with_id(second, 'a');
     assert_eq!(holder.request(&format!("R k {held} #2")), "R k ok #2");
     let next = token(&waiter.read_line());
     assert!(next > held);
-    let shown = holder.request("I k");
-    assert!(shown.starts_with(&format!("I k held {next} ")), "{shown}");
+    let reply = holder.request("I k");
+    assert!(reply.starts_with(&format!("I k held {next} ")), "{reply}");
 }
 
-/// Goal: what a user does in a test of his own. Method: a client of all three nodes through an orderly
-/// stop and through a kill.
 #[test]
-fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
+fn client_survives_handoff_and_failover() {
     let peers: Vec<String> = (0..3)
         .map(|_| Server::free_address().expect("a free address").to_string())
         .collect();
     let start = |node: &String| {
         let builder = Server::builder().cluster(&peers, node);
-        Some(builder.start_blocking().expect("it can start"))
+        Some(builder.start_blocking().expect("start the server"))
     };
     let mut nodes: Vec<Option<Server>> = peers.iter().map(start).collect();
     let cluster = Client::new(&peers).expect("a client");
-    let copies = |count: usize| {
-        let begin = Instant::now();
+    let wait_for_standbys = |count: usize| {
+        let started = Instant::now();
         loop {
             let mut statuses = peers.iter().filter_map(|peer| {
                 let one = Client::builder().servers(peer);
@@ -182,11 +179,14 @@ fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
             {
                 return;
             }
-            assert!(begin.elapsed() < LIMIT, "no {count} standbys have a copy");
+            assert!(
+                started.elapsed() < LIMIT,
+                "expected {count} synced standbys"
+            );
         }
     };
-    copies(2);
-    let lock = cluster.acquire("k").block().expect("it is free");
+    wait_for_standbys(2);
+    let lock = cluster.acquire("k").block().expect("acquire");
     let next = |client: &Client| {
         let (sender, granted) = mpsc::channel();
         client
@@ -196,84 +196,84 @@ fn a_client_of_three_nodes_keeps_its_lock_and_its_place_in_line() {
     };
     let [second, third] = [(); 2].map(|()| Client::new(&peers).expect("a client"));
     let second = (next(&second), second);
-    while cluster.waiters("k", 1).block().expect("an answer").count < 1 {}
+    while cluster.waiters("k", 1).block().expect("reply").count < 1 {}
     let third = (next(&third), third);
-    while cluster.waiters("k", 1).block().expect("an answer").count < 2 {}
+    while cluster.waiters("k", 1).block().expect("reply").count < 2 {}
 
     nodes[0]
         .take()
-        .expect("it runs")
+        .expect("node is running")
         .stop_blocking()
-        .expect("stopped in order");
-    copies(1);
+        .expect("graceful shutdown");
+    wait_for_standbys(1);
     assert!(lock.is_held());
-    assert!(
-        lock.release().block().expect("an answer"),
-        "it was still held"
-    );
-    let granted = second.0.recv_timeout(LIMIT).expect("in time");
-    let granted = granted.expect("it was the next in line");
+    assert!(lock.release().block().expect("reply"), "lock was lost");
+    let granted = second
+        .0
+        .recv_timeout(LIMIT)
+        .expect("grant before the timeout");
+    let granted = granted.expect("first waiter's grant");
     assert!(granted.token() > lock.token());
 
     nodes[1]
         .take()
-        .expect("it runs")
+        .expect("node is running")
         .kill()
-        .expect("it had not ended before");
-    assert!(
-        granted.release().block().expect("an answer"),
-        "it was still held"
-    );
-    let last = third.0.recv_timeout(LIMIT).expect("in time");
-    let last = last.expect("it was the last in line");
+        .expect("kill the server");
+    assert!(granted.release().block().expect("reply"), "lock was lost");
+    let last = third
+        .0
+        .recv_timeout(LIMIT)
+        .expect("grant before the timeout");
+    let last = last.expect("second waiter's grant");
     assert!(last.token() > granted.token());
 }
 
 #[test]
-fn a_free_address_is_nobodys_until_its_node_starts() {
+fn free_address_is_reserved_for_its_node() {
     let addresses = [(); 100].map(|()| Server::free_address().expect("a free address"));
     for (index, address) in addresses.iter().enumerate() {
         assert!(!addresses[..index].contains(address));
-        let refused = TcpStream::connect(address).expect_err("nobody is there");
+        let refused = TcpStream::connect(address).expect_err("no listener");
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
     }
     for _ in 0..2 {
         let server = Server::builder().listen(addresses[0].to_string());
-        let server = server.start_blocking().expect("it can start");
+        let server = server.start_blocking().expect("start the server");
         assert_eq!(server.address(), addresses[0]);
         token(&RawClient::connect(addresses[0]).request("A k 30 5"));
-        server.kill().expect("it had not ended before");
+        server.kill().expect("kill the server");
     }
 }
 
 #[test]
-fn a_better_node_that_comes_back_is_given_its_place_with_all_locks() {
+fn returning_node_preempts_with_all_locks() {
     let mut cluster = Cluster::start(2);
     cluster.settle(0);
-    let held = token(&named(cluster.addresses[0], 'a').request("A k 30 5 #1"));
+    let held = token(&connect_with_id(cluster.addresses[0], 'a').request("A k 30 5 #1"));
     cluster.stop(0);
     cluster.wait_for(1, "role=active");
-    let mut client = named(cluster.addresses[1], 'a');
-    let shown = client.request("I k");
-    assert!(shown.starts_with(&format!("I k held {held} ")), "{shown}");
+    let mut client = connect_with_id(cluster.addresses[1], 'a');
+    let reply = client.request("I k");
+    assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
     cluster.bring_up(0, |_| {});
     assert_eq!(client.read_line(), format!("N {}", cluster.addresses[0]));
     cluster.settle(0);
-    let mut client = named(cluster.addresses[0], 'a');
+    let mut client = connect_with_id(cluster.addresses[0], 'a');
     assert_eq!(client.request(&format!("K k {held} 30 #2")), "K k ok #2");
     let next = token(&client.request("A other 30 5 #3"));
     assert!(next > held);
 }
 
 #[test]
-fn a_node_that_knows_of_nobody_parks_and_then_serves() {
+fn requests_are_deferred_during_discovery() {
     let mut cluster = Cluster::planned(2);
-    // Takes connections and says nothing.
-    let _silent = TcpListener::bind(cluster.addresses[0]).expect("it is still free");
+    // A peer that accepts connections but never replies.
+    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.bring_up(1, |settings| {
         settings.discovery_timeout = Duration::from_millis(800);
     });
-    let mut client = named(cluster.addresses[1], 'a');
+    let mut client = connect_with_id(cluster.addresses[1], 'a');
     client.send_line("A k 30 5 #1");
     client.send_line("A k 30 0.001 #2");
     client.send_line("L - 10 #3");
@@ -290,13 +290,11 @@ fn a_node_that_knows_of_nobody_parks_and_then_serves() {
     assert!(rest.contains(&"L - 1 #3".to_owned()), "{rest:?}");
 }
 
-/// Goal: a client that does not tag can tell its answers apart. Method: more lists than are answered at once, of two kinds
-/// with the same prefix in turn, and a queue of each.
 #[test]
-fn lists_that_were_parked_are_answered_in_the_order_in_which_they_came() {
+fn deferred_lists_keep_their_order() {
     let mut cluster = Cluster::planned(2);
-    // Takes connections and says nothing.
-    let _silent = TcpListener::bind(cluster.addresses[0]).expect("it is still free");
+    // A peer that accepts connections but never replies.
+    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.bring_up(1, |settings| {
         settings.discovery_timeout = Duration::from_millis(800);
     });
@@ -305,156 +303,150 @@ fn lists_that_were_parked_are_answered_in_the_order_in_which_they_came() {
     let mut lines = "A one 30 5\nA two 30 5\nP\n".to_owned();
     (0..lists).for_each(|number| lines += &format!("L - {}\n", 1 + number % 2));
     client.send(lines.as_bytes());
-    assert_eq!(client.read_line(), "P", "before anything that is parked");
-    let mut answers = Vec::new();
-    while answers.len() < lists {
+    assert_eq!(client.read_line(), "P", "pings are not deferred");
+    let mut counts = Vec::new();
+    while counts.len() < lists {
         let reply = client.read_line();
         if let Some(count) = reply.strip_prefix("L - ") {
-            answers.push(count.to_owned());
+            counts.push(count.to_owned());
         }
     }
     let expected = ["1", "2"].into_iter().cycle();
-    assert!(answers.iter().eq(expected.take(lists)), "{answers:?}");
+    assert!(counts.iter().eq(expected.take(lists)), "{counts:?}");
 }
 
-/// Goal: a copy is not served from, not even at the end. Method: a node that is told to stop while it
-/// still looks for an active one.
 #[test]
-fn a_node_that_never_served_leaves_without_having_answered_from_what_it_has() {
+fn shutdown_during_discovery_rejects_requests() {
     let mut cluster = Cluster::planned(2);
-    // Takes connections and says nothing.
-    let _silent = TcpListener::bind(cluster.addresses[0]).expect("it is still free");
+    // A peer that accepts connections but never replies.
+    let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.bring_up(1, |_| {});
-    let mut client = named(cluster.addresses[1], 'a');
+    let mut client = connect_with_id(cluster.addresses[1], 'a');
     client.send_line("R k 5 #1");
     client.send_line("I k #2");
     client.send_line("P #3");
     assert_eq!(client.read_line(), "P #3");
     cluster.stop(1);
     for start in ["E R k unavailable #1 ", "E I k unavailable #2 "] {
-        let heard = client.read_line();
-        assert!(heard.starts_with(start), "{heard}");
+        let reply = client.read_line();
+        assert!(reply.starts_with(start), "{reply}");
     }
     client.expect_eof();
 }
 
 #[test]
-fn peers_that_do_not_belong_together_are_refused_with_a_reason() {
+fn incompatible_peers_are_rejected() {
     let cluster = Cluster::start(2);
     cluster.settle(0);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
     let list = cluster.list();
-    for (line, reply) in [
+    for (line, expected) in [
         ("J 9 node=x", "E ? - version"),
         (
-            &*format!("J 2 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1"),
+            &*format!("J 3 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1"),
             "E ? - syntax",
         ),
         (
-            &*format!("J 2 node={second} list={second},{first} public=a:1"),
+            &*format!("J 3 node={second} list={second},{first} public=a:1"),
             "E ? - syntax",
         ),
         (
-            &*format!("J 2 node={first} list={list} public=a:1"),
+            &*format!("J 3 node={first} list={list} public=a:1"),
             "E ? - syntax",
         ),
         ("J", "E ? - syntax"),
-        ("J 2", "E ? - syntax"),
+        ("J 3", "E ? - syntax"),
     ] {
         let mut peer = RawClient::connect(first);
-        let heard = peer.request(line);
-        assert!(heard.starts_with(reply), "{line}: {heard}");
+        let reply = peer.request(line);
+        assert!(reply.starts_with(expected), "{line}: {reply}");
     }
-    let mut liar = RawClient::connect(first);
-    let answer = liar.request(&format!("J 2 node={second} list={list} public={second}"));
-    assert_eq!(answer, "J 2 ok");
-    liar.send(&u32::MAX.to_le_bytes());
-    liar.expect_eof();
-    let lone = Server::builder().listen("127.0.0.1:0").start_blocking();
-    let lone = lone.expect("it can start");
-    let heard = RawClient::connect(lone.address())
-        .request(&format!("J 2 node={second} list={list} public=a:1"));
-    assert_eq!(heard, "E ? - syntax this node has no peers");
+    let mut impostor = RawClient::connect(first);
+    let answer = impostor.request(&format!("J 3 node={second} list={list} public={second}"));
+    assert_eq!(answer, "J 3 ok");
+    impostor.send(&u32::MAX.to_le_bytes());
+    impostor.expect_eof();
+    let single = Server::builder().listen("127.0.0.1:0").start_blocking();
+    let single = single.expect("start the server");
+    let reply = RawClient::connect(single.address())
+        .request(&format!("J 3 node={second} list={list} public=a:1"));
+    assert_eq!(reply, "E ? - syntax this node has no peers");
     cluster.settle(0);
     token(&RawClient::connect(first).request("A k 30 5"));
 }
 
-/// Goal: a flood of connections beyond the limit keeps no peer out. Method: far more of them than there are places in
-/// which peers are told from clients, all silent, and a peer that comes last.
 #[test]
-fn a_peer_is_let_in_however_many_silent_clients_there_are_beyond_the_limit() {
+fn connection_flood_does_not_block_peers() {
     let mut cluster = Cluster::planned(2);
     cluster.bring_up(0, |settings| settings.max_connections = 2);
     let address = cluster.addresses[0];
-    let mut inside: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
-    inside.iter_mut().for_each(RawClient::expect_no_reply);
+    let mut admitted: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
+    admitted.iter_mut().for_each(RawClient::expect_no_reply);
     for _ in 0..20 {
         let silent: Vec<RawClient> = (0..200).map(|_| RawClient::connect(address)).collect();
-        let begin = Instant::now();
+        let started = Instant::now();
         let mut peer = RawClient::connect(address);
-        let greeting = format!(
-            "J 2 node={} list={} public={}",
+        let handshake = format!(
+            "J 3 node={} list={} public={}",
             cluster.addresses[1],
             cluster.list(),
             cluster.addresses[1]
         );
-        assert_eq!(peer.request(&greeting), "J 2 ok");
-        println!("let in after {:?}", begin.elapsed());
+        assert_eq!(peer.request(&handshake), "J 3 ok");
+        println!("accepted after {:?}", started.elapsed());
         drop(silent);
     }
 }
 
-/// Goal: beyond the limit only who proves to be a peer is taken. Method: connections that begin like a peer's and stop there,
-/// one with a wrong secret, and one with the right one, whose line comes in two parts.
 #[test]
-fn beyond_the_limit_nobody_is_let_in_who_only_begins_like_a_peer() {
+fn only_authenticated_peers_exceed_the_limit() {
     let mut cluster = Cluster::planned(2);
     cluster.bring_up(0, |settings| {
         settings.max_connections = 2;
         settings.cluster_secret = Some(Secret::new("open sesame"));
     });
     let address = cluster.addresses[0];
-    let mut inside: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
-    inside.iter_mut().for_each(RawClient::expect_no_reply);
-    let connect = |begin: &str| {
+    let mut admitted: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
+    admitted.iter_mut().for_each(RawClient::expect_no_reply);
+    let connect = |prefix: &str| {
         let mut peer = RawClient::connect(address);
-        peer.send(begin.as_bytes());
+        peer.send(prefix.as_bytes());
         peer
     };
-    let begun: Vec<RawClient> = (0..20).map(|_| connect("J ")).collect();
-    for peer in begun {
-        let mut heard = String::new();
-        match peer.socket().read_to_string(&mut heard) {
+    let partial: Vec<RawClient> = (0..20).map(|_| connect("J ")).collect();
+    for peer in partial {
+        let mut reply = String::new();
+        match peer.socket().read_to_string(&mut reply) {
             Ok(_) => assert!(
-                heard.is_empty() || heard.starts_with("E ? - busy "),
-                "{heard}"
+                reply.is_empty() || reply.starts_with("E ? - busy "),
+                "{reply}"
             ),
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
         }
     }
-    assert!(inside[0].request("S").contains(" connections=2 "));
-    let greeting = format!(
-        "J 2 node={} list={} public=a:1 secret=",
+    assert!(admitted[0].request("S").contains(" connections=2 "));
+    let handshake = format!(
+        "J 3 node={} list={} public=a:1 secret=",
         cluster.addresses[1],
         cluster.list()
     );
-    // The time for a line is short, and the machine may be busy.
-    let eventually = |rest: &str, wanted: &str| {
+    // The handshake deadline above the limit is short, so retry on a busy machine.
+    let eventually = |rest: &str, expected: &str| {
         (0..20).any(|_| {
-            let mut peer = connect(&greeting);
-            peer.request(rest) == wanted
+            let mut peer = connect(&handshake);
+            peer.request(rest) == expected
         })
     };
     assert!(eventually(
         "wrong",
         "E ? - auth wrong or missing cluster secret"
     ));
-    assert!(eventually("open%20sesame", "J 2 ok"));
-    inside.iter_mut().for_each(RawClient::expect_no_reply);
+    assert!(eventually("open%20sesame", "J 3 ok"));
+    admitted.iter_mut().for_each(RawClient::expect_no_reply);
 }
 
 #[test]
-fn peers_without_the_secret_stay_outside() {
+fn peer_with_wrong_secret_never_serves() {
     let mut cluster = Cluster::planned(2);
     let with_secret = |settings: &mut Settings| {
         settings.cluster_secret = Some(Secret::new("open sesame"));
@@ -466,17 +458,17 @@ fn peers_without_the_secret_stay_outside() {
         settings.cluster_secret = Some(Secret::new("wrong"));
         settings.discovery_timeout = Duration::from_millis(300);
     });
-    let heard = RawClient::connect(cluster.addresses[0]).request(&format!(
-        "J 2 node={} list={} public=a:1",
+    let reply = RawClient::connect(cluster.addresses[0]).request(&format!(
+        "J 3 node={} list={} public=a:1",
         cluster.addresses[1],
         cluster.list()
     ));
-    assert_eq!(heard, "E ? - auth wrong or missing cluster secret");
-    // As long as the other one is there, which may be active: for several times as long as it would wait alone.
-    let begun = Instant::now();
-    let mut outside = RawClient::connect(cluster.addresses[1]);
-    while begun.elapsed() < Duration::from_millis(1500) {
-        let status = outside.request("S");
+    assert_eq!(reply, "E ? - auth wrong or missing cluster secret");
+    // The rejecting peer may be active, so the node must wait well beyond `discovery_timeout`.
+    let started = Instant::now();
+    let mut client = RawClient::connect(cluster.addresses[1]);
+    while started.elapsed() < Duration::from_millis(1500) {
+        let status = client.request("S");
         assert!(status.contains("role=starting"), "{status}");
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -485,23 +477,22 @@ fn peers_without_the_secret_stay_outside() {
     cluster.settle(0);
 }
 
-/// A change of the settings that makes replies wait for one standby.
-fn waits_for_one(settings: &mut Settings) {
+fn one_sync_standby(settings: &mut Settings) {
     settings.sync_standbys = 1;
 }
 
 #[test]
-fn a_grant_that_waits_for_a_standby_is_known_there_when_the_client_hears_of_it() {
+fn grants_with_synchronous_standby() {
     let mut cluster = Cluster::planned(2);
-    (0..2).for_each(|index| cluster.bring_up(index, waits_for_one));
+    (0..2).for_each(|index| cluster.bring_up(index, one_sync_standby));
     cluster.settle(0);
-    let mut client = named(cluster.addresses[0], 'a');
+    let mut client = connect_with_id(cluster.addresses[0], 'a');
     let tokens: Vec<u64> = (0..100)
         .map(|number| token(&client.request(&format!("A k{number} 30 5 #{number}"))))
         .collect();
     assert!(tokens.is_sorted());
     // A waiter's grant waits for the standby as well.
-    let mut waiter = named(cluster.addresses[0], 'b');
+    let mut waiter = connect_with_id(cluster.addresses[0], 'b');
     waiter.send_line("A k0 30 0 #1");
     waiter.expect_no_reply();
     assert_eq!(
@@ -509,7 +500,7 @@ fn a_grant_that_waits_for_a_standby_is_known_there_when_the_client_hears_of_it()
         "R k0 ok #900"
     );
     token(&waiter.read_line());
-    // The same request again is answered with the same token.
+    // A retry gets the same token.
     assert_eq!(
         client.request("A k1 30 5 #1.1"),
         format!("A k1 {} #1.1", tokens[1])
@@ -519,30 +510,30 @@ fn a_grant_that_waits_for_a_standby_is_known_there_when_the_client_hears_of_it()
 #[test]
 fn grants_without_enough_standbys() {
     let mut cluster = Cluster::planned(2);
-    cluster.bring_up(0, waits_for_one);
+    cluster.bring_up(0, one_sync_standby);
     cluster.wait_for(0, "role=active");
-    let mut client = named(cluster.addresses[0], 'a');
+    let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A k 30 5 #1"));
     assert!(client.request("I k").starts_with("I k held"));
-    cluster.bring_up(1, waits_for_one);
+    cluster.bring_up(1, one_sync_standby);
     cluster.settle(0);
     token(&client.request("A other 30 5 #2"));
 }
 
 #[test]
-fn a_standby_that_goes_and_comes_back_holds_up_nobody() {
+fn standby_restart_does_not_block_grants() {
     let mut cluster = Cluster::planned(2);
     cluster.bring_up(0, |settings| {
-        waits_for_one(settings);
+        one_sync_standby(settings);
         settings.failure_timeout = Duration::from_millis(800);
     });
-    cluster.bring_up(1, waits_for_one);
+    cluster.bring_up(1, one_sync_standby);
     cluster.settle(0);
-    let mut client = named(cluster.addresses[0], 'a');
+    let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A first 30 5 #1"));
     cluster.stop(1);
     token(&client.request("A second 30 5 #2"));
-    cluster.bring_up(1, waits_for_one);
+    cluster.bring_up(1, one_sync_standby);
     cluster.settle(0);
     token(&client.request("A third 30 5 #3"));
 }

@@ -59,11 +59,11 @@ fn abuse(node: &Node, count: usize) {
         speak(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
     });
     often(count, || {
-        speak(b"J 2 node=\x1b[31m\rroot list=a:1 public=a:1\n")
+        speak(b"J 3 node=\x1b[31m\rroot list=a:1 public=a:1\n")
     });
-    often(count, || speak(b"J 2 node=a:1 list=a:1,b:1 public=a:1\n"));
+    often(count, || speak(b"J 3 node=a:1 list=a:1,b:1 public=a:1\n"));
     // Somebody who says that it is the peer, and goes.
-    let peer = format!("J 2 node=127.0.0.1:2 list={PEERS},a:1 public=a:1\n");
+    let peer = format!("J 3 node=127.0.0.1:2 list={PEERS},a:1 public=a:1\n");
     often(count, || speak(peer.as_bytes()));
     often(count, || speak(b"H 1 seen=9223372036854775807\n"));
     // What is wrong, and nothing to speak of.

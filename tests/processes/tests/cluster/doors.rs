@@ -121,7 +121,7 @@ fn garbage_at_the_door_of_peers_moves_nobody() {
     let list = cluster.list();
     let welcome = |number: usize| {
         let node = cluster.address(number);
-        format!("J 2 node={node} list={list} public={node}\n")
+        format!("J 3 node={node} list={list} public={node}\n")
     };
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;
     for round in 0..60 {
@@ -133,7 +133,7 @@ fn garbage_at_the_door_of_peers_moves_nobody() {
             // An impostor, who gives up the link of a real node.
             1 => welcome((target + 1) % 3).into_bytes(),
             2 => welcome((target + 2) % 3).into_bytes(),
-            _ => b"J 2 ".to_vec(),
+            _ => b"J 3 ".to_vec(),
         };
         if round % 8 == 1 {
             bytes.extend_from_slice(&u32::MAX.to_le_bytes());

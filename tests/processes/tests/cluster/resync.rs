@@ -1,6 +1,6 @@
 //! Replicas and journals across changes of the active node.
 
-use fairlock_processes::Peer;
+use fairlock_processes::RawClient;
 use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::network::Host::Node;
 use fairlock_processes::network::Network;
@@ -9,14 +9,14 @@ use rustix::process::Signal;
 #[test]
 fn crash_right_after_handoff_loses_no_locks() {
     let mut cluster = Cluster::start(3);
-    let mut client = Peer::connect(cluster.address(0));
+    let mut client = RawClient::connect(cluster.address(0));
     for batch in 0..50 {
         let requests: String = (0..1000)
             .map(|n| format!("A k{batch}.{n} 600 -\n"))
             .collect();
         client.send(requests.as_bytes());
         for _ in 0..1000 {
-            assert!(client.hear().starts_with("A "));
+            assert!(client.read_line().starts_with("A "));
         }
     }
     let complete = |status: &str| field(status, "held") == "50000";
@@ -43,21 +43,21 @@ fn journal_from_losing_side_does_not_win() {
     network.cut(Node(0), Node(1));
     network.cut(Node(0), Node(2));
     cluster.settle_among(1, |index| index == 2);
-    let merged = Peer::connect(cluster.address(1)).acquire("A merged 600 5");
+    let merged = RawClient::connect(cluster.address(1)).acquire("A merged 600 5");
     cluster.until(2, |status| field(status, "held") == "1");
     // A graceful stop completes the journal, which ends in the term of the losing side.
     cluster.stop(2);
     network.heal();
     cluster.until(0, |status| field(status, "held") == "1");
-    let later = Peer::connect(cluster.address(0)).acquire("A later 600 5");
+    let later = RawClient::connect(cluster.address(0)).acquire("A later 600 5");
     cluster.kill(1);
     cluster.kill(0);
 
     (0..3).for_each(|index| cluster.bring_up(index));
     cluster.settle(0);
-    let mut client = Peer::connect(cluster.address(0));
+    let mut client = RawClient::connect(cluster.address(0));
     for (key, token) in [("merged", merged), ("later", later)] {
-        let reply = client.ask(&format!("I {key}"));
+        let reply = client.request(&format!("I {key}"));
         assert!(
             reply.starts_with(&format!("I {key} held {token} ")),
             "{reply}"
