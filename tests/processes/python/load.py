@@ -1,6 +1,6 @@
-"""Python clients that work while nodes fail: threads with a blocking client, and tasks with an asynchronous one.
+"""Generates load with blocking and asyncio clients.
 
-Says "working", goes on until a line comes in, then writes down what the clients saw, one call a line.
+Prints "working", runs until it reads a line from stdin, then prints one JSON object per call.
 """
 
 import asyncio
@@ -17,102 +17,102 @@ THREADS = 3
 TASKS = 6
 
 
-class Saw:
-    """One call, from its beginning."""
+class Attempt:
+    """Records one call, in the format of `Attempt` in src/history.rs."""
 
     def __init__(self, client: int, key: str, wait: float | None) -> None:
         self.row = {
             "client": client,
             "key": key,
             "wait_ms": None if wait is None else round(wait * 1000),
-            "asked": time.monotonic_ns(),
+            "invoked": time.monotonic_ns(),
             "sent": None,
-            "ended": 0,
-            "outcome": "not_had",
+            "returned": 0,
+            "outcome": "not_acquired",
             "release": None,
             "lost": None,
         }
-        self.began = 0
+        self.release_invoked = 0
 
-    def had(self, lock: "fairlock.Lock | fairlock.AsyncLock | None") -> None:
-        self.row["ended"] = time.monotonic_ns()
+    def completed(self, lock: "fairlock.Lock | fairlock.AsyncLock | None") -> None:
+        self.row["returned"] = time.monotonic_ns()
         if lock is not None:
             self.row["outcome"] = {"granted": lock.token}
 
     def failed(self, error: Exception) -> None:
-        self.row["ended"] = time.monotonic_ns()
+        self.row["returned"] = time.monotonic_ns()
         if not isinstance(error, fairlock.WaitTimeout):
             self.row["outcome"] = {"failed": f"{type(error).__name__}: {error}"}
 
-    def releases(self) -> None:
-        self.began = time.monotonic_ns()
+    def start_release(self) -> None:
+        self.release_invoked = time.monotonic_ns()
 
     def released(self, outcome: bool) -> None:
-        self._end({"Ok": outcome})
+        self._finish_release({"Ok": outcome})
 
-    def not_released(self, error: Exception) -> None:
-        self._end({"Err": f"{type(error).__name__}: {error}"})
+    def release_failed(self, error: Exception) -> None:
+        self._finish_release({"Err": f"{type(error).__name__}: {error}"})
 
-    def _end(self, outcome: dict) -> None:
-        self.row["release"] = {"began": self.began, "ended": time.monotonic_ns(), "outcome": outcome}
+    def _finish_release(self, outcome: dict) -> None:
+        self.row["release"] = {"invoked": self.release_invoked, "returned": time.monotonic_ns(), "outcome": outcome}
 
 
-def choice() -> tuple[str | None, float | None]:
+def random_request() -> tuple[str | None, float | None]:
     key = f"shared-{random.randrange(3)}" if random.random() < 0.5 else None
     return key, random.choice([None, 0.01, 20.0, 0.0, 0.0, 0.0])
 
 
-def thread(client: fairlock.Client, own: str, stop: threading.Event, history: list) -> None:
+def run_thread(client: fairlock.Client, own_key: str, stop: threading.Event, history: list) -> None:
     while not stop.is_set():
-        key, wait = choice()
-        key = key or own
-        saw = Saw(1_000_001, key, wait)
+        key, wait = random_request()
+        key = key or own_key
+        attempt = Attempt(1_000_001, key, wait)
         try:
             lock = client.try_acquire(key, lease=LEASE) if wait is None else client.acquire(key, lease=LEASE, wait=wait)
-            saw.had(lock)
+            attempt.completed(lock)
         except fairlock.Error as error:
-            saw.failed(error)
+            attempt.failed(error)
             lock = None
         if lock is not None:
             time.sleep(random.random() / 1000)
-            saw.releases()
+            attempt.start_release()
             try:
-                saw.released(lock.release())
+                attempt.released(lock.release())
             except fairlock.Error as error:
-                saw.not_released(error)
-        history.append(saw.row)
+                attempt.release_failed(error)
+        history.append(attempt.row)
         time.sleep(random.random() / 500)
 
 
-async def task(client: fairlock.AsyncClient, own: str, stop: threading.Event, history: list) -> None:
+async def run_task(client: fairlock.AsyncClient, own_key: str, stop: threading.Event, history: list) -> None:
     while not stop.is_set():
-        key, wait = choice()
-        key = key or own
-        saw = Saw(1_000_002, key, wait)
+        key, wait = random_request()
+        key = key or own_key
+        attempt = Attempt(1_000_002, key, wait)
         try:
             if wait is None:
                 lock = await client.try_acquire(key, lease=LEASE)
             else:
                 lock = await client.acquire(key, lease=LEASE, wait=wait, keep_alive=True)
-            saw.had(lock)
+            attempt.completed(lock)
         except fairlock.Error as error:
-            saw.failed(error)
+            attempt.failed(error)
             lock = None
         if lock is not None:
             await asyncio.sleep(random.random() / 1000)
-            saw.releases()
+            attempt.start_release()
             try:
-                saw.released(await lock.release())
+                attempt.released(await lock.release())
             except fairlock.Error as error:
-                saw.not_released(error)
-        history.append(saw.row)
+                attempt.release_failed(error)
+        history.append(attempt.row)
         await asyncio.sleep(random.random() / 500)
 
 
-async def tasks(servers: list[str], stop: threading.Event, history: list) -> None:
+async def run_tasks(servers: list[str], stop: threading.Event, history: list) -> None:
     async with fairlock.AsyncClient(servers) as client:
         await client.connect()
-        await asyncio.gather(*(task(client, f"own-task-{number}", stop, history) for number in range(TASKS)))
+        await asyncio.gather(*(run_task(client, f"own-task-{number}", stop, history) for number in range(TASKS)))
 
 
 def main() -> None:
@@ -120,19 +120,19 @@ def main() -> None:
     stop = threading.Event()
     history: list = []
     client = fairlock.Client(servers)
-    # A wait that is over before the first connection is up ends with an error.
+    # A short wait would fail if it expired before the first connection was established.
     client.connect()
     threads = [
-        threading.Thread(target=thread, args=(client, f"own-thread-{number}", stop, history)) for number in range(THREADS)
+        threading.Thread(target=run_thread, args=(client, f"own-thread-{number}", stop, history)) for number in range(THREADS)
     ]
-    threads.append(threading.Thread(target=lambda: asyncio.run(tasks(servers, stop, history))))
-    for each in threads:
-        each.start()
+    threads.append(threading.Thread(target=lambda: asyncio.run(run_tasks(servers, stop, history))))
+    for thread in threads:
+        thread.start()
     print("working", flush=True)
     sys.stdin.readline()
     stop.set()
-    for each in threads:
-        each.join()
+    for thread in threads:
+        thread.join()
     client.close()
     for row in history:
         print(json.dumps(row))

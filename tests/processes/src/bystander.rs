@@ -1,5 +1,4 @@
-//! A client that does nothing wrong while others do: it acquires and releases a key of its own, once a millisecond, and
-//! knows how long each pair took.
+//! Measures the latency of a well-behaved client while others abuse the server.
 
 use crate::{Node, RawClient, token};
 use std::sync::Arc;
@@ -7,68 +6,68 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// See the [module](self).
+/// A thread that acquires and releases an uncontended key every millisecond.
 pub struct Bystander {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Vec<Duration>>,
 }
 
-/// What a bystander had to wait for a pair.
+/// The latencies of acquire-release pairs.
 #[derive(Clone, Copy, Debug)]
-pub struct Waits {
-    /// How many pairs there were.
+pub struct Latencies {
+    /// The number of samples.
     pub pairs: usize,
-    /// The middle one.
+    /// The median.
     pub median: Duration,
-    /// One in a hundred took longer.
+    /// The 99th percentile.
     pub p99: Duration,
-    /// The longest.
-    pub worst: Duration,
+    /// The maximum.
+    pub max: Duration,
 }
 
 impl Bystander {
-    /// Begins.
+    /// Starts measuring on a new connection.
     #[must_use]
     pub fn start(node: &Node) -> Bystander {
-        Bystander::over(node.connect())
+        Bystander::with_client(node.connect())
     }
 
-    /// Begins on a connection that is there already.
+    /// Starts measuring on an existing connection.
     #[must_use]
-    pub fn over(mut peer: RawClient) -> Bystander {
+    pub fn with_client(mut client: RawClient) -> Bystander {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
-            let mut waits = Vec::new();
-            while !stopped.load(Ordering::Relaxed) || waits.is_empty() {
-                let begin = Instant::now();
-                let held = token(&peer.request("A bystander 600 5"));
+            let mut latencies = Vec::new();
+            while !stopped.load(Ordering::Relaxed) || latencies.is_empty() {
+                let started = Instant::now();
+                let held = token(&client.request("A bystander 600 5"));
                 assert_eq!(
-                    peer.request(&format!("R bystander {held}")),
+                    client.request(&format!("R bystander {held}")),
                     "R bystander ok"
                 );
-                waits.push(begin.elapsed());
+                latencies.push(started.elapsed());
                 std::thread::sleep(Duration::from_millis(1));
             }
-            waits
+            latencies
         });
         Bystander { stop, thread }
     }
 
-    /// Ends it, and says what it saw under the name of what the others did.
+    /// Stops measuring, and prints the result with `label`.
     #[must_use]
-    pub fn finish(self, what: &str) -> Waits {
+    pub fn finish(self, label: &str) -> Latencies {
         self.stop.store(true, Ordering::Relaxed);
-        let mut waits = self.thread.join().expect("the bystander was served");
-        waits.sort_unstable();
-        let at = |hundredths: usize| waits[(waits.len() - 1) * hundredths / 100];
-        let waits = Waits {
-            pairs: waits.len(),
-            median: at(50),
-            p99: at(99),
-            worst: at(100),
+        let mut latencies = self.thread.join().expect("bystander thread");
+        latencies.sort_unstable();
+        let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100];
+        let latencies = Latencies {
+            pairs: latencies.len(),
+            median: percentile(50),
+            p99: percentile(99),
+            max: percentile(100),
         };
-        println!("{what}: a bystander saw {waits:?}");
-        waits
+        println!("{label}: bystander {latencies:?}");
+        latencies
     }
 }

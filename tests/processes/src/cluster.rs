@@ -1,7 +1,6 @@
-//! Several real nodes that know each other, each at an address of its own that stays the same when it is
-//! started again, with what it logs in a file.
+//! A cluster of server processes whose addresses, data and logs persist across restarts.
 
-use crate::{Folder, LIMIT, Node, RawClient, serve};
+use crate::{LIMIT, Node, RawClient, TempDir, serve};
 use rustix::process::Signal;
 use std::fs::{self, File, OpenOptions};
 use std::net::{SocketAddr, TcpListener};
@@ -10,49 +9,48 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// The nodes of a cluster, in the order of their priority. Dropping it kills them, and shows what they
-/// logged if the test has failed.
+/// The nodes, in priority order. On drop they are killed, and a failed test prints their logs.
 pub struct Cluster {
     addresses: Vec<SocketAddr>,
     nodes: Vec<Option<Node>>,
     arguments: Vec<String>,
-    folder: Folder,
-    /// Put before the command line of a node, such as the network it is to run in.
+    dir: TempDir,
+    /// Returns a wrapper command for a node, such as `ip netns exec`.
     prefix: Box<dyn Fn(usize) -> Vec<String> + Send + Sync>,
 }
 
 impl Cluster {
-    /// A cluster on loopback that runs, with every node in its place.
+    /// Starts a cluster on loopback, and waits until node 0 is active and the others are synced.
     #[must_use]
     pub fn start(size: usize) -> Cluster {
         Cluster::start_with(size, &[])
     }
 
-    /// The same with further arguments for every node.
+    /// Like [`Cluster::start`], with extra arguments for every node.
     #[must_use]
     pub fn start_with(size: usize, arguments: &[&str]) -> Cluster {
-        let mut cluster = Cluster::planned(size, arguments);
+        let mut cluster = Cluster::stopped(size, arguments);
         for index in 0..size {
-            cluster.bring_up(index);
+            cluster.start_node(index);
         }
-        cluster.settle(0);
+        cluster.until_synced(0);
         cluster
     }
 
-    /// Nodes that do not run yet, at addresses that were free a moment ago.
+    /// Chooses free loopback ports without starting any node.
     #[must_use]
-    pub fn planned(size: usize, arguments: &[&str]) -> Cluster {
+    pub fn stopped(size: usize, arguments: &[&str]) -> Cluster {
         let listeners: Vec<TcpListener> = (0..size)
             .map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"))
             .collect();
         let addresses = listeners
             .iter()
-            .map(|listener| listener.local_addr().expect("it is bound"))
+            .map(|listener| listener.local_addr().expect("local address"))
             .collect();
         Cluster::at(addresses, arguments, |_| Vec::new())
     }
 
-    /// Nodes at these addresses, whose command lines begin with what `prefix` says.
+    /// Like [`Cluster::stopped`], with explicit addresses and a wrapper command for each node.
     #[must_use]
     pub fn at(
         addresses: Vec<SocketAddr>,
@@ -61,60 +59,60 @@ impl Cluster {
     ) -> Cluster {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let folder = Folder::new(&format!("cluster-{number}"));
-        fs::create_dir_all(&folder.0).expect("the folder can be made");
+        let dir = TempDir::new(&format!("cluster-{number}"));
+        fs::create_dir_all(&dir.0).expect("create directory");
         Cluster {
             nodes: addresses.iter().map(|_| None).collect(),
             addresses,
             arguments: arguments.iter().map(|text| (*text).to_owned()).collect(),
-            folder,
+            dir,
             prefix: Box::new(prefix),
         }
     }
 
-    /// The list of nodes, as `--peers` takes it.
+    /// Returns the value for `--peers`.
     #[must_use]
     pub fn list(&self) -> String {
         self.servers().join(",")
     }
 
-    /// The addresses, as a client takes them.
+    /// Returns the server list for a client.
     #[must_use]
     pub fn servers(&self) -> Vec<String> {
         self.addresses.iter().map(SocketAddr::to_string).collect()
     }
 
-    /// Where a node listens.
+    /// Returns a node's listen address.
     #[must_use]
     pub fn address(&self, index: usize) -> SocketAddr {
         self.addresses[index]
     }
 
-    /// The folder in which a node keeps its term.
+    /// Returns a node's data directory.
     #[must_use]
     pub fn data_dir(&self, index: usize) -> PathBuf {
-        self.folder.0.join(format!("data-{index}"))
+        self.dir.0.join(format!("data-{index}"))
     }
 
-    /// A node that runs.
+    /// Returns a running node.
     #[must_use]
     pub fn node(&self, index: usize) -> &Node {
-        self.nodes[index].as_ref().expect("it runs")
+        self.nodes[index].as_ref().expect("process is running")
     }
 
-    /// The command that starts a node.
+    /// Returns the command that starts a node.
     #[must_use]
     pub fn command(&self, index: usize) -> Command {
-        let own = serve();
+        let server = serve();
         let prefix = (self.prefix)(index);
         let mut command = match prefix.split_first() {
-            None => own,
+            None => server,
             Some((program, rest)) => {
                 let mut command = Command::new(program);
                 command
                     .args(rest)
-                    .arg(own.get_program())
-                    .args(own.get_args());
+                    .arg(server.get_program())
+                    .args(server.get_args());
                 command
             }
         };
@@ -128,76 +126,79 @@ impl Cluster {
     }
 
     /// Starts a node, and waits until it listens.
-    pub fn bring_up(&mut self, index: usize) {
+    pub fn start_node(&mut self, index: usize) {
         let command = self.command(index);
-        self.bring_up_as(index, command);
+        self.start_node_with(index, command);
     }
 
-    /// Starts a node with a command of the test's own.
-    pub fn bring_up_as(&mut self, index: usize, mut command: Command) {
+    /// Starts a node with a custom command.
+    pub fn start_node_with(&mut self, index: usize, mut command: Command) {
         let log = OpenOptions::new()
             .create(true)
             .append(true)
             .open(self.log_file(index));
-        let log: File = log.expect("a file can be made");
+        let log: File = log.expect("create log file");
         command.stderr(Stdio::from(log));
         self.nodes[index] = Some(Node::spawn(command));
     }
 
-    /// Ends a node as a power cut would.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, index: usize) {
-        self.nodes[index].take().expect("it runs").kill();
+        self.nodes[index].take().expect("process is running").kill();
     }
 
-    /// Stops a node in order, and returns how long it took.
+    /// Shuts a node down gracefully, and returns how long that took.
     pub fn stop(&mut self, index: usize) -> Duration {
-        let mut node = self.nodes[index].take().expect("it runs");
-        let begin = Instant::now();
+        let mut node = self.nodes[index].take().expect("process is running");
+        let started = Instant::now();
         node.signal(Signal::INT);
         let status = node.wait();
         assert!(status.success(), "{status}");
-        begin.elapsed()
+        started.elapsed()
     }
 
-    /// What a node has logged, over all its runs.
+    /// Returns a node's log, including earlier runs.
     #[must_use]
     pub fn log(&self, index: usize) -> String {
         fs::read_to_string(self.log_file(index)).unwrap_or_default()
     }
 
     fn log_file(&self, index: usize) -> PathBuf {
-        self.folder.0.join(format!("log-{index}"))
+        self.dir.0.join(format!("log-{index}"))
     }
 
-    /// Waits until a node has logged this.
+    /// Waits until a node's log contains `text`.
     pub fn until_logged(&self, index: usize, text: &str) {
-        let begin = Instant::now();
+        let started = Instant::now();
         while !self.log(index).contains(text) {
-            assert!(begin.elapsed() < LIMIT, "node {index} does not say: {text}");
+            assert!(
+                started.elapsed() < LIMIT,
+                "node {index} did not log: {text}"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// What a node says of itself.
+    /// Returns a node's status line.
     #[must_use]
     pub fn status(&self, index: usize) -> String {
         RawClient::connect(self.addresses[index]).request("S")
     }
 
-    /// Waits until a node's status is as wanted.
+    /// Waits until a node's status line satisfies `wanted`.
     pub fn until(&self, index: usize, wanted: impl Fn(&str) -> bool) -> String {
         crate::until(&mut RawClient::connect(self.addresses[index]), "S", wanted)
     }
 
-    /// Waits until this node serves, and all others that run have a complete copy of its state.
-    pub fn settle(&self, active: usize) {
-        self.settle_among(active, |_| true);
+    /// Waits until `active` is active and all other running nodes are its synced standbys.
+    pub fn until_synced(&self, active: usize) {
+        self.until_synced_among(active, |_| true);
     }
 
-    /// The same for a part of the nodes.
-    pub fn settle_among(&self, active: usize, counts: impl Fn(usize) -> bool) {
+    /// Like [`Cluster::until_synced`], for a subset of the standbys.
+    pub fn until_synced_among(&self, active: usize, included: impl Fn(usize) -> bool) {
         let others: Vec<usize> = (0..self.nodes.len())
-            .filter(|index| *index != active && counts(*index) && self.nodes[*index].is_some())
+            .filter(|index| *index != active && included(*index) && self.nodes[*index].is_some())
             .collect();
         self.until(active, |status| {
             let standbys = field(status, "standbys");
@@ -230,7 +231,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A field of a status line.
+/// Extracts a field from a status line.
 #[must_use]
 pub fn field<'a>(status: &'a str, name: &str) -> &'a str {
     status

@@ -1,21 +1,19 @@
-//! What clients have seen, and the rules that it has to keep: behaviour that can be told from outside,
-//! whatever the nodes did meanwhile.
+//! Checks a history of client calls for mutual exclusion, token order, fairness and timeouts.
 //!
-//! Faults allow exceptions, and only near them: a grant that no standby had yet when its node was
-//! killed is lost, and while nodes do not hear each other two of them may serve. An [`Allowance`] names such a time; what it
-//! excuses is counted, not forgotten.
+//! A crash can lose unreplicated grants, and a partition can cause a split brain. Anomalies that
+//! these explain are tolerated within a [`FaultWindow`], and counted.
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::Deserialize;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
-/// A moment in nanoseconds, by a clock that all processes of a machine share.
-pub type Moment = u64;
+/// Nanoseconds on the monotonic clock, comparable across processes.
+pub type Timestamp = u64;
 
-/// The present moment.
+/// Returns the current time.
 #[must_use]
-pub fn moment() -> Moment {
+pub fn now() -> Timestamp {
     let now = clock_gettime(ClockId::Monotonic);
     now.tv_sec as u64 * SECOND + now.tv_nsec as u64
 }
@@ -23,52 +21,52 @@ pub fn moment() -> Moment {
 /// A second in nanoseconds.
 pub const SECOND: u64 = 1_000_000_000;
 const MILLISECOND: u64 = 1_000_000;
-/// How much later than its rule says a busy machine may show the end of a wait.
+/// How late a timeout may be on a loaded machine.
 const SLACK: u64 = 8 * SECOND;
 
-/// One acquire from its call to the end of what came of it.
+/// An acquire call and, if it succeeded, the release or loss of the lock.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Attempt {
-    /// Which client object. Requests of one client that follow each other are read in that order.
+    /// The id of the client. The server receives a client's requests for a key in call order.
     pub client: u64,
-    /// What was to be locked.
+    /// The key.
     pub key: String,
-    /// How long it was to wait; 0 without limit, `None` not at all.
+    /// The wait limit: 0 is unlimited, and `None` is a try-acquire.
     pub wait_ms: Option<u64>,
-    /// When the call began.
-    pub asked: Moment,
-    /// When the request had been handed over, if the caller knows.
-    pub sent: Option<Moment>,
-    /// When the call ended.
-    pub ended: Moment,
-    /// What came of it.
+    /// When the call started.
+    pub invoked: Timestamp,
+    /// When the request had been submitted, if known.
+    pub sent: Option<Timestamp>,
+    /// When the call returned.
+    pub returned: Timestamp,
+    /// The result.
     pub outcome: Outcome,
-    /// How it was released.
+    /// The release, if any.
     pub release: Option<Release>,
-    /// When and how the lock was lost.
-    pub lost: Option<(Moment, String)>,
+    /// When and why the lock was lost.
+    pub lost: Option<(Timestamp, String)>,
 }
 
-/// The end of a call.
+/// The result of an acquire call.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// With this token.
+    /// The lock was granted with this token.
     Granted(u64),
-    /// Not within the wait, or not free.
-    NotHad,
-    /// With an error.
+    /// The wait timed out, or a try-acquire found the key held.
+    NotAcquired,
+    /// The call failed.
     Failed(String),
 }
 
-/// A release.
+/// A release call.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Release {
     /// When it was called.
-    pub began: Moment,
+    pub invoked: Timestamp,
     /// When it returned.
-    pub ended: Moment,
-    /// What it returned: whether the lock was still held, or an error.
+    pub returned: Timestamp,
+    /// Whether the lock was still held, or the error.
     pub outcome: Result<bool, String>,
 }
 
@@ -76,89 +74,89 @@ impl Attempt {
     fn token(&self) -> Option<u64> {
         match self.outcome {
             Outcome::Granted(token) => Some(token),
-            Outcome::NotHad | Outcome::Failed(_) => None,
+            Outcome::NotAcquired | Outcome::Failed(_) => None,
         }
     }
 
-    /// When the holder stopped to believe that it holds the lock.
-    fn let_go(&self) -> Moment {
-        let released = self.release.as_ref().map(|release| release.began);
+    /// Returns when the client stopped considering itself the holder.
+    fn held_until(&self) -> Timestamp {
+        let released = self.release.as_ref().map(|release| release.invoked);
         let lost = self.lost.as_ref().map(|(at, _)| *at);
         released
             .into_iter()
             .chain(lost)
             .min()
-            .unwrap_or(Moment::MAX)
+            .unwrap_or(Timestamp::MAX)
     }
 }
 
-/// A time in which a fault excuses something.
+/// A period in which a fault may cause anomalies.
 #[derive(Clone, Copy, Debug)]
-pub struct Allowance {
-    /// From when.
-    pub from: Moment,
-    /// Until when.
-    pub to: Moment,
+pub struct FaultWindow {
+    /// The start, inclusive.
+    pub from: Timestamp,
+    /// The end, inclusive.
+    pub to: Timestamp,
     /// Whether two nodes may have been active.
-    pub two_active: bool,
+    pub split_brain: bool,
 }
 
-impl Allowance {
-    /// A node was killed or frozen at this moment: what it had granted just before may not have been copied.
+impl FaultWindow {
+    /// The window around a crash or pause, which may lose unreplicated grants.
     #[must_use]
-    pub fn crash(at: Moment) -> Allowance {
-        Allowance {
+    pub fn crash(at: Timestamp) -> FaultWindow {
+        FaultWindow {
             from: at - SECOND,
             to: at + 4 * SECOND,
-            two_active: false,
+            split_brain: false,
         }
     }
 
-    /// From one moment to another two nodes may have been active.
+    /// The window of a partition, during which two nodes may be active.
     #[must_use]
-    pub fn cut(from: Moment, to: Moment) -> Allowance {
-        Allowance {
+    pub fn partition(from: Timestamp, to: Timestamp) -> FaultWindow {
+        FaultWindow {
             from: from - SECOND,
             to,
-            two_active: true,
+            split_brain: true,
         }
     }
 
-    fn covers(&self, at: Moment) -> bool {
+    fn covers(&self, at: Timestamp) -> bool {
         (self.from..=self.to).contains(&at)
     }
 }
 
-/// What a history shows.
+/// The result of checking a history.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Calls in all.
+    /// The number of acquire calls.
     pub calls: usize,
-    /// Of them with a lock.
+    /// The number that were granted.
     pub grants: usize,
-    /// Of them without one, in order.
-    pub not_had: usize,
-    /// What is excused by an allowance, by rule.
-    pub excused: BTreeMap<&'static str, usize>,
-    /// What nothing excuses.
-    pub broken: Vec<String>,
-    /// The longest time in which no client got a lock.
+    /// The number that timed out or found the key held.
+    pub not_acquired: usize,
+    /// The number of anomalies within fault windows, by kind.
+    pub tolerated: BTreeMap<&'static str, usize>,
+    /// The anomalies that no fault explains.
+    pub violations: Vec<String>,
+    /// The longest time between two grants, in nanoseconds.
     pub longest_gap: u64,
 }
 
 impl Report {
-    /// Fails the test if a rule was broken, or if there was no load to speak of.
+    /// Panics if there are violations or fewer than `min_grants` grants.
     #[track_caller]
-    pub fn expect_clean(&self, least_grants: usize) {
+    pub fn assert_valid(&self, min_grants: usize) {
         println!("{self}");
-        let broken = &self.broken[..self.broken.len().min(20)];
+        let violations = &self.violations[..self.violations.len().min(20)];
         assert!(
-            broken.is_empty(),
-            "{} times, such as\n{}",
-            self.broken.len(),
-            broken.join("\n")
+            violations.is_empty(),
+            "{} violations, including\n{}",
+            self.violations.len(),
+            violations.join("\n")
         );
-        assert!(self.grants >= least_grants, "only {} grants", self.grants);
+        assert!(self.grants >= min_grants, "only {} grants", self.grants);
     }
 }
 
@@ -166,191 +164,183 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} calls, {} grants, {} in order without; {} ms without a grant at most; excused: {:?}",
+            "{} calls, {} grants, {} not acquired; longest gap {} ms; tolerated: {:?}",
             self.calls,
             self.grants,
-            self.not_had,
+            self.not_acquired,
             self.longest_gap / MILLISECOND,
-            self.excused
+            self.tolerated
         )
     }
 }
 
-/// Looks whether a history keeps the rules.
+/// Checks a history.
 #[must_use]
-pub fn check(history: &[Attempt], allowances: &[Allowance]) -> Report {
+pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
     let mut checker = Checker {
-        allowances,
+        windows,
         report: Report {
             calls: history.len(),
             ..Report::default()
         },
     };
-    checker.each(history);
-    checker.unique(history);
+    checker.check_calls(history);
+    checker.check_unique_tokens(history);
     let mut keys: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
     for attempt in history.iter().filter(|attempt| attempt.token().is_some()) {
         keys.entry(&attempt.key).or_default().push(attempt);
     }
     for grants in keys.values_mut() {
-        checker.one_holder(grants);
-        checker.rising(grants);
-        checker.in_line(grants);
+        checker.check_exclusion(grants);
+        checker.check_token_order(grants);
+        checker.check_fifo(grants);
     }
-    let mut moments: Vec<Moment> = history
+    let mut times: Vec<Timestamp> = history
         .iter()
         .filter(|attempt| attempt.token().is_some())
-        .map(|attempt| attempt.ended)
+        .map(|attempt| attempt.returned)
         .collect();
-    moments.sort_unstable();
-    let gaps = moments.windows(2).map(|pair| pair[1] - pair[0]);
+    times.sort_unstable();
+    let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
     checker.report.longest_gap = gaps.max().unwrap_or(0);
     checker.report
 }
 
 struct Checker<'a> {
-    allowances: &'a [Allowance],
+    windows: &'a [FaultWindow],
     report: Report,
 }
 
 impl Checker<'_> {
-    fn found(&mut self, rule: &'static str, excused: bool, text: impl FnOnce() -> String) {
-        if excused {
-            *self.report.excused.entry(rule).or_default() += 1;
+    fn violation(&mut self, rule: &'static str, tolerated: bool, text: impl FnOnce() -> String) {
+        if tolerated {
+            *self.report.tolerated.entry(rule).or_default() += 1;
         } else {
-            self.report.broken.push(format!("{rule}: {}", text()));
+            self.report.violations.push(format!("{rule}: {}", text()));
         }
     }
 
-    fn near_fault(&self, moments: &[Moment]) -> bool {
-        let covers = |allowance: &Allowance| moments.iter().any(|at| allowance.covers(*at));
-        self.allowances.iter().any(covers)
+    fn near_fault(&self, times: &[Timestamp]) -> bool {
+        let covers = |window: &FaultWindow| times.iter().any(|at| window.covers(*at));
+        self.windows.iter().any(covers)
     }
 
-    fn two_active(&self, moments: &[Moment]) -> bool {
-        let covers = |allowance: &&Allowance| moments.iter().any(|at| allowance.covers(*at));
-        self.allowances
+    fn split_brain(&self, times: &[Timestamp]) -> bool {
+        let covers = |window: &&FaultWindow| times.iter().any(|at| window.covers(*at));
+        self.windows
             .iter()
-            .filter(|allowance| allowance.two_active)
-            .any(|allowance| covers(&allowance))
+            .filter(|window| window.split_brain)
+            .any(|window| covers(&window))
     }
 
-    /// What a single call has to keep.
-    fn each(&mut self, history: &[Attempt]) {
+    /// Checks the rules that apply to each call in isolation.
+    fn check_calls(&mut self, history: &[Attempt]) {
         for attempt in history {
-            let took = attempt.ended - attempt.asked;
+            let took = attempt.returned - attempt.invoked;
             match &attempt.outcome {
                 Outcome::Granted(_) => self.report.grants += 1,
-                Outcome::NotHad => self.report.not_had += 1,
+                Outcome::NotAcquired => self.report.not_acquired += 1,
                 Outcome::Failed(text) => {
-                    // A try does not wait for a node that becomes active.
-                    let excused = attempt.wait_ms.is_none()
-                        && self.near_fault(&[attempt.asked, attempt.ended]);
-                    self.found("no error reaches the caller", excused, || {
+                    // A try-acquire does not wait for a failover.
+                    let tolerated = attempt.wait_ms.is_none()
+                        && self.near_fault(&[attempt.invoked, attempt.returned]);
+                    self.violation("acquire failed", tolerated, || {
                         format!("{text}: {attempt:?}")
                     });
                 }
             }
             if let Some(wait) = attempt.wait_ms.filter(|wait| *wait > 0) {
                 let wait = wait * MILLISECOND;
-                if attempt.outcome == Outcome::NotHad && took < wait {
-                    self.found("no wait ends early", false, || format!("{attempt:?}"));
+                if attempt.outcome == Outcome::NotAcquired && took < wait {
+                    self.violation("early timeout", false, || format!("{attempt:?}"));
                 }
                 if took > wait + SECOND + SLACK {
-                    self.found("a bounded wait ends in time", false, || {
-                        format!("{attempt:?}")
-                    });
+                    self.violation("late timeout", false, || format!("{attempt:?}"));
                 }
             }
-            self.release(attempt);
+            self.check_release(attempt);
         }
     }
 
-    fn release(&mut self, attempt: &Attempt) {
+    fn check_release(&mut self, attempt: &Attempt) {
         if let Some((_, reason)) = &attempt.lost {
-            let excused = self.near_fault(&[attempt.ended]);
-            self.found("no lock is lost", excused, || {
-                format!("{reason}: {attempt:?}")
-            });
+            let tolerated = self.near_fault(&[attempt.returned]);
+            self.violation("lock lost", tolerated, || format!("{reason}: {attempt:?}"));
         }
         let Some(release) = &attempt.release else {
             return;
         };
-        let excused = self.near_fault(&[attempt.ended]);
+        let tolerated = self.near_fault(&[attempt.returned]);
         match &release.outcome {
             Ok(true) => {}
             Ok(false) if attempt.lost.is_some() => {}
-            Ok(false) => self.found("what is held can be released", excused, || {
-                format!("{attempt:?}")
-            }),
-            Err(text) => self.found("a release is confirmed", false, || {
-                format!("{text}: {attempt:?}")
-            }),
+            Ok(false) => self.violation("stale release", tolerated, || format!("{attempt:?}")),
+            Err(text) => self.violation("release failed", false, || format!("{text}: {attempt:?}")),
         }
     }
 
-    fn unique(&mut self, history: &[Attempt]) {
+    fn check_unique_tokens(&mut self, history: &[Attempt]) {
         let mut seen = HashSet::new();
         for attempt in history {
             if attempt.token().is_some_and(|token| !seen.insert(token)) {
-                self.found("no token is given twice", false, || format!("{attempt:?}"));
+                self.violation("duplicate token", false, || format!("{attempt:?}"));
             }
         }
     }
 
-    /// A key has one holder at a time, as holders see it.
-    fn one_holder(&mut self, grants: &mut [&Attempt]) {
-        grants.sort_by_key(|attempt| attempt.ended);
+    /// No two clients consider themselves the holder at the same time.
+    fn check_exclusion(&mut self, grants: &mut [&Attempt]) {
+        grants.sort_by_key(|attempt| attempt.returned);
         let mut holder: Option<&Attempt> = None;
         for next in grants.iter() {
-            if let Some(before) = holder.filter(|before| before.let_go() > next.ended) {
-                let excused = self.near_fault(&[before.ended, next.ended]);
-                self.found("one holder at a time", excused, || {
+            if let Some(before) = holder.filter(|before| before.held_until() > next.returned) {
+                let tolerated = self.near_fault(&[before.returned, next.returned]);
+                self.violation("overlapping holders", tolerated, || {
                     format!("{before:?}\n  and {next:?}")
                 });
             }
-            if holder.is_none_or(|before| before.let_go() <= next.let_go()) {
+            if holder.is_none_or(|before| before.held_until() <= next.held_until()) {
                 holder = Some(next);
             }
         }
     }
 
-    /// Who asks after a grant has been seen gets a greater token.
-    fn rising(&mut self, grants: &mut [&Attempt]) {
-        grants.sort_by_key(|attempt| attempt.asked);
-        let mut ended: Vec<&Attempt> = grants.to_vec();
-        ended.sort_by_key(|attempt| attempt.ended);
-        let mut earlier = ended.into_iter().peekable();
+    /// A call that starts after a grant has returned gets a greater token.
+    fn check_token_order(&mut self, grants: &mut [&Attempt]) {
+        grants.sort_by_key(|attempt| attempt.invoked);
+        let mut returned: Vec<&Attempt> = grants.to_vec();
+        returned.sort_by_key(|attempt| attempt.returned);
+        let mut earlier = returned.into_iter().peekable();
         let mut highest: Option<&Attempt> = None;
         for attempt in grants.iter() {
-            while let Some(before) = earlier.next_if(|before| before.ended < attempt.asked) {
+            while let Some(before) = earlier.next_if(|before| before.returned < attempt.invoked) {
                 if highest.is_none_or(|highest| highest.token() < before.token()) {
                     highest = Some(before);
                 }
             }
             if let Some(before) = highest.filter(|before| before.token() > attempt.token()) {
-                let excused = self.two_active(&[before.ended, attempt.ended]);
-                self.found("tokens rise", excused, || {
+                let tolerated = self.split_brain(&[before.returned, attempt.returned]);
+                self.violation("token regression", tolerated, || {
                     format!("{before:?}\n  before {attempt:?}")
                 });
             }
         }
     }
 
-    /// Requests of one client that waited for one key are served in the order in which it sent them.
-    fn in_line(&mut self, grants: &mut [&Attempt]) {
+    /// One client's requests for a key are granted in submission order.
+    fn check_fifo(&mut self, grants: &mut [&Attempt]) {
         let mut clients: BTreeMap<u64, Vec<&Attempt>> = BTreeMap::new();
         for attempt in grants.iter().filter(|attempt| attempt.sent.is_some()) {
             clients.entry(attempt.client).or_default().push(attempt);
         }
-        for line in clients.values_mut() {
-            line.sort_by_key(|attempt| attempt.asked);
-            for pair in line.windows(2) {
+        for queue in clients.values_mut() {
+            queue.sort_by_key(|attempt| attempt.invoked);
+            for pair in queue.windows(2) {
                 let (first, second) = (pair[0], pair[1]);
-                let follows = first.sent.is_some_and(|sent| sent <= second.asked);
+                let follows = first.sent.is_some_and(|sent| sent <= second.invoked);
                 if follows && first.token() > second.token() {
-                    let excused = self.near_fault(&[first.asked, second.asked]);
-                    self.found("who waits is served in order", excused, || {
+                    let tolerated = self.near_fault(&[first.invoked, second.invoked]);
+                    self.violation("FIFO violation", tolerated, || {
                         format!("{first:?}\n  after {second:?}")
                     });
                 }
@@ -363,46 +353,46 @@ impl Checker<'_> {
 mod tests {
     use super::*;
 
-    const START: Moment = 100 * SECOND;
+    const START: Timestamp = 100 * SECOND;
 
-    fn grant(key: &str, token: u64, asked: u64, ended: u64, released: u64) -> Attempt {
+    fn grant(key: &str, token: u64, invoked: u64, returned: u64, released: u64) -> Attempt {
         Attempt {
             client: 1,
             key: key.to_owned(),
             wait_ms: Some(0),
-            asked: START + asked,
-            sent: Some(START + asked),
-            ended: START + ended,
+            invoked: START + invoked,
+            sent: Some(START + invoked),
+            returned: START + returned,
             outcome: Outcome::Granted(token),
             release: Some(Release {
-                began: START + released,
-                ended: START + released + 1,
+                invoked: START + released,
+                returned: START + released + 1,
                 outcome: Ok(true),
             }),
             lost: None,
         }
     }
 
-    fn rules_broken(history: &[Attempt], allowances: &[Allowance]) -> Vec<String> {
-        let report = check(history, allowances);
+    fn violated_rules(history: &[Attempt], windows: &[FaultWindow]) -> Vec<String> {
+        let report = check(history, windows);
         let rule = |text: &String| text.split(':').next().unwrap_or_default().to_owned();
-        report.broken.iter().map(rule).collect()
+        report.violations.iter().map(rule).collect()
     }
 
     #[test]
-    fn a_history_in_order_is_clean() {
+    fn accepts_valid_history() {
         let history = [
             grant("a", 1, 0, 1, 2),
             grant("a", 2, 1, 3, 4),
             grant("b", 3, 0, 9, 10),
         ];
         let report = check(&history, &[]);
-        assert_eq!(report.broken, Vec::<String>::new());
+        assert_eq!(report.violations, Vec::<String>::new());
         assert_eq!((report.calls, report.grants, report.longest_gap), (3, 3, 6));
     }
 
     #[test]
-    fn every_rule_can_be_broken() {
+    fn detects_each_violation() {
         let good = grant("a", 1, 0, 1, 2);
         let with = |change: &dyn Fn(&mut Attempt)| {
             let mut attempt = good.clone();
@@ -411,15 +401,15 @@ mod tests {
         };
         let cases: [(&str, Vec<Attempt>); 11] = [
             (
-                "no token is given twice",
+                "duplicate token",
                 vec![good.clone(), grant("b", 1, 3, 4, 5)],
             ),
             (
-                "one holder at a time",
+                "overlapping holders",
                 vec![grant("a", 1, 0, 1, 5), grant("a", 2, 0, 3, 6)],
             ),
             (
-                "tokens rise",
+                "token regression",
                 vec![grant("a", 2, 0, 1, 2), {
                     let mut later = grant("a", 1, 3, 4, 5);
                     later.client = 2;
@@ -427,77 +417,77 @@ mod tests {
                 }],
             ),
             (
-                "who waits is served in order",
+                "FIFO violation",
                 vec![grant("a", 2, 0, 7, 8), grant("a", 1, 1, 5, 6)],
             ),
             (
-                "no error reaches the caller",
+                "acquire failed",
                 vec![with(&|attempt| {
                     attempt.outcome = Outcome::Failed("x".into())
                 })],
             ),
             (
-                "no error reaches the caller",
+                "acquire failed",
                 vec![with(&|attempt| {
                     attempt.wait_ms = None;
                     attempt.outcome = Outcome::Failed("x".into());
                 })],
             ),
             (
-                "no wait ends early",
+                "early timeout",
                 vec![with(&|attempt| {
                     attempt.wait_ms = Some(1);
-                    attempt.outcome = Outcome::NotHad;
+                    attempt.outcome = Outcome::NotAcquired;
                 })],
             ),
             (
-                "a bounded wait ends in time",
+                "late timeout",
                 vec![with(&|attempt| {
                     attempt.wait_ms = Some(1);
-                    attempt.ended += 2 * SECOND + SLACK;
+                    attempt.returned += 2 * SECOND + SLACK;
                 })],
             ),
             (
-                "no lock is lost",
+                "lock lost",
                 vec![with(&|attempt| {
                     attempt.lost = Some((START + 2, "taken".into()))
                 })],
             ),
             (
-                "what is held can be released",
+                "stale release",
                 vec![with(&|attempt| {
-                    attempt.release.as_mut().expect("there").outcome = Ok(false);
+                    attempt.release.as_mut().expect("released").outcome = Ok(false);
                 })],
             ),
             (
-                "a release is confirmed",
+                "release failed",
                 vec![with(&|attempt| {
-                    attempt.release.as_mut().expect("there").outcome = Err("x".into());
+                    attempt.release.as_mut().expect("released").outcome = Err("x".into());
                 })],
             ),
         ];
         for (rule, history) in cases {
-            assert_eq!(rules_broken(&history, &[]), [rule]);
+            assert_eq!(violated_rules(&history, &[]), [rule]);
         }
     }
 
     #[test]
-    fn a_crash_excuses_what_is_near_it_and_no_falling_token() {
+    fn tolerates_only_expected_anomalies() {
         let two = [grant("a", 1, 0, 1, 5), grant("a", 2, 0, 3, 6)];
-        assert_eq!(rules_broken(&two, &[Allowance::crash(START)]), [""; 0]);
-        let far = Allowance::crash(START + 2 * SECOND);
-        assert_eq!(rules_broken(&two, &[far]), ["one holder at a time"]);
-        let falling = [grant("a", 2, 0, 1, 2), {
+        assert_eq!(violated_rules(&two, &[FaultWindow::crash(START)]), [""; 0]);
+        let far = FaultWindow::crash(START + 2 * SECOND);
+        assert_eq!(violated_rules(&two, &[far]), ["overlapping holders"]);
+        let regression = [grant("a", 2, 0, 1, 2), {
             let mut later = grant("a", 1, 3, 4, 5);
             later.client = 2;
             later
         }];
         assert_eq!(
-            rules_broken(&falling, &[Allowance::crash(START)]),
-            ["tokens rise"]
+            violated_rules(&regression, &[FaultWindow::crash(START)]),
+            ["token regression"]
         );
         assert_eq!(
-            rules_broken(&falling, &[Allowance::cut(START, START + 9)]),
+            violated_rules(&regression, &[FaultWindow::partition(START, START + 9)]),
             [""; 0]
         );
     }

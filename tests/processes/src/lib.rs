@@ -1,8 +1,9 @@
-//! Starts the real binary as users do, and looks at it from outside: what it says, what it costs, how
-//! it ends. The binary is `FAIRLOCK_BIN`, or the one that was built beside these tests; nothing here
-//! builds it.
+//! A harness for black-box tests of the server binary.
+//!
+//! The binary must already be built. It is `FAIRLOCK_BIN`, or else the one in the same target
+//! directory as the tests.
 
-// The client of the tests that run a node in their own process.
+// Shared with the in-process server tests.
 #[path = "../../../core/tests/server/raw.rs"]
 mod raw;
 
@@ -21,17 +22,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// The binary under test.
+/// Returns the path of the binary under test.
 #[must_use]
 pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("FAIRLOCK_BIN") {
         return PathBuf::from(path);
     }
-    let test = std::env::current_exe().expect("a process knows its program");
-    let built = test
-        .ancestors()
-        .nth(2)
-        .map(|folder| folder.join("fairlock"));
+    let test = std::env::current_exe().expect("test executable path");
+    let built = test.ancestors().nth(2).map(|dir| dir.join("fairlock"));
     built.filter(|path| path.exists()).unwrap_or_else(|| {
         panic!(
             "no binary beside {}: build the workspace, or set FAIRLOCK_BIN",
@@ -40,27 +38,27 @@ pub fn binary() -> PathBuf {
     })
 }
 
-/// A running `fairlock serve`. Dropping it kills it.
+/// A `fairlock serve` process, killed on drop.
 pub struct Node {
     process: Child,
     address: SocketAddr,
-    /// Kept open, so that the node can go on writing.
+    /// Kept open so that the process does not get a broken pipe.
     output: BufReader<ChildStdout>,
-    /// Where its metrics are.
+    /// The admin address, if enabled.
     admin: Option<String>,
 }
 
 impl Node {
-    /// Starts one on a free port without a folder, with further arguments.
+    /// Starts a node on a free port, without a data directory.
     #[must_use]
     pub fn ephemeral(arguments: &[&str]) -> Node {
         Node::start(&[&["--ephemeral"], arguments].concat())
     }
 
-    /// Starts one on a free port with a folder.
+    /// Starts a node on a free port, with a data directory.
     #[must_use]
-    pub fn on(folder: &Path) -> Node {
-        Node::start(&["--data-dir", folder.to_str().expect("a plain path")])
+    pub fn with_data_dir(dir: &Path) -> Node {
+        Node::start(&["--data-dir", dir.to_str().expect("UTF-8 path")])
     }
 
     fn start(arguments: &[&str]) -> Node {
@@ -69,22 +67,22 @@ impl Node {
         Node::spawn(command)
     }
 
-    /// Starts what `command` says, and waits until it listens.
+    /// Spawns `command` and waits until it listens.
     #[must_use]
     pub fn spawn(mut command: Command) -> Node {
         let mut process = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("the binary can be started");
-        let mut output = BufReader::new(process.stdout.take().expect("it is piped"));
+            .expect("spawn the server");
+        let mut output = BufReader::new(process.stdout.take().expect("piped stream"));
         let mut line = String::new();
-        output.read_line(&mut line).expect("it writes text");
+        output.read_line(&mut line).expect("read stdout");
         let address = line
             .trim_end()
             .strip_prefix("listening on ")
             .and_then(|address| address.parse().ok())
-            .unwrap_or_else(|| panic!("instead of its address: {line:?}"));
+            .unwrap_or_else(|| panic!("expected the listen address, got {line:?}"));
         Node {
             process,
             address,
@@ -93,65 +91,63 @@ impl Node {
         }
     }
 
-    /// Starts one on a free port without a folder, with further arguments, that shows its metrics.
+    /// Like [`Node::ephemeral`], with the admin endpoint enabled.
     #[must_use]
-    pub fn watched(arguments: &[&str]) -> Node {
+    pub fn with_metrics(arguments: &[&str]) -> Node {
         let mut command = serve();
         command.args(["--ephemeral", "--listen", "127.0.0.1:0"]);
         command.args(arguments);
-        Node::spawn_watched(command)
+        Node::spawn_with_metrics(command)
     }
 
-    /// As [`Node::spawn`], and shows its metrics.
+    /// Like [`Node::spawn`], with the admin endpoint enabled.
     #[must_use]
-    pub fn spawn_watched(mut command: Command) -> Node {
+    pub fn spawn_with_metrics(mut command: Command) -> Node {
         command.args(["--admin", "127.0.0.1:0"]);
         let mut node = Node::spawn(command);
         let mut line = String::new();
-        node.output.read_line(&mut line).expect("it writes text");
+        node.output.read_line(&mut line).expect("read stdout");
         let admin = line.trim_end().strip_prefix("admin on ");
-        node.admin = Some(admin.expect("it says where").to_owned());
+        node.admin = Some(admin.expect("admin address").to_owned());
         node
     }
 
-    /// A sample of its metrics, by name and labels.
+    /// Returns the value of a metric. `series` includes its labels.
     #[must_use]
     pub fn metric(&self, series: &str) -> u64 {
-        let admin = self.admin.as_ref().expect("it was started with metrics");
-        let mut socket = TcpStream::connect(admin).expect("it listens");
+        let admin = self.admin.as_ref().expect("metrics are enabled");
+        let mut socket = TcpStream::connect(admin).expect("connect");
         let request =
             format!("GET /metrics HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
-        socket.write_all(request.as_bytes()).expect("it reads");
-        let mut answer = String::new();
-        socket
-            .read_to_string(&mut answer)
-            .expect("it answers in text");
-        let value = answer.lines().find_map(|line| line.strip_prefix(series));
+        socket.write_all(request.as_bytes()).expect("send request");
+        let mut response = String::new();
+        socket.read_to_string(&mut response).expect("read response");
+        let value = response.lines().find_map(|line| line.strip_prefix(series));
         let value = value.and_then(|value| value.trim().parse().ok());
-        value.unwrap_or_else(|| panic!("no {series} in {answer}"))
+        value.unwrap_or_else(|| panic!("no {series} in {response}"))
     }
 
-    /// How often a limit was met.
+    /// Returns how often a limit was reached.
     #[must_use]
-    pub fn reached(&self, limit: &str) -> u64 {
+    pub fn limit_hits(&self, limit: &str) -> u64 {
         self.metric(&format!(
             "fairlock_limits_reached_total{{limit=\"{limit}\"}}"
         ))
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// A new connection to it.
+    /// Opens a client connection.
     #[must_use]
     pub fn connect(&self) -> RawClient {
         RawClient::connect(self.address)
     }
 
-    /// Its process.
+    /// Returns the process id.
     #[must_use]
     pub fn pid(&self) -> Pid {
         Pid::from_child(&self.process)
@@ -159,58 +155,61 @@ impl Node {
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).expect("it runs");
+        kill_process(self.pid(), signal).expect("process is running");
     }
 
-    /// Stops it as a suspended machine does, and returns when all its threads stand still.
-    pub fn freeze(&self) {
+    /// Sends SIGSTOP and waits until every thread has stopped.
+    pub fn pause(&self) {
         self.signal(Signal::STOP);
-        let begin = Instant::now();
+        let started = Instant::now();
         let threads = format!("/proc/{}/task", self.process.id());
-        let stands_still = |thread: std::io::Result<std::fs::DirEntry>| {
+        let is_stopped = |thread: std::io::Result<std::fs::DirEntry>| {
             let stat =
                 thread.and_then(|thread| std::fs::read_to_string(thread.path().join("stat")));
             stat.is_ok_and(|stat| stat.contains(") T "))
         };
         while !std::fs::read_dir(&threads)
-            .expect("it runs")
-            .all(stands_still)
+            .expect("process is running")
+            .all(is_stopped)
         {
-            assert!(begin.elapsed() < LIMIT, "it does not stand still");
+            assert!(started.elapsed() < LIMIT, "timed out pausing the process");
         }
     }
 
-    /// Lets it go on.
-    pub fn thaw(&self) {
+    /// Sends SIGCONT.
+    pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// Waits until it has ended, and what it said of it.
+    /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
-        let begin = Instant::now();
+        let started = Instant::now();
         loop {
-            if let Some(status) = self.process.try_wait().expect("it is our child") {
+            if let Some(status) = self.process.try_wait().expect("child process") {
                 return status;
             }
-            assert!(begin.elapsed() < LIMIT, "it does not end");
+            assert!(
+                started.elapsed() < LIMIT,
+                "timed out waiting for the process to exit"
+            );
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 
-    /// Ends it as a power cut would.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        self.process.kill().expect("it is our child");
+        self.process.kill().expect("child process");
         self.wait();
     }
 
-    /// Resident memory in bytes.
+    /// Returns the resident set size in bytes.
     #[must_use]
-    pub fn resident(&self) -> u64 {
+    pub fn rss(&self) -> u64 {
         let status = self.proc("status");
         let line = status
             .lines()
             .find_map(|line| line.strip_prefix("VmRSS:"))
-            .expect("Linux says so");
+            .expect("VmRSS field");
         let kib: u64 = line
             .trim()
             .trim_end_matches(" kB")
@@ -219,38 +218,39 @@ impl Node {
         kib * 1024
     }
 
-    /// Processor time used so far.
+    /// Returns the total CPU time used.
     #[must_use]
-    pub fn processor_time(&self) -> Duration {
-        self.processor_times().iter().sum()
+    pub fn cpu_time(&self) -> Duration {
+        self.cpu_times().iter().sum()
     }
 
-    /// The same in the program itself and, for it, in the system.
+    /// Returns the user and system CPU time used.
     #[must_use]
-    pub fn processor_times(&self) -> [Duration; 2] {
+    pub fn cpu_times(&self) -> [Duration; 2] {
         let stat = self.proc("stat");
-        let (_, fields) = stat.rsplit_once(')').expect("the name stands in brackets");
+        let (_, fields) = stat.rsplit_once(')').expect("command name in parentheses");
         let fields: Vec<&str> = fields.split_whitespace().collect();
-        [11, 12].map(|place| {
-            let ticks: u64 = fields[place].parse().expect("a number");
+        [11, 12].map(|index| {
+            let ticks: u64 = fields[index].parse().expect("a number");
             Duration::from_millis(ticks * 10)
         })
     }
 
     fn proc(&self, file: &str) -> String {
-        std::fs::read_to_string(format!("/proc/{}/{file}", self.process.id())).expect("it runs")
+        std::fs::read_to_string(format!("/proc/{}/{file}", self.process.id()))
+            .expect("process is running")
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// The command `fairlock serve`, free of the settings of whoever runs the tests.
+/// Returns a `fairlock serve` command that inherits no `FAIRLOCK_*` variables.
 #[must_use]
 pub fn serve() -> Command {
     let mut command = Command::new(binary());
@@ -263,7 +263,7 @@ pub fn serve() -> Command {
     command
 }
 
-/// Runs a command that has to end by itself, and says little.
+/// Runs a command to completion within [`LIMIT`]. Its output must fit in the pipe buffers.
 #[must_use]
 pub fn run(mut command: Command) -> Output {
     let mut process = command
@@ -271,56 +271,56 @@ pub fn run(mut command: Command) -> Output {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("the binary can be started");
-    let begin = Instant::now();
-    while process.try_wait().expect("it is our child").is_none() {
-        if begin.elapsed() > LIMIT {
+        .expect("spawn the server");
+    let started = Instant::now();
+    while process.try_wait().expect("child process").is_none() {
+        if started.elapsed() > LIMIT {
             let _ = process.kill();
-            panic!("it does not end");
+            panic!("timed out waiting for the process to exit");
         }
         std::thread::sleep(Duration::from_millis(2));
     }
-    process.wait_with_output().expect("it has ended")
+    process.wait_with_output().expect("collect output")
 }
 
-/// Says that a part of a test cannot be done here. `tests/run` counts these and shows them at its end.
-pub fn skip(why: &str) {
-    eprintln!("SKIPPED: {why}");
+/// Records a skipped check, for the summary of `tests/run`.
+pub fn skip(reason: &str) {
+    eprintln!("SKIPPED: {reason}");
     if let Some(path) = std::env::var_os("FAIRLOCK_SKIPPED") {
         let file = std::fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(path);
-        let written = file.and_then(|mut file| file.write_all(format!("{why}\n").as_bytes()));
-        written.expect("the list of what was skipped can be written");
+        let written = file.and_then(|mut file| file.write_all(format!("{reason}\n").as_bytes()));
+        written.expect("record the skipped test");
     }
 }
 
-/// A folder of its own for a test, removed at the end.
-pub struct Folder(pub PathBuf);
+/// A temporary directory, removed on drop.
+pub struct TempDir(pub PathBuf);
 
-impl Folder {
-    /// Makes the name of a folder that does not exist.
+impl TempDir {
+    /// Chooses a path without creating the directory.
     #[must_use]
-    pub fn new(name: &str) -> Folder {
+    pub fn new(name: &str) -> TempDir {
         let name = format!("fairlock-processes-{}-{name}", std::process::id());
         let path = std::env::temp_dir().join(name);
         let _ = std::fs::remove_dir_all(&path);
-        Folder(path)
+        TempDir(path)
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// Reads what comes until the end, for at most the limit.
-pub fn drain(peer: &RawClient) {
+/// Discards input until the connection closes, which must happen within [`LIMIT`].
+pub fn drain(client: &RawClient) {
     let mut sink = vec![0; 1 << 20];
-    let begin = Instant::now();
-    while peer.socket().read(&mut sink).is_ok_and(|count| count > 0) {
-        assert!(begin.elapsed() < LIMIT);
+    let started = Instant::now();
+    while client.socket().read(&mut sink).is_ok_and(|count| count > 0) {
+        assert!(started.elapsed() < LIMIT);
     }
 }

@@ -1,7 +1,6 @@
-//! Clients that work while nodes fail, and write down what they see: threads with Rust clients, and a
-//! process with Python clients.
+//! Workloads that run Rust and Python clients during faults and record their history.
 
-use crate::history::{Attempt, Moment, Outcome, Release, moment};
+use crate::history::{Attempt, Outcome, Release, Timestamp, now};
 use crate::{LIMIT, skip};
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind, Lock};
@@ -14,67 +13,70 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Far longer than a client has to wait for anything in these tests.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Which lease the workers ask for: longer than a fault lasts.
+/// Exceeds any legitimate wait in these tests.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Outlasts every injected fault.
 const LEASE: Duration = Duration::from_secs(20);
 
-/// What clients have seen so far; cheap to clone.
+/// A shared history of calls.
 #[derive(Clone, Default)]
-pub struct Record(Arc<Mutex<Vec<Attempt>>>);
+pub struct Recorder(Arc<Mutex<Vec<Attempt>>>);
 
-impl Record {
-    /// Adds a call that has ended.
+impl Recorder {
+    /// Records a completed call.
     pub fn add(&self, attempt: Attempt) {
-        self.0.lock().expect("nobody panics in it").push(attempt);
+        self.0.lock().expect("mutex is not poisoned").push(attempt);
     }
 
-    /// All of it.
+    /// Removes and returns the history.
     #[must_use]
     pub fn take(&self) -> Vec<Attempt> {
-        std::mem::take(&mut self.0.lock().expect("nobody panics in it"))
+        std::mem::take(&mut self.0.lock().expect("mutex is not poisoned"))
     }
 
-    /// How many grants there are.
+    /// Returns the number of grants so far.
     #[must_use]
     pub fn grants(&self) -> usize {
-        let attempts = self.0.lock().expect("nobody panics in it");
+        let attempts = self.0.lock().expect("mutex is not poisoned");
         let granted = |attempt: &&Attempt| matches!(attempt.outcome, Outcome::Granted(_));
         attempts.iter().filter(granted).count()
     }
 
-    /// Waits until this many more grants have come.
-    pub fn until_more(&self, count: usize) {
-        let (begin, before) = (Instant::now(), self.grants());
+    /// Waits for `count` more grants.
+    pub fn wait_for_grants(&self, count: usize) {
+        let (started, before) = (Instant::now(), self.grants());
         while self.grants() < before + count {
-            assert!(begin.elapsed() < PATIENCE, "the clients get no locks");
+            assert!(started.elapsed() < TIMEOUT, "timed out waiting for grants");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// Waits until so many more grants have come for each of so many clients. Then all have found the server that is there: one
-    /// that is refused tries again after three seconds only, and may find that one gone too.
-    pub fn until_each_has_more(&self, clients: usize, count: usize) {
-        let (begin, before) = (Instant::now(), self.grants_of_each());
-        let of = |grants: &BTreeMap<u64, usize>, client: u64| {
+    /// Waits until `clients` clients have each received `count` more grants. Use this between
+    /// restarts, so that a client in reconnect backoff does not miss the server's entire uptime.
+    pub fn wait_for_grants_per_client(&self, clients: usize, count: usize) {
+        let (started, before) = (Instant::now(), self.grants_per_client());
+        let count_for = |grants: &BTreeMap<u64, usize>, client: u64| {
             grants.get(&client).copied().unwrap_or_default()
         };
         loop {
-            let now = self.grants_of_each();
+            let now = self.grants_per_client();
             let served = now
                 .keys()
-                .filter(|client| of(&now, **client) >= of(&before, **client) + count);
+                .filter(|client| count_for(&now, **client) >= count_for(&before, **client) + count);
             if served.count() >= clients {
                 return;
             }
-            assert!(begin.elapsed() < PATIENCE, "some clients get no locks");
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "timed out waiting for grants to every client"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    fn grants_of_each(&self) -> BTreeMap<u64, usize> {
+    fn grants_per_client(&self) -> BTreeMap<u64, usize> {
         let mut grants = BTreeMap::new();
-        for attempt in self.0.lock().expect("nobody panics in it").iter() {
+        for attempt in self.0.lock().expect("mutex is not poisoned").iter() {
             if matches!(attempt.outcome, Outcome::Granted(_)) {
                 *grants.entry(attempt.client).or_default() += 1;
             }
@@ -85,33 +87,32 @@ impl Record {
 
 fn client(servers: Vec<String>, retry_for: Duration) -> Client {
     let client = Client::builder().servers(servers).retry_for(retry_for);
-    client.build().expect("plain addresses")
+    client.build().expect("valid addresses")
 }
 
-/// A number that no other client has.
-fn client_number() -> u64 {
+fn next_client_id() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Threads that lock and release until they are told to stop.
+/// Threads that continuously acquire and release locks.
 pub struct Load {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
-    record: Record,
+    recorder: Recorder,
     python: Option<Python>,
 }
 
 impl Load {
-    /// Starts some Rust clients with some threads each, all on a few shared keys and some of their own.
+    /// Starts `clients` Rust clients with `threads` threads each, on shared and private keys.
     #[must_use]
     pub fn start(servers: &[String], clients: usize, threads: usize) -> Load {
-        Load::start_as(servers, clients, threads, Duration::ZERO)
+        Load::start_with_retry(servers, clients, threads, Duration::ZERO)
     }
 
-    /// The same with clients that go on trying for so long when no server can be reached.
+    /// Like [`Load::start`], with clients that retry for `retry_for` if no server is reachable.
     #[must_use]
-    pub fn start_as(
+    pub fn start_with_retry(
         servers: &[String],
         clients: usize,
         threads: usize,
@@ -120,25 +121,25 @@ impl Load {
         let mut load = Load {
             stop: Arc::default(),
             threads: Vec::new(),
-            record: Record::default(),
+            recorder: Recorder::default(),
             python: None,
         };
         for number in 0..clients {
-            // Each names the nodes in another order.
+            // Give each client a different first server.
             let mut servers = servers.to_vec();
             let shift = number % servers.len();
             servers.rotate_left(shift);
             let client = client(servers, retry_for);
-            // A wait that is over before the first connection is up ends with an error.
-            client.connected().block().expect("a node runs");
-            let id = client_number();
+            // A short wait would fail if it expired before the first connection was established.
+            client.connected().block().expect("server is reachable");
+            let id = next_client_id();
             for thread in 0..threads {
                 let worker = Worker {
                     client: client.clone(),
                     id,
                     own_key: format!("own-{id}-{thread}"),
                     random: id << 8 | thread as u64 | 1 << 40,
-                    record: load.record.clone(),
+                    recorder: load.recorder.clone(),
                 };
                 let stop = load.stop.clone();
                 load.threads
@@ -148,32 +149,32 @@ impl Load {
         load
     }
 
-    /// Has Python clients work beside, where the package is installed.
+    /// Adds Python clients if the package is installed.
     #[must_use]
-    pub fn and_python(mut self, servers: &[String]) -> Load {
+    pub fn with_python(mut self, servers: &[String]) -> Load {
         self.python = Python::start(servers);
         self
     }
 
-    /// What the Rust clients have seen.
+    /// Returns the history of the Rust clients.
     #[must_use]
-    pub fn record(&self) -> &Record {
-        &self.record
+    pub fn recorder(&self) -> &Recorder {
+        &self.recorder
     }
 
-    /// Ends the work, and returns what all have seen.
+    /// Stops all clients and returns their combined history.
     #[must_use]
     pub fn finish(mut self) -> Vec<Attempt> {
         self.stop.store(true, Ordering::Relaxed);
-        let begin = Instant::now();
+        let started = Instant::now();
         for thread in self.threads.drain(..) {
             while !thread.is_finished() {
-                assert!(begin.elapsed() < PATIENCE, "a client waits for ever");
+                assert!(started.elapsed() < TIMEOUT, "a client is stuck");
                 std::thread::sleep(Duration::from_millis(2));
             }
-            thread.join().expect("no client panics");
+            thread.join().expect("client thread");
         }
-        let mut history = self.record.take();
+        let mut history = self.recorder.take();
         if let Some(python) = self.python.take() {
             history.extend(python.finish());
         }
@@ -186,31 +187,36 @@ struct Worker {
     id: u64,
     own_key: String,
     random: u64,
-    record: Record,
+    recorder: Recorder,
 }
 
 impl Worker {
     fn run(mut self, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
-            let dice = self.dice(10);
-            let key = match self.dice(2) {
+            let kind = self.random_below(10);
+            let key = match self.random_below(2) {
                 0 => self.own_key.clone(),
-                _ => format!("shared-{}", self.dice(3)),
+                _ => format!("shared-{}", self.random_below(3)),
             };
-            let wait_ms = match dice {
+            let wait_ms = match kind {
                 0 => None,
-                1 => Some(1 + self.dice(20)),
+                1 => Some(1 + self.random_below(20)),
                 2..=4 => Some(20_000),
                 _ => Some(0),
             };
-            let attempt = self.once(key, wait_ms, dice < 5);
-            self.record.add(attempt);
-            std::thread::sleep(Duration::from_micros(self.dice(2000)));
+            let attempt = self.acquire_and_release(key, wait_ms, kind < 5);
+            self.recorder.add(attempt);
+            std::thread::sleep(Duration::from_micros(self.random_below(2000)));
         }
     }
 
-    fn once(&mut self, key: String, wait_ms: Option<u64>, keep_alive: bool) -> Attempt {
-        let asked = moment();
+    fn acquire_and_release(
+        &mut self,
+        key: String,
+        wait_ms: Option<u64>,
+        keep_alive: bool,
+    ) -> Attempt {
+        let invoked = now();
         let lock = match wait_ms {
             None => self.client.try_acquire(&key).lease(LEASE).block(),
             Some(wait) => {
@@ -222,183 +228,188 @@ impl Worker {
                 acquire.wait(wait).block().map(Some)
             }
         };
-        let ended = moment();
+        let returned = now();
         let mut attempt = Attempt {
             client: self.id,
             key,
             wait_ms,
-            asked,
+            invoked,
             sent: None,
-            ended,
+            returned,
             outcome: outcome(&lock),
             release: None,
             lost: None,
         };
         if let Ok(Some(lock)) = lock {
-            std::thread::sleep(Duration::from_micros(self.dice(1500)));
+            std::thread::sleep(Duration::from_micros(self.random_below(1500)));
             let lost = lock.lost_reason();
-            let began = moment();
-            attempt.lost = lost.map(|reason| (began, reason.as_str().to_owned()));
+            let invoked = now();
+            attempt.lost = lost.map(|reason| (invoked, reason.as_str().to_owned()));
             let released = lock.release().block();
             attempt.release = Some(Release {
-                began,
-                ended: moment(),
+                invoked,
+                returned: now(),
                 outcome: released.map_err(|error| format!("{error:?}")),
             });
         }
         attempt
     }
 
-    fn dice(&mut self, sides: u64) -> u64 {
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
-        self.random % sides
+        self.random % bound
     }
 }
 
 fn outcome(result: &Result<Option<Lock>, Error>) -> Outcome {
     match result {
         Ok(Some(lock)) => Outcome::Granted(lock.token().get()),
-        Ok(None) => Outcome::NotHad,
-        Err(error) if *error.kind() == ErrorKind::WaitTimeout => Outcome::NotHad,
+        Ok(None) => Outcome::NotAcquired,
+        Err(error) if *error.kind() == ErrorKind::WaitTimeout => Outcome::NotAcquired,
         Err(error) => Outcome::Failed(format!("{error:?}")),
     }
 }
 
-/// A lock that is held over a fault, and a line of requests of one client that wait for it. Each
-/// releases as soon as it has had it.
-pub struct Line {
+/// A lock that is held across a fault, with a queue of waiters from the same client. Each waiter
+/// releases the lock as soon as it is granted.
+pub struct LockQueue {
     client: Client,
     id: u64,
     key: String,
     holder: Lock,
     held: Attempt,
-    record: Record,
+    recorder: Recorder,
     pending: Arc<(Mutex<usize>, Condvar)>,
 }
 
-impl Line {
-    /// Takes the key.
+impl LockQueue {
+    /// Acquires the key.
     #[must_use]
-    pub fn behind(servers: &[String], key: &str, lease: Duration) -> Line {
-        Line::behind_as(servers, key, lease, Duration::ZERO)
+    pub fn hold(servers: &[String], key: &str, lease: Duration) -> LockQueue {
+        LockQueue::hold_with_retry(servers, key, lease, Duration::ZERO)
     }
 
-    /// The same with a client that goes on trying for so long when no server can be reached.
+    /// Like [`LockQueue::hold`], retrying for `retry_for` if no server is reachable.
     #[must_use]
-    pub fn behind_as(servers: &[String], key: &str, lease: Duration, retry_for: Duration) -> Line {
+    pub fn hold_with_retry(
+        servers: &[String],
+        key: &str,
+        lease: Duration,
+        retry_for: Duration,
+    ) -> LockQueue {
         let client = client(servers.to_vec(), retry_for);
-        let asked = moment();
+        let invoked = now();
         let acquire = client.acquire(key).lease(lease).keep_alive();
         let holder = acquire.block().expect("the key is free");
-        let id = client_number();
+        let id = next_client_id();
         let held = Attempt {
             client: id,
             key: key.to_owned(),
             wait_ms: Some(0),
-            asked,
+            invoked,
             sent: None,
-            ended: moment(),
+            returned: now(),
             outcome: Outcome::Granted(holder.token().get()),
             release: None,
             lost: None,
         };
-        Line {
+        LockQueue {
             client,
             id,
             key: key.to_owned(),
             holder,
             held,
-            record: Record::default(),
+            recorder: Recorder::default(),
             pending: Arc::default(),
         }
     }
 
-    /// Sends more requests, one after the other.
-    pub fn queue_up(&self, count: usize) {
+    /// Adds `count` waiters.
+    pub fn enqueue(&self, count: usize) {
         for _ in 0..count {
-            *self.pending.0.lock().expect("nobody panics in it") += 1;
-            let asked = moment();
+            *self.pending.0.lock().expect("mutex is not poisoned") += 1;
+            let invoked = now();
             let sent = Arc::new(AtomicU64::new(0));
-            let place = Place {
+            let waiter = Waiter {
                 client: self.id,
                 key: self.key.clone(),
-                asked,
+                invoked,
                 sent: sent.clone(),
-                record: self.record.clone(),
+                recorder: self.recorder.clone(),
                 pending: self.pending.clone(),
             };
             let acquire = self.client.acquire(&self.key).lease(LEASE);
-            acquire.submit(move |result| place.had(result));
-            sent.store(moment(), Ordering::Relaxed);
+            acquire.submit(move |result| waiter.complete(result));
+            sent.store(now(), Ordering::Relaxed);
         }
     }
 
-    /// The holder lets go, and all others have it in turn.
+    /// Releases the lock, waits for the queue to drain, and returns the history.
     #[must_use]
-    pub fn move_on(mut self) -> Vec<Attempt> {
+    pub fn finish(mut self) -> Vec<Attempt> {
         let lost = self.holder.lost_reason();
-        let began = moment();
-        self.held.lost = lost.map(|reason| (began, reason.as_str().to_owned()));
+        let invoked = now();
+        self.held.lost = lost.map(|reason| (invoked, reason.as_str().to_owned()));
         let released = self.holder.release().block();
         self.held.release = Some(Release {
-            began,
-            ended: moment(),
+            invoked,
+            returned: now(),
             outcome: released.map_err(|error| format!("{error:?}")),
         });
-        let (pending, ended) = &*self.pending;
-        let left = pending.lock().expect("nobody panics in it");
-        let (left, waited) = ended
-            .wait_timeout_while(left, PATIENCE, |left| *left > 0)
-            .expect("nobody panics in it");
-        assert!(!waited.timed_out(), "{left} requests wait for ever");
-        let mut history = self.record.take();
+        let (pending, done) = &*self.pending;
+        let remaining = pending.lock().expect("mutex is not poisoned");
+        let (remaining, waited) = done
+            .wait_timeout_while(remaining, TIMEOUT, |remaining| *remaining > 0)
+            .expect("mutex is not poisoned");
+        assert!(!waited.timed_out(), "{remaining} requests are stuck");
+        let mut history = self.recorder.take();
         history.push(self.held);
         history
     }
 }
 
-/// A request that waits in line.
-struct Place {
+/// A queued request.
+struct Waiter {
     client: u64,
     key: String,
-    asked: Moment,
+    invoked: Timestamp,
     sent: Arc<AtomicU64>,
-    record: Record,
+    recorder: Recorder,
     pending: Arc<(Mutex<usize>, Condvar)>,
 }
 
-impl Place {
-    fn had(self, result: Result<Lock, Error>) {
-        let ended = moment();
+impl Waiter {
+    fn complete(self, result: Result<Lock, Error>) {
+        let returned = now();
         let result = result.map(Some);
         let attempt = Attempt {
             client: self.client,
             key: self.key,
             wait_ms: Some(0),
-            asked: self.asked,
-            // Zero if it was granted at once, before the caller could say.
+            invoked: self.invoked,
+            // Zero if the callback ran before `submit` returned.
             sent: Some(self.sent.load(Ordering::Relaxed)).filter(|sent| *sent > 0),
-            ended,
+            returned,
             outcome: outcome(&result),
             release: None,
             lost: None,
         };
-        let (record, pending) = (self.record, self.pending);
+        let (recorder, pending) = (self.recorder, self.pending);
         let finish = move |attempt| {
-            record.add(attempt);
-            *pending.0.lock().expect("nobody panics in it") -= 1;
+            recorder.add(attempt);
+            *pending.0.lock().expect("mutex is not poisoned") -= 1;
             pending.1.notify_all();
         };
         let Ok(Some(lock)) = result else {
             return finish(attempt);
         };
-        let began = moment();
+        let invoked = now();
         lock.release().submit(move |outcome| {
             let release = Release {
-                began,
-                ended: moment(),
+                invoked,
+                returned: now(),
                 outcome: outcome.map_err(|error| format!("{error:?}")),
             };
             finish(Attempt {
@@ -409,26 +420,26 @@ impl Place {
     }
 }
 
-/// A process with Python clients.
+/// A process running `python/load.py`.
 struct Python {
     process: Child,
     output: BufReader<ChildStdout>,
 }
 
 impl Python {
-    /// `None`, and said so, where the package is not installed. `tests/run` installs it and names the
-    /// interpreter; there it has to be usable.
+    /// Records a skip and returns `None` if the package is not installed. That is an error if
+    /// `FAIRLOCK_TEST_PYTHON` is set, as it is by `tests/run`.
     fn start(servers: &[String]) -> Option<Python> {
-        let named = std::env::var_os("FAIRLOCK_TEST_PYTHON").map(PathBuf::from);
-        let must = named.is_some();
-        let python = named.or_else(installed)?;
+        let configured = std::env::var_os("FAIRLOCK_TEST_PYTHON").map(PathBuf::from);
+        let required = configured.is_some();
+        let python = configured.or_else(default_interpreter)?;
         let works = Command::new(&python)
             .args(["-c", "import fairlock"])
             .stderr(Stdio::null())
             .status()
             .is_ok_and(|status| status.success());
         if !works {
-            assert!(!must, "{} has no fairlock", python.display());
+            assert!(!required, "{} has no fairlock", python.display());
             skip(
                 "Python clients: the package is not installed (bindings/python/test.sh --install)",
             );
@@ -441,28 +452,31 @@ impl Python {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("Python can be started");
-        let mut output = BufReader::new(process.stdout.take().expect("it is piped"));
+            .expect("spawn Python");
+        let mut output = BufReader::new(process.stdout.take().expect("piped stream"));
         let mut line = String::new();
-        output.read_line(&mut line).expect("it writes text");
+        output.read_line(&mut line).expect("read stdout");
         assert_eq!(line, "working\n");
         Some(Python { process, output })
     }
 
     fn finish(mut self) -> Vec<Attempt> {
-        let mut input = self.process.stdin.take().expect("it is piped");
-        input.write_all(b"stop\n").expect("it runs");
+        let mut input = self.process.stdin.take().expect("piped stream");
+        input.write_all(b"stop\n").expect("process is running");
         let history = self.output.by_ref().lines().map(|line| {
-            let line = line.expect("it writes text");
+            let line = line.expect("read stdout");
             serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error} in {line}"))
         });
         let history: Vec<Attempt> = history.collect();
-        let begin = Instant::now();
+        let started = Instant::now();
         let status = loop {
-            if let Some(status) = self.process.try_wait().expect("it is our child") {
+            if let Some(status) = self.process.try_wait().expect("child process") {
                 break status;
             }
-            assert!(begin.elapsed() < LIMIT, "Python does not end");
+            assert!(
+                started.elapsed() < LIMIT,
+                "timed out waiting for Python to exit"
+            );
             std::thread::sleep(Duration::from_millis(2));
         };
         assert!(status.success(), "{status}");
@@ -472,14 +486,14 @@ impl Python {
 
 impl Drop for Python {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// The interpreter of the environment that `bindings/python/test.sh` makes.
-fn installed() -> Option<PathBuf> {
+/// Returns the interpreter of the virtual environment that `bindings/python/test.sh` creates.
+fn default_interpreter() -> Option<PathBuf> {
     let environment = std::env::var_os("FAIRLOCK_VENV").map(PathBuf::from);
     let environment = environment.or_else(|| {
         let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);

@@ -1,5 +1,5 @@
-//! A network of several hosts on one machine, whose cables can be cut, on both ways or on one: a network
-//! namespace for each node, a bridge between them, and this process at the bridge. Needs root.
+//! A virtual network with fault injection: one namespace per node, joined by a bridge that the test
+//! process also uses. Needs root.
 
 use crate::skip;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -8,28 +8,27 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 const PORT: u16 = 7420;
 
-/// The hosts and what connects them. Dropping it takes all of it away, so whatever runs in it has to be
-/// dropped before.
+/// The namespaces and the bridge, deleted on drop. Drop the nodes first.
 pub struct Network {
-    /// Begins every name, and is told apart from that of other tests by its number.
+    /// A unique prefix for interface and namespace names.
     name: String,
     subnet: [u8; 2],
     size: usize,
 }
 
-/// Where packets can come from or go to.
+/// A source or destination of packets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Host {
-    /// A node, by its place.
+    /// The node with this index.
     Node(usize),
-    /// This process.
+    /// The test process.
     Clients,
 }
 
 impl Network {
-    /// Lays a network. `None`, and said so, where that is not allowed.
+    /// Creates the network. Without the privileges, records a skip and returns `None`.
     #[must_use]
-    pub fn lay(size: usize) -> Option<Network> {
+    pub fn create(size: usize) -> Option<Network> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = std::process::id() * 8 + NEXT.fetch_add(1, Ordering::Relaxed);
         let network = Network {
@@ -44,34 +43,34 @@ impl Network {
             format!("addr add {own} dev {bridge}"),
             format!("link set {bridge} up"),
         ];
-        if !steps.iter().all(|step| quiet("ip", step)) || !quiet("nft", "list tables") {
-            skip("cut networks: network namespaces and nft need root");
+        if !steps.iter().all(|step| run_quietly("ip", step)) || !run_quietly("nft", "list tables") {
+            skip("partitions: network namespaces and nft need root");
             return None;
         }
         for index in 0..size {
-            network.lay_to(index);
+            network.add_host(index);
         }
         Some(network)
     }
 
-    fn lay_to(&self, index: usize) {
-        let (bridge, space) = (&self.name, self.space(index));
-        let (near, far) = (format!("{space}a"), format!("{space}b"));
+    fn add_host(&self, index: usize) {
+        let (bridge, namespace) = (&self.name, self.namespace(index));
+        let (outer, inner) = (format!("{namespace}a"), format!("{namespace}b"));
         let address = self.ip(Host::Node(index));
         for step in [
-            format!("netns add {space}"),
-            format!("link add {near} type veth peer name {far} netns {space}"),
-            format!("link set {near} master {bridge} up"),
-            format!("-n {space} addr add {address}/24 dev {far}"),
-            format!("-n {space} link set {far} up"),
-            format!("-n {space} link set lo up"),
+            format!("netns add {namespace}"),
+            format!("link add {outer} type veth peer name {inner} netns {namespace}"),
+            format!("link set {outer} master {bridge} up"),
+            format!("-n {namespace} addr add {address}/24 dev {inner}"),
+            format!("-n {namespace} link set {inner} up"),
+            format!("-n {namespace} link set lo up"),
         ] {
-            assert!(quiet("ip", &step), "ip {step}");
+            assert!(run_quietly("ip", &step), "ip {step}");
         }
-        self.heal_at(index);
+        self.reset_rules(index);
     }
 
-    fn space(&self, index: usize) -> String {
+    fn namespace(&self, index: usize) -> String {
         format!("{}n{index}", self.name)
     }
 
@@ -83,90 +82,92 @@ impl Network {
         Ipv4Addr::new(10, self.subnet[0], self.subnet[1], last)
     }
 
-    /// Where the nodes listen.
+    /// Returns the nodes' listen addresses.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let address = |index| SocketAddr::new(IpAddr::V4(self.ip(Host::Node(index))), PORT);
         (0..self.size).map(address).collect()
     }
 
-    /// What has a program run on the host of a node.
+    /// Returns the wrapper command that runs a program in a node's namespace.
     pub fn prefix(&self) -> impl Fn(usize) -> Vec<String> + Send + Sync + 'static {
         let name = self.name.clone();
         move |index| {
-            let space = format!("{name}n{index}");
-            ["ip", "netns", "exec", &space].map(str::to_owned).to_vec()
+            let namespace = format!("{name}n{index}");
+            ["ip", "netns", "exec", &namespace]
+                .map(str::to_owned)
+                .to_vec()
         }
     }
 
-    /// From now on nothing comes through from one to the other; the way back stays open.
-    pub fn cut_one_way(&self, from: Host, to: Host) {
+    /// Drops all packets in one direction.
+    pub fn block(&self, from: Host, to: Host) {
         match (from, to) {
             (_, Host::Node(index)) => {
-                self.filter(
+                self.nft(
                     index,
-                    &format!("add rule inet cut in ip saddr {} drop", self.ip(from)),
+                    &format!("add rule inet faults in ip saddr {} drop", self.ip(from)),
                 );
             }
             (Host::Node(index), Host::Clients) => {
-                self.filter(
+                self.nft(
                     index,
-                    &format!("add rule inet cut out ip daddr {} drop", self.ip(to)),
+                    &format!("add rule inet faults out ip daddr {} drop", self.ip(to)),
                 );
             }
             (Host::Clients, Host::Clients) => {}
         }
     }
 
-    /// From now on nothing comes through between two.
-    pub fn cut(&self, one: Host, other: Host) {
-        self.cut_one_way(one, other);
-        self.cut_one_way(other, one);
+    /// Drops all packets between two hosts.
+    pub fn partition(&self, one: Host, other: Host) {
+        self.block(one, other);
+        self.block(other, one);
     }
 
-    /// From now on so many packets in a hundred are lost on their way to a node.
-    pub fn lose(&self, to: usize, percent: u32) {
-        self.filter(
+    /// Drops a random share of a node's incoming packets.
+    pub fn drop_packets(&self, to: usize, percent: u32) {
+        self.nft(
             to,
-            &format!("add rule inet cut in numgen random mod 100 < {percent} drop"),
+            &format!("add rule inet faults in numgen random mod 100 < {percent} drop"),
         );
     }
 
-    /// Everything comes through again.
+    /// Removes all faults.
     pub fn heal(&self) {
         for index in 0..self.size {
-            self.heal_at(index);
+            self.reset_rules(index);
         }
     }
 
-    fn heal_at(&self, index: usize) {
+    fn reset_rules(&self, index: usize) {
         for step in [
-            "add table inet cut",
-            "delete table inet cut",
-            "add table inet cut",
-            "add chain inet cut in { type filter hook input priority 0 ; }",
-            "add chain inet cut out { type filter hook output priority 0 ; }",
+            "add table inet faults",
+            "delete table inet faults",
+            "add table inet faults",
+            "add chain inet faults in { type filter hook input priority 0 ; }",
+            "add chain inet faults out { type filter hook output priority 0 ; }",
         ] {
-            self.filter(index, step);
+            self.nft(index, step);
         }
     }
 
-    fn filter(&self, index: usize, step: &str) {
-        let step = format!("netns exec {} nft {step}", self.space(index));
-        assert!(quiet("ip", &step), "ip {step}");
+    fn nft(&self, index: usize, step: &str) {
+        let step = format!("netns exec {} nft {step}", self.namespace(index));
+        assert!(run_quietly("ip", &step), "ip {step}");
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
         for index in 0..self.size {
-            quiet("ip", &format!("netns del {}", self.space(index)));
+            run_quietly("ip", &format!("netns del {}", self.namespace(index)));
         }
-        quiet("ip", &format!("link del {}", self.name));
+        run_quietly("ip", &format!("link del {}", self.name));
     }
 }
 
-fn quiet(program: &str, arguments: &str) -> bool {
+fn run_quietly(program: &str, arguments: &str) -> bool {
     let mut command = Command::new(program);
     command.args(arguments.split(' ')).stdout(Stdio::null());
     command.stderr(Stdio::null());

@@ -1,8 +1,10 @@
 //! Restarts of a single node on the same data directory, and journal failures.
 
-use fairlock_processes::history::{Allowance, Outcome, check, moment};
-use fairlock_processes::load::{Line, Load};
-use fairlock_processes::{Folder, LIMIT, Node, RawClient, run, serve, token, until, until_waiting};
+use fairlock_processes::history::{FaultWindow, Outcome, check, now};
+use fairlock_processes::load::{Load, LockQueue};
+use fairlock_processes::{
+    LIMIT, Node, RawClient, TempDir, run, serve, token, until, until_waiting,
+};
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use std::fs;
 use std::io::{Read, Write};
@@ -13,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// A node that can be restarted at the same address.
 struct Setup {
-    folder: Folder,
+    folder: TempDir,
     address: String,
     arguments: Vec<&'static str>,
 }
@@ -22,7 +24,7 @@ impl Setup {
     fn new(name: &str, arguments: &[&'static str]) -> Setup {
         let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
         Setup {
-            folder: Folder::new(name),
+            folder: TempDir::new(name),
             address: listener.local_addr().expect("local address").to_string(),
             arguments: arguments.to_vec(),
         }
@@ -140,23 +142,23 @@ fn kill_under_load_loses_nothing() {
     let mut node = setup.start();
     let servers = [setup.address.clone()];
     let retry_for = Duration::from_secs(30);
-    let load = Load::start_as(&servers, 3, 4, retry_for);
-    let line = Line::behind_as(&servers, "line", Duration::from_secs(20), retry_for);
+    let load = Load::start_with_retry(&servers, 3, 4, retry_for);
+    let line = LockQueue::hold_with_retry(&servers, "line", Duration::from_secs(20), retry_for);
     for position in 1..=10 {
         // The client has two connections, so wait for each request to be queued.
-        line.queue_up(1);
+        line.enqueue(1);
         until_waiting(&mut node.connect(), "line", position);
     }
     let mut crashes = Vec::new();
     for _ in 0..5 {
-        load.record().until_each_has_more(3, 50);
-        crashes.push(Allowance::crash(moment()));
+        load.recorder().wait_for_grants_per_client(3, 50);
+        crashes.push(FaultWindow::crash(now()));
         node.kill();
         node = setup.start();
     }
-    load.record().until_each_has_more(3, 50);
+    load.recorder().wait_for_grants_per_client(3, 50);
     // These waiters were queued before the first kill, so their order must be exact.
-    check(&line.move_on(), &[]).expect_clean(10);
+    check(&line.finish(), &[]).assert_valid(10);
     let mut history = load.finish();
     // Calls with a short wait can fail while the node is down.
     history.retain(|attempt| {
@@ -164,12 +166,12 @@ fn kill_under_load_loses_nothing() {
     });
     let report = check(&history, &crashes);
     // The only permitted anomaly: a request in flight during a kill is retried behind others.
-    let excused: Vec<_> = report.excused.keys().copied().collect();
+    let tolerated: Vec<_> = report.tolerated.keys().copied().collect();
     assert!(
-        excused.is_empty() || excused == ["who waits is served in order"],
+        tolerated.is_empty() || tolerated == ["FIFO violation"],
         "{report:?}"
     );
-    report.expect_clean(600);
+    report.assert_valid(600);
 }
 
 #[test]

@@ -1,28 +1,28 @@
-//! Far too much of what is all right by itself.
+//! Floods of connections and requests.
 
-use crate::{MIB, USEFUL, memory_goes_back};
+use crate::{MAX_P99, MIB, assert_memory_released};
 use fairlock_processes::bystander::Bystander;
 use fairlock_processes::{Node, RawClient, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Two threads that do something again and again for three seconds, with a bystander beside them.
-fn flood(what: &str, node: &Node, once: impl Fn(usize) + Sync) {
-    // What a first connection takes is no part of it.
-    once(usize::MAX);
-    let before = node.resident();
+/// Repeats `action` on two threads for three seconds, and checks latency and memory.
+fn flood(label: &str, node: &Node, action: impl Fn(usize) + Sync) {
+    // Warm up, to exclude one-time allocations.
+    action(usize::MAX);
+    let before = node.rss();
     let bystander = Bystander::start(node);
     let stop = Instant::now() + Duration::from_secs(3);
-    let mut most = before;
+    let mut peak = before;
     let count: usize = std::thread::scope(|scope| {
         let flooding: Vec<_> = (0..2)
             .map(|thread| {
-                let once = &once;
+                let action = &action;
                 scope.spawn(move || {
                     let mut count = 0;
                     while Instant::now() < stop {
-                        once(2 * count + thread);
+                        action(2 * count + thread);
                         count += 1;
                     }
                     count
@@ -30,56 +30,56 @@ fn flood(what: &str, node: &Node, once: impl Fn(usize) + Sync) {
             })
             .collect();
         while Instant::now() < stop {
-            most = most.max(node.resident());
+            peak = peak.max(node.rss());
             std::thread::sleep(Duration::from_millis(20));
         }
         let counts = flooding.into_iter().map(|thread| thread.join());
-        counts.map(|count| count.expect("it went on")).sum()
+        counts.map(|count| count.expect("flooding thread")).sum()
     });
-    println!("{what}: {count} times");
-    let waits = bystander.finish(what);
-    assert!(waits.p99 < USEFUL, "{waits:?}");
-    assert!(most < before + 32 * MIB, "{most} after {before}");
-    let mut watcher = node.connect();
-    until(&mut watcher, "S", |reply| reply.contains(" connections=1 "));
-    memory_goes_back(node, what, before, most, 8 * MIB);
+    println!("{label}: {count} times");
+    let latencies = bystander.finish(label);
+    assert!(latencies.p99 < MAX_P99, "{latencies:?}");
+    assert!(peak < before + 32 * MIB, "{peak} after {before}");
+    let mut monitor = node.connect();
+    until(&mut monitor, "S", |reply| reply.contains(" connections=1 "));
+    assert_memory_released(node, label, before, peak, 8 * MIB);
 }
 
 #[test]
-fn connections_that_come_and_go() {
+fn connection_churn() {
     let node = Node::ephemeral(&[]);
     flood("connects", &node, |_| {
-        drop(TcpStream::connect(node.address()).expect("it listens"));
+        drop(TcpStream::connect(node.address()).expect("connect"));
     });
 }
 
 #[test]
-fn hellos_of_ever_new_clients() {
+fn unique_client_ids() {
     let node = Node::ephemeral(&[]);
     flood("hellos", &node, |number| {
-        let mut peer = RawClient::connect(node.address());
+        let mut client = RawClient::connect(node.address());
         let name = "n".repeat(128);
-        let reply = peer.request(&format!("H 1 id={number:032x} name={name}"));
+        let reply = client.request(&format!("H 1 id={number:032x} name={name}"));
         assert!(reply.starts_with("H 1 role=active "), "{reply}");
     });
 }
 
 #[test]
-fn a_hello_that_is_said_a_thousand_times() {
+fn repeated_hellos() {
     let node = Node::ephemeral(&[]);
     flood("late hellos", &node, |number| {
-        let mut peer = RawClient::connect(node.address());
+        let mut client = RawClient::connect(node.address());
         let hello = format!("H 1 id={number:032x}\n");
-        peer.send(hello.repeat(1000).as_bytes());
-        assert!(peer.read_line().starts_with("H 1 "));
+        client.send(hello.repeat(1000).as_bytes());
+        assert!(client.read_line().starts_with("H 1 "));
         for _ in 1..1000 {
-            assert!(peer.read_line().starts_with("E H - syntax "));
+            assert!(client.read_line().starts_with("E H - syntax "));
         }
     });
 }
 
 #[test]
-fn garbage() {
+fn random_bytes() {
     let node = Node::ephemeral(&[]);
     flood("garbage", &node, |number| {
         let mut state = number as u64 | 1;
@@ -91,30 +91,30 @@ fn garbage() {
                 (state >> 32) as u8
             })
             .collect();
-        let socket = TcpStream::connect(node.address()).expect("it listens");
-        let mut reader = socket.try_clone().expect("a socket can be shared");
+        let socket = TcpStream::connect(node.address()).expect("connect");
+        let mut reader = socket.try_clone().expect("clone socket");
         let reading = std::thread::spawn(move || {
             let mut rest = Vec::new();
-            // Where a line was too long the connection is reset under what was sent behind it.
+            // An overlong line can cause a connection reset.
             let _ = reader.read_to_end(&mut rest);
         });
         // A valid first line keeps the connection open.
         let _ = (&socket).write_all(b"P\n");
         let _ = (&socket).write_all(&bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
-        reading.join().expect("it has read to the end");
+        reading.join().expect("reader thread");
     });
 }
 
-/// Clients that name the highest term that counts: each makes the node go above it, once a second at most.
+/// Each higher term forces a term advance, which is limited to one per second.
 #[test]
-fn clients_that_have_seen_a_higher_term() {
+fn increasing_seen_terms() {
     let node = Node::ephemeral(&[]);
     let term = node.connect().acquire("A k 1 5") >> 32;
     flood("higher terms", &node, |number| {
-        let mut peer = RawClient::connect(node.address());
+        let mut client = RawClient::connect(node.address());
         let seen = (term + 1 + (number % 100_000) as u64) << 32 | 1;
-        let reply = peer.request(&format!("H 1 seen={seen}"));
+        let reply = client.request(&format!("H 1 seen={seen}"));
         assert!(reply.starts_with("H 1 "), "{reply}");
     });
 }

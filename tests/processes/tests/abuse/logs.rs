@@ -1,6 +1,6 @@
-//! What of all this is logged.
+//! Logging under abuse.
 
-use fairlock_processes::{Folder, LIMIT, Node, RawClient, serve, until};
+use fairlock_processes::{LIMIT, Node, RawClient, TempDir, serve, until};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -11,16 +11,16 @@ use std::time::Instant;
 const PEERS: &str = "127.0.0.1:1,127.0.0.1:2";
 
 /// A node whose log goes to a file.
-struct Logged {
+struct LoggedNode {
     node: Node,
-    folder: Folder,
+    dir: TempDir,
 }
 
-impl Logged {
-    fn start(name: &str, arguments: &[&str]) -> Logged {
-        let folder = Folder::new(name);
-        std::fs::create_dir_all(&folder.0).expect("the folder can be made");
-        let log = File::create(folder.0.join("log")).expect("the folder can be written");
+impl LoggedNode {
+    fn start(name: &str, arguments: &[&str]) -> LoggedNode {
+        let dir = TempDir::new(name);
+        std::fs::create_dir_all(&dir.0).expect("create directory");
+        let log = File::create(dir.0.join("log")).expect("create log file");
         let mut command: Command = serve();
         command
             .args(["--ephemeral", "--listen", "127.0.0.1:0"])
@@ -31,84 +31,83 @@ impl Logged {
         until(&mut node.connect(), "S", |reply| {
             reply.starts_with("S role=active ")
         });
-        Logged { node, folder }
+        LoggedNode { node, dir }
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.0.join("log")).expect("the log is text")
+        std::fs::read_to_string(self.dir.0.join("log")).expect("read log")
     }
 }
 
-/// Does one thing many times, from several connections.
-fn often(count: usize, mut once: impl FnMut()) {
-    (0..count).for_each(|_| once());
+fn repeat(count: usize, mut action: impl FnMut()) {
+    (0..count).for_each(|_| action());
 }
 
-/// Everything that a stranger can make the node speak of.
+/// Triggers each event that an unauthenticated client can cause, `count` times.
 fn abuse(node: &Node, count: usize) {
-    let speak = |bytes: &[u8]| {
-        let mut socket = TcpStream::connect(node.address()).expect("it listens");
-        socket.set_read_timeout(Some(LIMIT)).expect("an option");
+    let send = |bytes: &[u8]| {
+        let mut socket = TcpStream::connect(node.address()).expect("connect");
+        socket
+            .set_read_timeout(Some(LIMIT))
+            .expect("set socket option");
         let _ = socket.write_all(bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
-        let mut answer = Vec::new();
-        let _ = socket.read_to_end(&mut answer);
+        let mut response = Vec::new();
+        let _ = socket.read_to_end(&mut response);
     };
-    // TLS on a port without it; the line of a peer, with what would colour a terminal; a term that cannot be.
-    often(count, || {
-        speak(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
+    // TLS on a plaintext port, then invalid peer handshakes, one with terminal escapes.
+    repeat(count, || {
+        send(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
     });
-    often(count, || {
-        speak(b"J 3 node=\x1b[31m\rroot list=a:1 public=a:1\n")
+    repeat(count, || {
+        send(b"J 3 node=\x1b[31m\rroot list=a:1 public=a:1\n")
     });
-    often(count, || speak(b"J 3 node=a:1 list=a:1,b:1 public=a:1\n"));
-    // Somebody who says that it is the peer, and goes.
-    let peer = format!("J 3 node=127.0.0.1:2 list={PEERS},a:1 public=a:1\n");
-    often(count, || speak(peer.as_bytes()));
-    often(count, || speak(b"H 1 seen=9223372036854775807\n"));
-    // What is wrong, and nothing to speak of.
-    often(count, || {
-        speak(b"P\nA \xff\x1b]0;x\x07 30 5\nnonsense\n\0\n")
+    repeat(count, || send(b"J 3 node=a:1 list=a:1,b:1 public=a:1\n"));
+    // A peer impostor that disconnects at once, then an implausible term.
+    let handshake = format!("J 3 node=127.0.0.1:2 list={PEERS},a:1 public=a:1\n");
+    repeat(count, || send(handshake.as_bytes()));
+    repeat(count, || send(b"H 1 seen=9223372036854775807\n"));
+    // Client errors that should not be logged.
+    repeat(count, || {
+        send(b"P\nA \xff\x1b]0;x\x07 30 5\nnonsense\n\0\n")
     });
-    often(count, || speak(&[b'x'; 5000]));
-    often(count, || speak(b"H 1 name=%1B[2J%0A\nA k%0A 30 5\n"));
-    often(count, || speak(b""));
+    repeat(count, || send(&[b'x'; 5000]));
+    repeat(count, || send(b"H 1 name=%1B[2J%0A\nA k%0A 30 5\n"));
+    repeat(count, || send(b""));
 }
 
 #[test]
-fn whatever_clients_do_the_log_stays_short() {
-    let logged = Logged::start("short", &["--max-connections", "50"]);
+fn logs_are_rate_limited_and_escaped() {
+    let logged = LoggedNode::start("short", &["--max-connections", "50"]);
     abuse(&logged.node, 300);
-    // More than there may be.
+    // Exceed `max_connections`.
     let many: Vec<TcpStream> = (0..300)
-        .map(|_| TcpStream::connect(logged.node.address()).expect("it listens"))
+        .map(|_| TcpStream::connect(logged.node.address()).expect("connect"))
         .collect();
     drop(many);
-    let begin = Instant::now();
+    let started = Instant::now();
     while !logged.log().contains("max_connections") {
-        assert!(begin.elapsed() < LIMIT);
+        assert!(started.elapsed() < LIMIT);
     }
     let log = logged.log();
     println!("{log}");
     let lines = log.lines().count();
-    println!("{lines} lines for 3,000 offences");
+    println!("{lines} lines for 3,000 abusive connections");
     assert!(lines <= 40, "{log}");
-    for said in [
+    for expected in [
         "TLS handshake failed",
         "rejected peer connection",
         "ignored implausible term",
     ] {
-        assert!(log.contains(said), "{said} is missing: {log}");
+        assert!(log.contains(expected), "{expected} is missing: {log}");
     }
-    let odd = log
-        .chars()
-        .find(|letter| letter.is_control() && *letter != '\n');
-    assert_eq!(odd, None, "{log:?}");
+    let control = log.chars().find(|c| c.is_control() && *c != '\n');
+    assert_eq!(control, None, "{log:?}");
 }
 
 #[test]
-fn on_request_the_log_is_json_a_valid_object_a_line() {
-    let logged = Logged::start("json", &["--log-format", "json"]);
+fn json_logs_are_valid() {
+    let logged = LoggedNode::start("json", &["--log-format", "json"]);
     abuse(&logged.node, 5);
     until(
         &mut RawClient::connect(logged.node.address()),
@@ -141,8 +140,8 @@ fn on_request_the_log_is_json_a_valid_object_a_line() {
 }
 
 #[test]
-fn the_level_says_how_much_is_logged() {
-    let quiet = Logged::start("level", &["--log-level", "error"]);
+fn log_level_filters_events() {
+    let quiet = LoggedNode::start("level", &["--log-level", "error"]);
     abuse(&quiet.node, 5);
     let log = quiet.log();
     assert!(log.contains("rejected peer connection"), "{log}");

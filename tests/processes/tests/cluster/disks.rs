@@ -1,7 +1,7 @@
 //! Failover when a standby cannot write its term file.
 
 use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::history::{Allowance, check, moment};
+use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::Load;
 use fairlock_processes::skip;
 use std::fs;
@@ -64,29 +64,29 @@ impl Drop for Disk {
 
 /// Breaks the disk of node 1, kills node 0, then repairs the disk.
 fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
-    let mut cluster = Cluster::planned(3, &["--preempt-delay", "0.5", "--journal=false"]);
+    let mut cluster = Cluster::stopped(3, &["--preempt-delay", "0.5", "--journal=false"]);
     let Some(disk) = Disk::mount(&cluster.data_dir(1)) else {
         return;
     };
     for index in 0..3 {
-        cluster.bring_up(index);
+        cluster.start_node(index);
     }
-    cluster.settle(0);
+    cluster.until_synced(0);
     let servers = cluster.servers();
     let load = Load::start(&servers, 2, 4);
-    load.record().until_more(100);
+    load.recorder().wait_for_grants(100);
     inject_fault(&disk);
-    let crash = Allowance::crash(moment());
+    let crash = FaultWindow::crash(now());
     cluster.kill(0);
     cluster.until(2, |status| field(status, "role") == "active");
     cluster.until_logged(1, "cannot persist term");
-    load.record().until_more(200);
+    load.recorder().wait_for_grants(200);
     assert_eq!(field(&cluster.status(1), "role"), "standby");
     // Once node 1 can write again, it preempts node 2.
     repair(&disk);
-    cluster.settle(1);
-    load.record().until_more(100);
-    check(&load.finish(), &[crash]).expect_clean(300);
+    cluster.until_synced(1);
+    load.recorder().wait_for_grants(100);
+    check(&load.finish(), &[crash]).assert_valid(300);
 }
 
 #[test]

@@ -42,12 +42,12 @@ fn newest_journal_wins_in_any_start_order() {
         let mut peer = RawClient::connect(cluster.address(0));
         let old = peer.acquire("A old 600 5");
         let ended = peer.acquire("A ended 600 5");
-        cluster.settle_among(0, |index| index == 1);
+        cluster.until_synced_among(0, |index| index == 1);
         until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
             field(status, "held") == "2"
         });
         cluster.kill(0);
-        cluster.settle_among(1, |index| index == 2);
+        cluster.until_synced_among(1, |index| index == 2);
         let mut peer = RawClient::connect(cluster.address(1));
         let new = peer.acquire("A new 600 5");
         assert_eq!(peer.request(&format!("R ended {ended}")), "R ended ok");
@@ -55,7 +55,7 @@ fn newest_journal_wins_in_any_start_order() {
         cluster.kill(2);
         cluster.kill(1);
         for index in order {
-            cluster.bring_up(index);
+            cluster.start_node(index);
         }
         let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1, 2])));
         for (key, token) in [("old", old), ("new", new)] {
@@ -70,9 +70,9 @@ fn newest_journal_wins_in_any_start_order() {
 #[test]
 fn first_grants_survive_immediate_kill() {
     for _ in 0..20 {
-        let mut cluster = Cluster::planned(2, &[]);
-        cluster.bring_up(0);
-        cluster.bring_up(1);
+        let mut cluster = Cluster::stopped(2, &[]);
+        cluster.start_node(0);
+        cluster.start_node(1);
         let mut peer = RawClient::connect(cluster.address(0));
         let released = peer.acquire("A released 600 5");
         let held = peer.acquire("A held 600 5");
@@ -84,8 +84,8 @@ fn first_grants_survive_immediate_kill() {
         // Node 1 may have taken over without the last entries, so its journal is removed.
         cluster.kill(1);
         std::fs::remove_dir_all(cluster.data_dir(1)).expect("remove directory");
-        cluster.bring_up(0);
-        cluster.bring_up(1);
+        cluster.start_node(0);
+        cluster.start_node(1);
         let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
         assert_held(&mut peer, "held", held);
         assert!(peer.request("I released").starts_with("I released free "));
@@ -131,18 +131,18 @@ fn delay_rename(cluster: &Cluster, index: usize) -> Option<Child> {
 #[test]
 fn grants_survive_kill_before_snapshot_rename() {
     // A split brain makes the logs diverge, so that node 1 has to install a snapshot.
-    let mut cluster = Cluster::planned(2, &["--discovery-timeout", "0.5"]);
-    cluster.bring_up(1);
+    let mut cluster = Cluster::stopped(2, &["--discovery-timeout", "0.5"]);
+    cluster.start_node(1);
     active(&cluster, &[1]);
-    cluster.node(1).freeze();
-    cluster.bring_up(0);
+    cluster.node(1).pause();
+    cluster.start_node(0);
     active(&cluster, &[0]);
     let released = RawClient::connect(cluster.address(0)).acquire("A released 600 5");
     let Some(mut strace) = delay_rename(&cluster, 1) else {
         return skip("delayed snapshot rename: needs strace");
     };
-    cluster.node(1).thaw();
-    cluster.settle(0);
+    cluster.node(1).resume();
+    cluster.until_synced(0);
     let mut peer = RawClient::connect(cluster.address(0));
     let replicated = peer.acquire("A replicated 600 5");
     until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
@@ -166,7 +166,7 @@ fn grants_survive_kill_before_snapshot_rename() {
     assert!(cluster.data_dir(1).join(SECOND_SNAPSHOT).exists());
     for order in [[0, 1], [1, 0]] {
         for index in order {
-            cluster.bring_up(index);
+            cluster.start_node(index);
         }
         let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
         assert_held(&mut peer, "replicated", replicated);
@@ -190,13 +190,13 @@ fn tokens_increase_despite_late_journal() {
     cluster.kill(1);
     let newest = peer.acquire("A newest 600 5");
     cluster.kill(0);
-    cluster.bring_up(1);
+    cluster.start_node(1);
     cluster.until(1, |status| field(status, "role") == "active");
     let mut peer = RawClient::connect(cluster.address(1));
     let first = peer.acquire("A first 600 5");
     assert!(first > newest, "{first} after {newest}");
-    cluster.bring_up(0);
-    cluster.settle(0);
+    cluster.start_node(0);
+    cluster.until_synced(0);
     let mut peer = RawClient::connect(cluster.address(0));
     assert_held(&mut peer, "first", first);
     let last = peer.acquire("A last 600 5");
@@ -209,14 +209,14 @@ fn late_journal_is_replaced_with_warning() {
     cluster.kill(1);
     RawClient::connect(cluster.address(0)).acquire("A k 600 5");
     cluster.kill(0);
-    cluster.bring_up(1);
+    cluster.start_node(1);
     active(&cluster, &[1]);
-    cluster.bring_up(0);
+    cluster.start_node(0);
     cluster.until_logged(
         0,
         "WARN replacing recovered locks with the active node's state held=1",
     );
-    cluster.settle(0);
+    cluster.until_synced(0);
     let reply = RawClient::connect(cluster.address(0)).request("I k");
     assert!(reply.starts_with("I k free "), "{reply}");
 }

@@ -1,11 +1,10 @@
-//! Three real nodes that are killed, frozen, stopped, starved and cut off while Rust and Python clients work:
-//! what the clients saw has to keep the rules of `history`.
+//! Clusters of server processes under faults, checked against the history of their clients.
 
+mod discovery;
 mod disks;
-mod doors;
-mod failures;
+mod failover;
+mod handoff;
 mod journals;
-mod names;
-mod networks;
+mod membership;
+mod partitions;
 mod resync;
-mod stops;

@@ -34,15 +34,15 @@ fn crash_right_after_handoff_loses_no_locks() {
 
 #[test]
 fn journal_from_losing_side_does_not_win() {
-    let Some(network) = Network::lay(3) else {
+    let Some(network) = Network::create(3) else {
         return;
     };
     let mut cluster = Cluster::at(network.addresses(), &["--insecure"], network.prefix());
-    (0..3).for_each(|index| cluster.bring_up(index));
-    cluster.settle(0);
-    network.cut(Node(0), Node(1));
-    network.cut(Node(0), Node(2));
-    cluster.settle_among(1, |index| index == 2);
+    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.until_synced(0);
+    network.partition(Node(0), Node(1));
+    network.partition(Node(0), Node(2));
+    cluster.until_synced_among(1, |index| index == 2);
     let merged = RawClient::connect(cluster.address(1)).acquire("A merged 600 5");
     cluster.until(2, |status| field(status, "held") == "1");
     // A graceful stop completes the journal, which ends in the term of the losing side.
@@ -53,8 +53,8 @@ fn journal_from_losing_side_does_not_win() {
     cluster.kill(1);
     cluster.kill(0);
 
-    (0..3).for_each(|index| cluster.bring_up(index));
-    cluster.settle(0);
+    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.until_synced(0);
     let mut client = RawClient::connect(cluster.address(0));
     for (key, token) in [("merged", merged), ("later", later)] {
         let reply = client.request(&format!("I {key}"));

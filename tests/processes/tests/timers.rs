@@ -1,65 +1,67 @@
-//! Waits and leases: never early, and how late. A busy machine may be late, so lateness is printed and
-//! only bounded generously; being early is wrong on any machine.
+//! Timer accuracy. Firing early is always a bug. Delays depend on the machine's load, so they are
+//! printed and only loosely bounded.
 
 use fairlock_processes::{LIMIT, Node, RawClient, token, until};
 use std::time::{Duration, Instant};
 
-/// Late by this much is wrong even on a busy machine.
-const GENEROUS: Duration = Duration::from_secs(2);
+const MAX_DELAY: Duration = Duration::from_secs(2);
 
-fn report(what: &str, mut late: Vec<Duration>) {
-    late.sort();
-    let worst = late.last().copied().expect("something was measured");
+fn report(label: &str, mut delays: Vec<Duration>) {
+    delays.sort();
+    let worst = delays.last().copied().expect("at least one sample");
     println!(
-        "{what}: late by {:?} in the middle, {worst:?} at worst",
-        late[late.len() / 2]
+        "{label}: median delay {:?}, maximum {worst:?}",
+        delays[delays.len() / 2]
     );
-    assert!(worst < GENEROUS, "{what}: late by {worst:?}");
+    assert!(worst < MAX_DELAY, "{label}: late by {worst:?}");
 }
 
 #[test]
-fn waits_end_never_early() {
+fn waits_never_time_out_early() {
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
     holder.acquire("A k 60 5");
-    let mut peer = node.connect();
-    let mut late = Vec::new();
+    let mut client = node.connect();
+    let mut delays = Vec::new();
     for wait_ms in (1..60).map(|step| step * 3) {
         let wait = Duration::from_millis(wait_ms);
-        let begin = Instant::now();
-        assert_eq!(peer.request(&format!("A k 60 0.{wait_ms:03}")), "T k");
-        let waited = begin.elapsed();
-        late.push(waited.checked_sub(wait).expect("a wait ended early"));
+        let started = Instant::now();
+        assert_eq!(client.request(&format!("A k 60 0.{wait_ms:03}")), "T k");
+        let waited = started.elapsed();
+        delays.push(waited.checked_sub(wait).expect("no early timeout"));
     }
-    report("waits", late);
+    report("waits", delays);
 }
 
 #[test]
-fn leases_end_never_early() {
+fn leases_never_expire_early() {
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
     let mut waiter = node.connect();
-    let mut late = Vec::new();
+    let mut delays = Vec::new();
     for lease_ms in (1..60).map(|step| step * 3) {
         let lease = Duration::from_millis(lease_ms);
         let key = format!("k{lease_ms}");
-        let begin = Instant::now();
+        let started = Instant::now();
         holder.acquire(&format!("A {key} 0.{lease_ms:03} 5"));
         let granted = Instant::now();
         waiter.acquire(&format!("A {key} 60 0"));
-        assert!(begin.elapsed() >= lease, "a lease of {lease:?} ended early");
-        late.push(granted.elapsed().saturating_sub(lease));
+        assert!(
+            started.elapsed() >= lease,
+            "a lease of {lease:?} expired early"
+        );
+        delays.push(granted.elapsed().saturating_sub(lease));
     }
-    report("leases", late);
+    report("leases", delays);
 }
 
 #[test]
-fn ten_thousand_leases_that_end_together_are_all_handed_over() {
+fn mass_expiry_grants_all_waiters() {
     let node = Node::ephemeral(&[]);
     let count = 10_000;
     let mut holder = node.connect();
     let mut waiter = node.connect();
-    let begin = Instant::now();
+    let started = Instant::now();
     for block in 0..count / 100 {
         let lines: String = (0..100)
             .map(|number| format!("A {block}.{number} 1.5 5\n"))
@@ -76,75 +78,75 @@ fn ten_thousand_leases_that_end_together_are_all_handed_over() {
     let mut bystander = node.connect();
     let mut slowest = Duration::ZERO;
     let first = token(&waiter.read_line());
-    assert!(begin.elapsed() >= Duration::from_millis(1500));
-    let handed = std::thread::spawn(move || {
+    assert!(started.elapsed() >= Duration::from_millis(1500));
+    let receiver = std::thread::spawn(move || {
         for _ in 1..count {
             token(&waiter.read_line());
         }
     });
-    while !handed.is_finished() {
-        let begin = Instant::now();
+    while !receiver.is_finished() {
+        let started = Instant::now();
         bystander.expect_no_reply();
-        slowest = slowest.max(begin.elapsed());
+        slowest = slowest.max(started.elapsed());
     }
-    handed.join().expect("all were handed over");
-    println!("after the first hand-over ({first}) a bystander waited at most {slowest:?}");
-    assert!(slowest < GENEROUS);
+    receiver.join().expect("waiter thread");
+    println!("maximum bystander latency after token {first}: {slowest:?}");
+    assert!(slowest < MAX_DELAY);
 }
 
-/// A node that was frozen reads what came in meanwhile before it ends what has been over meanwhile.
+/// After a pause, the node must read pending input before it runs expired timers.
 #[test]
-fn a_keep_that_came_while_the_node_was_frozen_counts() {
+fn renewal_during_pause_counts() {
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
     let mut waiter = node.connect();
     let held = holder.acquire("A k 1 5");
     waiter.send_line("A k 60 30");
     until(&mut holder, "S", |reply| reply.contains(" waiting=1 "));
-    node.freeze();
+    node.pause();
     holder.send_line(&format!("K k {held} 60"));
-    // The lease has to end while the node stands still.
+    // Let the lease deadline pass during the pause.
     std::thread::sleep(Duration::from_millis(1800));
-    node.thaw();
+    node.resume();
     assert_eq!(holder.read_line(), "K k ok");
     waiter.expect_no_reply();
 }
 
 #[test]
-fn a_client_that_spoke_while_the_node_was_frozen_is_not_taken_for_silent() {
+fn ping_during_pause_prevents_idle_timeout() {
     let node = Node::ephemeral(&["--idle-timeout", "1"]);
-    let mut peer = RawClient::with_id(node.address(), 'a');
-    node.freeze();
-    peer.send_line("P #1");
+    let mut client = RawClient::with_id(node.address(), 'a');
+    node.pause();
+    client.send_line("P #1");
     std::thread::sleep(Duration::from_millis(1500));
-    node.thaw();
-    assert_eq!(peer.read_line(), "P #1");
-    assert_eq!(peer.request("P #2"), "P #2");
+    node.resume();
+    assert_eq!(client.read_line(), "P #1");
+    assert_eq!(client.request("P #2"), "P #2");
 }
 
 #[test]
-fn an_idle_node_uses_no_processor() {
+fn idle_node_uses_no_cpu() {
     let node = Node::ephemeral(&[]);
-    let mut peer = node.connect();
+    let mut client = node.connect();
     for block in 0..100 {
         let lines: String = (0..1000)
             .map(|number| format!("A {block}.{number} 3600 5\n"))
             .collect();
-        peer.send(lines.as_bytes());
+        client.send(lines.as_bytes());
         for _ in 0..1000 {
-            token(&peer.read_line());
+            token(&client.read_line());
         }
     }
-    // Whatever follows the last request has to be over first.
-    let begin = Instant::now();
+    // Retry until any background work from the requests has finished.
+    let started = Instant::now();
     loop {
-        let before = node.processor_time();
+        let before = node.cpu_time();
         std::thread::sleep(Duration::from_secs(1));
-        let used = node.processor_time() - before;
+        let used = node.cpu_time() - before;
         println!("{used:?} in a second with 100,000 held keys");
         if used <= Duration::from_millis(10) {
             break;
         }
-        assert!(begin.elapsed() < LIMIT, "still {used:?} a second");
+        assert!(started.elapsed() < LIMIT, "still using {used:?} per second");
     }
 }

@@ -1,14 +1,14 @@
-//! Those who do not belong to the cluster, or say that they do and are wrong.
+//! Peer authentication and validation of peer lists.
 
 use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::{Folder, RawClient, run, serve, token};
+use fairlock_processes::{RawClient, TempDir, run, serve, token};
 use std::fs;
 use std::io::{Read, Write};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// The command line with another list.
-fn with_list(command: &Command, list: &str) -> Command {
+/// Returns `command` with a different `--peers` value.
+fn with_peers(command: &Command, list: &str) -> Command {
     let mut changed = Command::new(command.get_program());
     let mut arguments = command.get_args();
     while let Some(argument) = arguments.next() {
@@ -21,11 +21,10 @@ fn with_list(command: &Command, list: &str) -> Command {
     changed
 }
 
-/// While others that do not take it for their peer are there, it does not serve: for several times the half second after
-/// which it would, alone.
-fn stays_starting(cluster: &Cluster, index: usize) {
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(3) {
+/// Asserts that a rejected node does not serve, for several times its discovery timeout.
+fn assert_stays_starting(cluster: &Cluster, index: usize) {
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(3) {
         let status = cluster.status(index);
         assert_eq!(field(&status, "role"), "starting", "{status}");
         std::thread::sleep(Duration::from_millis(50));
@@ -33,71 +32,71 @@ fn stays_starting(cluster: &Cluster, index: usize) {
 }
 
 #[test]
-fn a_node_with_the_wrong_cluster_secret_stays_outside_and_both_say_why() {
-    let folder = Folder::new("secrets");
-    fs::create_dir_all(&folder.0).expect("a folder");
-    let (right, wrong) = (folder.0.join("right"), folder.0.join("wrong"));
+fn rejects_wrong_cluster_secret() {
+    let dir = TempDir::new("secrets");
+    fs::create_dir_all(&dir.0).expect("create directory");
+    let (right, wrong) = (dir.0.join("right"), dir.0.join("wrong"));
     fs::write(&right, "open sesame\n").expect("a file");
     fs::write(&wrong, "open says me\n").expect("a file");
-    let right = right.to_str().expect("plain");
+    let right = right.to_str().expect("UTF-8 path");
     let secret = ["--cluster-secret-file", right, "--discovery-timeout", "0.5"];
-    let mut cluster = Cluster::planned(3, &secret);
-    cluster.bring_up(0);
-    cluster.bring_up(1);
-    cluster.settle(0);
+    let mut cluster = Cluster::stopped(3, &secret);
+    cluster.start_node(0);
+    cluster.start_node(1);
+    cluster.until_synced(0);
     let held = token(&RawClient::connect(cluster.address(0)).request("A k 600 5"));
     let mut command = cluster.command(2);
     command.arg("--cluster-secret-file").arg(&wrong);
     let mut replaced = Command::new(command.get_program());
     let arguments: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
-    // The first of the two secrets goes.
-    let place = arguments
+    // Remove the correct secret.
+    let index = arguments
         .iter()
         .position(|argument| argument == "--cluster-secret-file");
-    let place = place.expect("it is there");
+    let index = index.expect("argument is present");
     replaced
-        .args(&arguments[..place])
-        .args(&arguments[place + 2..]);
-    cluster.bring_up_as(2, replaced);
+        .args(&arguments[..index])
+        .args(&arguments[index + 2..]);
+    cluster.start_node_with(2, replaced);
     cluster.until_logged(0, "wrong or missing cluster secret");
     cluster.until_logged(2, "wrong or missing cluster secret");
-    stays_starting(&cluster, 2);
-    cluster.settle_among(0, |index| index != 2);
-    let shown = RawClient::connect(cluster.address(0)).request("I k");
-    assert!(shown.starts_with(&format!("I k held {held} ")), "{shown}");
+    assert_stays_starting(&cluster, 2);
+    cluster.until_synced_among(0, |index| index != 2);
+    let reply = RawClient::connect(cluster.address(0)).request("I k");
+    assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
     cluster.kill(2);
-    cluster.bring_up(2);
-    cluster.settle(0);
+    cluster.start_node(2);
+    cluster.until_synced(0);
 }
 
 #[test]
-fn lists_that_contradict_each_other_are_refused_and_shown() {
-    let mut cluster = Cluster::planned(3, &["--discovery-timeout", "0.5"]);
-    cluster.bring_up(0);
-    cluster.bring_up(1);
-    cluster.settle(0);
+fn rejects_conflicting_peer_lists() {
+    let mut cluster = Cluster::stopped(3, &["--discovery-timeout", "0.5"]);
+    cluster.start_node(0);
+    cluster.start_node(1);
+    cluster.until_synced(0);
     let servers = cluster.servers();
-    let turned = [&*servers[1], &*servers[0], &*servers[2]].join(",");
-    let command = with_list(&cluster.command(2), &turned);
-    cluster.bring_up_as(2, command);
+    let reordered = [&*servers[1], &*servers[0], &*servers[2]].join(",");
+    let command = with_peers(&cluster.command(2), &reordered);
+    cluster.start_node_with(2, command);
     cluster.until_logged(2, "peer rejected this node");
     cluster.until_logged(0, "rejected peer connection");
-    stays_starting(&cluster, 2);
-    cluster.settle_among(0, |index| index != 2);
+    assert_stays_starting(&cluster, 2);
+    cluster.until_synced_among(0, |index| index != 2);
     cluster.kill(2);
-    // One that knows of a further node at the end is welcome, and both lists are logged.
+    // A list with an extra node at the end is accepted, and the difference is logged.
     let longer = format!("{},127.0.0.1:1", cluster.list());
-    let command = with_list(&cluster.command(2), &longer);
-    cluster.bring_up_as(2, command);
+    let command = with_peers(&cluster.command(2), &longer);
+    cluster.start_node_with(2, command);
     cluster.until_logged(0, "peer lists differ");
     assert!(cluster.log(0).contains(&longer));
-    cluster.settle(0);
+    cluster.until_synced(0);
 }
 
 #[test]
-fn wrong_lists_are_refused_before_anything_starts() {
+fn invalid_peer_list_fails_startup() {
     let many: Vec<String> = (1..=17).map(|port| format!("127.0.0.1:{port}")).collect();
-    for (peers, node, says) in [
+    for (peers, node, expected) in [
         ("127.0.0.1:1,127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:3"),
         ("127.0.0.1:1,127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1"),
         (&*many.join(","), "127.0.0.1:1", "16"),
@@ -109,17 +108,17 @@ fn wrong_lists_are_refused_before_anything_starts() {
         let output = run(command);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(64), "{peers}: {text}");
-        assert!(text.contains(says), "{peers}: {text}");
+        assert!(text.contains(expected), "{peers}: {text}");
     }
 }
 
 #[test]
-fn garbage_at_the_door_of_peers_moves_nobody() {
+fn malformed_peer_traffic_is_harmless() {
     let cluster = Cluster::start(3);
     let term = field(&cluster.status(0), "term").to_owned();
     let held = token(&RawClient::connect(cluster.address(0)).request("A k 600 5"));
     let list = cluster.list();
-    let welcome = |number: usize| {
+    let handshake = |number: usize| {
         let node = cluster.address(number);
         format!("J 3 node={node} list={list} public={node}\n")
     };
@@ -127,12 +126,12 @@ fn garbage_at_the_door_of_peers_moves_nobody() {
     for round in 0..60 {
         let target = round % 3;
         let socket = RawClient::connect(cluster.address(target));
-        let mut socket = socket.socket().try_clone().expect("a descriptor");
+        let mut socket = socket.socket().try_clone().expect("clone socket");
         let mut bytes = match round % 4 {
             0 => Vec::new(),
-            // An impostor, who gives up the link of a real node.
-            1 => welcome((target + 1) % 3).into_bytes(),
-            2 => welcome((target + 2) % 3).into_bytes(),
+            // An impostor, which displaces the real peer's link.
+            1 => handshake((target + 1) % 3).into_bytes(),
+            2 => handshake((target + 2) % 3).into_bytes(),
             _ => b"J 3 ".to_vec(),
         };
         if round % 8 == 1 {
@@ -144,15 +143,15 @@ fn garbage_at_the_door_of_peers_moves_nobody() {
                 .wrapping_add(1);
             bytes.extend_from_slice(&random.to_le_bytes()[..1 + round % 8]);
         }
-        // The node may have closed it before all was written.
+        // The node may close the connection during the write.
         let _ = socket.write_all(&bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
         let _ = socket.read_to_end(&mut Vec::new());
     }
-    cluster.settle(0);
+    cluster.until_synced(0);
     assert_eq!(field(&cluster.status(0), "term"), term);
-    let shown = RawClient::connect(cluster.address(0)).request("I k");
-    assert!(shown.starts_with(&format!("I k held {held} ")), "{shown}");
+    let reply = RawClient::connect(cluster.address(0)).request("I k");
+    assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
     for index in 0..3 {
         assert!(
             !cluster.log(index).contains("panic"),
@@ -163,7 +162,7 @@ fn garbage_at_the_door_of_peers_moves_nobody() {
 }
 
 #[test]
-fn a_node_alone_in_its_list_that_nobody_asked_for_a_while_has_not_stood_still() {
+fn idle_single_node_reports_no_pause() {
     let cluster = Cluster::start_with(
         1,
         &["--failure-timeout", "0.2", "--heartbeat-interval", "0.05"],

@@ -1,39 +1,39 @@
-//! Who gets a lock: in the order of asking, whoever else pushes in, and never a dead one.
+//! FIFO order of grants.
 
 use fairlock_processes::{Node, RawClient, token, until, until_waiting};
 use std::thread;
 
-/// The numbers below `count` in an order that looks random and is always the same.
+/// Returns a fixed pseudorandom permutation of `0..count`.
 fn shuffled(count: usize) -> Vec<usize> {
     let mut order: Vec<usize> = (0..count).collect();
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;
-    for place in (1..count).rev() {
+    for index in (1..count).rev() {
         state = state
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);
-        order.swap(place, (state >> 33) as usize % (place + 1));
+        order.swap(index, (state >> 33) as usize % (index + 1));
     }
     order
 }
 
 #[test]
-fn sixty_waiters_that_come_in_shuffled_order_are_served_in_that_order() {
+fn grants_in_arrival_order() {
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
     let mut held = holder.acquire("A k 60 5");
-    let mut peers: Vec<RawClient> = (0..60).map(|_| node.connect()).collect();
-    let order = shuffled(peers.len());
+    let mut clients: Vec<RawClient> = (0..60).map(|_| node.connect()).collect();
+    let order = shuffled(clients.len());
     for (count, index) in order.iter().enumerate() {
-        peers[*index].send_line("A k 60 0");
+        clients[*index].send_line("A k 60 0");
         until_waiting(&mut holder, "k", count + 1);
     }
-    // Each waits in a thread of its own and notes when it was served by the token it got.
-    let waiting: Vec<_> = peers
+    // The tokens reveal the order of the grants.
+    let waiting: Vec<_> = clients
         .into_iter()
-        .map(|mut peer| {
+        .map(|mut client| {
             thread::spawn(move || {
-                let token = token(&peer.read_line());
-                assert_eq!(peer.request(&format!("R k {token}")), "R k ok");
+                let token = token(&client.read_line());
+                assert_eq!(client.request(&format!("R k {token}")), "R k ok");
                 token
             })
         })
@@ -50,25 +50,25 @@ fn sixty_waiters_that_come_in_shuffled_order_are_served_in_that_order() {
 }
 
 #[test]
-fn nobody_gets_between_a_release_and_the_first_in_the_queue() {
+fn try_acquire_cannot_jump_queue() {
     let node = Node::ephemeral(&[]);
     let address = node.address();
     let mut holder = node.connect();
     let mut waiter = node.connect();
-    let mut token_now = holder.acquire("A k 60 5");
-    // Three that ask without waiting, as fast as they can, and must never have it.
+    let mut current = holder.acquire("A k 60 5");
+    // The key always has a holder or a waiter, so these attempts must all fail.
     let bargers: Vec<_> = (0..3)
         .map(|_| {
             thread::spawn(move || {
-                let mut peer = RawClient::connect(address);
-                let mut tries = 0_u64;
+                let mut client = RawClient::connect(address);
+                let mut attempts = 0_u64;
                 loop {
-                    if peer.request("A k 60 -") != "T k" {
-                        panic!("had it between the others");
+                    if client.request("A k 60 -") != "T k" {
+                        panic!("a try-acquire jumped the queue");
                     }
-                    tries += 1;
-                    if peer.request("I end").starts_with("I end held") {
-                        return tries;
+                    attempts += 1;
+                    if client.request("I end").starts_with("I end held") {
+                        return attempts;
                     }
                 }
             })
@@ -77,33 +77,33 @@ fn nobody_gets_between_a_release_and_the_first_in_the_queue() {
     for _ in 0..2000 {
         waiter.send_line("A k 60 0");
         until_waiting(&mut holder, "k", 1);
-        assert_eq!(holder.request(&format!("R k {token_now}")), "R k ok");
-        token_now = token(&waiter.read_line());
+        assert_eq!(holder.request(&format!("R k {current}")), "R k ok");
+        current = token(&waiter.read_line());
         std::mem::swap(&mut holder, &mut waiter);
     }
     holder.acquire("A end 60 5");
-    let tries: u64 = bargers
+    let attempts: u64 = bargers
         .into_iter()
-        .map(|thread| thread.join().expect("never had it"))
+        .map(|thread| thread.join().expect("barging thread"))
         .sum();
-    println!("{tries} tries in between");
-    assert!(tries > 0);
+    println!("{attempts} barging attempts");
+    assert!(attempts > 0);
 }
 
 #[test]
-fn five_hundred_dead_waiters_cost_the_living_one_nothing() {
+fn skips_disconnected_waiters() {
     let node = Node::ephemeral(&[]);
     let mut holder = node.connect();
     let held = holder.acquire("A k 60 5");
     let dead: Vec<RawClient> = (0..500)
         .map(|number| {
-            // Half of them can be recognised and keep their place for a moment.
-            let mut peer = node.connect();
+            // Waiters with a client id keep their position for `reconnect_grace`.
+            let mut client = node.connect();
             if number % 2 == 0 {
-                peer.request(&format!("H 1 id={number:032x}"));
+                client.request(&format!("H 1 id={number:032x}"));
             }
-            peer.send_line("A k 60 0 #1");
-            peer
+            client.send_line("A k 60 0 #1");
+            client
         })
         .collect();
     until_waiting(&mut holder, "k", dead.len());
@@ -113,6 +113,6 @@ fn five_hundred_dead_waiters_cost_the_living_one_nothing() {
     drop(dead);
     until(&mut holder, "S", |reply| reply.contains(" connections=2 "));
     assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
-    // The next token is the next number: no dead one had it in between.
+    // Consecutive tokens show that no disconnected waiter was granted.
     assert_eq!(token(&alive.read_line()), held + 1);
 }

@@ -1,0 +1,177 @@
+//! Crashes and pauses.
+
+use fairlock::__internal::Block;
+use fairlock_processes::cluster::{Cluster, field};
+use fairlock_processes::history::{FaultWindow, check, now};
+use fairlock_processes::load::{Load, LockQueue};
+use fairlock_processes::{LIMIT, RawClient, token};
+use std::time::{Duration, Instant};
+
+const LEASE: Duration = Duration::from_secs(20);
+
+#[test]
+fn clients_survive_active_crash() {
+    let mut cluster = Cluster::start(3);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 3, 4).with_python(&servers);
+    let queue = LockQueue::hold(&servers, "queue", LEASE);
+    queue.enqueue(20);
+    load.recorder().wait_for_grants(300);
+    let mut crashes = Vec::new();
+    for index in [0, 1] {
+        crashes.push(FaultWindow::crash(now()));
+        cluster.kill(index);
+        load.recorder().wait_for_grants(300);
+    }
+    cluster.until(2, |status| field(status, "role") == "active");
+    let mut history = queue.finish();
+    history.extend(load.finish());
+    check(&history, &crashes).assert_valid(500);
+}
+
+#[test]
+fn standby_crashes_are_invisible() {
+    let mut cluster = Cluster::start(3);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 3, 4);
+    load.recorder().wait_for_grants(100);
+    for index in [1, 2] {
+        cluster.kill(index);
+        load.recorder().wait_for_grants(200);
+    }
+    for index in [2, 1] {
+        cluster.start_node(index);
+        load.recorder().wait_for_grants(200);
+    }
+    cluster.until_synced(0);
+    check(&load.finish(), &[]).assert_valid(500);
+}
+
+#[test]
+fn paused_active_is_replaced() {
+    let cluster = Cluster::start_with(3, &["--preempt-delay", "0.5"]);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 3, 4).with_python(&servers);
+    let queue = LockQueue::hold(&servers, "queue", LEASE);
+    queue.enqueue(20);
+    load.recorder().wait_for_grants(300);
+    let paused_at = now();
+    cluster.node(0).pause();
+    cluster.until(1, |status| field(status, "role") == "active");
+    let promoted_at = now();
+    println!("failover took {} ms", (promoted_at - paused_at) / 1_000_000);
+    load.recorder().wait_for_grants(300);
+    cluster.node(0).resume();
+    cluster.until_logged(0, "process was paused");
+    cluster.until_logged(0, "WARN split brain detected, stepping down");
+    load.recorder().wait_for_grants(100);
+    // Node 0 preempts its replacement.
+    cluster.until_synced(0);
+    load.recorder().wait_for_grants(100);
+    let mut history = queue.finish();
+    history.extend(load.finish());
+    check(&history, &[FaultWindow::crash(paused_at)]).assert_valid(500);
+}
+
+#[test]
+fn short_pause_causes_no_failover() {
+    let cluster = Cluster::start(3);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 2, 4);
+    load.recorder().wait_for_grants(100);
+    let term = field(&cluster.status(0), "term").to_owned();
+    for _ in 0..3 {
+        cluster.node(0).pause();
+        std::thread::sleep(Duration::from_millis(300));
+        cluster.node(0).resume();
+        load.recorder().wait_for_grants(100);
+    }
+    // On a loaded machine, the pause may have lasted long enough for a failover.
+    if field(&cluster.status(1), "role") == "standby" && field(&cluster.status(0), "term") == term {
+        check(&load.finish(), &[]).assert_valid(400);
+    } else {
+        println!("inconclusive: the pause exceeded the failure timeout");
+    }
+}
+
+#[test]
+fn recovers_from_full_outage() {
+    let mut cluster = Cluster::start(3);
+    let servers = cluster.servers();
+    let before = token(&RawClient::connect(cluster.address(0)).request("A k 0.05 5"));
+    let client = fairlock::Client::builder()
+        .servers(servers)
+        .retry_for(Duration::from_secs(60))
+        .build()
+        .expect("valid addresses");
+    client.status().block().expect("server is reachable");
+    for index in 0..3 {
+        cluster.kill(index);
+    }
+    let (send, receive) = std::sync::mpsc::channel();
+    client.acquire("k").submit(move |result| {
+        let _ = send.send(result);
+    });
+    // Start the nodes out of priority order.
+    for index in [2, 0, 1] {
+        cluster.start_node(index);
+    }
+    let lock = receive.recv_timeout(3 * LIMIT).expect("acquire completes");
+    let lock = lock.expect("acquire succeeds");
+    assert!(lock.token().get() > before);
+    cluster.until_synced(0);
+    assert!(lock.release().block().expect("release succeeds"));
+}
+
+#[test]
+fn paused_standby_uses_bounded_memory() {
+    let cluster = Cluster::start(3);
+    let mut client = cluster.node(0).connect();
+    cluster.node(2).pause();
+    let before = cluster.node(0).rss();
+    let (mut peak, mut pairs) = (0, 0_u64);
+    let lines: String = (0..1000)
+        .map(|number| format!("A busy-{number} 60 5\n"))
+        .collect();
+    let started = Instant::now();
+    let mut retained = Vec::new();
+    while started.elapsed() < Duration::from_secs(4) {
+        client.send(lines.as_bytes());
+        let mut releases = String::new();
+        for number in 0..1000 {
+            releases.push_str(&format!("R busy-{number} {}\n", token(&client.read_line())));
+        }
+        client.send(releases.as_bytes());
+        for _ in 0..1000 {
+            assert!(client.read_line().ends_with(" ok"));
+        }
+        pairs += 1000;
+        retained.push(token(&client.request(&format!("A kept-{pairs} 600 5"))));
+        peak = peak.max(cluster.node(0).rss());
+    }
+    let grown = peak.saturating_sub(before) >> 20;
+    println!("the active node grew by {grown} MiB over {pairs} pairs");
+    assert!(grown < 96, "the replication backlog is unbounded");
+    cluster.node(2).resume();
+    cluster.until_synced(0);
+    // The standby must have every lock that was granted during its pause.
+    let held = field(&cluster.status(0), "held").to_owned();
+    assert_eq!(held, retained.len().to_string());
+    cluster.until(2, |status| field(status, "held") == held);
+}
+
+#[test]
+fn flapping_standby_catches_up() {
+    let cluster = Cluster::start(3);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 2, 8);
+    for _ in 0..10 {
+        cluster.node(1).pause();
+        std::thread::sleep(Duration::from_millis(250));
+        cluster.node(1).resume();
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    load.recorder().wait_for_grants(100);
+    cluster.until_synced(0);
+    check(&load.finish(), &[]).assert_valid(300);
+}

@@ -1,0 +1,180 @@
+//! Network partitions and packet loss.
+
+use fairlock_processes::cluster::{Cluster, field};
+use fairlock_processes::history::{FaultWindow, check, now};
+use fairlock_processes::load::{Load, LockQueue};
+use fairlock_processes::network::Host::{Clients, Node};
+use fairlock_processes::network::Network;
+use std::time::{Duration, Instant};
+
+const LEASE: Duration = Duration::from_secs(30);
+/// How long TCP may take to retransmit after a partition heals, in nanoseconds.
+const RETRANSMIT_DELAY: u64 = 5_000_000_000;
+
+/// Starts three nodes, each in its own namespace.
+fn start_cluster(network: &Network) -> Cluster {
+    let arguments = ["--insecure", "--preempt-delay", "0.5"];
+    let mut cluster = Cluster::at(network.addresses(), &arguments, network.prefix());
+    for index in 0..3 {
+        cluster.start_node(index);
+    }
+    cluster.until_synced(0);
+    cluster
+}
+
+#[test]
+fn isolated_active_is_replaced() {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let cluster = start_cluster(&network);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 2, 4).with_python(&servers);
+    let queue = LockQueue::hold(&servers, "queue", LEASE);
+    queue.enqueue(10);
+    load.recorder().wait_for_grants(200);
+    let from = now();
+    for other in [Node(1), Node(2), Clients] {
+        network.partition(Node(0), other);
+    }
+    cluster.until(1, |status| field(status, "role") == "active");
+    load.recorder().wait_for_grants(200);
+    network.heal();
+    cluster.until_synced(0);
+    let window = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
+    load.recorder().wait_for_grants(200);
+    let mut history = queue.finish();
+    history.extend(load.finish());
+    check(&history, &[window]).assert_valid(500);
+}
+
+#[test]
+fn split_brain_merges_locks() {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let cluster = start_cluster(&network);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 2, 4);
+    let before = LockQueue::hold(&servers, "before", LEASE);
+    before.enqueue(5);
+    load.recorder().wait_for_grants(200);
+    let from = now();
+    network.partition(Node(0), Node(1));
+    network.partition(Node(0), Node(2));
+    cluster.until(1, |status| field(status, "role") == "active");
+    assert_eq!(field(&cluster.status(0), "role"), "active");
+    let on_first = LockQueue::hold(&servers[..1], "here", LEASE);
+    let on_second = LockQueue::hold(&servers[1..2], "there", LEASE);
+    on_first.enqueue(5);
+    on_second.enqueue(5);
+    before.enqueue(5);
+    load.recorder().wait_for_grants(200);
+    network.heal();
+    cluster.until_synced(0);
+    let window = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
+    load.recorder().wait_for_grants(200);
+    let mut history = on_first.finish();
+    history.extend(on_second.finish());
+    history.extend(before.finish());
+    history.extend(load.finish());
+    check(&history, &[window]).assert_valid(500);
+}
+
+#[test]
+fn partial_partition_causes_no_failover() {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let cluster = start_cluster(&network);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 2, 4);
+    let term = field(&cluster.status(0), "term").to_owned();
+    for symmetric in [false, true] {
+        load.recorder().wait_for_grants(100);
+        if symmetric {
+            network.partition(Node(0), Node(1));
+        } else {
+            network.block(Node(0), Node(1));
+        }
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_secs(3) {
+            assert_ne!(field(&cluster.status(1), "role"), "active");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        network.heal();
+        cluster.until_synced(0);
+    }
+    load.recorder().wait_for_grants(100);
+    assert_eq!(field(&cluster.status(0), "term"), term);
+    check(&load.finish(), &[]).assert_valid(300);
+}
+
+#[test]
+fn recovers_from_asymmetric_partitions() {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let cluster = start_cluster(&network);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 2, 4);
+    load.recorder().wait_for_grants(100);
+    let mut windows = Vec::new();
+    for inbound in [true, false] {
+        let from = now();
+        for other in [Node(1), Node(2)] {
+            if inbound {
+                network.block(other, Node(0));
+            } else {
+                network.block(Node(0), other);
+            }
+        }
+        std::thread::sleep(Duration::from_secs(2));
+        load.recorder().wait_for_grants(50);
+        network.heal();
+        cluster.until_synced(0);
+        windows.push(FaultWindow::partition(from, now() + RETRANSMIT_DELAY));
+        load.recorder().wait_for_grants(50);
+    }
+    check(&load.finish(), &windows).assert_valid(300);
+}
+
+#[test]
+fn clients_recover_from_partition() {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let cluster = start_cluster(&network);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 2, 4);
+    load.recorder().wait_for_grants(100);
+    let term = field(&cluster.status(0), "term").to_owned();
+    network.partition(Node(0), Clients);
+    std::thread::sleep(Duration::from_millis(1500));
+    network.heal();
+    load.recorder().wait_for_grants(200);
+    cluster.until_synced(0);
+    assert_eq!(field(&cluster.status(0), "term"), term);
+    check(&load.finish(), &[]).assert_valid(300);
+}
+
+#[test]
+fn tolerates_packet_loss() {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let cluster = start_cluster(&network);
+    let servers = cluster.servers();
+    let load = Load::start(&servers, 2, 4);
+    load.recorder().wait_for_grants(50);
+    let from = now();
+    for index in 0..3 {
+        network.drop_packets(index, 10);
+    }
+    std::thread::sleep(Duration::from_secs(4));
+    network.heal();
+    cluster.until_synced(0);
+    let window = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
+    load.recorder().wait_for_grants(50);
+    check(&load.finish(), &[window]).assert_valid(100);
+}
