@@ -68,7 +68,7 @@ pub enum ServerError {
     },
     /// The journal is unreadable, corrupt, in another format or from another node.
     #[error(
-        "journal {}: {problem}; restore the file, or move it away to start without its locks",
+        "journal {}: {problem}; restore it, or move it away to start without its locks",
         path.display()
     )]
     Journal {

@@ -1,4 +1,4 @@
-//! Tokens rise whatever a node has forgotten.
+//! The data directory, and the order of fencing tokens across restarts.
 
 use crate::nodes::server;
 use crate::raw::{LIMIT, RawClient, token};
@@ -8,14 +8,14 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
 
-pub(crate) struct Folder(pub(crate) PathBuf);
+pub(crate) struct TempDir(pub(crate) PathBuf);
 
-impl Folder {
-    pub(crate) fn new(name: &str) -> Folder {
+impl TempDir {
+    pub(crate) fn new(name: &str) -> TempDir {
         let path =
             std::env::temp_dir().join(format!("fairlock-node-{}-{name}", std::process::id()));
         let _ = fs::remove_dir_all(&path);
-        Folder(path)
+        TempDir(path)
     }
 
     fn start(&self) -> Result<Server, ServerError> {
@@ -26,28 +26,28 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
 #[test]
-fn tokens_rise_over_restarts() {
-    let folder = Folder::new("rise");
+fn tokens_increase_across_restarts() {
+    let dir = TempDir::new("increase");
     let mut last = 0;
     for round in 0..5 {
-        let server = folder.start().expect("it starts");
-        let mut peer = RawClient::connect(server.address());
-        let token = peer.acquire(&format!("A k{round} 30 5"));
+        let server = dir.start().expect("start server");
+        let mut client = RawClient::connect(server.address());
+        let token = client.acquire(&format!("A k{round} 30 5"));
         assert!(token > last, "{token} after {last}");
-        last = peer.acquire(&format!("A l{round} 30 5"));
-        server.stop_blocking().expect("it stops");
+        last = client.acquire(&format!("A l{round} 30 5"));
+        server.stop_blocking().expect("stop server");
     }
 }
 
 #[test]
-fn tokens_of_a_node_without_a_folder_rise_within_a_second() {
+fn ephemeral_tokens_increase_within_a_second() {
     let mut last = 0;
     for _ in 0..5 {
         let server = server();
@@ -58,15 +58,15 @@ fn tokens_of_a_node_without_a_folder_rise_within_a_second() {
 }
 
 #[test]
-fn the_term_in_the_folder_counts_even_if_the_clock_is_behind_it() {
-    let folder = Folder::new("ahead");
-    drop(folder.start().expect("it starts"));
-    let text = fs::read_to_string(folder.0.join("term")).expect("it was written");
+fn stored_term_overrides_wall_clock() {
+    let dir = TempDir::new("ahead");
+    drop(dir.start().expect("start server"));
+    let text = fs::read_to_string(dir.0.join("term")).expect("read term file");
     assert!(text.starts_with("fairlock term file"), "{text}");
-    // Opened twice within a second, the term is one more than the one before.
+    // Restarts within one second move the term ahead of the wall clock.
     let terms: Vec<u64> = (0..3)
         .map(|round| {
-            let server = folder.start().expect("it starts");
+            let server = dir.start().expect("start server");
             RawClient::connect(server.address()).acquire(&format!("A k{round} 30 5")) >> 32
         })
         .collect();
@@ -74,85 +74,87 @@ fn the_term_in_the_folder_counts_even_if_the_clock_is_behind_it() {
 }
 
 #[test]
-fn a_broken_term_file_is_named_and_left_alone() {
-    let folder = Folder::new("broken");
-    drop(folder.start().expect("it starts"));
-    let path = folder.0.join("term");
+fn corrupt_term_file_is_rejected() {
+    let dir = TempDir::new("corrupt");
+    drop(dir.start().expect("start server"));
+    let path = dir.0.join("term");
     for content in [
         "",
         "fairlock term file, version 1\nterm 5\ncheck 00000000\n",
         "\0\0\0\0",
     ] {
-        fs::write(&path, content).expect("a file");
-        let error = folder.start().expect_err("broken");
+        fs::write(&path, content).expect("write file");
+        let error = dir.start().expect_err("corrupt");
         assert!(matches!(error, ServerError::TermFile { .. }), "{error}");
         assert!(
-            error.to_string().contains(path.to_str().expect("plain")),
+            error
+                .to_string()
+                .contains(path.to_str().expect("UTF-8 path")),
             "{error}"
         );
-        assert_eq!(fs::read_to_string(&path).expect("still there"), content);
+        assert_eq!(fs::read_to_string(&path).expect("read file"), content);
     }
+    fs::remove_file(&path).expect("remove file");
+    fs::create_dir(&path).expect("create directory");
+    assert!(matches!(dir.start(), Err(ServerError::TermFile { .. })));
 }
 
 #[test]
-fn two_nodes_do_not_share_a_folder() {
-    let folder = Folder::new("shared");
-    let first = folder.start().expect("it starts");
-    let before = fs::read(folder.0.join("term")).expect("it was written");
-    let error = folder.start().expect_err("in use");
+fn data_dir_is_exclusive() {
+    let dir = TempDir::new("shared");
+    let first = dir.start().expect("start server");
+    let before = fs::read(dir.0.join("term")).expect("read term file");
+    let error = dir.start().expect_err("in use");
     assert!(matches!(error, ServerError::DataDirInUse { .. }), "{error}");
     assert!(
         error.to_string().contains(&std::process::id().to_string()),
         "{error}"
     );
-    assert_eq!(
-        fs::read(folder.0.join("term")).expect("still there"),
-        before
-    );
+    assert_eq!(fs::read(dir.0.join("term")).expect("read file"), before);
     drop(first);
-    drop(folder.start().expect("it is free again"));
+    drop(dir.start().expect("start after unlock"));
 }
 
 #[test]
-fn a_folder_that_cannot_be_made_is_named() {
-    let folder = Folder::new("file");
-    fs::write(&folder.0, "a file").expect("a file");
-    let error = folder.start().expect_err("no folder");
+fn unusable_data_dir_is_reported() {
+    let dir = TempDir::new("file");
+    fs::write(&dir.0, "a file").expect("write file");
+    let error = dir.start().expect_err("not a directory");
     assert!(matches!(error, ServerError::DataDir { .. }), "{error}");
     assert!(
         error
             .to_string()
-            .contains(folder.0.to_str().expect("plain")),
+            .contains(dir.0.to_str().expect("UTF-8 path")),
         "{error}"
     );
-    fs::remove_file(&folder.0).expect("it was there");
+    fs::remove_file(&dir.0).expect("remove file");
 }
 
 #[test]
-fn a_client_that_has_seen_a_higher_token_gets_one_above_it() {
+fn seen_token_advances_term() {
     let server = server();
-    let mut peer = RawClient::connect(server.address());
-    let token_now = peer.acquire("A k 30 5");
+    let mut client = RawClient::connect(server.address());
+    let token_now = client.acquire("A k 30 5");
     let seen = token_now + (1000 << 32);
     let mut other = RawClient::connect(server.address());
     other.send(format!("H 1 seen={seen}\nA l 30 5\n").as_bytes());
     assert!(other.read_line().starts_with("H 1 "));
     assert!(token(&other.read_line()) > seen);
-    // More than a year beyond the wall clock does not count.
-    let absurd = token_now + (40_000_000 << 32);
-    let mut liar = RawClient::connect(server.address());
-    liar.send(format!("H 1 seen={absurd}\nA m 30 5\n").as_bytes());
-    assert!(liar.read_line().starts_with("H 1 "));
-    assert!(token(&liar.read_line()) < absurd);
+    // A term more than a year ahead of the wall clock is ignored.
+    let implausible = token_now + (40_000_000 << 32);
+    let mut forger = RawClient::connect(server.address());
+    forger.send(format!("H 1 seen={implausible}\nA m 30 5\n").as_bytes());
+    assert!(forger.read_line().starts_with("H 1 "));
+    assert!(token(&forger.read_line()) < implausible);
 }
 
 #[test]
-fn clients_raise_the_term_at_most_once_a_second_and_the_last_word_counts() {
-    let folder = Folder::new("raise");
-    let server = folder.start().expect("it starts");
-    let mut peer = RawClient::connect(server.address());
-    let first = peer.acquire("A k 30 5");
-    let begin = Instant::now();
+fn term_advances_are_rate_limited() {
+    let dir = TempDir::new("raise");
+    let server = dir.start().expect("start server");
+    let mut client = RawClient::connect(server.address());
+    let first = client.acquire("A k 30 5");
+    let started = Instant::now();
     let mut terms = BTreeSet::new();
     for step in 1..=200 {
         let mut other = RawClient::connect(server.address());
@@ -161,18 +163,18 @@ fn clients_raise_the_term_at_most_once_a_second_and_the_last_word_counts() {
     }
     let last = (first >> 32) + 2001;
     for number in 0.. {
-        let term = peer.acquire(&format!("A m{number} 30 5")) >> 32;
+        let term = client.acquire(&format!("A m{number} 30 5")) >> 32;
         terms.insert(term);
         if term == last {
             break;
         }
-        assert!(begin.elapsed() < LIMIT, "{term} instead of {last}");
+        assert!(started.elapsed() < LIMIT, "{term} instead of {last}");
     }
     terms.remove(&(first >> 32));
     assert!(
-        terms.len() as u64 <= begin.elapsed().as_secs() + 2,
+        terms.len() as u64 <= started.elapsed().as_secs() + 2,
         "{terms:?}"
     );
-    let text = fs::read_to_string(folder.0.join("term")).expect("it was written");
+    let text = fs::read_to_string(dir.0.join("term")).expect("read term file");
     assert!(text.contains(&format!("\nterm {last}\n")), "{text}");
 }

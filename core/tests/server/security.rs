@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::nodes::{server, server_with};
 use crate::raw::{RawClient, token, until};
-use crate::restart::Folder;
+use crate::restart::TempDir;
 use crate::users::{File, user};
 use fairlock::server::Secret;
 use std::net::SocketAddr;
@@ -39,7 +39,7 @@ fn request(address: SocketAddr, name: &str, digit: char, line: &str) -> String {
     reply
 }
 
-fn start_node(cluster: &mut Cluster, index: usize, users: &File, data: &Folder) {
+fn start_node(cluster: &mut Cluster, index: usize, users: &File, data: &TempDir) {
     cluster.bring_up(index, |settings| {
         settings.users_file = Some(users.0.clone());
         settings.ephemeral = false;
@@ -92,7 +92,7 @@ fn client_ids_are_scoped_to_users() {
 
 #[test]
 fn ownership_survives_restart() {
-    let (users, data) = (users_file("restart"), Folder::new("ownership"));
+    let (users, data) = (users_file("restart"), TempDir::new("ownership"));
     let start = || {
         server_with(|settings| {
             settings.users_file = Some(users.0.clone());
@@ -107,7 +107,7 @@ fn ownership_survives_restart() {
 
 #[test]
 fn ownership_survives_handoff() {
-    let (users, data) = (users_file("handoff"), Folder::new("handoff"));
+    let (users, data) = (users_file("handoff"), TempDir::new("handoff"));
     let mut cluster = Cluster::planned(2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
     start_node(&mut cluster, 0, &users, &data);
@@ -121,7 +121,7 @@ fn ownership_survives_handoff() {
 
 #[test]
 fn remembered_releases_are_authorized() {
-    let (users, data) = (users_file("remembered"), Folder::new("remembered"));
+    let (users, data) = (users_file("remembered"), TempDir::new("remembered"));
     let mut cluster = Cluster::planned(2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
     start_node(&mut cluster, 1, &users, &data);
@@ -154,7 +154,7 @@ fn remembered_releases_are_authorized() {
 
 #[test]
 fn deferred_requests_are_authorized() {
-    let (users, data) = (users_file("deferred"), Folder::new("deferred"));
+    let (users, data) = (users_file("deferred"), TempDir::new("deferred"));
     let mut cluster = Cluster::planned(2);
     // A peer that never answers keeps the node in discovery.
     let _silent = std::net::TcpListener::bind(cluster.addresses[1]).expect("free port");

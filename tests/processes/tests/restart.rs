@@ -131,8 +131,8 @@ fn limit_file_size(node: &Node, bytes: Option<u64>) {
 }
 
 #[track_caller]
-fn assert_reply(peer: &mut RawClient, request: &str, prefix: &str) {
-    let reply = peer.request(request);
+fn assert_reply(client: &mut RawClient, request: &str, prefix: &str) {
+    let reply = client.request(request);
     assert!(reply.starts_with(prefix), "{request}: {reply}");
 }
 
@@ -183,7 +183,7 @@ fn compaction_under_load_keeps_locks() {
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A held 600 0 #1");
     until_waiting(&mut holder, "held", 1);
-    let mut peer = node.connect();
+    let mut client = node.connect();
     let pad = "k".repeat(480);
     let started = Instant::now();
     // The first segment is number 1, so this takes two compactions.
@@ -192,31 +192,33 @@ fn compaction_under_load_keeps_locks() {
         let lines: String = (0..1000)
             .map(|number| format!("A {pad}-{number} 600 5\n"))
             .collect();
-        peer.send(lines.as_bytes());
+        client.send(lines.as_bytes());
         let mut release = String::new();
         for number in 0..1000 {
-            let token = token(&peer.read_line());
+            let token = token(&client.read_line());
             release.push_str(&format!("R {pad}-{number} {token}\n"));
         }
-        peer.send(release.as_bytes());
-        (0..1000).for_each(|_| assert!(peer.read_line().ends_with(" ok")));
+        client.send(release.as_bytes());
+        (0..1000).for_each(|_| assert!(client.read_line().ends_with(" ok")));
         holder.request("P");
     }
-    let last = peer.acquire("A last 600 5");
+    let last = client.acquire("A last 600 5");
     node.kill();
     node = setup.start();
-    let mut peer = node.connect();
+    let mut client = node.connect();
     assert!(
-        peer.request("I held")
+        client
+            .request("I held")
             .starts_with(&format!("I held held {held} "))
     );
     assert!(
-        peer.request("I last")
+        client
+            .request("I last")
             .starts_with(&format!("I last held {last} "))
     );
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A held 600 0 #1.2");
-    assert_eq!(peer.request(&format!("R held {held}")), "R held ok");
+    assert_eq!(client.request(&format!("R held {held}")), "R held ok");
     assert!(token(&waiter.read_line()) > last);
 }
 
@@ -240,20 +242,20 @@ fn waiters_keep_positions_within_grace() {
     third.send_line("A k 600 0 #1.2");
     let mut second = RawClient::with_id(node.address(), '2');
     second.send_line("A k 600 0 #1.2");
-    let mut peer = node.connect();
-    until_waiting(&mut peer, "k", 3);
-    until(&mut peer, "W k 10", |reply| {
+    let mut client = node.connect();
+    until_waiting(&mut client, "k", 3);
+    until(&mut client, "W k 10", |reply| {
         reply == "W k 2" || reply.starts_with("w k 1")
     });
     let mut rows = 1;
-    while !peer.read_line().starts_with("W ") {
+    while !client.read_line().starts_with("W ") {
         rows += 1;
     }
     assert!((2..=3).contains(&rows));
-    until_waiting(&mut peer, "k", 2);
-    assert_eq!(peer.request(&format!("R k {held}")), "R k ok");
+    until_waiting(&mut client, "k", 2);
+    assert_eq!(client.request(&format!("R k {held}")), "R k ok");
     let next = token(&second.read_line());
-    assert_eq!(peer.request(&format!("R k {next}")), "R k ok");
+    assert_eq!(client.request(&format!("R k {next}")), "R k ok");
     assert!(token(&third.read_line()) > next);
 }
 
@@ -273,11 +275,11 @@ fn graceful_stop_keeps_locks_and_queues() {
     let node = setup.start();
     let mut late = RawClient::with_id(node.address(), '3');
     late.send_line("A k 600 0 #1");
-    let mut peer = node.connect();
-    until_waiting(&mut peer, "k", 2);
+    let mut client = node.connect();
+    until_waiting(&mut client, "k", 2);
     let mut waiter = RawClient::with_id(node.address(), '2');
     waiter.send_line("A k 600 0 #1.2");
-    assert_eq!(peer.request(&format!("R k {held}")), "R k ok");
+    assert_eq!(client.request(&format!("R k {held}")), "R k ok");
     token(&waiter.read_line());
     late.expect_no_reply();
 }
@@ -302,14 +304,14 @@ fn full_disk_discards_journal_until_repaired() {
     let admin = listener.local_addr().expect("local address").to_string();
     drop(listener);
     let mut node = setup.start_logged(&["--admin", &admin]);
-    let mut peer = node.connect();
-    let before = peer.acquire("A before 600 5");
+    let mut client = node.connect();
+    let before = client.acquire("A before 600 5");
     setup.segment();
     limit_file_size(&node, Some(10));
     for number in 0..100 {
-        let token = peer.acquire(&format!("A key-{number} 600 5"));
+        let token = client.acquire(&format!("A key-{number} 600 5"));
         assert_eq!(
-            peer.request(&format!("R key-{number} {token}")),
+            client.request(&format!("R key-{number} {token}")),
             format!("R key-{number} ok")
         );
     }
@@ -335,17 +337,17 @@ fn full_disk_discards_journal_until_repaired() {
         ready.contains("ready: active, but journal writes are failing"),
         "{ready}"
     );
-    let after = peer.acquire("A after 600 5");
+    let after = client.acquire("A after 600 5");
     limit_file_size(&node, None);
     setup.wait_logged("journal writes resumed");
     assert!(http_get(&admin, "/metrics").contains("\nfairlock_journal_healthy 1\n"));
     assert!(http_get(&admin, "/readyz").ends_with("ready: active\n"));
-    let last = peer.acquire("A last 600 5");
+    let last = client.acquire("A last 600 5");
     node.kill();
     let node = setup.start();
-    let mut peer = node.connect();
+    let mut client = node.connect();
     for (key, token) in [("before", before), ("after", after), ("last", last)] {
-        let reply = peer.request(&format!("I {key}"));
+        let reply = client.request(&format!("I {key}"));
         assert!(
             reply.starts_with(&format!("I {key} held {token} ")),
             "{reply}"
@@ -357,48 +359,51 @@ fn full_disk_discards_journal_until_repaired() {
 fn full_disk_rejects_grants_in_batch_mode() {
     let setup = Setup::new("restart-full-batch", &["--journal-sync", "batch"]);
     let mut node = setup.start_logged(&[]);
-    let (mut peer, mut waiter) = (node.connect(), node.connect());
-    let before = peer.acquire("A before 600 5");
-    let released = peer.acquire("A released 600 5");
+    let (mut client, mut waiter) = (node.connect(), node.connect());
+    let before = client.acquire("A before 600 5");
+    let released = client.acquire("A released 600 5");
     waiter.send_line("A released 600 0");
-    until_waiting(&mut peer, "released", 1);
+    until_waiting(&mut client, "released", 1);
     setup.segment();
 
     limit_file_size(&node, Some(10));
     // The first grant is already in the table when its write fails.
-    assert_reply(&mut peer, "A first 600 5", "E A first unavailable");
-    assert_reply(&mut peer, "I first", "I first free ");
-    assert_reply(&mut peer, "A second 600 5", "E A second unavailable");
+    assert_reply(&mut client, "A first 600 5", "E A first unavailable");
+    assert_reply(&mut client, "A second 600 5", "E A second unavailable");
     assert_reply(
-        &mut peer,
+        &mut client,
         &format!("K before {before} 900"),
         "E K before unavailable",
     );
     assert_reply(
-        &mut peer,
+        &mut client,
         &format!("R released {released}"),
         "R released ok",
     );
     assert!(waiter.read_line().starts_with("E A released unavailable"));
     setup.wait_logged("journal write failed, rejecting grants and renewals");
+    // Rejected grants are revoked after the reconnect grace.
+    for request in ["I first", "I released"] {
+        until(&mut client, request, |reply| reply.contains(" free "));
+    }
 
     limit_file_size(&node, None);
     setup.wait_logged("journal writes resumed");
-    let after = peer.acquire("A after 600 5");
+    let after = client.acquire("A after 600 5");
 
     // A restart during a failure keeps every acknowledged grant.
     limit_file_size(&node, Some(10));
     assert_reply(
-        &mut peer,
+        &mut client,
         &format!("K after {after} 900"),
         "E K after unavailable",
     );
     node.kill();
     let node = setup.start();
-    let mut peer = node.connect();
-    assert_reply(&mut peer, "I before", &format!("I before held {before} "));
-    assert_reply(&mut peer, "I after", &format!("I after held {after} "));
-    assert_reply(&mut peer, "I released", "I released free ");
+    let mut client = node.connect();
+    assert_reply(&mut client, "I before", &format!("I before held {before} "));
+    assert_reply(&mut client, "I after", &format!("I after held {after} "));
+    assert_reply(&mut client, "I released", "I released free ");
 }
 
 #[test]
@@ -406,16 +411,16 @@ fn torn_write_is_discarded() {
     let setup = Setup::new("restart-torn", &[]);
     let mut node = setup.start();
     let segment = setup.segment();
-    let mut peer = node.connect();
-    let held = peer.acquire("A k 600 5");
-    peer.acquire("A torn 600 5");
+    let mut client = node.connect();
+    let held = client.acquire("A k 600 5");
+    client.acquire("A torn 600 5");
     node.kill();
     let bytes = fs::read(&segment).expect("read segment");
     fs::write(&segment, &bytes[..bytes.len() - 5]).expect("write segment");
     let node = setup.start_logged(&[]);
-    let mut peer = node.connect();
-    assert_reply(&mut peer, "I k", &format!("I k held {held} "));
-    assert_reply(&mut peer, "I torn", "I torn free ");
+    let mut client = node.connect();
+    assert_reply(&mut client, "I k", &format!("I k held {held} "));
+    assert_reply(&mut client, "I torn", "I torn free ");
     setup.wait_logged("truncated incomplete journal write");
 }
 
@@ -424,9 +429,9 @@ fn corrupt_journal_is_rejected() {
     let setup = Setup::new("restart-corrupt", &[]);
     let mut node = setup.start();
     let segment = setup.segment();
-    let mut peer = node.connect();
+    let mut client = node.connect();
     for number in 0..20 {
-        peer.acquire(&format!("A k{number} 600 5"));
+        client.acquire(&format!("A k{number} 600 5"));
     }
     node.kill();
     let valid = fs::read(&segment).expect("read segment");
@@ -474,11 +479,12 @@ fn other_nodes_journal_is_rejected() {
 #[test]
 fn paging_continues_across_restarts() {
     let page = |node: &Node, request: &str| -> Vec<String> {
-        let mut peer = node.connect();
-        peer.send_line(request);
+        let mut client = node.connect();
+        client.send_line(request);
         std::iter::from_fn(|| {
             Some(
-                peer.read_line()
+                client
+                    .read_line()
                     .strip_prefix("l ")?
                     .split(' ')
                     .next()?
@@ -489,9 +495,9 @@ fn paging_continues_across_restarts() {
     };
     let setup = Setup::new("restart-paging", &[]);
     let mut node = setup.start();
-    let mut peer = node.connect();
+    let mut client = node.connect();
     for number in 0..300 {
-        peer.acquire(&format!("A k{number} 600 5"));
+        client.acquire(&format!("A k{number} 600 5"));
     }
     let all = page(&node, "L - 1000");
     let mut paged = page(&node, "L - 100");
@@ -514,10 +520,10 @@ fn disabled_journal_frees_locks() {
     let mut command = setup.command();
     command.arg("--journal=false");
     let mut node = Node::spawn(command);
-    let mut peer = node.connect();
-    assert!(peer.request("I k").starts_with("I k free "));
-    let held = peer.acquire("A k 600 5");
-    assert_eq!(peer.request(&format!("R k {held}")), "R k ok");
+    let mut client = node.connect();
+    assert!(client.request("I k").starts_with("I k free "));
+    let held = client.acquire("A k 600 5");
+    assert_eq!(client.request(&format!("R k {held}")), "R k ok");
     wait_for("journal removal", || {
         list(&setup.journal()).is_empty().then_some(())
     });

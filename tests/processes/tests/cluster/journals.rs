@@ -22,8 +22,8 @@ fn active(cluster: &Cluster, nodes: &[usize]) -> usize {
     }
 }
 
-fn assert_held(peer: &mut RawClient, key: &str, token: u64) {
-    let reply = peer.request(&format!("I {key}"));
+fn assert_held(client: &mut RawClient, key: &str, token: u64) {
+    let reply = client.request(&format!("I {key}"));
     let held = format!("I {key} held {token} ");
     assert!(reply.starts_with(&held), "{reply}, not {held}");
 }
@@ -39,31 +39,31 @@ fn newest_journal_wins_in_any_start_order() {
         [0, 1, 2],
     ] {
         let mut cluster = Cluster::start(3);
-        let mut peer = RawClient::connect(cluster.address(0));
-        let old = peer.acquire("A old 600 5");
-        let ended = peer.acquire("A ended 600 5");
+        let mut client = RawClient::connect(cluster.address(0));
+        let old = client.acquire("A old 600 5");
+        let ended = client.acquire("A ended 600 5");
         cluster.until_synced_among(0, |index| index == 1);
         until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
             field(status, "held") == "2"
         });
         cluster.kill(0);
         cluster.until_synced_among(1, |index| index == 2);
-        let mut peer = RawClient::connect(cluster.address(1));
-        let new = peer.acquire("A new 600 5");
-        assert_eq!(peer.request(&format!("R ended {ended}")), "R ended ok");
+        let mut client = RawClient::connect(cluster.address(1));
+        let new = client.acquire("A new 600 5");
+        assert_eq!(client.request(&format!("R ended {ended}")), "R ended ok");
         // Kill the standby first, so that it cannot take over and start a higher term.
         cluster.kill(2);
         cluster.kill(1);
         for index in order {
             cluster.start_node(index);
         }
-        let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1, 2])));
+        let mut client = RawClient::connect(cluster.address(active(&cluster, &[0, 1, 2])));
         for (key, token) in [("old", old), ("new", new)] {
-            assert_held(&mut peer, key, token);
+            assert_held(&mut client, key, token);
         }
-        let reply = peer.request("I ended");
+        let reply = client.request("I ended");
         assert!(reply.starts_with("I ended free "), "{order:?}: {reply}");
-        assert!(peer.acquire("A next 600 5") > new);
+        assert!(client.acquire("A next 600 5") > new);
     }
 }
 
@@ -73,11 +73,11 @@ fn first_grants_survive_immediate_kill() {
         let mut cluster = Cluster::stopped(2, &[]);
         cluster.start_node(0);
         cluster.start_node(1);
-        let mut peer = RawClient::connect(cluster.address(0));
-        let released = peer.acquire("A released 600 5");
-        let held = peer.acquire("A held 600 5");
+        let mut client = RawClient::connect(cluster.address(0));
+        let released = client.acquire("A released 600 5");
+        let held = client.acquire("A held 600 5");
         assert_eq!(
-            peer.request(&format!("R released {released}")),
+            client.request(&format!("R released {released}")),
             "R released ok"
         );
         cluster.kill(0);
@@ -86,10 +86,10 @@ fn first_grants_survive_immediate_kill() {
         std::fs::remove_dir_all(cluster.data_dir(1)).expect("remove directory");
         cluster.start_node(0);
         cluster.start_node(1);
-        let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
-        assert_held(&mut peer, "held", held);
-        assert!(peer.request("I released").starts_with("I released free "));
-        assert!(peer.acquire("A next 600 5") > held);
+        let mut client = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
+        assert_held(&mut client, "held", held);
+        assert!(client.request("I released").starts_with("I released free "));
+        assert!(client.acquire("A next 600 5") > held);
     }
 }
 
@@ -143,17 +143,17 @@ fn grants_survive_kill_before_snapshot_rename() {
     };
     cluster.node(1).resume();
     cluster.until_synced(0);
-    let mut peer = RawClient::connect(cluster.address(0));
-    let replicated = peer.acquire("A replicated 600 5");
+    let mut client = RawClient::connect(cluster.address(0));
+    let replicated = client.acquire("A replicated 600 5");
     until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
         field(status, "held") == "2"
     });
     cluster.kill(0);
     cluster.until(1, |status| field(status, "role") == "active");
-    let mut peer = RawClient::connect(cluster.address(1));
-    let held = peer.acquire("A held 600 5");
+    let mut client = RawClient::connect(cluster.address(1));
+    let held = client.acquire("A held 600 5");
     assert_eq!(
-        peer.request(&format!("R released {released}")),
+        client.request(&format!("R released {released}")),
         "R released ok"
     );
     // The process cannot exit until strace detaches.
@@ -168,10 +168,10 @@ fn grants_survive_kill_before_snapshot_rename() {
         for index in order {
             cluster.start_node(index);
         }
-        let mut peer = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
-        assert_held(&mut peer, "replicated", replicated);
-        assert_held(&mut peer, "held", held);
-        assert!(peer.request("I released").starts_with("I released free "));
+        let mut client = RawClient::connect(cluster.address(active(&cluster, &[0, 1])));
+        assert_held(&mut client, "replicated", replicated);
+        assert_held(&mut client, "held", held);
+        assert!(client.request("I released").starts_with("I released free "));
         for index in order {
             cluster.kill(index);
         }
@@ -182,24 +182,24 @@ fn grants_survive_kill_before_snapshot_rename() {
 fn tokens_increase_despite_late_journal() {
     let mut cluster =
         Cluster::start_with(2, &["--preempt-delay", "0.2", "--discovery-timeout", "0.5"]);
-    let mut peer = RawClient::connect(cluster.address(0));
-    peer.acquire("A old 600 5");
+    let mut client = RawClient::connect(cluster.address(0));
+    client.acquire("A old 600 5");
     until(&mut RawClient::connect(cluster.address(1)), "S", |status| {
         field(status, "held") == "1"
     });
     cluster.kill(1);
-    let newest = peer.acquire("A newest 600 5");
+    let newest = client.acquire("A newest 600 5");
     cluster.kill(0);
     cluster.start_node(1);
     cluster.until(1, |status| field(status, "role") == "active");
-    let mut peer = RawClient::connect(cluster.address(1));
-    let first = peer.acquire("A first 600 5");
+    let mut client = RawClient::connect(cluster.address(1));
+    let first = client.acquire("A first 600 5");
     assert!(first > newest, "{first} after {newest}");
     cluster.start_node(0);
     cluster.until_synced(0);
-    let mut peer = RawClient::connect(cluster.address(0));
-    assert_held(&mut peer, "first", first);
-    let last = peer.acquire("A last 600 5");
+    let mut client = RawClient::connect(cluster.address(0));
+    assert_held(&mut client, "first", first);
+    let last = client.acquire("A last 600 5");
     assert!(last > first, "{last} after {first}");
 }
 
