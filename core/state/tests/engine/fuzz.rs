@@ -3,6 +3,8 @@
 
 #[path = "../../../../tests/fuzz/bodies/engine.rs"]
 mod engine;
+#[path = "../../../../tests/fuzz/bodies/journal.rs"]
+mod journal;
 #[path = "../../../../tests/fuzz/bodies/line.rs"]
 mod line;
 
@@ -31,6 +33,20 @@ fn line_seeds() {
 fn engine_seeds() {
     let steps: usize = seeds("engine").map(|data| engine::check(&data)).sum();
     assert!(steps > 0);
+}
+
+#[test]
+fn journal_seeds_and_bit_flips() {
+    let mut recovered = 0;
+    for seed in seeds("journal") {
+        recovered += journal::check(&seed).unwrap_or(0);
+        for bit in 0..seed.len() * 8 {
+            let mut damaged = seed.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            journal::check(&damaged);
+        }
+    }
+    assert!(recovered > 0, "the seeds have an outdated format");
 }
 
 /// Set `ENGINE_SEED` to repeat a single run.
