@@ -6,7 +6,8 @@ use std::ops::{Index, IndexMut};
 /// The address of a value in a [`Slab`]. Slots are local to a node and are reused.
 pub(crate) type Slot = u32;
 
-const PAGE_LEN: usize = 256;
+/// Large enough for the allocator to map pages separately, so that freeing one shrinks the process.
+const PAGE_LEN: usize = 2048;
 
 struct Page<T> {
     /// Has no storage while `len` is 0.
