@@ -9,6 +9,7 @@ use fairlock_state::secret::Secret;
 use serde::Deserialize;
 use std::collections::{HashMap, HashSet};
 use std::fmt::Display;
+use std::io;
 use std::path::Path;
 use toml::Spanned;
 
@@ -21,13 +22,14 @@ pub(super) fn read(path: &Path, shared_secret: Option<&Secret>) -> Result<Vec<Us
         line,
         problem,
     };
-    let text =
-        read_credentials("users file", path).map_err(|error| invalid(None, error.to_string()))?;
+    let text = read_credentials("users file", path)
+        .and_then(|bytes| io::read_to_string(&bytes[..]))
+        .map_err(|error| invalid(None, error.to_string()))?;
     parse(&text, shared_secret).map_err(|error| invalid(Some(error.line(&text)), error.message))
 }
 
-fn parse(text: &[u8], shared_secret: Option<&Secret>) -> Result<Vec<User>, ParseError> {
-    let file: UsersFile = toml::from_slice(text)?;
+fn parse(text: &str, shared_secret: Option<&Secret>) -> Result<Vec<User>, ParseError> {
+    let file: UsersFile = toml::from_str(text)?;
     if file.user.is_empty() {
         return Err(ParseError {
             offset: 0,
@@ -181,9 +183,9 @@ impl ParseError {
         Self { offset, message }
     }
 
-    fn line(&self, text: &[u8]) -> usize {
-        let before = text.iter().take(self.offset);
-        1 + before.filter(|&&byte| byte == b'\n').count()
+    fn line(&self, text: &str) -> usize {
+        let before = text.bytes().take(self.offset);
+        1 + before.filter(|&byte| byte == b'\n').count()
     }
 }
 
@@ -211,7 +213,7 @@ mod tests {
 
     #[test]
     fn parses_users() {
-        let text = br#"
+        let text = r#"
             [[user]]
             name = "ci"
             secret = "x"
@@ -330,8 +332,8 @@ mod tests {
         ];
         let shared_secret = Secret::new("a:server");
         for (text, line, expected) in cases {
-            let error = parse(text.as_bytes(), Some(&shared_secret)).expect_err(text);
-            assert_eq!(error.line(text.as_bytes()), *line, "{text}: {error:?}");
+            let error = parse(text, Some(&shared_secret)).expect_err(text);
+            assert_eq!(error.line(text), *line, "{text}: {error:?}");
             assert!(error.message.contains(expected), "{text}: {error:?}");
             for secret in ["sesame", "8675309", hash] {
                 assert!(!error.message.contains(secret), "{error:?}");

@@ -71,7 +71,7 @@ fn invalid_config_fails_without_creating_data() {
         case(
             1,
             ["--tls-cert", &broken, "--tls-key", &server_key],
-            ["TLS file", &broken, "no PEM file"],
+            ["TLS file", &broken, "malformed PEM file"],
         ),
         case(
             1,
@@ -81,7 +81,7 @@ fn invalid_config_fails_without_creating_data() {
         case(
             1,
             ["--tls-cert", &expired, "--tls-key", &expired_key],
-            [&expired, "it expired"],
+            [&expired, "invalid certificate: expired"],
         ),
         case(
             1,

@@ -65,7 +65,7 @@ fn reads_tls_flags_and_env() {
     let without = server.run(&["status", "--ca-file", &ca]);
     assert_eq!(without.code, 69, "{without:?}");
     assert!(
-        without.err.contains("wants a certificate of this client"),
+        without.err.contains("requires a client certificate"),
         "{without:?}"
     );
     let plain = server.run(&["status"]);
@@ -95,10 +95,7 @@ fn sighup_reloads_certificates() {
     std::fs::write(dir.file("server.pem"), "nonsense").expect("written");
     process.signal(Signal::HUP);
     let line = process.wait_for_stderr("TLS reload failed");
-    assert!(
-        line.contains("server.pem: there is no certificate in it"),
-        "{line}"
-    );
+    assert!(line.contains("server.pem: no certificate found"), "{line}");
     assert!(line.contains("keeping the previous certificates"), "{line}");
     process.signal(Signal::TERM);
     assert_eq!(process.wait().code, 0);
