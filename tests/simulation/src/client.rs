@@ -1,216 +1,178 @@
-//! A simulated process with a client in it: the real session, and a user who asks for locks, holds them
-//! for a while, writes to the protected register, gives up, or forgets.
+//! Drives a client [`Session`] on the simulated network.
 
-use crate::checker::Replies;
-use crate::clock::Clock;
-use crate::random::Random;
-use fairlock::__internal::net::Address;
-use fairlock::__internal::session::{
-    AcquireOptions, CallId, Command, Config, ConnectionId, LockId, Session,
-};
-use fairlock::protocol::{ClientId, Key, Millis, Wait};
-use fairlock::{FollowRedirects, Token};
+use crate::context::Context;
+use crate::coverage::Case;
+use crate::fault::Crash;
+use crate::network::{Host, Packet, Socket, node_address, resolve};
+use crate::plan::{one_in, pick};
+use crate::time::{Clock, Micros, NEVER};
+use crate::workload::Workload;
+use fairlock::__internal::net::{Address, ConnectionError};
+use fairlock::__internal::session::{Config, ConnectionId, Event, Session};
+use fairlock::{DEFAULT_CONNECT_TIMEOUT, FollowRedirects};
+use fairlock_protocol::ClientId;
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
-/// A machine with a client.
-pub(crate) struct Person {
-    pub(crate) clock: Clock,
-    pub(crate) start: u32,
-    pub(crate) timer_at: u64,
-    pub(crate) frozen_since: Option<u64>,
-    /// When it last stood still.
-    pub(crate) frozen_until: u64,
-    /// Nobody while the process is gone.
-    pub(crate) user: Option<Box<User>>,
+pub(crate) struct Client {
+    index: usize,
+    clock: Clock,
+    session: Session,
+    workload: Workload,
+    connections: BTreeMap<Socket, ConnectionId>,
+    paused_until: Micros,
+    next_step: Micros,
 }
 
-/// A running client and who uses it.
-pub(crate) struct User {
-    pub(crate) session: Session,
-    pub(crate) connections: BTreeMap<usize, ConnectionId>,
-    pub(crate) numbers: BTreeMap<ConnectionId, usize>,
-    pub(crate) replies: BTreeMap<usize, Replies>,
-    pub(crate) calls: BTreeMap<CallId, What>,
-    pub(crate) locks: Vec<Held>,
-    /// Asks for nothing more.
-    pub(crate) quiet: bool,
-}
-
-/// A call in flight.
-#[derive(Clone, Debug)]
-pub(crate) enum What {
-    Acquire {
-        key: u8,
-        /// When it has to be over, by the client's clock.
-        until: Option<u64>,
-        cancelled: bool,
-    },
-    Release {
-        lock: LockId,
-    },
-    Other,
-}
-
-/// A lock in the user's hand.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Held {
-    pub(crate) lock: LockId,
-    pub(crate) key: u8,
-    pub(crate) token: Token,
-    /// When the user is done, in the world's time.
-    pub(crate) until: u64,
-}
-
-/// How long a client may take beyond the wait, by its own clock.
-pub(crate) const BEYOND_WAIT: u64 = 1_060_000;
-
-pub(crate) fn key(number: u8) -> Key {
-    Key::encode(&[b'k', b'0' + number]).expect("a key")
-}
-
-impl User {
-    pub(crate) fn new(
-        index: usize,
-        start: u32,
-        servers: Vec<String>,
-        now: u64,
-        random: &mut Random,
-    ) -> User {
-        let mut id = [0; 16];
-        id[0] = index as u8 + 1;
-        id[1..5].copy_from_slice(&start.to_le_bytes());
+impl Client {
+    pub(crate) fn new(cx: &mut Context, index: usize) -> Self {
+        let rng = &mut cx.rng;
+        let address = |node| Address::parse(&node_address(node)).expect("a valid address");
+        let mut servers: Vec<_> = (0..cx.plan.nodes).map(address).collect();
+        rng.shuffle(&mut servers);
+        if one_in(rng, 4) {
+            // The client has to discover the other nodes.
+            servers.truncate(1);
+        }
         let config = Config {
-            id: ClientId(id),
-            name: b"user".to_vec(),
+            id: ClientId(rng.u128(..).to_be_bytes()),
+            name: format!("c{index}").into_bytes(),
             secret: None,
-            servers: servers
-                .iter()
-                .map(|text| Address::parse(text).expect("an address"))
-                .collect(),
+            servers,
             follow_redirects: FollowRedirects::Any,
-            connect_timeout: Duration::from_secs(3),
-            retry_for: Duration::from_secs(if random.once_in(2) { 0 } else { 5 }),
-            seed: random.next(),
+            connect_timeout: DEFAULT_CONNECT_TIMEOUT,
+            retry_for: Duration::from_secs(pick(rng, &[0, 5])),
+            seed: rng.u64(..),
         };
-        User {
-            session: Session::new(config, now),
+        let clock = Clock::random(rng, cx.plan.drift_ppm);
+        Self {
+            index,
+            clock,
+            session: Session::new(config, clock.read(cx.now)),
+            workload: Workload::new(index, clock),
             connections: BTreeMap::new(),
-            numbers: BTreeMap::new(),
-            replies: BTreeMap::new(),
-            calls: BTreeMap::new(),
-            locks: Vec::new(),
-            quiet: false,
+            paused_until: 0,
+            next_step: cx.now,
         }
     }
 
-    fn begin(&mut self, command: Command, what: What, now: u64) {
-        let call = self.session.submit(command, now);
-        self.calls.insert(call, what);
+    pub(crate) fn restart(&mut self, cx: &mut Context, crash: Crash) {
+        cx.coverage.hit(Case::ClientCrash);
+        match crash {
+            Crash::Kill => cx.network.close_all(cx.now, Host::Client(self.index)),
+            Crash::PowerLoss => cx.network.power_off(Host::Client(self.index)),
+        }
+        // Its locks must stay held until they expire, so the checker keeps them.
+        *self = Self::new(cx, self.index);
     }
 
-    /// The user does something; `now` is the client's clock, `world` the world's.
-    pub(crate) fn act(
-        &mut self,
-        random: &mut Random,
-        keys: usize,
-        leases: (u64, u64),
-        now: u64,
-        world: u64,
-    ) {
-        let done = self.locks.iter().position(|held| held.until <= world);
-        if let Some(place) = done {
-            return self.let_go(place, random, now);
-        }
-        if self.quiet {
-            return;
-        }
-        match random.below(10) {
-            0 => self.give_up_one(random, now),
-            1 if !self.locks.is_empty() => {
-                let place = random.below(self.locks.len() as u64) as usize;
-                let lock = self.locks[place].lock;
-                self.begin(Command::RenewLock { lock, lease: None }, What::Other, now);
-            }
-            2 => {
-                let asked = key(random.below(keys as u64) as u8);
-                self.begin(Command::Inspect { key: asked }, What::Other, now);
-            }
-            _ if self.calls.len() + self.locks.len() < 4 => {
-                let number = random.below(keys as u64) as u8;
-                let wait = match random.below(6) {
-                    0 => Wait::No,
-                    1 | 2 => Wait::Forever,
-                    3 => Wait::For(Millis(random.between(1, 60))),
-                    _ => Wait::For(Millis(random.between(100, 6000))),
-                };
-                let until = match wait {
-                    Wait::For(length) => Some(now + length.0 * 1000),
-                    Wait::No | Wait::Forever => None,
-                };
-                let command = Command::Acquire {
-                    key: key(number),
-                    options: AcquireOptions {
-                        lease: Millis(random.between(leases.0, leases.1)),
-                        wait,
-                        keep_alive: random.once_in(2),
-                        max_hold: None,
-                    },
-                };
-                let what = What::Acquire {
-                    key: number,
-                    until,
-                    cancelled: false,
-                };
-                self.begin(command, what, now);
-            }
-            _ => {}
-        }
+    pub(crate) fn pause(&mut self, cx: &mut Context, duration: Micros) {
+        cx.coverage.hit(Case::ClientPause);
+        self.paused_until = cx.now + duration;
+        self.next_step = self.paused_until;
+        self.workload.excuse_delays_until(self.paused_until);
     }
 
-    fn let_go(&mut self, place: usize, random: &mut Random, now: u64) {
-        let Held { lock, .. } = self.locks.swap_remove(place);
-        if random.once_in(3) {
-            self.session.drop_lock(lock, now);
-        } else {
-            self.begin(Command::ReleaseLock { lock }, What::Release { lock }, now);
-        }
+    /// Cancels all calls, releases all locks, and ends the session once that is confirmed.
+    pub(crate) fn finish(&mut self, cx: &mut Context) {
+        self.workload.finish();
+        self.wake(cx);
     }
 
-    fn give_up_one(&mut self, random: &mut Random, now: u64) {
-        let acquires: Vec<CallId> = self
-            .calls
-            .iter()
-            .filter(|(_, call)| matches!(call, What::Acquire { .. }))
-            .map(|(number, _)| *number)
-            .collect();
-        if let Some(number) = random.pick(&acquires) {
-            self.give_up(*number, now);
-        }
+    /// Describes what keeps the client from exiting.
+    pub(crate) fn leftovers(&self) -> Option<String> {
+        let count = self.session.in_flight()
+            + self.session.lock_count()
+            + self.workload.pending_calls()
+            + self.connections.len();
+        (count > 0).then(|| format!("client {} has not finished: {:?}", self.index, self.session))
     }
 
-    /// The caller of an acquire goes away.
-    pub(crate) fn give_up(&mut self, number: CallId, now: u64) {
-        let Some(call) = self.calls.get_mut(&number) else {
-            return;
-        };
-        if let What::Acquire { cancelled, .. } = call {
-            *cancelled = true;
-        }
-        self.session.cancel(number, now);
+    pub(crate) fn wake(&mut self, cx: &Context) {
+        self.next_step = cx.now.max(self.paused_until);
     }
 
-    /// Nobody asks for anything more; what is waited for is given up, what is held is let go.
-    pub(crate) fn go_home(&mut self, random: &mut Random, now: u64) {
-        self.quiet = true;
-        let calls: Vec<CallId> = self.calls.keys().copied().collect();
-        for call in calls {
-            if matches!(self.calls[&call], What::Acquire { .. }) {
-                self.give_up(call, now);
+    pub(crate) fn next_step(&self) -> Micros {
+        self.next_step
+    }
+
+    pub(crate) fn step(&mut self, cx: &mut Context) {
+        let now = self.clock.read(cx.now);
+        for socket in cx.network.take_ready(Host::Client(self.index)) {
+            self.read(cx, socket, now);
+        }
+        if self.session.poll_timeout().is_some_and(|at| at <= now) {
+            self.session.handle_timeout(now);
+        }
+        self.handle_events(cx);
+        self.workload.step(cx, &mut self.session);
+        self.handle_events(cx);
+        for (socket, id) in &self.connections {
+            if let Some(buffer) = self
+                .session
+                .send_buffer(*id)
+                .filter(|buffer| !buffer.is_empty())
+            {
+                let len = cx.network.write(cx.now, *socket, buffer);
+                drop(buffer.split_to(len));
             }
         }
-        while !self.locks.is_empty() {
-            self.let_go(0, random, now);
+        let timeout = self
+            .session
+            .poll_timeout()
+            .map_or(NEVER, |at| self.clock.time_of(at));
+        self.next_step = timeout.min(self.workload.next_step()).max(cx.now + 1);
+    }
+
+    fn read(&mut self, cx: &mut Context, socket: Socket, now: u64) {
+        while let Some(packet) = cx.network.read(socket) {
+            let (session, id) = (&mut self.session, self.connections[&socket]);
+            let error = |kind: io::ErrorKind| io::Error::from(kind).into();
+            match packet {
+                Packet::Syn => unreachable!("clients do not listen"),
+                Packet::SynAck => session.handle_connected(id, now),
+                Packet::Data(data) => session.handle_bytes(id, &data, now),
+                Packet::Fin => session.handle_disconnected(id, ConnectionError::closed(), now),
+                Packet::Refused => {
+                    session.handle_disconnected(id, error(io::ErrorKind::ConnectionRefused), now)
+                }
+                Packet::Reset => {
+                    session.handle_disconnected(id, error(io::ErrorKind::ConnectionReset), now)
+                }
+            }
+        }
+    }
+
+    fn handle_events(&mut self, cx: &mut Context) {
+        while let Some(event) = self.session.poll_event() {
+            match event {
+                Event::Connect {
+                    connection,
+                    address,
+                    ..
+                } => {
+                    let socket = cx.network.connect(
+                        cx.now,
+                        Host::Client(self.index),
+                        resolve(address.as_str()),
+                    );
+                    self.connections.insert(socket, connection);
+                }
+                Event::Close { connection, reset } => {
+                    let entry = self.connections.iter().find(|(_, id)| **id == connection);
+                    let (&socket, _) = entry.expect("a connection is closed only once");
+                    self.connections.remove(&socket);
+                    cx.network.close(cx.now, socket, reset);
+                }
+                Event::Completed { call, result } => {
+                    self.workload.completed(cx, &mut self.session, call, result)
+                }
+                Event::Lost { lock, reason } => {
+                    self.workload.lost(cx, &mut self.session, lock, reason)
+                }
+                Event::Finished => {}
+            }
         }
     }
 }

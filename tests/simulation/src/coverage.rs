@@ -1,121 +1,70 @@
-//! What has happened in the runs, counted, so that nobody believes a fault was tried that never came.
+//! Counts the situations that runs reach, so that a test fails if the seeds stop covering one.
 
-use std::collections::BTreeMap;
+use std::fmt;
 
-/// Everything that a large enough number of runs must have seen.
-pub const KINDS: &[&str] = &[
-    "grant",
-    "hand-over",
-    "wait ended",
-    "lease ended",
-    "try without luck",
-    "cancel",
-    "release",
-    "stale release",
-    "keep",
-    "lost lock told",
-    "register refused",
-    "request moved",
-    "active node told",
-    "parked",
-    "parked request served",
-    "parked request moved",
-    "parked request timed out",
-    "parked request unavailable",
-    "detached",
-    "place taken up again",
-    "request sent again",
-    "late copy dropped",
-    "grant taken back",
-    "silent connection closed",
-    "election: start",
-    "election: takeover",
-    "election: handoff",
-    "term raised",
-    "term seen by a client",
-    "preempt",
-    "handoff failed",
-    "merge",
-    "yield after a sleep",
-    "gap",
-    "whole state copied",
-    "incomplete copy served",
-    "term not written",
-    "node killed",
-    "machine lost",
-    "killed while another copies",
-    "node started with its disk",
-    "node started with an older disk",
-    "node started without its disk",
-    "node frozen",
-    "node woke up",
-    "node stopped",
-    "stop without a successor",
-    "way cut",
-    "way cut one way",
-    "ways healed",
-    "connection reset",
-    "connection stalled",
-    "way slow",
-    "frame lost",
-    "frame doubled",
-    "link refused by its list",
-    "lists differ",
-    "disk full",
-    "wall clock set",
-    "client killed",
-    "client frozen",
-    "client reads nothing",
-    "clocks run apart",
-    "two nodes active",
-    "every belt cut",
-    "one node",
-    "two nodes",
-    "three nodes",
-    "four nodes",
-    "five nodes",
-    "twelve clients or more",
-];
+macro_rules! cases {
+    ($($case:ident)+) => {
+        #[derive(Clone, Copy, Debug)]
+        pub(crate) enum Case { $($case),+ }
+        const CASES: &[Case] = &[$(Case::$case),+];
+    };
+}
 
-/// How often each kind came.
-#[derive(Clone, Debug, Default)]
-pub struct Coverage(BTreeMap<&'static str, u64>);
+cases! {
+    // Settings
+    OneNode TwoNodes ThreeNodes FourNodes FiveNodes
+    Ephemeral JournalOff JournalWrite JournalSync SyncStandbys
+    // Faults
+    GracefulStop Kill PowerLoss TornWrite NodePause WallClockStep
+    DiskError DiskStall DiskWiped DiskRestored
+    LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
+    // Requests
+    Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
+    // Nodes
+    HandOver LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
+    Promotion Demotion TermAdvance SplitBrain SnapshotResync IncrementalResync
+    Compaction LocksRecovered JournalFailure FatalError
+    // Checks that applied, and so could have failed
+    SurvivedCrash SurvivedOutage SurvivedPartition QueuePositionKept TokenOrderAcrossNodes
+    // Checks that the faults excused
+    ExcusedLoss ExcusedOverlap
+}
+
+/// How often each situation occurred. Displays as a table.
+#[derive(Clone, Debug)]
+pub struct Coverage([u64; CASES.len()]);
+
+impl Default for Coverage {
+    fn default() -> Self {
+        Self([0; CASES.len()])
+    }
+}
 
 impl Coverage {
-    pub(crate) fn count(&mut self, kind: &'static str) {
-        debug_assert!(KINDS.contains(&kind), "{kind} is not listed");
-        *self.0.entry(kind).or_default() += 1;
+    pub(crate) fn hit(&mut self, case: Case) {
+        self.add(case, 1_u64);
     }
 
-    /// How often it came.
-    #[must_use]
-    pub fn of(&self, kind: &str) -> u64 {
-        self.0.get(kind).copied().unwrap_or(0)
+    pub(crate) fn add(&mut self, case: Case, count: impl Into<u64>) {
+        self.0[case as usize] += count.into();
     }
 
-    /// Adds another run's counts.
-    pub fn add(&mut self, other: &Coverage) {
-        for (kind, count) in &other.0 {
-            *self.0.entry(kind).or_default() += count;
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for (case, count) in CASES.iter().zip(other.0) {
+            self.add(*case, count);
         }
     }
 
-    /// What never came.
-    #[must_use]
-    pub fn missing(&self) -> Vec<&'static str> {
-        KINDS
-            .iter()
-            .copied()
-            .filter(|kind| self.of(kind) == 0)
-            .collect()
+    /// Returns the names of the situations that never occurred.
+    pub fn missing(&self) -> Vec<String> {
+        let missing = CASES.iter().zip(self.0).filter(|(_, count)| *count == 0);
+        missing.map(|(case, _)| format!("{case:?}")).collect()
     }
+}
 
-    /// A line for each kind.
-    #[must_use]
-    pub fn table(&self) -> String {
-        KINDS
-            .iter()
-            .map(|kind| format!("{:>12}  {kind}\n", self.of(kind)))
-            .collect()
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut rows = CASES.iter().zip(self.0);
+        rows.try_for_each(|(case, count)| writeln!(f, "{count:>10}  {case:?}"))
     }
 }

@@ -1,41 +1,31 @@
-//! Whole clusters with their clients in one seeded world: the real engine, the real rules of the
-//! cluster and the real decisions of the client, over a network, clocks and disks that are made up.
+//! Deterministic simulation of fairlock clusters and their clients.
 //!
-//! ```text
-//! seed ─▶ plan ─▶ world ─▶ nodes   (Member, Engine, Parking and a request desk)
-//!                   │  └──▶ people  (the client's Session and who uses it)
-//!                   ├─────▶ network (byte streams), clocks, disks, faults
-//!                   └─────▶ checker (what has to hold) and coverage (what has happened)
-//! ```
-//!
-//! One seed is one run, the same on every machine: nothing here asks a clock, a thread or a random number
-//! outside of the seed.
+//! The nodes and client sessions are the production state machines. The simulator only moves bytes,
+//! time and disk operations between them, injects faults, and checks the resulting history. See
+//! `README.md` for an overview.
 
-mod arrivals;
 mod checker;
 mod client;
-mod clock;
+mod context;
 mod coverage;
-mod desk;
-mod disturbances;
-mod ending;
-mod faults;
-mod greeting;
+mod fault;
+mod history;
+mod nemesis;
 mod network;
-mod node;
-mod nodes;
-mod parked;
-mod peers;
-mod people;
 mod plan;
-mod random;
 mod run;
-mod telling;
-mod visitors;
-mod watching;
+mod server;
+mod time;
+mod trace;
+mod workload;
 mod world;
 
-pub use checker::{Rule, Violation};
-pub use coverage::{Coverage, KINDS};
-pub use plan::{Harm, Profile};
-pub use run::{Breakage, Report, Run, first_to_break, many, one};
+pub use checker::{Property, Violation};
+pub use coverage::Coverage;
+pub use fault::{Crash, DiskState, Fault};
+pub use network::{Host, Socket};
+pub use plan::Plan;
+pub use run::{Report, Run, parse_seeds, run_seed, run_seeds};
+pub use time::{MS, Micros, SECOND};
+pub use trace::print_trace;
+pub use world::World;

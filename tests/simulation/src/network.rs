@@ -1,153 +1,360 @@
-//! The network as TCP shows it: byte streams that keep their order, connections that are refused, reset
-//! or simply silent, machines that are there without a process, and ways that are cut in one direction.
+//! TCP as an application sees it: ordered byte streams with bounded buffers.
 //!
-//! Nothing is lost, doubled or overtaken within a connection, because TCP does not do that either: what
-//! is lost on a wire shows as a delay, what is lost for good as the end of the connection. Across
-//! connections everything may overtake. Only frames about roles are also lost and doubled, in runs that
-//! say so: the roles promise to bear it.
+//! A packet that cannot be delivered is retransmitted until its connection times out, so loss
+//! appears as delay. A reset discards the bytes in flight, and can discard those received but not
+//! yet read. The network acts as each host's kernel, so a paused process still accepts connections.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::plan::{Plan, one_in};
+use crate::time::{MS, Micros, NEVER, SECOND};
+use fastrand::Rng;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
+
+const RETRANSMIT_DELAY: Range<Micros> = 100 * MS..400 * MS;
+/// `TCP_USER_TIMEOUT`.
+const USER_TIMEOUT: Micros = 10 * SECOND;
 
 /// A machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Machine {
+pub enum Host {
+    /// Runs the node with this position in `peers`.
     Node(usize),
+    /// Runs a client session.
     Client(usize),
+    /// Sends the hand-written requests of a test.
+    Operator,
 }
 
-/// What travels.
-#[derive(Clone, Debug)]
-pub(crate) enum Item {
-    Dial,
-    Accepted,
+pub(crate) fn node_address(node: usize) -> String {
+    format!("n{node}:1")
+}
+
+pub(crate) fn resolve(address: &str) -> Host {
+    let node = address.trim_start_matches('n').trim_end_matches(":1");
+    Host::Node(node.parse().expect("a node's address"))
+}
+
+/// One end of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Socket(usize);
+
+impl Socket {
+    fn peer(self) -> Self {
+        Self(self.0 ^ 1)
+    }
+}
+
+#[derive(PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Packet {
+    /// A new incoming connection.
+    Syn,
+    /// An outgoing connection is established.
+    SynAck,
     Refused,
-    /// The process does not take it, and says why.
-    Rejected,
-    Bytes(Vec<u8>),
-    /// The sender ends its side after everything before.
-    End,
-    /// The sender has no such connection.
+    Data(Vec<u8>),
+    Fin,
     Reset,
 }
 
-/// One direction of a connection.
-#[derive(Debug, Default)]
-pub(crate) struct Pipe {
-    /// When each item arrives, and when it was sent.
-    pub(crate) items: VecDeque<(u64, u64, Item)>,
-    last: u64,
-    pub(crate) stalled_until: u64,
-    pub(crate) bytes: usize,
+struct Endpoint {
+    host: Host,
+    /// Set once the connection has been reset or has timed out.
+    broken: bool,
+    /// Sent packets, with their earliest arrival times.
+    in_flight: VecDeque<(Micros, Packet)>,
+    received: VecDeque<Packet>,
+    /// Bytes that were sent and that the other end has not read.
+    unread: usize,
+    write_blocked: bool,
+    stalled_until: Micros,
 }
 
-/// A connection. Side 0 has dialled, side 1 is to accept.
-#[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) machines: [Machine; 2],
-    /// Which process, counted by the starts on that machine.
-    pub(crate) starts: [u32; 2],
-    /// Whether the process on this side still has it.
-    pub(crate) open: [bool; 2],
-    /// Between nodes, from the one whose slot this is to the other.
-    pub(crate) peer: Option<usize>,
-    /// `pipes[0]` leads from side 0 to side 1.
-    pub(crate) pipes: [Pipe; 2],
-    /// Accepted by the machine while the process stood still.
-    pub(crate) unseen: bool,
-}
-
-/// All connections and the ways that they take.
-#[derive(Debug, Default)]
 pub(crate) struct Network {
-    pub(crate) connections: Vec<Connection>,
-    /// From, to.
-    pub(crate) cuts: BTreeSet<(Machine, Machine)>,
-    /// From, to, and how much longer it takes.
-    pub(crate) slow: Vec<(Machine, Machine, u64)>,
-    /// When a way last changed.
-    changed: BTreeMap<(Machine, Machine), u64>,
+    rng: Rng,
+    latency: Range<Micros>,
+    buffer_size: usize,
+    endpoints: Vec<Endpoint>,
+    open: BTreeSet<Socket>,
+    timers: BinaryHeap<Reverse<(Micros, Socket)>>,
+    listening: BTreeSet<Host>,
+    powered: BTreeSet<Host>,
+    /// The extra delay of each impaired direction, or `NEVER` if it is cut.
+    impaired: BTreeMap<(Host, Host), Micros>,
+    ready: BTreeMap<Host, Vec<Socket>>,
+    woken: Vec<Host>,
+    digest: DefaultHasher,
 }
 
 impl Network {
-    pub(crate) fn add(
-        &mut self,
-        machines: [Machine; 2],
-        dialler_start: u32,
-        peer: Option<usize>,
-    ) -> usize {
-        self.connections.push(Connection {
-            machines,
-            starts: [dialler_start, 0],
-            open: [true, false],
-            peer,
-            pipes: [Pipe::default(), Pipe::default()],
-            unseen: false,
-        });
-        self.connections.len() - 1
-    }
-
-    /// Puts an item on its way. Returns when it arrives.
-    pub(crate) fn put(
-        &mut self,
-        now: u64,
-        connection: usize,
-        side: usize,
-        delay: u64,
-        item: Item,
-    ) -> u64 {
-        let machines = self.connections[connection].machines;
-        let (from, to) = (machines[side], machines[1 - side]);
-        let more: u64 = self
-            .slow
-            .iter()
-            .filter(|(a, b, _)| (*a, *b) == (from, to))
-            .map(|(.., more)| more)
-            .sum();
-        let pipe = &mut self.connections[connection].pipes[side];
-        if let Item::Bytes(bytes) = &item {
-            pipe.bytes += bytes.len();
+    pub(crate) fn new(plan: &Plan, rng: Rng) -> Self {
+        Self {
+            rng,
+            latency: plan.latency.clone(),
+            buffer_size: plan.socket_buffer,
+            endpoints: Vec::new(),
+            open: BTreeSet::new(),
+            timers: BinaryHeap::new(),
+            listening: BTreeSet::new(),
+            powered: BTreeSet::new(),
+            impaired: BTreeMap::new(),
+            ready: BTreeMap::new(),
+            woken: Vec::new(),
+            digest: DefaultHasher::new(),
         }
-        pipe.last = pipe.last.max(now + delay + more);
-        let at = pipe.last;
-        pipe.items.push_back((at, now, item));
-        at
     }
 
-    pub(crate) fn is_cut(&self, connection: usize, side: usize) -> bool {
-        let machines = self.connections[connection].machines;
-        self.cuts.contains(&(machines[side], machines[1 - side]))
+    pub(crate) fn listen(&mut self, host: Host) {
+        self.powered.insert(host);
+        self.listening.insert(host);
     }
 
-    /// The side of a connection on which this process is.
-    pub(crate) fn side_of(&self, connection: usize, machine: Machine, start: u32) -> Option<usize> {
-        let connection = &self.connections[connection];
-        (0..2).find(|side| {
-            connection.machines[*side] == machine
-                && connection.starts[*side] == start
-                && connection.open[*side]
-        })
+    pub(crate) fn stop_listening(&mut self, host: Host) {
+        self.listening.remove(&host);
     }
 
-    /// Cuts both ways between two machines.
-    pub(crate) fn cut(&mut self, a: Machine, b: Machine) {
-        self.cuts.insert((a, b));
-        self.cuts.insert((b, a));
+    pub(crate) fn connect(&mut self, now: Micros, from: Host, to: Host) -> Socket {
+        let socket = Socket(self.endpoints.len());
+        self.endpoints.extend([from, to].map(|host| Endpoint {
+            host,
+            broken: false,
+            in_flight: VecDeque::new(),
+            received: VecDeque::new(),
+            unread: 0,
+            write_blocked: false,
+            stalled_until: 0,
+        }));
+        self.powered.insert(from);
+        self.open.insert(socket);
+        self.transmit(now, socket, Packet::Syn);
+        socket
     }
 
-    /// Something is done to the way between two machines.
-    pub(crate) fn touch(&mut self, now: u64, a: Machine, b: Machine) {
-        self.changed.insert((a.min(b), a.max(b)), now);
+    /// Returns how many bytes fit into the buffer. After a short write, wait for readiness.
+    pub(crate) fn write(&mut self, now: Micros, socket: Socket, data: &[u8]) -> usize {
+        let end = &mut self.endpoints[socket.0];
+        let writable = !end.broken && now >= end.stalled_until;
+        let len = if writable {
+            data.len().min(self.buffer_size - end.unread)
+        } else {
+            0
+        };
+        end.unread += len;
+        end.write_blocked = len < data.len();
+        let split = if one_in(&mut self.rng, 16) {
+            self.rng.usize(..=len)
+        } else {
+            0
+        };
+        for segment in [&data[..split], &data[split..len]] {
+            if !segment.is_empty() {
+                self.transmit(now, socket, Packet::Data(segment.to_vec()));
+            }
+        }
+        len
     }
 
-    /// Whether nothing has hindered two machines to talk since then.
-    pub(crate) fn is_steady(&self, a: Machine, b: Machine, since: u64) -> bool {
-        let changed = self.changed.get(&(a.min(b), a.max(b)));
-        changed.is_none_or(|changed| *changed < since)
-            && !self.cuts.contains(&(a, b))
-            && !self.cuts.contains(&(b, a))
-            && !self
-                .slow
-                .iter()
-                .any(|(from, to, _)| (*from, *to) == (a, b) || (*from, *to) == (b, a))
+    /// Returns the next packet. Consecutive data packets are joined.
+    pub(crate) fn read(&mut self, socket: Socket) -> Option<Packet> {
+        let received = &mut self.endpoints[socket.0].received;
+        let mut packet = received.pop_front()?;
+        if let Packet::Data(data) = &mut packet {
+            while let Some(Packet::Data(more)) = received.front_mut() {
+                data.append(more);
+                received.pop_front();
+            }
+            self.endpoints[socket.peer().0].unread -= data.len();
+            self.unblock(socket.peer());
+        }
+        Some(packet)
+    }
+
+    pub(crate) fn shutdown(&mut self, now: Micros, socket: Socket) {
+        self.transmit(now, socket, Packet::Fin);
+    }
+
+    /// Closes a socket. As on Linux, unread data turns this into a reset.
+    pub(crate) fn close(&mut self, now: Micros, socket: Socket, reset: bool) {
+        self.open.remove(&socket);
+        let end = &mut self.endpoints[socket.0];
+        let unread = end.received.drain(..).any(|packet| packet != Packet::Fin);
+        if matches!(end.in_flight.front(), Some((_, Packet::Syn))) {
+            end.in_flight.clear();
+        } else if reset || unread {
+            self.send_reset(now, socket);
+        } else {
+            self.shutdown(now, socket);
+        }
+    }
+
+    /// Closes the sockets of a process that has ended.
+    pub(crate) fn close_all(&mut self, now: Micros, host: Host) {
+        self.stop_listening(host);
+        for socket in self.open_sockets() {
+            if self.endpoints[socket.0].host == host {
+                self.close(now, socket, false);
+            }
+        }
+    }
+
+    /// Drops a host's sockets without notifying the other ends.
+    pub(crate) fn power_off(&mut self, host: Host) {
+        self.stop_listening(host);
+        self.powered.remove(&host);
+        self.open
+            .retain(|socket| self.endpoints[socket.0].host != host);
+        for end in self.endpoints.iter_mut().filter(|end| end.host == host) {
+            end.received.clear();
+            end.in_flight
+                .truncate(self.rng.usize(..=end.in_flight.len()));
+        }
+    }
+
+    /// Resets both ends, as a firewall would.
+    pub(crate) fn reset(&mut self, now: Micros, socket: Socket) {
+        self.send_reset(now, socket);
+        self.send_reset(now, socket.peer());
+    }
+
+    /// Blocks writes to `socket` and delays what it has in flight.
+    pub(crate) fn stall(&mut self, socket: Socket, until: Micros) {
+        self.endpoints[socket.0].stalled_until = until;
+        self.timers.push(Reverse((until, socket)));
+    }
+
+    pub(crate) fn impair(&mut self, from: Host, to: Host, delay: Micros) {
+        self.impaired.insert((from, to), delay);
+    }
+
+    pub(crate) fn heal(&mut self) {
+        self.impaired.clear();
+    }
+
+    pub(crate) fn open_sockets(&self) -> Vec<Socket> {
+        self.open.iter().copied().collect()
+    }
+
+    pub(crate) fn is_peer_link(&self, socket: Socket) -> bool {
+        matches!(self.route(socket), (Host::Node(_), Host::Node(_)))
+    }
+
+    /// Returns the sockets that have become readable or writable, in random order.
+    pub(crate) fn take_ready(&mut self, host: Host) -> Vec<Socket> {
+        let mut ready = self.ready.remove(&host).unwrap_or_default();
+        self.rng.shuffle(&mut ready);
+        ready
+    }
+
+    pub(crate) fn mark_ready(&mut self, socket: Socket) {
+        let host = self.endpoints[socket.0].host;
+        self.ready.entry(host).or_default().push(socket);
+        self.woken.push(host);
+    }
+
+    /// Returns a host on which a socket has become ready.
+    pub(crate) fn pop_woken(&mut self) -> Option<Host> {
+        self.woken.pop()
+    }
+
+    /// Returns a hash of all packets and their send times.
+    pub(crate) fn digest(&self) -> u64 {
+        self.digest.finish()
+    }
+
+    pub(crate) fn next_step(&self) -> Micros {
+        self.timers.peek().map_or(NEVER, |Reverse((at, _))| *at)
+    }
+
+    /// Delivers the packets of the socket whose timer is next.
+    pub(crate) fn step(&mut self, now: Micros) {
+        let Reverse((_, socket)) = self.timers.pop().expect("a timer is due");
+        if now < self.endpoints[socket.0].stalled_until {
+            return;
+        }
+        self.unblock(socket);
+        let (from, to) = self.route(socket);
+        let reachable =
+            self.powered.contains(&to) && self.impaired.get(&(from, to)) != Some(&NEVER);
+        while let Some(&(due, _)) = self.endpoints[socket.0].in_flight.front() {
+            if due > now {
+                return self.timers.push(Reverse((due, socket)));
+            } else if reachable {
+                let (_, packet) = self.endpoints[socket.0]
+                    .in_flight
+                    .pop_front()
+                    .expect("not empty");
+                self.deliver(now, socket.peer(), packet);
+            } else if now > due + USER_TIMEOUT || !self.powered.contains(&from) {
+                self.deliver(now, socket, Packet::Reset);
+            } else {
+                let retry = now + self.rng.u64(RETRANSMIT_DELAY);
+                return self.timers.push(Reverse((retry, socket)));
+            }
+        }
+    }
+
+    fn deliver(&mut self, now: Micros, socket: Socket, packet: Packet) {
+        let end = &mut self.endpoints[socket.0];
+        let alive = self.open.contains(&socket) && !end.broken;
+        match packet {
+            Packet::Syn if self.listening.contains(&end.host) => {
+                self.open.insert(socket);
+                self.transmit(now, socket, Packet::SynAck);
+            }
+            Packet::Syn => return self.transmit(now, socket, Packet::Refused),
+            Packet::Reset | Packet::Refused => {
+                end.broken = true;
+                end.in_flight.clear();
+                if !alive {
+                    return;
+                }
+                if self.rng.bool() {
+                    end.received
+                        .retain(|packet| !matches!(packet, Packet::Data(_)));
+                }
+            }
+            _ if alive => {}
+            Packet::Fin => return,
+            _ => return self.transmit(now, socket, Packet::Reset),
+        }
+        self.endpoints[socket.0].received.push_back(packet);
+        self.mark_ready(socket);
+    }
+
+    fn send_reset(&mut self, now: Micros, socket: Socket) {
+        let in_flight = &mut self.endpoints[socket.0].in_flight;
+        in_flight.truncate(self.rng.usize(..=in_flight.len()));
+        self.transmit(now, socket, Packet::Reset);
+    }
+
+    fn transmit(&mut self, now: Micros, socket: Socket, packet: Packet) {
+        (now, socket, &packet).hash(&mut self.digest);
+        let extra = self
+            .impaired
+            .get(&self.route(socket))
+            .filter(|delay| **delay != NEVER);
+        let due = now + self.rng.u64(self.latency.clone()) + extra.unwrap_or(&0);
+        let end = &mut self.endpoints[socket.0];
+        if end.broken && packet != Packet::Reset {
+            return;
+        }
+        if end.in_flight.is_empty() {
+            self.timers.push(Reverse((due, socket)));
+        }
+        end.in_flight.push_back((due, packet));
+    }
+
+    fn unblock(&mut self, socket: Socket) {
+        if std::mem::take(&mut self.endpoints[socket.0].write_blocked) {
+            self.mark_ready(socket);
+        }
+    }
+
+    fn route(&self, socket: Socket) -> (Host, Host) {
+        (
+            self.endpoints[socket.0].host,
+            self.endpoints[socket.peer().0].host,
+        )
     }
 }

@@ -1,162 +1,162 @@
-//! What a run is like: how many nodes and clients, which faults, which times. Everything follows from
-//! the seed.
+//! The parameters of a run.
 
-use crate::random::Random;
-use fairlock::__internal::Mutation;
-use fairlock::cluster::Timing;
-use fairlock::protocol::Millis;
+use crate::coverage::{Case, Coverage};
+use crate::time::{MS, Micros};
+use fairlock_protocol::Millis;
+use fairlock_state::Config;
+use fairlock_state::journal::{Durability, JournalConfig};
+use fastrand::Rng;
+use std::ops::Range;
 
-pub(crate) const MS: u64 = 1000;
-pub(crate) const SECOND: u64 = 1000 * MS;
+pub(crate) const MAX_NODES: usize = 5;
+/// A lease that outlasts the run. Such a lock ends only if it is released or lost.
+pub(crate) const LONG_LEASE: Millis = Millis(3_600_000);
 
-/// Which faults a run has. The fewer, the more the checker may ask for.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Profile {
-    /// Nodes are stopped in order and started again, one at a time, and never the last: no call may fail
-    /// and no lock may be lost.
-    Stops,
-    /// One node at a time is killed or frozen, and the cluster gets time to settle: at most one node
-    /// serves at any moment, and what was copied stays.
-    Single,
-    /// Links between nodes are cut and healed: two nodes may serve meanwhile, and no grant is lost.
-    Cuts,
-    /// Everything at once.
-    Wild,
+/// The kinds of fault in a run. The milder they are, the more guarantees apply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Profile {
+    /// Graceful restarts of one node at a time.
+    RollingRestarts,
+    /// One fault at a time, with time to recover.
+    SingleFaults,
+    /// Partitions that heal.
+    Partitions,
+    /// Crashes during handoffs, resyncs and partitions, and restarts of the whole cluster.
+    Outages,
+    /// All faults, overlapping.
+    Chaos,
 }
 
-/// What a run is like.
+/// The cluster, its environment and its workload.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub struct Plan {
+    /// The settings of every node, apart from its addresses.
+    pub config: Config,
+    /// The journal settings of every node.
+    pub journal: JournalConfig,
     pub(crate) profile: Profile,
     pub(crate) nodes: usize,
+    /// Whether every other node also lists a peer that does not exist, as in a membership change.
+    pub(crate) extra_peer: bool,
+    pub(crate) latency: Range<Micros>,
+    pub(crate) disk_latency: Range<Micros>,
+    pub(crate) socket_buffer: usize,
+    pub(crate) drift_ppm: u64,
+    pub(crate) wall_skew_seconds: i64,
     pub(crate) clients: usize,
-    pub(crate) keys: usize,
-    pub(crate) timing: Timing,
-    /// How long faults happen.
-    pub(crate) faults_for: u64,
-    /// Between two faults, at least and at most.
-    pub(crate) pause: (u64, u64),
-    /// Of a way between two machines, at least and at most.
-    pub(crate) delay: (u64, u64),
-    /// How far a clock runs ahead or behind, in millionths.
-    pub(crate) drift: u64,
-    /// How far a wall clock is ahead or behind, in seconds.
-    pub(crate) wall_error: u64,
-    /// Between two things that a client does.
-    pub(crate) pace: (u64, u64),
-    pub(crate) leases: (u64, u64),
-    /// Frames about roles are lost and doubled on their way.
-    pub(crate) loose_frames: bool,
-    /// Nodes have lists that differ and agree.
-    pub(crate) lists_differ: bool,
-    /// One node begins with a list that contradicts the others'.
-    pub(crate) list_contradicts: bool,
-    /// Standbys confirm at once, as where grants wait for them.
-    pub(crate) confirm_at_once: bool,
-    pub(crate) mutation: Mutation,
-    /// What the simulated world itself breaks on purpose.
-    pub(crate) harm: Harm,
-}
-
-/// Rules of the simulated node, broken on purpose to show that the checker sees it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Harm {
-    /// Nothing.
-    #[default]
-    None,
-    /// A term that could not be written counts as written.
-    TermNotWritten,
-    /// Every answer to an acquire is sent twice.
-    AnswerTwice,
-    /// Answers to releases get lost.
-    AnswerNever,
-    /// The register takes every write.
-    NoFence,
-    /// A connection that breaks is not told to the engine.
-    NeverDisconnect,
-    /// A standby serves.
-    StandbyServes,
-    /// What clients say of terms is ignored.
-    DeafToClients,
-}
-
-impl Harm {
-    /// All but nothing.
-    pub const ALL: [Harm; 7] = [
-        Harm::TermNotWritten,
-        Harm::AnswerTwice,
-        Harm::AnswerNever,
-        Harm::NoFence,
-        Harm::NeverDisconnect,
-        Harm::StandbyServes,
-        Harm::DeafToClients,
-    ];
+    pub(crate) contended_keys: usize,
+    pub(crate) long_keys: usize,
+    pub(crate) think_time: Range<Micros>,
+    pub(crate) lease_ms: Range<u64>,
 }
 
 impl Plan {
-    pub(crate) fn new(seed: u64, random: &mut Random) -> Plan {
-        let profile = match seed % 8 {
-            0 => Profile::Stops,
-            1 | 2 => Profile::Single,
-            3 => Profile::Cuts,
-            _ => Profile::Wild,
-        };
-        let fewest = if profile == Profile::Wild { 1 } else { 2 };
-        let nodes = random.between(fewest, 5) as usize;
-        let clients = match random.below(4) {
-            0 => random.between(1, 3),
-            1 | 2 => random.between(3, 8),
-            _ => random.between(8, 20),
-        } as usize;
-        let timing = Timing {
-            preempt_delay_max: Millis(if random.once_in(40) { 300_000 } else { 8_000 }),
-            calm: Millis(if random.once_in(2) { 600_000 } else { 30_000 }),
-            preempt: !random.once_in(10),
-            ..Timing::default()
-        };
-        let (faults_for, pause) = match profile {
-            Profile::Stops => (random.between(15, 30) * SECOND, (4 * SECOND, 8 * SECOND)),
-            Profile::Single => (random.between(20, 40) * SECOND, (5 * SECOND, 9 * SECOND)),
-            Profile::Cuts => (random.between(20, 40) * SECOND, (5 * SECOND, 8 * SECOND)),
-            Profile::Wild => {
-                let slow = random.between(300, 4000) * MS;
-                (random.between(8, 25) * SECOND, (50 * MS, slow))
-            }
-        };
-        let wild = profile == Profile::Wild;
-        let delay = match random.below(4) {
-            0 => (50, 400),
-            1 | 2 => (100, 3 * MS),
-            _ if wild => (MS, 60 * MS),
-            _ => (MS, 10 * MS),
-        };
-        Plan {
-            profile,
+    /// Returns a plan with default settings, exact clocks and no clients.
+    pub fn scripted(nodes: usize) -> Self {
+        Self {
+            config: Config::default(),
+            journal: JournalConfig::default(),
+            profile: Profile::Chaos,
             nodes,
-            clients,
-            keys: random.between(1, 6) as usize,
-            timing,
-            faults_for,
-            pause,
-            delay,
-            drift: *random
-                .pick(&[0, 100, 5_000, 20_000])
-                .expect("there are four"),
-            wall_error: *random.pick(&[0, 1, 60, 100_000]).expect("there are four"),
-            pace: if random.once_in(4) {
-                (2 * MS, 60 * MS)
-            } else {
-                (30 * MS, 500 * MS)
-            },
-            leases: *random
-                .pick(&[(1000, 3000), (1000, 8000), (4000, 12_000)])
-                .expect("there are three"),
-            loose_frames: wild && random.once_in(3),
-            lists_differ: random.once_in(6),
-            list_contradicts: wild && random.once_in(12),
-            confirm_at_once: random.once_in(3),
-            mutation: Mutation::None,
-            harm: Harm::None,
+            extra_peer: false,
+            latency: 100..400,
+            disk_latency: 20..200,
+            socket_buffer: 64 << 10,
+            drift_ppm: 0,
+            wall_skew_seconds: 0,
+            clients: 0,
+            contended_keys: 0,
+            long_keys: 0,
+            think_time: 0..0,
+            lease_ms: 0..0,
         }
     }
+
+    pub(crate) fn random(rng: &mut Rng) -> Self {
+        use {Durability::*, Profile::*};
+        let profile = pick(
+            rng,
+            &[
+                RollingRestarts,
+                SingleFaults,
+                SingleFaults,
+                Partitions,
+                Outages,
+                Outages,
+                Chaos,
+                Chaos,
+                Chaos,
+            ],
+        );
+        let min_nodes = 1 + usize::from(matches!(profile, RollingRestarts | Partitions));
+        let nodes = rng.usize(min_nodes..=MAX_NODES);
+
+        let mut config = Config {
+            backlog_bytes: pick(rng, &[1 << 10, 8 << 10, 1 << 20]),
+            ..Config::default()
+        };
+        config.engine.cleanup_batch_size = pick(rng, &[2, 1024]);
+        config.engine.dedup_retention = Millis(30_000);
+        let cluster = &mut config.cluster;
+        cluster.snapshot_chunk_bytes = pick(rng, &[64, 512, 128 << 10]);
+        cluster.sync_standbys = if rng.bool() {
+            rng.u32(..nodes as u32)
+        } else {
+            0
+        };
+        cluster.timing.preempt = !one_in(rng, 8);
+        cluster.timing.preempt_delay_max = Millis(8_000);
+        cluster.timing.backoff_reset_after = Millis(pick(rng, &[30_000, 600_000]));
+        let journal = JournalConfig {
+            durability: pick(
+                rng,
+                &[Ephemeral, TermOnly, Write, Write, Write, Fsync, Fsync],
+            ),
+            compaction_bytes: pick(rng, &[2 << 10, 16 << 10, 64 << 20]),
+            chunk_bytes: pick(rng, &[128, 1024, 64 << 10]),
+            ..JournalConfig::default()
+        };
+
+        let slowest = if profile == Chaos { 60 * MS } else { 10 * MS };
+        let clients = pick(rng, &[1..4, 3..8, 3..8, 8..21]);
+        let clients = rng.usize(clients);
+        let busy = clients < 6 && one_in(rng, 4);
+        Self {
+            config,
+            journal,
+            profile,
+            nodes,
+            extra_peer: nodes > 1 && one_in(rng, 8),
+            latency: pick(rng, &[50..400, 100..3 * MS, 100..3 * MS, MS..slowest]),
+            disk_latency: pick(rng, &[20..200, 100..4 * MS]),
+            socket_buffer: pick(rng, &[2 << 10, 64 << 10]),
+            drift_ppm: pick(rng, &[0, 100, 5_000, 20_000]),
+            wall_skew_seconds: pick(rng, &[0, 1, 60, 100_000]),
+            clients,
+            contended_keys: rng.usize(1..=6),
+            long_keys: rng.usize(4..=32),
+            think_time: if busy { MS..80 * MS } else { 20 * MS..600 * MS },
+            lease_ms: pick(rng, &[1000..3000, 1000..8000, 4000..12_000]),
+        }
+    }
+
+    pub(crate) fn record_coverage(&self, coverage: &mut Coverage) {
+        use Case::*;
+        coverage.hit([OneNode, TwoNodes, ThreeNodes, FourNodes, FiveNodes][self.nodes - 1]);
+        coverage.add(SyncStandbys, self.config.cluster.sync_standbys > 0);
+        coverage.hit(match self.journal.durability {
+            Durability::Ephemeral => Ephemeral,
+            Durability::TermOnly => JournalOff,
+            Durability::Write => JournalWrite,
+            Durability::Fsync => JournalSync,
+        });
+    }
+}
+
+pub(crate) fn pick<T: Clone>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.usize(..choices.len())].clone()
+}
+
+pub(crate) fn one_in(rng: &mut Rng, n: u32) -> bool {
+    rng.u32(..n) == 0
 }

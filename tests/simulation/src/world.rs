@@ -1,301 +1,283 @@
-//! The world of one run: time, what is to happen next, and everything that is in it.
+//! The event loop, which always runs the process or packet that is due first.
 
-use crate::checker::{Checker, Rule};
-use crate::client::Person;
-use crate::clock::Clock;
-use crate::coverage::Coverage;
-use crate::network::{Item, Machine, Network};
-use crate::node::Host;
-use crate::plan::{MS, Plan, Profile, SECOND};
-use crate::random::Random;
-use fairlock::Fence;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use crate::checker::{Checker, Violation};
+use crate::client::Client;
+use crate::context::Context;
+use crate::coverage::{Case, Coverage};
+use crate::fault::Fault;
+use crate::history::FaultEvent;
+use crate::network::{Host, Network, Packet, Socket};
+use crate::plan::Plan;
+use crate::server::Server;
+use crate::time::{MS, Micros, NEVER, SECOND};
+use crate::trace;
+use fairlock_state::Node;
+use fastrand::Rng;
+use std::collections::BTreeMap;
 
-/// What is to happen.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Happening {
-    /// Something may arrive: connection and side of the sender.
-    Arrive(usize, usize),
-    NodeTimer(usize),
-    ClientTimer(usize),
-    /// A user does something: client and start.
-    Act(usize, u32),
-    /// A disk is done: node, start, term, and whether the disk had room.
-    Written(usize, u32, u32, bool),
-    /// A write reaches the register: key, token.
-    Register(u8, u64),
-    /// A reader reads again: node, start.
-    Unblock(usize, u32),
-    Thaw(Machine),
-    Fault,
-    Housekeeping,
-}
+const CHECK_INTERVAL: Micros = 100 * MS;
+const REPLY_TIMEOUT: Micros = 10 * SECOND;
 
-/// More is a circle.
-const MOST_HAPPENINGS: u64 = 1_000_000;
-
-/// How far a run has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Phase {
-    Faults,
-    /// Everything is whole again, and the clients go on.
-    Settling,
-    /// The clients have gone home.
-    Draining,
-}
-
-pub(crate) struct World {
-    pub(crate) now: u64,
-    pub(crate) plan: Plan,
-    pub(crate) random: Random,
-    queue: BinaryHeap<Reverse<(u64, u64, Happening)>>,
-    count: u64,
-    pub(crate) network: Network,
-    pub(crate) hosts: Vec<Host>,
-    pub(crate) people: Vec<Person>,
-    pub(crate) checker: Checker,
-    pub(crate) coverage: Coverage,
-    pub(crate) phase: Phase,
-    pub(crate) phase_since: u64,
-    pub(crate) fence: Fence,
-    /// What the register has taken, by key.
-    pub(crate) written: BTreeMap<u8, u64>,
-    pub(crate) over: bool,
-    pub(crate) steps: u64,
-    /// The node that sends this one the whole state is to be killed in the middle of it.
-    pub(crate) half_a_copy: Option<usize>,
-    /// Since when everything is as it has to be.
-    pub(crate) settled_at: Option<u64>,
-    /// How many nodes serve.
-    pub(crate) serving: usize,
-    pub(crate) hash: u64,
-    pub(crate) trace: Option<Vec<String>>,
+/// A cluster, its clients and the network between them.
+pub struct World {
+    cx: Context,
+    servers: Vec<Server>,
+    clients: Vec<Client>,
+    next_check: Micros,
+    /// The unread replies on the operator's connections.
+    replies: BTreeMap<Socket, String>,
 }
 
 impl World {
-    pub(crate) fn new(plan: Plan, mut random: Random, trace: bool) -> World {
-        let addresses: Vec<String> = (0..plan.nodes).map(|node| format!("n{node}:1")).collect();
-        let mut coverage = Coverage::default();
-        let size = [
-            "",
-            "one node",
-            "two nodes",
-            "three nodes",
-            "four nodes",
-            "five nodes",
-        ];
-        coverage.count(size[plan.nodes]);
-        if plan.clients >= 12 {
-            coverage.count("twelve clients or more");
-        }
-        if plan.drift > 0 {
-            coverage.count("clocks run apart");
-        }
-        let clock = |random: &mut Random| {
-            let begin = random.between(SECOND, 1_000_000 * SECOND);
-            let faster = random.between(0, 2 * plan.drift) as i64 - plan.drift as i64;
-            let error = random.between(0, 2 * plan.wall_error) as i64 - plan.wall_error as i64;
-            Clock::new(begin, faster, 1_000_000 + error)
-        };
-        let hosts = addresses
-            .iter()
-            .map(|address| Host {
-                address: address.clone(),
-                list: addresses.clone(),
-                powered: true,
-                frozen_since: None,
-                clock: clock(&mut random),
-                terms: Vec::new(),
-                disk_full: false,
-                kept_term: 0,
-                knew: Vec::new(),
-                starts: 0,
-                steady_since: 0,
-                woken_at: 0,
-                reads_first: false,
-                timer_at: u64::MAX,
-                process: None,
-            })
+    /// Starts all nodes and clients.
+    pub fn new(plan: Plan, seed: u64) -> Self {
+        let mut cx = Context::new(plan, Rng::with_seed(seed));
+        let servers = (0..cx.plan.nodes)
+            .map(|index| Server::new(&mut cx, index))
             .collect();
-        let people = (0..plan.clients)
-            .map(|_| Person {
-                clock: clock(&mut random),
-                start: 0,
-                timer_at: u64::MAX,
-                frozen_since: None,
-                frozen_until: 0,
-                user: None,
-            })
+        let clients = (0..cx.plan.clients)
+            .map(|index| Client::new(&mut cx, index))
             .collect();
-        let mut world = World {
-            now: SECOND,
-            plan,
-            random,
-            queue: BinaryHeap::new(),
-            count: 0,
-            network: Network::default(),
-            hosts,
-            people,
-            checker: Checker::default(),
-            coverage,
-            phase: Phase::Faults,
-            phase_since: SECOND,
-            fence: Fence::new(),
-            written: BTreeMap::new(),
-            over: false,
-            steps: 0,
-            half_a_copy: None,
-            settled_at: None,
-            serving: 0,
-            hash: 0xCBF2_9CE4_8422_2325,
-            trace: trace.then(Vec::new),
+        let mut world = Self {
+            cx,
+            servers,
+            clients,
+            next_check: 0,
+            replies: BTreeMap::new(),
         };
-        world.begin();
+        (0..world.servers.len()).for_each(|node| world.inject(Fault::Start(node)));
         world
     }
 
-    fn begin(&mut self) {
-        self.checker.holders.lenient = self.plan.profile == Profile::Wild;
-        self.change_lists();
-        for node in 0..self.plan.nodes {
-            self.start_node(node);
-        }
-        for client in 0..self.plan.clients {
-            self.start_client(client);
-        }
-        self.at(self.now + 4 * SECOND, Happening::Fault);
-        self.at(self.now + SECOND, Happening::Housekeeping);
-    }
-
-    /// Runs to the end, or to the first violation.
-    pub(crate) fn run(&mut self) {
-        while !self.over && self.checker.violation.is_none() {
-            let Some(Reverse((at, _, what))) = self.queue.pop() else {
-                break;
-            };
-            self.now = at;
-            self.happen(what);
-            if self.count > MOST_HAPPENINGS {
-                self.checker
-                    .fail(Rule::Invariants, at, || format!("no end, at last {what:?}"));
-            }
-        }
-    }
-
-    pub(crate) fn at(&mut self, at: u64, what: Happening) {
-        self.count += 1;
-        self.queue
-            .push(Reverse((at.max(self.now), self.count, what)));
-    }
-
-    fn happen(&mut self, what: Happening) {
-        match what {
-            Happening::Arrive(connection, side) => self.arrive(connection, side),
-            Happening::NodeTimer(node) => {
-                if self.hosts[node].timer_at <= self.now {
-                    self.hosts[node].timer_at = u64::MAX;
-                    self.node_timer(node);
+    /// Advances the time.
+    ///
+    /// # Errors
+    ///
+    /// Stops at the first violation of a property.
+    pub fn run_for(&mut self, duration: Micros) -> Result<(), Violation> {
+        let end = self.cx.now + duration;
+        loop {
+            self.cx.checker.result()?;
+            while let Some(host) = self.cx.network.pop_woken() {
+                match host {
+                    Host::Node(node) => self.servers[node].wake(&mut self.cx),
+                    Host::Client(client) => self.clients[client].wake(&self.cx),
+                    Host::Operator => self.read_replies(),
                 }
             }
-            Happening::ClientTimer(client) => {
-                if self.people[client].timer_at <= self.now {
-                    self.people[client].timer_at = u64::MAX;
-                    self.client_timer(client);
+            let (host_due, host) = self.next_host();
+            let network_due = self.cx.network.next_step();
+            self.cx.now = host_due.min(network_due).min(end);
+            if self.cx.now == end {
+                return Ok(());
+            } else if self.cx.now == network_due {
+                self.cx.network.step(network_due);
+            } else {
+                self.step(host);
+            }
+        }
+    }
+
+    /// Applies a fault or a repair.
+    pub fn inject(&mut self, fault: Fault) {
+        let Self {
+            cx,
+            servers,
+            clients,
+            ..
+        } = self;
+        trace::enter(cx.now, Host::Operator);
+        tracing::info!("{fault:?}");
+        match fault {
+            Fault::Start(node) => servers[node].start(cx),
+            Fault::Stop(node) => servers[node].stop(cx),
+            Fault::Crash(node, crash) => servers[node].crash(cx, crash),
+            Fault::CrashAfter(node, crash, outputs) => servers[node].crash_after(crash, outputs),
+            Fault::Pause(node, duration) => servers[node].pause(cx, duration),
+            Fault::Disk(node, state) => servers[node].set_disk(cx, state),
+            Fault::WipeDisk(node) => servers[node].replace_disk(cx, false),
+            Fault::RestoreDisk(node) => servers[node].replace_disk(cx, true),
+            Fault::StepWallClock(node, seconds) => servers[node].step_wall_clock(cx, seconds),
+            Fault::CrashClient(client, crash) => clients[client].restart(cx, crash),
+            Fault::PauseClient(client, duration) => clients[client].pause(cx, duration),
+            Fault::Cut(from, to) => self.impair(from, to, NEVER, Case::LinkCut),
+            Fault::Slow(from, to, delay) => self.impair(from, to, delay, Case::LinkSlow),
+            Fault::Heal => {
+                cx.network.heal();
+                cx.record(FaultEvent::Healed);
+            }
+            Fault::Reset(socket) => {
+                cx.coverage.hit(Case::ConnectionReset);
+                cx.network.reset(cx.now, socket);
+                if cx.network.is_peer_link(socket) {
+                    cx.record(FaultEvent::PeerLinkReset);
                 }
             }
-            Happening::Act(client, start) => self.act(client, start),
-            Happening::Written(node, start, term, room) => {
-                self.term_written(node, start, term, room);
-            }
-            Happening::Register(key, token) => self.write_register(key, token),
-            Happening::Unblock(node, start) => self.unblock(node, start),
-            Happening::Thaw(machine) => self.thaw(machine),
-            Happening::Fault => self.disturb(),
-            Happening::Housekeeping => self.keep_house(),
-        }
-    }
-
-    /// The register takes a write, unless it has taken one with a higher token.
-    fn write_register(&mut self, key: u8, token: u64) {
-        let Some(new) = fairlock::Token::new(token) else {
-            return;
-        };
-        let passes =
-            self.fence.check([key], new).is_ok() || self.plan.harm == crate::plan::Harm::NoFence;
-        if !passes {
-            self.coverage.count("register refused");
-            return;
-        }
-        let before = self.written.insert(key, token).unwrap_or(0);
-        if token < before {
-            self.checker.fail(Rule::Fence, self.now, || {
-                format!("the register of key {key} takes {token} after {before}")
-            });
-        }
-    }
-
-    /// How long something takes from one machine to another.
-    pub(crate) fn delay(&mut self) -> u64 {
-        let (least, most) = self.plan.delay;
-        self.random.between(least, most)
-    }
-
-    /// Sends an item from a side of a connection.
-    pub(crate) fn put(&mut self, connection: usize, side: usize, item: Item) {
-        let delay = self.delay();
-        let at = self.network.put(self.now, connection, side, delay, item);
-        self.at(at, Happening::Arrive(connection, side));
-    }
-
-    /// Sends bytes, now and then in two pieces.
-    pub(crate) fn put_bytes(&mut self, connection: usize, side: usize, mut bytes: Vec<u8>) {
-        if bytes.len() > 1 && self.random.once_in(16) {
-            let place = self.random.between(1, bytes.len() as u64 - 1) as usize;
-            let rest = bytes.split_off(place);
-            self.put(connection, side, Item::Bytes(bytes));
-            bytes = rest;
-        }
-        self.put(connection, side, Item::Bytes(bytes));
-    }
-
-    /// Everything that could not arrive may do so now.
-    pub(crate) fn push_on(&mut self) {
-        for connection in 0..self.network.connections.len() {
-            for side in 0..2 {
-                if !self.network.connections[connection].pipes[side]
-                    .items
-                    .is_empty()
-                {
-                    let late = self.random.below(200 * MS);
-                    self.at(self.now + late, Happening::Arrive(connection, side));
+            Fault::Stall(socket, duration) => {
+                let until = cx.now + duration;
+                cx.coverage.hit(Case::ConnectionStall);
+                cx.network.stall(socket, until);
+                if cx.network.is_peer_link(socket) {
+                    cx.record(FaultEvent::PeerLinkStalled { until });
                 }
             }
         }
     }
 
-    /// Adds something that happened to the trace.
-    pub(crate) fn note(&mut self, what: u64, about: u64, bytes: &[u8]) {
-        let mut add = |word: u64| {
-            self.hash = (self.hash ^ word).wrapping_mul(0x0000_0100_0000_01B3);
-            self.hash ^= self.hash >> 29;
-        };
-        add(self.now);
-        add(what);
-        add(about);
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            add(u64::from_le_bytes(word.try_into().expect("eight bytes")));
+    /// Opens a connection for hand-written requests.
+    pub fn connect(&mut self, node: usize) -> Socket {
+        self.cx
+            .network
+            .connect(self.cx.now, Host::Operator, Host::Node(node))
+    }
+
+    /// Sends one line.
+    pub fn send(&mut self, socket: Socket, line: &str) {
+        let sent = self
+            .cx
+            .network
+            .write(self.cx.now, socket, format!("{line}\n").as_bytes());
+        assert!(sent > line.len(), "cannot send {line:?}");
+    }
+
+    /// Runs until a reply arrives, or returns `None` after `timeout`. Skips notifications.
+    pub fn receive(
+        &mut self,
+        socket: Socket,
+        timeout: Micros,
+    ) -> Result<Option<String>, Violation> {
+        for _ in 0..timeout / MS {
+            let buffer = self.replies.entry(socket).or_default();
+            while let Some(end) = buffer.find('\n') {
+                let line: String = buffer.drain(..=end).take(end).collect();
+                if !line.starts_with("N ") {
+                    return Ok(Some(line));
+                }
+            }
+            self.run_for(MS)?;
         }
-        for byte in words.remainder() {
-            add(u64::from(*byte));
+        Ok(None)
+    }
+
+    /// Sends `lines` on a new connection and returns the last reply.
+    pub fn request(&mut self, node: usize, lines: &str) -> Result<String, Violation> {
+        let socket = self.connect(node);
+        self.send(socket, lines);
+        let mut reply = String::new();
+        for line in lines.lines() {
+            reply = self
+                .receive(socket, REPLY_TIMEOUT)?
+                .unwrap_or_else(|| panic!("no reply to {line:?}"));
+        }
+        self.cx.network.close(self.cx.now, socket, false);
+        Ok(reply)
+    }
+
+    /// Returns the simulated time.
+    pub fn now(&self) -> Micros {
+        self.cx.now
+    }
+
+    /// Returns a node, if it is running.
+    pub fn node(&self, index: usize) -> Option<&Node> {
+        self.servers[index].node()
+    }
+
+    /// Returns the nodes that execute requests.
+    pub fn serving(&self) -> Vec<usize> {
+        (0..self.servers.len())
+            .filter(|node| self.servers[*node].is_serving())
+            .collect()
+    }
+
+    pub(crate) fn plan(&self) -> &Plan {
+        &self.cx.plan
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        &self.cx.network
+    }
+
+    pub(crate) fn checker(&mut self) -> &mut Checker {
+        &mut self.cx.checker
+    }
+
+    pub(crate) fn clients(&self) -> &[Client] {
+        &self.clients
+    }
+
+    pub(crate) fn finish_clients(&mut self) {
+        self.clients
+            .iter_mut()
+            .for_each(|client| client.finish(&mut self.cx));
+    }
+
+    pub(crate) fn coverage(&self) -> Coverage {
+        let mut coverage = self.cx.coverage.clone();
+        coverage.merge(self.cx.checker.coverage());
+        self.servers
+            .iter()
+            .for_each(|server| server.record_coverage(&mut coverage));
+        coverage
+    }
+
+    fn next_host(&self) -> (Micros, Host) {
+        let mut next = (self.next_check, Host::Operator);
+        for (index, server) in self.servers.iter().enumerate() {
+            if server.next_step() < next.0 {
+                next = (server.next_step(), Host::Node(index));
+            }
+        }
+        for (index, client) in self.clients.iter().enumerate() {
+            if client.next_step() < next.0 {
+                next = (client.next_step(), Host::Client(index));
+            }
+        }
+        next
+    }
+
+    fn step(&mut self, host: Host) {
+        let now = self.cx.now;
+        trace::enter(now, host);
+        match host {
+            Host::Node(node) => {
+                let was_serving = self.servers[node].is_serving();
+                self.servers[node].step(&mut self.cx);
+                if !was_serving && self.servers[node].is_serving() {
+                    self.cx.checker.serving(now, &self.serving());
+                }
+            }
+            Host::Client(client) => self.clients[client].step(&mut self.cx),
+            Host::Operator => {
+                self.next_check = now + CHECK_INTERVAL;
+                self.cx.checker.tick(now);
+                self.cx.checker.serving(now, &self.serving());
+                if self.cx.rng.u8(..50) == 0 {
+                    let nodes = self.servers.iter().filter_map(Server::node);
+                    nodes.for_each(|node| node.engine().check_invariants());
+                }
+            }
         }
     }
 
-    pub(crate) fn say(&mut self, text: impl FnOnce() -> String) {
-        if let Some(trace) = &mut self.trace {
-            let text = text();
-            trace.push(format!("{:10.4} {text}", self.now as f64 / 1e6));
+    fn impair(&mut self, from: Host, to: Host, delay: Micros, case: Case) {
+        self.cx.coverage.hit(case);
+        self.cx.network.impair(from, to, delay);
+        if matches!((from, to), (Host::Node(_), Host::Node(_))) {
+            self.cx.record(FaultEvent::Partitioned);
+        }
+    }
+
+    fn read_replies(&mut self) {
+        for socket in self.cx.network.take_ready(Host::Operator) {
+            while let Some(packet) = self.cx.network.read(socket) {
+                if let Packet::Data(data) = packet {
+                    self.replies
+                        .entry(socket)
+                        .or_default()
+                        .push_str(&String::from_utf8_lossy(&data));
+                }
+            }
         }
     }
 }

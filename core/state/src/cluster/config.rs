@@ -26,6 +26,8 @@ pub struct ClusterConfig {
     /// The initial token counter of a term, below 2²⁷. A node without a disk derives it from the
     /// fraction of the second, so that two starts within one second do not repeat tokens.
     pub first_counter: u32,
+    /// The target size of the chunks in which a standby receives a snapshot.
+    pub snapshot_chunk_bytes: usize,
 }
 
 impl Default for ClusterConfig {
@@ -39,6 +41,7 @@ impl Default for ClusterConfig {
             restart_grace: Millis(5000),
             sync_standbys: 0,
             first_counter: 0,
+            snapshot_chunk_bytes: 128 << 10,
         }
     }
 }

@@ -443,7 +443,7 @@ impl Cluster {
         let urgent = self.config.sync_standbys > 0 || !serving;
         for (peer, progress) in &mut self.standbys {
             if let Some(outbox) = self.links.get_mut(peer).and_then(Link::outbox) {
-                if progress.send(cx, outbox, urgent) {
+                if progress.send(cx, outbox, urgent, self.config.snapshot_chunk_bytes) {
                     self.reconciler
                         .sent(*peer, cx.engine.table().highest_token());
                 }

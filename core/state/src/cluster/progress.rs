@@ -15,7 +15,6 @@ use fairlock_protocol::Millis;
 /// The minimum interval between snapshot chunks, and between writes of entries that nothing is
 /// waiting for.
 const SEND_INTERVAL: Millis = Millis(1);
-const CHUNK_BYTES: usize = 128 << 10;
 
 /// The replication state of one standby. It ends with the connection to that standby.
 pub(super) struct Progress {
@@ -97,10 +96,16 @@ impl Progress {
 
     /// Queues new entries and at most one chunk. The engine must have no unsealed records.
     /// Returns whether anything was queued.
-    pub(super) fn send(&mut self, cx: &Context<'_>, outbox: &mut Outbox, urgent: bool) -> bool {
+    pub(super) fn send(
+        &mut self,
+        cx: &Context<'_>,
+        outbox: &mut Outbox,
+        urgent: bool,
+        chunk_bytes: usize,
+    ) -> bool {
         let now = cx.now.time;
         let due = now >= self.next_send;
-        let wants_chunk = self.snapshot.is_some() && outbox.unsent() < 2 * CHUNK_BYTES;
+        let wants_chunk = self.snapshot.is_some() && outbox.unsent() < 2 * chunk_bytes;
         let wants_entries = self.sent != cx.log.last() && outbox.has_room();
         self.delayed = !due && (wants_chunk || (wants_entries && !urgent));
         if !((wants_chunk && due) || (wants_entries && (due || urgent))) {
@@ -131,7 +136,7 @@ impl Progress {
             && due
             && let Some(cursor) = &mut self.snapshot
         {
-            if let Some(chunk) = cursor.next_chunk(cx.engine.table(), now, CHUNK_BYTES) {
+            if let Some(chunk) = cursor.next_chunk(cx.engine.table(), now, chunk_bytes) {
                 outbox.push(&Frame::SnapshotChunk(chunk));
             }
             self.snapshot.take_if(|cursor| cursor.is_done());

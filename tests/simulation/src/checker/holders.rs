@@ -1,86 +1,80 @@
-//! One holder a key: what clients believe, and which faults may have cost a lock.
+//! The locks that applications hold. No two may overlap, and no node may deny one, unless the
+//! faults are allowed to have lost it.
 
-use crate::plan::{MS, SECOND};
+use super::durability::Durability;
+use crate::coverage::{Case, Coverage};
+use crate::history::Hold;
+use crate::time::{Micros, seconds};
+use std::collections::BTreeMap;
 
-/// A lock in the hand of a client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Hold {
-    pub(crate) client: usize,
-    pub(crate) token: u64,
-    /// When the node granted it.
-    pub(crate) granted: u64,
-}
-
-/// What was granted this long before its node died may not have been copied.
-const COPY_WINDOW: u64 = 400 * MS;
-
-/// Two nodes that met take this long to tell each other of their grants.
-const MERGE_WINDOW: u64 = SECOND;
-
-/// Which faults may have cost locks.
-#[derive(Debug, Default)]
-pub(crate) struct Holders {
-    /// Everything granted before was perhaps lost.
-    lost_before: u64,
-    /// When nodes died whose last grants were perhaps not copied.
-    deaths: Vec<u64>,
-    /// Two nodes served at this time, at last.
-    together: Option<u64>,
-    pub(crate) excused: u64,
-    /// So much goes wrong that any lock may have been lost.
-    pub(crate) lenient: bool,
-}
+/// Each hold, with the time until which its client considers it valid.
+#[derive(Default)]
+pub(super) struct Holders(BTreeMap<Hold, Micros>);
 
 impl Holders {
-    /// A fault has cost the state, or may have.
-    pub(crate) fn lose_all(&mut self, now: u64) {
-        self.lost_before = self.lost_before.max(now);
-    }
-
-    /// An active node has died, and a complete standby is there.
-    pub(crate) fn lose_latest(&mut self, now: u64) {
-        self.deaths.push(now);
-    }
-
-    /// Two nodes serve.
-    pub(crate) fn together(&mut self, now: u64) {
-        self.together = Some(now);
-    }
-
-    /// Whether two nodes have served, or state was lost, after something was granted.
-    pub(crate) fn is_split_since(&self, granted: u64) -> bool {
-        self.together.is_some_and(|together| together >= granted) || self.lost_before >= granted
-    }
-
-    /// A lock comes into a client's hand while others believe that they hold it.
-    pub(crate) fn check(&mut self, new: Hold, others: &[Hold]) -> Result<(), String> {
-        for old in others {
-            let (first, second) = if old.granted <= new.granted {
-                (old, &new)
-            } else {
-                (&new, old)
-            };
-            let latest =
-                |death: &u64| first.granted <= *death && *death <= first.granted + COPY_WINDOW;
-            let excused = self.lenient
-                || first.granted <= self.lost_before
-                || self.deaths.iter().any(latest)
-                || self
-                    .together
-                    .is_some_and(|together| second.granted <= together + MERGE_WINDOW);
-            if !excused {
-                return Err(format!(
-                    "client {} holds with {:x} of {:.3} s, and client {} still holds with {:x} of {:.3} s",
-                    new.client,
-                    new.token,
-                    new.granted as f64 / 1e6,
-                    old.client,
-                    old.token,
-                    old.granted as f64 / 1e6,
-                ));
+    /// Adds or extends a hold, and checks mutual exclusion.
+    pub(super) fn hold(
+        &mut self,
+        now: Micros,
+        hold: &Hold,
+        until: Micros,
+        grants: &Durability,
+        coverage: &mut Coverage,
+    ) -> Result<(), String> {
+        if self.0.insert(hold.clone(), until).is_some() {
+            return Ok(());
+        }
+        tracing::debug!("acquired {hold:?}");
+        for other in self
+            .valid(now)
+            .filter(|other| other.key == hold.key && *other != hold)
+        {
+            let tokens = [hold.token, other.token];
+            let overlap_start = grants.sent_at(hold.token).max(grants.sent_at(other.token));
+            if tokens
+                .iter()
+                .all(|token| grants.is_guaranteed_since(*token, overlap_start))
+            {
+                return Err(format!("{hold:?} overlaps {other:?}"));
             }
-            self.excused += 1;
+            coverage.hit(Case::ExcusedOverlap);
         }
         Ok(())
+    }
+
+    pub(super) fn release(&mut self, hold: &Hold) {
+        tracing::debug!("dropped {hold:?}");
+        self.0.remove(hold);
+    }
+
+    /// Checks a reply that says that the `denied` holds do not exist.
+    pub(super) fn check_denial(
+        &self,
+        now: Micros,
+        read_at: Micros,
+        denied: impl Fn(&Hold) -> bool,
+        grants: &Durability,
+        coverage: &mut Coverage,
+    ) -> Result<(), String> {
+        for hold in self
+            .valid(now)
+            .filter(|hold| denied(hold) && grants.sent_at(hold.token) < read_at)
+        {
+            if grants.is_guaranteed_since(hold.token, read_at) {
+                return Err(format!(
+                    "lost {hold:?}, granted at {:.6} s",
+                    seconds(grants.sent_at(hold.token))
+                ));
+            }
+            coverage.hit(Case::ExcusedLoss);
+        }
+        Ok(())
+    }
+
+    fn valid(&self, now: Micros) -> impl Iterator<Item = &Hold> {
+        self.0
+            .iter()
+            .filter(move |(_, until)| now < **until)
+            .map(|(hold, _)| hold)
     }
 }

@@ -1,111 +1,199 @@
-//! Exactly one reply a request, on each connection of a client.
+//! Pairs replies with requests: each request gets exactly one reply, neither early nor late.
 
-use fairlock::protocol::{Opcode, Reply, Request, Tag, split_line};
+use super::model::Model;
+use crate::history::Connection;
+use crate::time::{MS, Micros, NEVER, SECOND};
+use fairlock_protocol::{ClientId, Millis, Opcode, Reply, Request, Tag, Token, Wait};
 use std::collections::BTreeMap;
 
-type Name = (Opcode, u64, u32);
+/// How long a settled cluster may take to reply, in addition to the replication lag.
+const REPLY_TIMEOUT: Micros = SECOND;
 
-/// What a client has asked over one connection and what came.
-#[derive(Debug, Default)]
-pub(crate) struct Replies {
-    open: BTreeMap<Name, u32>,
-    input: Vec<u8>,
+/// Identifies an acquire across its retries.
+pub(super) type AcquireId = (ClientId, u64);
+
+/// A request that a node has read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pending {
+    opcode: Opcode,
+    tag: Option<Tag>,
+    pub(super) read_at: Micros,
+    /// Orders all reads of the run.
+    pub(super) sequence: u64,
+    pub(super) acquire: Option<Acquire>,
+    /// The token of a renewal.
+    pub(super) token: Option<Token>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Acquire {
+    pub(super) id: AcquireId,
+    pub(super) lease: Millis,
+    pub(super) wait: Wait,
+}
+
+impl Pending {
+    /// Returns when the given percentage of the wait has passed. Callers allow for clock drift.
+    fn wait_end(&self, percent: u64) -> Micros {
+        match self.acquire.map(|acquire| acquire.wait) {
+            Some(Wait::Forever) => NEVER,
+            Some(Wait::For(wait)) => self.read_at + wait.0 * MS * percent / 100,
+            _ => self.read_at,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Stream {
+    client: Option<ClientId>,
+    partial_line: Vec<u8>,
+    pending: Vec<Pending>,
+    /// Set once the node may be unable to send.
+    obstructed: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Replies {
+    streams: BTreeMap<Connection, Stream>,
+    /// How many attempts and cancellations of each acquire were read.
+    attempts: BTreeMap<AcquireId, u32>,
+    sequence: u64,
 }
 
 impl Replies {
-    /// Bytes leave the client.
-    pub(crate) fn sent(&mut self, bytes: &[u8]) {
-        let mut rest = bytes;
-        while let Ok(Some((line, used))) = split_line(rest) {
-            rest = &rest[used..];
-            if let Some(name) = Request::parse(line).ok().as_ref().and_then(name_of_request) {
-                *self.open.entry(name).or_default() += 1;
+    /// Returns the requests that `data` completes.
+    pub(super) fn read(
+        &mut self,
+        now: Micros,
+        connection: Connection,
+        data: &[u8],
+    ) -> Vec<Pending> {
+        let stream = self.streams.entry(connection).or_default();
+        let known = stream.pending.len();
+        for piece in data.split_inclusive(|byte| *byte == b'\n') {
+            stream.partial_line.extend_from_slice(piece);
+            let Some(line) = stream.partial_line.strip_suffix(b"\n") else {
+                break;
+            };
+            tracing::debug!("{:?} > {}", connection.socket, line.escape_ascii());
+            let (mut acquire, mut token) = (None, None);
+            let (opcode, tag) = match Request::parse(line).expect("a valid request") {
+                Request::Hello(hello) => {
+                    stream.client = hello.id;
+                    (Opcode::Hello, None)
+                }
+                Request::Acquire {
+                    lease, wait, tag, ..
+                } => {
+                    let id = stream.client.zip(tag.map(|tag| tag.number));
+                    acquire = id.map(|id| Acquire { id, lease, wait });
+                    (Opcode::Acquire, tag)
+                }
+                Request::Renew {
+                    token: renewed,
+                    tag,
+                    ..
+                } => {
+                    token = Some(renewed);
+                    (Opcode::Renew, tag)
+                }
+                Request::Release { tag, .. } => (Opcode::Release, tag),
+                Request::Cancel { tag, .. } => (Opcode::Cancel, Some(tag)),
+                Request::Inspect { tag, .. } => (Opcode::Inspect, tag),
+                Request::Waiters { tag, .. } => (Opcode::Waiters, tag),
+                Request::List { tag, .. } => (Opcode::List, tag),
+                Request::Ping { tag } => (Opcode::Ping, tag),
+                Request::Status => (Opcode::Status, None),
+            };
+            if let (Opcode::Acquire | Opcode::Cancel, Some(client), Some(tag)) =
+                (opcode, stream.client, tag)
+            {
+                *self.attempts.entry((client, tag.number)).or_default() += 1;
             }
+            self.sequence += 1;
+            stream.pending.push(Pending {
+                opcode,
+                tag,
+                read_at: now,
+                sequence: self.sequence,
+                acquire,
+                token,
+            });
+            stream.partial_line.clear();
         }
+        stream.pending[known..].to_vec()
     }
 
-    /// Bytes reach the client.
-    pub(crate) fn came(&mut self, bytes: &[u8]) -> Result<(), String> {
-        self.input.extend_from_slice(bytes);
-        let input = std::mem::take(&mut self.input);
-        let mut rest = &input[..];
-        while let Ok(Some((line, used))) = split_line(rest) {
-            rest = &rest[used..];
-            let text = || String::from_utf8_lossy(line).into_owned();
-            let Some(reply) = Reply::parse(line) else {
-                return Err(format!("no reply: {}", text()));
+    /// Returns the request that `reply` completes, if it is that kind of reply.
+    pub(super) fn reply(
+        &mut self,
+        now: Micros,
+        connection: Connection,
+        reply: &Reply<'_>,
+    ) -> Result<Option<Pending>, String> {
+        let subject = match *reply {
+            Reply::Granted { tag, .. } | Reply::TimedOut { tag, .. } => (Opcode::Acquire, tag),
+            Reply::Released { tag, .. } => (Opcode::Release, tag),
+            Reply::Renewed { tag, .. } => (Opcode::Renew, tag),
+            Reply::Cancelled { tag, .. } => (Opcode::Cancel, Some(tag)),
+            Reply::Free { tag, .. } | Reply::Held { tag, .. } => (Opcode::Inspect, tag),
+            Reply::Waiters { tag, .. } => (Opcode::Waiters, tag),
+            Reply::Listed { tag, .. } => (Opcode::List, tag),
+            Reply::Pong { tag } => (Opcode::Ping, tag),
+            Reply::Hello(_) => (Opcode::Hello, None),
+            Reply::Status(_) => (Opcode::Status, None),
+            Reply::Redirect { opcode, tag, .. }
+            | Reply::Error {
+                opcode: Some(opcode),
+                tag,
+                ..
+            } => (opcode, tag),
+            _ => return Ok(None),
+        };
+        let pending = &mut self.streams.entry(connection).or_default().pending;
+        let index = pending
+            .iter()
+            .position(|request| (request.opcode, request.tag) == subject);
+        let request = pending.remove(index.ok_or_else(|| format!("unsolicited {reply:?}"))?);
+        if matches!(reply, Reply::TimedOut { .. })
+            && self.is_only_attempt(&request)
+            && now < request.wait_end(97)
+        {
+            return Err(format!("{request:?} timed out early"));
+        }
+        Ok(Some(request))
+    }
+
+    /// Stops expecting timely replies on a connection.
+    pub(super) fn obstruct(&mut self, connection: Connection) {
+        self.streams.entry(connection).or_default().obstructed = true;
+    }
+
+    pub(super) fn node_exited(&mut self, node: usize) {
+        self.streams.retain(|connection, _| connection.node != node);
+    }
+
+    pub(super) fn check_overdue(&self, now: Micros, model: &Model) -> Result<(), String> {
+        let cutoff = now.saturating_sub(REPLY_TIMEOUT + model.replication_lag());
+        if !model.is_settled_since(cutoff) {
+            return Ok(());
+        }
+        for (connection, stream) in self.streams.iter().filter(|(_, stream)| !stream.obstructed) {
+            let overdue = |request: &&Pending| {
+                request.wait_end(103) < cutoff && self.is_only_attempt(request)
             };
-            let Some(name) = name_of_reply(&reply) else {
-                continue;
-            };
-            match self.open.get_mut(&name) {
-                Some(count) if *count > 1 => *count -= 1,
-                Some(_) => {
-                    self.open.remove(&name);
-                }
-                None => return Err(format!("nobody had asked for {}", text())),
+            if let Some(request) = stream.pending.iter().find(overdue) {
+                return Err(format!("no reply to {request:?} on {connection:?}"));
             }
         }
-        self.input = rest.to_vec();
         Ok(())
     }
 
-    /// What is not answered and has to be: everything but acquires, which may have been overtaken by
-    /// a later attempt.
-    pub(crate) fn unanswered(&self) -> Option<String> {
-        let name = self
-            .open
-            .keys()
-            .find(|(operation, ..)| *operation != Opcode::Acquire)?;
-        Some(format!("{name:?} was never answered"))
+    /// A retried or cancelled acquire may get no reply, or have another attempt's deadline.
+    fn is_only_attempt(&self, request: &Pending) -> bool {
+        request.opcode != Opcode::Acquire
+            || request
+                .acquire
+                .is_some_and(|acquire| self.attempts[&acquire.id] == 1)
     }
-}
-
-fn name_of_request(request: &Request<'_>) -> Option<Name> {
-    let (operation, tag) = match *request {
-        Request::Acquire { tag, .. } => (Opcode::Acquire, tag),
-        Request::Release { tag, .. } => (Opcode::Release, tag),
-        Request::Renew { tag, .. } => (Opcode::Renew, tag),
-        Request::Cancel { tag, .. } => (Opcode::Cancel, Some(tag)),
-        Request::Inspect { tag, .. } => (Opcode::Inspect, tag),
-        Request::Ping { tag } => (Opcode::Ping, tag),
-        Request::Waiters { .. } | Request::List { .. } | Request::Hello(_) | Request::Status => {
-            return None;
-        }
-    };
-    name(operation, tag)
-}
-
-fn name_of_reply(reply: &Reply<'_>) -> Option<Name> {
-    let (operation, tag) = match *reply {
-        Reply::Granted { tag, .. } | Reply::TimedOut { tag, .. } => (Opcode::Acquire, tag),
-        Reply::Released { tag, .. } => (Opcode::Release, tag),
-        Reply::Renewed { tag, .. } => (Opcode::Renew, tag),
-        Reply::Cancelled { tag, .. } => (Opcode::Cancel, Some(tag)),
-        Reply::Free { tag, .. } | Reply::Held { tag, .. } => (Opcode::Inspect, tag),
-        Reply::Pong { tag } => (Opcode::Ping, tag),
-        Reply::Redirect {
-            opcode: operation,
-            tag,
-            ..
-        } => (operation, tag),
-        Reply::Error {
-            opcode: Some(operation),
-            tag,
-            ..
-        } => (operation, tag),
-        Reply::WaiterRow { .. }
-        | Reply::Waiters { .. }
-        | Reply::LockRow { .. }
-        | Reply::Listed { .. }
-        | Reply::Hello(_)
-        | Reply::Status(_)
-        | Reply::ActiveChanged { .. }
-        | Reply::Error { .. } => return None,
-    };
-    name(operation, tag)
-}
-
-fn name(operation: Opcode, tag: Option<Tag>) -> Option<Name> {
-    tag.map(|tag| (operation, tag.number, tag.attempt))
 }

@@ -1,153 +1,106 @@
-//! Tokens and terms over the whole history.
+//! Tokens are unique, and exceed every token that was sent before their request was read
+//! ("Fencing tokens" in `docs/semantics.md`).
 
-use fairlock::protocol::{ClientId, Token};
+use super::model::{Model, PerNode, Split};
+use super::replies::AcquireId;
+use crate::coverage::{Case, Coverage};
+use crate::history::FaultEvent;
+use crate::time::Micros;
+use fairlock_protocol::Token;
+use fairlock_state::engine::{node_of, term_of};
 use std::collections::BTreeMap;
 
-/// A time in which a node was active.
-#[derive(Clone, Copy, Debug)]
-struct Period {
-    opened: u64,
-    closed: Option<u64>,
-    highest: u64,
-    /// Nothing could have told it of the tokens before.
-    blind: bool,
+/// The tokens that a new one must exceed.
+#[derive(Clone, Copy, Default)]
+struct Floor {
+    cluster: Option<Token>,
+    /// A node's own tokens increase even in a split brain, because of its term file.
+    by_node: PerNode<Option<Token>>,
 }
 
-/// What became of a token.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct GrantOf {
-    pub(crate) key: u8,
-    pub(crate) client: ClientId,
-    pub(crate) tag: u64,
-    /// When it was granted first.
-    pub(crate) at: u64,
-}
-
-/// Every token that was ever granted.
-#[derive(Debug, Default)]
-pub(crate) struct Tokens {
-    periods: Vec<Period>,
-    /// By node.
-    current: BTreeMap<usize, usize>,
-    pub(crate) grants: BTreeMap<u64, GrantOf>,
-    highest: u64,
+#[derive(Default)]
+pub(super) struct Tokens {
+    owners: BTreeMap<Token, AcquireId>,
+    floor: Floor,
+    /// When each acquire was first read, and the floor at that time.
+    requests: BTreeMap<AcquireId, (Micros, Floor)>,
+    lost_term_file: PerNode<bool>,
+    /// A node that lost its term file depends on its wall clock (rule 5). This is the highest of
+    /// its terms that the clock did not protect.
+    reusable_term: PerNode<u32>,
 }
 
 impl Tokens {
-    /// The highest term that any token has.
-    pub(crate) fn highest_term(&self) -> u32 {
-        (self.highest >> 32) as u32
-    }
-
-    /// A node opens a term. `blind`: every belt is cut, so that it may be too low.
-    pub(crate) fn open(
-        &mut self,
-        now: u64,
-        node: usize,
-        term: u32,
-        blind: bool,
-    ) -> Result<(), String> {
-        let period = *self.current.entry(node).or_insert_with(|| {
-            self.periods.push(Period {
-                opened: now,
-                closed: None,
-                highest: 0,
-                blind: false,
-            });
-            self.periods.len() - 1
-        });
-        if u64::from(term) << 32 > self.highest {
-            self.periods[period].blind = false;
-            return Ok(());
-        }
-        self.periods[period].blind = true;
-        if blind {
-            return Ok(());
-        }
-        Err(format!(
-            "node {node} opens term {term}, and there is a token {}:{:x} already",
-            self.highest >> 32,
-            self.highest & 0xFFFF_FFFF
-        ))
-    }
-
-    /// A node has been told of a term: what it grants from now on has to be above.
-    pub(crate) fn told(&mut self, node: usize, term: u32) {
-        if term >= self.highest_term()
-            && let Some(period) = self.current.get(&node)
-        {
-            self.periods[*period].blind = false;
+    pub(super) fn new(ephemeral: bool) -> Self {
+        Self {
+            lost_term_file: std::array::from_fn(|_| ephemeral),
+            ..Self::default()
         }
     }
 
-    /// A node is active no longer.
-    pub(crate) fn close(&mut self, now: u64, node: usize) {
-        if let Some(period) = self.current.remove(&node) {
-            self.periods[period].closed = Some(now);
+    pub(super) fn fault(&mut self, now: Micros, event: FaultEvent, model: &Model) {
+        if !Self::terms_are_shared(now, model) {
+            self.floor.cluster = None;
         }
-    }
-
-    /// A node answers with a token. `Ok(true)` if the token is new.
-    pub(crate) fn granted(
-        &mut self,
-        node: usize,
-        token: Token,
-        grant: GrantOf,
-    ) -> Result<bool, String> {
-        if let Some(known) = self.grants.get(&token.get()) {
-            let same = GrantOf {
-                at: known.at,
-                ..grant
-            } == *known;
-            let own = self.current.get(&node);
-            let blind = own.is_some_and(|own| self.periods[*own].blind);
-            if !same && blind {
-                return Ok(true);
-            }
-            return if same {
-                Ok(false)
-            } else {
-                Err(format!(
-                    "node {node} gives {token}: {grant:?}, it was {known:?}"
-                ))
-            };
-        }
-        self.grants.insert(token.get(), grant);
-        Ok(true)
-    }
-
-    /// Whether the request of this token has been granted a higher one.
-    pub(crate) fn is_superseded(&self, token: Token) -> bool {
-        let Some(grant) = self.grants.get(&token.get()) else {
-            return false;
+        let (node, wall) = match event {
+            FaultEvent::DiskReplaced(node) => return self.lost_term_file[node] = true,
+            FaultEvent::Started { node, wall, .. } => (node, wall),
+            FaultEvent::WallClockStepped(node) => (node, 0),
+            _ => return,
         };
-        let mut later = self.grants.range(token.get() + 1..);
-        later.any(|(_, other)| (other.client, other.tag) == (grant.client, grant.tag))
+        let term = self.floor.by_node[node].map_or(0, term_of);
+        if self.lost_term_file[node] && wall <= term {
+            self.reusable_term[node] = term;
+        }
     }
 
-    /// A new token has to be above the others, as far as one node at a time was active.
-    pub(crate) fn check_rise(&mut self, node: usize, token: Token) -> Result<(), String> {
-        let token = token.get();
-        self.highest = self.highest.max(token);
-        let Some(own) = self.current.get(&node).copied() else {
-            return Err(format!("node {node} grants {token} and is not active"));
-        };
-        let mine = self.periods[own];
-        self.periods[own].highest = mine.highest.max(token);
-        if token <= mine.highest {
-            return Err(format!("node {node} grants {token} after {}", mine.highest));
-        }
-        let before = self.periods.iter().enumerate().find(|(number, other)| {
-            let together = other.closed.is_none_or(|closed| closed >= mine.opened)
-                && mine.closed.is_none_or(|closed| closed >= other.opened);
-            *number != own && other.highest > token && !together && !mine.blind
-        });
-        match before {
-            Some((_, other)) => Err(format!(
-                "node {node} grants {token} after {} of a period before",
-                other.highest
+    pub(super) fn requested(&mut self, now: Micros, id: AcquireId) {
+        self.requests.entry(id).or_insert((now, self.floor));
+    }
+
+    pub(super) fn check_unique(&mut self, id: AcquireId, token: Token) -> Result<(), String> {
+        match self.owners.insert(token, id) {
+            Some(other) if other != id && !self.may_repeat(token) => Err(format!(
+                "token {token} was granted to {other:?} and to {id:?}"
             )),
-            None => Ok(()),
+            _ => Ok(()),
         }
+    }
+
+    pub(super) fn check_order(
+        &mut self,
+        now: Micros,
+        id: AcquireId,
+        token: Token,
+        model: &Model,
+        coverage: &mut Coverage,
+    ) -> Result<(), String> {
+        let node = usize::from(node_of(token));
+        self.floor.by_node[node] = self.floor.by_node[node].max(Some(token));
+        if Self::terms_are_shared(now, model) {
+            self.floor.cluster = self.floor.cluster.max(Some(token));
+        }
+        let (read_at, floor) = self.requests[&id];
+        let own = floor.by_node[node].filter(|_| !self.may_repeat(token));
+        let cluster = floor.cluster.filter(|_| model.is_continuous_since(read_at));
+        coverage.add(
+            Case::TokenOrderAcrossNodes,
+            cluster.is_some_and(|other| node_of(other) != node_of(token)),
+        );
+        match own.max(cluster) {
+            Some(earlier) if earlier >= token => {
+                Err(format!("token {token} was granted after {earlier}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn may_repeat(&self, token: Token) -> bool {
+        term_of(token) <= self.reusable_term[usize::from(node_of(token))]
+    }
+
+    /// Returns whether the node that is active once the cluster settles will know current terms.
+    fn terms_are_shared(now: Micros, model: &Model) -> bool {
+        model.is_continuous_since(now) || model.split() == Split::Partition
     }
 }

@@ -1,5 +1,7 @@
 use super::*;
 
+const CHUNK_BYTES: usize = 128 << 10;
+
 struct Pair {
     active: Host,
     standby: Host,
@@ -46,7 +48,7 @@ impl Pair {
         self.active.sleep(millis);
         self.standby.sleep(millis);
         self.progress
-            .send(&self.active.cx(), &mut self.outbox, false);
+            .send(&self.active.cx(), &mut self.outbox, false, CHUNK_BYTES);
         let cx = &mut self.standby.cx();
         for frame in drain(&mut self.outbox) {
             match frame {
@@ -172,12 +174,16 @@ fn entries_are_batched_unless_urgent() {
     let mut pair = Pair::synced();
     pair.active.acquire("next");
     let cx = pair.active.cx();
-    assert!(!pair.progress.send(&cx, &mut pair.outbox, false));
+    assert!(
+        !pair
+            .progress
+            .send(&cx, &mut pair.outbox, false, CHUNK_BYTES)
+    );
     assert_eq!(
         pair.progress.poll_timeout(),
         Some(cx.now.time.after(Millis(1)))
     );
-    assert!(pair.progress.send(&cx, &mut pair.outbox, true));
+    assert!(pair.progress.send(&cx, &mut pair.outbox, true, CHUNK_BYTES));
 }
 
 #[test]
@@ -189,7 +195,7 @@ fn full_outbox_pauses_replication() {
     assert!(
         !pair
             .progress
-            .send(&pair.active.cx(), &mut pair.outbox, true)
+            .send(&pair.active.cx(), &mut pair.outbox, true, CHUNK_BYTES)
     );
     assert_eq!(pair.progress.poll_timeout(), None);
 }

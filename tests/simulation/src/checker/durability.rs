@@ -1,0 +1,237 @@
+//! Decides which acknowledged grants the faults so far are allowed to have lost.
+//!
+//! For each grant it tracks the nodes that must have a copy. The grant is guaranteed until a node
+//! without a copy may legitimately become active. A long-held lock that every node has therefore
+//! survives any combination of partitions, pauses, handoffs and kills.
+
+use super::model::{Model, NodeModel, PerNode, Split};
+use super::replies::{Acquire, AcquireId};
+use crate::coverage::{Case, Coverage};
+use crate::fault::Crash;
+use crate::history::FaultEvent;
+use crate::plan::{LONG_LEASE, Plan};
+use crate::time::{Micros, NEVER, SECOND};
+use fairlock_protocol::Token;
+use fairlock_state::engine::{node_of, term_of};
+use fairlock_state::log::Position;
+use std::collections::BTreeMap;
+
+/// `discovery_timeout`, less the time to connect.
+const DISCOVERY_TIME: Micros = 2 * SECOND;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Status {
+    /// It must be visible to all requests that were read since this time.
+    Guaranteed(Micros),
+    /// One side of a partition may lack it until the merge.
+    AwaitingMerge,
+    MayBeLost,
+}
+
+struct Grant {
+    sent_at: Micros,
+    /// When a node last proved that it had the grant.
+    confirmed_at: Micros,
+    fsynced_by: Option<usize>,
+    long: bool,
+    /// The nodes that have it in memory or, while they are down, on disk.
+    copies: PerNode<bool>,
+    /// How many unidentified standbys have acknowledged it (Clustering 5).
+    acknowledgements: usize,
+    status: Status,
+    /// The last kind of fault that it had to survive.
+    survived: Option<Case>,
+}
+
+impl Grant {
+    /// Returns the running nodes that have, or may lack, a copy.
+    fn nodes<'a>(
+        &self,
+        model: &'a Model,
+        with_copy: bool,
+    ) -> impl Iterator<Item = &'a NodeModel> + use<'a> {
+        let nodes = model.nodes().iter().zip(self.copies);
+        nodes.filter_map(move |(node, copy)| (node.running && copy == with_copy).then_some(node))
+    }
+
+    /// Handles a possible failover, in which a standby that lags behind can win (Clustering 4).
+    fn fail_over(&mut self, model: &Model) {
+        if self
+            .nodes(model, false)
+            .any(|node| node.started_at <= self.confirmed_at)
+        {
+            match self.acknowledgements {
+                0 => self.status = Status::MayBeLost,
+                _ => self.acknowledgements -= 1,
+            }
+        }
+    }
+
+    fn reassess(&mut self, now: Micros, token: Token, model: &Model) {
+        // A short lease can expire on the side that does not get its renewals.
+        let on_every_side = self.long
+            && self.status != Status::AwaitingMerge
+            && self.nodes(model, false).next().is_none();
+        let may_win = |node: &NodeModel| {
+            node.started_at > self.confirmed_at && self.may_elect(now, token, node, model)
+        };
+        self.status = match model.split() {
+            _ if self.status == Status::MayBeLost || on_every_side => return,
+            Split::None if !self.nodes(model, false).any(may_win) => return,
+            Split::Partition => Status::AwaitingMerge,
+            _ => Status::MayBeLost,
+        };
+    }
+
+    /// Returns whether a node that started without the grant may become active without it
+    /// (Clustering 3 and 7, Durability 7).
+    fn may_elect(&self, now: Micros, token: Token, node: &NodeModel, model: &Model) -> bool {
+        let newer_journal =
+            (node.recovered.term, node.recovered.node) > (term_of(token), node_of(token));
+        let outranks = |rival: &NodeModel| !rival.stopping && (rival.synced || !newer_journal);
+        let discovering = model.nodes().len() > 1
+            && node.recovered != Position::default()
+            && node.started_at > model.last_exit()
+            && now < node.started_at + DISCOVERY_TIME;
+        let waiting_for_peer = discovering && model.running() < model.nodes().len();
+        !waiting_for_peer && !self.nodes(model, true).any(outranks)
+    }
+}
+
+pub(super) struct Durability {
+    sync_standbys: usize,
+    grants: BTreeMap<Token, Grant>,
+    tokens: BTreeMap<AcquireId, Token>,
+}
+
+impl Durability {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            sync_standbys: plan.config.cluster.sync_standbys as usize,
+            grants: BTreeMap::new(),
+            tokens: BTreeMap::new(),
+        }
+    }
+
+    /// Records that `node` sent a grant. Returns false if it had been sent before.
+    pub(super) fn granted(
+        &mut self,
+        now: Micros,
+        node: usize,
+        token: Token,
+        acquire: Acquire,
+        model: &Model,
+    ) -> bool {
+        if self.tokens.insert(acquire.id, token) == Some(token) || self.grants.contains_key(&token)
+        {
+            return false;
+        }
+        // The issuer may have made the grant just before a pause in which it was replaced.
+        let deposed =
+            model.nodes().len() > 1 && model.nodes()[usize::from(node_of(token))].was_paused;
+        let standbys = if model.is_settled() {
+            model.running() - 1
+        } else {
+            0
+        };
+        let mut grant = Grant {
+            sent_at: now,
+            confirmed_at: now,
+            fsynced_by: Some(node),
+            long: acquire.lease == LONG_LEASE,
+            copies: std::array::from_fn(|index| index == node),
+            acknowledgements: standbys.min(self.sync_standbys),
+            status: if deposed {
+                Status::MayBeLost
+            } else {
+                Status::Guaranteed(0)
+            },
+            survived: None,
+        };
+        grant.reassess(now, token, model);
+        self.grants.insert(token, grant);
+        true
+    }
+
+    /// Records that `node` still has a grant. In a settled cluster, that renews the guarantee.
+    pub(super) fn confirmed(
+        &mut self,
+        now: Micros,
+        node: usize,
+        token: Token,
+        settled: bool,
+        coverage: &mut Coverage,
+    ) {
+        let Some(grant) = self.grants.get_mut(&token).filter(|_| settled) else {
+            return;
+        };
+        let survived = grant.survived.take();
+        if grant.status == Status::MayBeLost {
+            (grant.status, grant.confirmed_at) = (Status::Guaranteed(now), now);
+            (grant.fsynced_by, grant.acknowledgements) = (None, 0);
+            grant.copies = std::array::from_fn(|index| index == node);
+        } else if let Some(case) = survived {
+            coverage.hit(case);
+        }
+    }
+
+    pub(super) fn forget(&mut self, token: Token) {
+        self.grants.remove(&token);
+    }
+
+    pub(super) fn fault(&mut self, now: Micros, event: FaultEvent, model: &Model) {
+        for (token, grant) in &mut self.grants {
+            let mut exit = |node: usize, crash| {
+                grant.copies[node] &=
+                    model.journal_survives(now, node, crash, grant.fsynced_by == Some(node));
+            };
+            match event {
+                FaultEvent::Stopped(node) => exit(node, Crash::Kill),
+                FaultEvent::Crashed(node, crash) => {
+                    exit(node, crash);
+                    grant.fail_over(model);
+                    grant.survived = Some(if model.running() == 0 {
+                        Case::SurvivedOutage
+                    } else {
+                        Case::SurvivedCrash
+                    });
+                }
+                FaultEvent::Paused(_) => grant.fail_over(model),
+                FaultEvent::DiskReplaced(node) => grant.copies[node] = false,
+                _ => {}
+            }
+            grant.fsynced_by.take_if(|node| !grant.copies[*node]);
+            grant.reassess(now, *token, model);
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: Micros, model: &Model) {
+        for (token, grant) in &mut self.grants {
+            if !model.is_settled() {
+                grant.reassess(now, *token, model);
+                continue;
+            }
+            if grant.status == Status::AwaitingMerge {
+                grant.status = Status::Guaranteed(now);
+                grant.survived = Some(Case::SurvivedPartition);
+            }
+            if now >= grant.confirmed_at + model.replication_lag() {
+                grant
+                    .copies
+                    .iter_mut()
+                    .zip(model.nodes())
+                    .for_each(|(copy, node)| *copy |= node.running);
+            }
+        }
+    }
+
+    /// Returns whether every serving node has had to know the grant since `time`.
+    pub(super) fn is_guaranteed_since(&self, token: Token, time: Micros) -> bool {
+        let status = self.grants.get(&token).map(|grant| grant.status);
+        matches!(status, Some(Status::Guaranteed(since)) if since <= time)
+    }
+
+    pub(super) fn sent_at(&self, token: Token) -> Micros {
+        self.grants.get(&token).map_or(NEVER, |grant| grant.sent_at)
+    }
+}

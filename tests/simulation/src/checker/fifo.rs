@@ -1,0 +1,133 @@
+//! Requests for a key are granted in the order in which they were read (Locks 2 and 3), and a
+//! waiter that retries in time keeps its position (Locks 8, Clustering 10).
+//!
+//! Replies on different connections can overtake each other, so tokens define the order of grants.
+
+use super::model::Model;
+use super::replies::{Acquire, AcquireId, Pending};
+use crate::coverage::{Case, Coverage};
+use crate::history::Connection;
+use crate::time::{MS, Micros, NEVER};
+use fairlock_protocol::{Key, Token, Wait};
+use fairlock_state::engine::{node_of, term_of};
+use std::collections::BTreeMap;
+
+/// `reconnect_grace`, less a margin for clock drift.
+pub(super) const RECONNECT_GRACE: Micros = 450 * MS;
+/// `failover_grace`, less a margin.
+pub(super) const FAILOVER_GRACE: Micros = 1800 * MS;
+
+/// An attempt that waits without limit.
+struct Waiter {
+    connection: Connection,
+    request: Pending,
+    lease: Micros,
+    /// Set once a settled cluster has left it unanswered long enough to have replicated it.
+    queued: bool,
+    retry_by: Micros,
+}
+
+impl Waiter {
+    /// Returns whether the waiter has a position to keep.
+    fn detach(&mut self, now: Micros, grace: Micros) -> bool {
+        // It may have an unsent grant, which can expire before the grace period ends.
+        self.retry_by = self.retry_by.min(now + grace.min(self.lease * 3 / 4));
+        self.queued
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Fifo {
+    first_read: BTreeMap<AcquireId, u64>,
+    waiters: BTreeMap<AcquireId, Waiter>,
+    /// The tokens of each key, by the first read of their request.
+    grants: BTreeMap<Key, BTreeMap<u64, Token>>,
+}
+
+impl Fifo {
+    pub(super) fn requested(&mut self, connection: Connection, request: Pending, acquire: Acquire) {
+        let first = *self
+            .first_read
+            .entry(acquire.id)
+            .or_insert(request.sequence);
+        if first == request.sequence && acquire.wait == Wait::Forever {
+            let lease = acquire.lease.0 * MS;
+            self.waiters.insert(
+                acquire.id,
+                Waiter {
+                    connection,
+                    request,
+                    lease,
+                    queued: false,
+                    retry_by: NEVER,
+                },
+            );
+        } else {
+            self.detach(request.read_at, acquire.id, FAILOVER_GRACE);
+            if let Some(waiter) = self.waiters.get_mut(&acquire.id) {
+                waiter.connection = connection;
+            }
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: Micros, model: &Model) {
+        let cutoff = now.saturating_sub(model.replication_lag());
+        if model.is_settled_since(cutoff) {
+            self.waiters
+                .values_mut()
+                .for_each(|waiter| waiter.queued |= waiter.request.read_at < cutoff);
+        }
+    }
+
+    pub(super) fn detach(&mut self, now: Micros, id: AcquireId, grace: Micros) {
+        if self
+            .waiters
+            .get_mut(&id)
+            .is_some_and(|waiter| !waiter.detach(now, grace))
+        {
+            self.waiters.remove(&id);
+        }
+    }
+
+    pub(super) fn detach_all(
+        &mut self,
+        now: Micros,
+        grace: Micros,
+        affected: impl Fn(Connection) -> bool,
+    ) {
+        self.waiters
+            .retain(|_, waiter| !affected(waiter.connection) || waiter.detach(now, grace));
+    }
+
+    pub(super) fn granted(
+        &mut self,
+        (key, token): (Key, Token),
+        id: AcquireId,
+        request: Pending,
+        model: &Model,
+        coverage: &mut Coverage,
+    ) -> Result<(), String> {
+        let kept = |waiter: &Waiter| {
+            request.read_at <= waiter.retry_by && model.is_continuous_since(waiter.request.read_at)
+        };
+        let queued = self
+            .waiters
+            .remove(&id)
+            .filter(kept)
+            .map_or(request, |waiter| waiter.request);
+        coverage.add(Case::QueuePositionKept, queued.sequence != request.sequence);
+
+        let issuer = |token| (term_of(token), node_of(token));
+        let comparable =
+            |other| issuer(other) == issuer(token) || model.is_continuous_since(queued.read_at);
+        let grants = self.grants.entry(key).or_default();
+        grants.insert(self.first_read[&id], token);
+        let mut later = grants.range(queued.sequence + 1..).map(|(_, other)| *other);
+        match later.find(|other| *other < token && comparable(*other)) {
+            Some(other) => Err(format!(
+                "token {other} overtook token {token} of {queued:?}"
+            )),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The environment that all simulated processes share.
+
+use crate::checker::Checker;
+use crate::coverage::Coverage;
+use crate::history::FaultEvent;
+use crate::network::Network;
+use crate::plan::Plan;
+use crate::time::Micros;
+use fastrand::Rng;
+
+pub(crate) struct Context {
+    pub(crate) now: Micros,
+    pub(crate) plan: Plan,
+    pub(crate) rng: Rng,
+    pub(crate) network: Network,
+    pub(crate) checker: Checker,
+    pub(crate) coverage: Coverage,
+}
+
+impl Context {
+    pub(crate) fn new(plan: Plan, mut rng: Rng) -> Self {
+        let mut coverage = Coverage::default();
+        plan.record_coverage(&mut coverage);
+        Self {
+            now: 0,
+            network: Network::new(&plan, rng.fork()),
+            checker: Checker::new(&plan),
+            plan,
+            rng,
+            coverage,
+        }
+    }
+
+    pub(crate) fn record(&mut self, event: FaultEvent) {
+        self.checker.fault(self.now, event);
+    }
+}

@@ -1,0 +1,63 @@
+//! The faults that can be injected, and their repairs.
+
+use crate::network::{Host, Socket};
+use crate::time::Micros;
+use fairlock_state::journal;
+
+/// A change to the environment. The first field is a node's index unless stated otherwise. A fault
+/// that does not apply, such as starting a running node, is ignored.
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// Starts a node from its disk.
+    Start(usize),
+    /// SIGTERM.
+    Stop(usize),
+    /// Crashes a node between two steps.
+    Crash(usize, Crash),
+    /// Crashes a node in the middle of a step, after this many more outputs.
+    CrashAfter(usize, Crash, u32),
+    /// SIGSTOP, and SIGCONT after this long.
+    Pause(usize, Micros),
+    /// Breaks or repairs a disk.
+    Disk(usize, DiskState),
+    /// Empties the disk of a stopped node.
+    WipeDisk(usize),
+    /// Restores the disk of a stopped node to its state at the previous start.
+    RestoreDisk(usize),
+    /// Steps a wall clock by this many seconds.
+    StepWallClock(usize, i64),
+    /// Drops all packets in one direction.
+    Cut(Host, Host),
+    /// Delays all packets in one direction.
+    Slow(Host, Host, Micros),
+    /// Ends every `Cut` and `Slow`.
+    Heal,
+    /// Resets a connection.
+    Reset(Socket),
+    /// Blocks one direction of a connection for this long.
+    Stall(Socket, Micros),
+    /// Replaces a client with a new process.
+    CrashClient(usize, Crash),
+    /// Pauses a client for this long.
+    PauseClient(usize, Micros),
+}
+
+/// How a process dies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Crash {
+    /// SIGKILL. The kernel closes the sockets and keeps the written data.
+    Kill,
+    /// The host goes silent, and loses part of what it has not fsynced.
+    PowerLoss,
+}
+
+/// The condition of a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskState {
+    /// All operations succeed.
+    Healthy,
+    /// Background operations hang. A hanging append is a [`Fault::Pause`].
+    Stalled,
+    /// Some operations fail.
+    Failing(journal::Fault),
+}

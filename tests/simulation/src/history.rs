@@ -1,0 +1,58 @@
+//! What the checkers observe: faults, client traffic, and the locks that applications hold.
+
+use crate::fault::Crash;
+use crate::network::Socket;
+use crate::time::Micros;
+use fairlock_protocol::{Key, Token};
+use fairlock_state::log::Position;
+
+/// A fault or repair, at the moment when it takes effect.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FaultEvent {
+    /// `journal` is the end of the journal on the node's disk, and `wall` is its wall clock.
+    Started {
+        node: usize,
+        journal: Position,
+        wall: u32,
+    },
+    Stopping(usize),
+    Stopped(usize),
+    Crashed(usize, Crash),
+    Paused(usize),
+    Resumed(usize),
+    DiskFailed(usize),
+    DiskRepaired(usize),
+    DiskReplaced(usize),
+    WallClockStepped(usize),
+    /// A link between two nodes was cut or slowed down.
+    Partitioned,
+    Healed,
+    PeerLinkReset,
+    PeerLinkStalled {
+        until: Micros,
+    },
+}
+
+/// Activity at a node's end of a client connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Traffic<'a> {
+    Read(&'a [u8]),
+    Written(&'a [u8]),
+    WriteBlocked,
+    Closed,
+}
+
+/// A node's end of a client connection.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Connection {
+    pub(crate) node: usize,
+    pub(crate) socket: Socket,
+}
+
+/// A lock that an application has acquired.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Hold {
+    pub(crate) key: Key,
+    pub(crate) token: Token,
+    pub(crate) client: usize,
+}

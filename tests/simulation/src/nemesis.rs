@@ -1,0 +1,270 @@
+//! The random fault schedule. It looks at the nodes only to aim at the active one.
+
+use crate::checker::Violation;
+use crate::fault::{Crash, DiskState, Fault};
+use crate::network::Host;
+use crate::plan::{Profile, one_in, pick};
+use crate::time::{MS, Micros, SECOND};
+use crate::world::World;
+use fairlock_state::journal::Fault::{Full, ReadOnly, SyncFails};
+use fastrand::Rng;
+use std::ops::Range;
+
+type Result = std::result::Result<(), Violation>;
+
+pub(crate) struct Nemesis<'a> {
+    world: &'a mut World,
+    rng: Rng,
+    nodes: usize,
+}
+
+impl<'a> Nemesis<'a> {
+    pub(crate) fn new(world: &'a mut World, rng: Rng) -> Self {
+        Self {
+            nodes: world.plan().nodes,
+            world,
+            rng,
+        }
+    }
+
+    /// Injects the faults of the plan's profile, then repairs the network and the disks.
+    pub(crate) fn run(mut self) -> Result {
+        let profile = self.world.plan().profile;
+        let max_gap = pick(&mut self.rng, &[200 * MS, SECOND, 3 * SECOND]);
+        let end = self.rng.u64(15 * SECOND..35 * SECOND);
+        if profile != Profile::Chaos || !one_in(&mut self.rng, 4) {
+            self.settle()?;
+        }
+        while self.world.now() < end {
+            match profile {
+                Profile::RollingRestarts => self.rolling_restart()?,
+                Profile::SingleFaults => self.single_fault()?,
+                Profile::Partitions => self.partition_and_heal(false)?,
+                Profile::Outages => self.outage()?,
+                Profile::Chaos => self.any_fault()?,
+            }
+            match profile {
+                Profile::Chaos if one_in(&mut self.rng, 4) => self.wait_round_trips()?,
+                Profile::Chaos => self.wait(0..max_gap)?,
+                _ => self.settle()?,
+            }
+        }
+        self.world.inject(Fault::Heal);
+        for node in 0..self.nodes {
+            self.world.inject(Fault::Disk(node, DiskState::Healthy));
+        }
+        Ok(())
+    }
+
+    fn rolling_restart(&mut self) -> Result {
+        let fault = self
+            .stopped_node()
+            .map_or(Fault::Stop(self.target()), Fault::Start);
+        self.world.inject(fault);
+        Ok(())
+    }
+
+    fn single_fault(&mut self) -> Result {
+        let node = self.target();
+        let fault = match (self.stopped_node(), self.rng.u8(..10)) {
+            (Some(stopped), ..7) => Fault::Start(stopped),
+            (Some(_), _) | (_, ..4) => return self.crash(node),
+            (_, 4..7) => Fault::Pause(node, self.rng.u64(100 * MS..4 * SECOND)),
+            (_, 7) => Fault::Stop(node),
+            (_, 8) => return self.break_connection(),
+            _ => self.client_fault(),
+        };
+        self.world.inject(fault);
+        Ok(())
+    }
+
+    fn partition_and_heal(&mut self, with_crash: bool) -> Result {
+        self.partition();
+        let longest = pick(&mut self.rng, &[3 * SECOND, 6 * SECOND, 14 * SECOND]);
+        self.wait(500 * MS..longest)?;
+        if with_crash {
+            let node = self.rng.usize(..self.nodes);
+            self.crash(node)?;
+        }
+        self.world.inject(Fault::Heal);
+        Ok(())
+    }
+
+    fn outage(&mut self) -> Result {
+        let node = self.target();
+        match self.rng.u8(..8) {
+            0 | 1 if self.nodes > 1 => self.partition_and_heal(true),
+            // A crash during a handoff.
+            2 => {
+                self.world.inject(Fault::Stop(node));
+                self.wait_round_trips()?;
+                let next = self.target();
+                self.crash(next)
+            }
+            // A crash during a resync or a recovery.
+            3 | 4 => {
+                let restarted = self.stopped_node().unwrap_or(self.rng.usize(..self.nodes));
+                self.crash(restarted)?;
+                self.wait(0..SECOND)?;
+                self.world.inject(Fault::Start(restarted));
+                self.wait_round_trips()?;
+                self.crash(node)
+            }
+            _ => {
+                for node in self.shuffled_nodes() {
+                    self.crash(node)?;
+                }
+                self.start_all()
+            }
+        }
+    }
+
+    fn any_fault(&mut self) -> Result {
+        let (node, stopped) = (self.target(), self.stopped_node());
+        let rng = &mut self.rng;
+        let client = Host::Client(rng.usize(..self.world.plan().clients));
+        let other = Host::Node(rng.usize(..self.nodes));
+        let mut link = [Host::Node(node), pick(rng, &[client, other])];
+        rng.shuffle(&mut link);
+        let fault = match (rng.u8(..36), stopped) {
+            (0..8, Some(stopped)) => Fault::Start(stopped),
+            (8, Some(stopped)) => pick(
+                rng,
+                &[Fault::WipeDisk(stopped), Fault::RestoreDisk(stopped)],
+            ),
+            (9..12, _) => return self.crash(node),
+            (12..14, _) => Fault::Stop(node),
+            (14..16, _) => Fault::Pause(node, rng.u64(20 * MS..1500 * MS)),
+            (16, _) => Fault::Pause(node, rng.u64(SECOND..12 * SECOND)),
+            (17..19, _) if self.nodes > 1 => {
+                self.partition();
+                return Ok(());
+            }
+            (19, _) => Fault::Cut(link[0], link[1]),
+            (20, _) => Fault::Slow(link[0], link[1], rng.u64(20 * MS..900 * MS)),
+            (21..25, _) => Fault::Heal,
+            (25, _) => Fault::Disk(
+                node,
+                DiskState::Failing(pick(rng, &[Full, ReadOnly, SyncFails])),
+            ),
+            (26, _) => Fault::Disk(node, DiskState::Stalled),
+            (27..31, _) => Fault::Disk(node, DiskState::Healthy),
+            (31, _) => Fault::StepWallClock(node, pick(rng, &[-10_000_000, -1000, -2, 1000])),
+            (32..34, _) => self.client_fault(),
+            _ => return self.break_connection(),
+        };
+        self.world.inject(fault);
+        Ok(())
+    }
+
+    fn crash(&mut self, node: usize) -> Result {
+        let crash = self.crash_kind();
+        if self.rng.bool() {
+            self.world
+                .inject(Fault::CrashAfter(node, crash, self.rng.u32(..12)));
+            let deadline = self.world.now() + SECOND;
+            while self.world.node(node).is_some() && self.world.now() < deadline {
+                self.world.run_for(MS)?;
+            }
+        }
+        self.world.inject(Fault::Crash(node, crash));
+        Ok(())
+    }
+
+    fn start_all(&mut self) -> Result {
+        let max_gap = pick(&mut self.rng, &[MS, 300 * MS, 300 * MS, 3 * SECOND]);
+        for node in self.shuffled_nodes() {
+            self.wait(0..max_gap)?;
+            self.world.inject(Fault::Start(node));
+        }
+        Ok(())
+    }
+
+    /// Cuts one link or splits the cluster in two, sometimes in only one direction.
+    fn partition(&mut self) {
+        let mut nodes = self.shuffled_nodes();
+        if one_in(&mut self.rng, 3) {
+            nodes.truncate(2);
+        }
+        let (left, right) = nodes.split_at(self.rng.usize(1..nodes.len()));
+        let symmetric = !one_in(&mut self.rng, 4);
+        for a in left.iter().copied().map(Host::Node) {
+            for b in right.iter().copied().map(Host::Node) {
+                self.world.inject(Fault::Cut(a, b));
+                if symmetric {
+                    self.world.inject(Fault::Cut(b, a));
+                }
+            }
+        }
+    }
+
+    /// Stalls a connection, resets it, or does both so that the reset hits unsent data.
+    fn break_connection(&mut self) -> Result {
+        let Some(socket) = self.rng.choice(self.world.network().open_sockets()) else {
+            return Ok(());
+        };
+        if self.rng.bool() {
+            let duration = self.rng.u64(50 * MS..2 * SECOND);
+            self.world.inject(Fault::Stall(socket, duration));
+            if self.rng.bool() {
+                return Ok(());
+            }
+            self.wait(0..duration)?;
+        }
+        self.world.inject(Fault::Reset(socket));
+        Ok(())
+    }
+
+    fn client_fault(&mut self) -> Fault {
+        let client = self.rng.usize(..self.world.plan().clients);
+        match self.rng.bool() {
+            true => Fault::CrashClient(client, self.crash_kind()),
+            false => Fault::PauseClient(client, self.rng.u64(100 * MS..12 * SECOND)),
+        }
+    }
+
+    /// Waits until all guarantees apply again.
+    fn settle(&mut self) -> Result {
+        let deadline = self.world.now() + 20 * SECOND;
+        while !self.world.checker().is_settled() && self.world.now() < deadline {
+            if (0..self.nodes).all(|node| self.world.node(node).is_none()) {
+                self.start_all()?;
+            }
+            self.world.run_for(100 * MS)?;
+        }
+        self.wait(0..3 * SECOND)
+    }
+
+    fn wait(&mut self, duration: Range<Micros>) -> Result {
+        self.world.run_for(self.rng.u64(duration))
+    }
+
+    /// Waits so briefly that the reaction to the previous fault is probably still in progress.
+    fn wait_round_trips(&mut self) -> Result {
+        self.wait(0..10 * (self.world.plan().latency.end + MS))
+    }
+
+    fn crash_kind(&mut self) -> Crash {
+        pick(&mut self.rng, &[Crash::Kill, Crash::Kill, Crash::PowerLoss])
+    }
+
+    fn target(&mut self) -> usize {
+        let active = self
+            .rng
+            .choice(self.world.serving())
+            .filter(|_| self.rng.bool());
+        active.unwrap_or(self.rng.usize(..self.nodes))
+    }
+
+    fn stopped_node(&mut self) -> Option<usize> {
+        self.shuffled_nodes()
+            .into_iter()
+            .find(|node| self.world.node(*node).is_none())
+    }
+
+    fn shuffled_nodes(&mut self) -> Vec<usize> {
+        let mut nodes: Vec<_> = (0..self.nodes).collect();
+        self.rng.shuffle(&mut nodes);
+        nodes
+    }
+}

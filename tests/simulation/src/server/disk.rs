@@ -1,0 +1,88 @@
+//! Gives the in-memory disk a latency, so that its queues interleave.
+
+use crate::context::Context;
+use crate::fault::{Crash, DiskState};
+use crate::time::{Micros, NEVER};
+use fairlock_state::journal::{Completion, Files, Job, MemoryDisk, Queue};
+
+#[derive(Default)]
+pub(super) struct Disk {
+    contents: MemoryDisk,
+    backup: MemoryDisk,
+    fault: Option<DiskState>,
+    /// When each busy queue finishes its next operation.
+    busy: Vec<(Micros, Queue)>,
+}
+
+impl Disk {
+    /// Takes a backup and returns the files.
+    pub(super) fn open(&mut self) -> Files {
+        self.backup = self.contents.clone();
+        self.contents.files()
+    }
+
+    /// Returns whether the state has changed.
+    pub(super) fn set_state(&mut self, state: DiskState) -> bool {
+        self.contents.set_fault(match state {
+            DiskState::Failing(fault) => Some(fault),
+            _ => None,
+        });
+        let fault = Some(state).filter(|state| *state != DiskState::Healthy);
+        std::mem::replace(&mut self.fault, fault) != fault
+    }
+
+    pub(super) fn replace(&mut self, from_backup: bool) {
+        self.contents = if from_backup {
+            self.backup.clone()
+        } else {
+            MemoryDisk::default()
+        };
+        self.set_state(self.fault.unwrap_or(DiskState::Healthy));
+    }
+
+    pub(super) fn submit(&mut self, cx: &mut Context, job: Job) -> Option<Completion> {
+        if job.queue != Queue::Inline {
+            self.schedule(cx, job.queue);
+        }
+        self.contents.submit(job)
+    }
+
+    /// Executes part of a job, possibly ending in the middle of a write.
+    pub(super) fn tear(&mut self, cx: &mut Context, job: Job) {
+        self.contents.kill_during(job, cx.rng.u64(..));
+    }
+
+    pub(super) fn crash(&mut self, cx: &mut Context, crash: Crash) {
+        self.busy.clear();
+        match crash {
+            Crash::Kill => self.contents.kill(),
+            Crash::PowerLoss => self.contents.power_loss(cx.rng.u64(..)),
+        }
+    }
+
+    pub(super) fn next_step(&self) -> Micros {
+        let next = self
+            .busy
+            .last()
+            .filter(|_| self.fault != Some(DiskState::Stalled));
+        next.map_or(NEVER, |(at, _)| *at)
+    }
+
+    /// Executes the operations that are due, until one completes a job.
+    pub(super) fn poll(&mut self, cx: &mut Context) -> Option<Completion> {
+        while self.next_step() <= cx.now {
+            let (_, queue) = self.busy.pop()?;
+            match self.contents.step(queue) {
+                None => self.schedule(cx, queue),
+                completion => return completion,
+            }
+        }
+        None
+    }
+
+    fn schedule(&mut self, cx: &mut Context, queue: Queue) {
+        self.busy
+            .push((cx.now + cx.rng.u64(cx.plan.disk_latency.clone()), queue));
+        self.busy.sort_by(|a, b| b.cmp(a));
+    }
+}

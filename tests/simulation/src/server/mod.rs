@@ -1,0 +1,263 @@
+//! A machine that runs a node: its clocks, its disk and the life cycle of its process.
+
+mod disk;
+mod process;
+
+use crate::context::Context;
+use crate::coverage::{Case, Coverage};
+use crate::fault::{Crash, DiskState};
+use crate::history::FaultEvent;
+use crate::network::{Host, node_address};
+use crate::plan::MAX_NODES;
+use crate::time::{Clock, Micros, NEVER, SECOND};
+use disk::Disk;
+use fairlock_state::Node;
+use fairlock_state::cluster::{Membership, ServingMode};
+use fairlock_state::journal::{self, Durability};
+use fairlock_state::log::Position;
+use fairlock_state::metrics::Limit;
+use fairlock_state::time::{Now, Time};
+use process::{Exit, Process};
+
+/// The true wall clock at the start of a run, in seconds since 2026.
+const WALL_START: i64 = 1_000_000;
+/// A node that asks for an immediate timeout this often in a row is in a busy loop.
+const MAX_YIELDS: u32 = 5_000;
+
+pub(crate) struct Server {
+    index: usize,
+    clock: Clock,
+    wall_offset: i64,
+    disk: Disk,
+    process: Option<Process>,
+    paused: bool,
+    next_step: Micros,
+    yields: u32,
+}
+
+impl Server {
+    pub(crate) fn new(cx: &mut Context, index: usize) -> Self {
+        let skew = cx.plan.wall_skew_seconds;
+        Self {
+            index,
+            clock: Clock::random(&mut cx.rng, cx.plan.drift_ppm),
+            wall_offset: WALL_START + cx.rng.i64(-skew..=skew),
+            disk: Disk::default(),
+            process: None,
+            paused: false,
+            next_step: NEVER,
+            yields: 0,
+        }
+    }
+
+    pub(crate) fn node(&self) -> Option<&Node> {
+        self.process.as_ref().map(Process::node)
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        !self.paused
+            && self
+                .node()
+                .is_some_and(|node| node.cluster().mode() == ServingMode::Serve)
+    }
+
+    pub(crate) fn start(&mut self, cx: &mut Context) {
+        if self.process.is_some() {
+            return;
+        }
+        let (plan, now, address) = (&cx.plan, self.read_clocks(cx), node_address(self.index));
+        let extra_peer = (plan.extra_peer && self.index % 2 == 1).then_some(MAX_NODES);
+        let peers: Vec<_> = (0..plan.nodes)
+            .chain(extra_peer)
+            .map(node_address)
+            .collect();
+        let (mut config, mut journal) = (plan.config.clone(), plan.journal.clone());
+        config.cluster.membership =
+            Membership::new(peers.iter().map(String::as_str), &address).expect("a valid list");
+        if journal.durability == Durability::Ephemeral {
+            config.cluster.first_counter = (((cx.now % SECOND) << 27) / SECOND) as u32;
+        }
+        journal.node = (plan.nodes > 1).then(|| address.clone());
+        config.advertise = Some(address);
+
+        // No simulated fault damages fsynced data.
+        let recovered = journal::recover(journal, now, &self.disk.open()).expect("recovery failed");
+        cx.coverage
+            .add(Case::LocksRecovered, recovered.table.held() > 0);
+        cx.record(FaultEvent::Started {
+            node: self.index,
+            journal: recovered.position,
+            wall: now.wall,
+        });
+        let entropy = std::array::from_fn(|_| cx.rng.u8(..));
+        self.process = Some(Process::new(
+            self.index,
+            Node::new(config, now, recovered, entropy),
+        ));
+        cx.network.listen(Host::Node(self.index));
+        self.wake(cx);
+    }
+
+    pub(crate) fn stop(&mut self, cx: &mut Context) {
+        if let Some(process) = &mut self.process {
+            cx.record(FaultEvent::Stopping(self.index));
+            process.request_shutdown();
+            self.wake(cx);
+        }
+    }
+
+    pub(crate) fn crash(&mut self, cx: &mut Context, crash: Crash) {
+        if self.process.is_some() {
+            self.exit(cx, Exit::Crashed(crash));
+        }
+    }
+
+    pub(crate) fn crash_after(&mut self, crash: Crash, outputs: u32) {
+        if let Some(process) = &mut self.process {
+            process.crash_after(crash, outputs);
+        }
+    }
+
+    pub(crate) fn pause(&mut self, cx: &mut Context, duration: Micros) {
+        if self.process.is_some() && !self.paused {
+            cx.coverage.hit(Case::NodePause);
+            cx.record(FaultEvent::Paused(self.index));
+            self.paused = true;
+            self.next_step = cx.now + duration;
+        }
+    }
+
+    pub(crate) fn set_disk(&mut self, cx: &mut Context, state: DiskState) {
+        if self.disk.set_state(state) {
+            cx.coverage
+                .add(Case::DiskStall, state == DiskState::Stalled);
+            cx.coverage
+                .add(Case::DiskError, matches!(state, DiskState::Failing(_)));
+            cx.record(match state {
+                DiskState::Healthy => FaultEvent::DiskRepaired(self.index),
+                _ => FaultEvent::DiskFailed(self.index),
+            });
+            self.wake(cx);
+        }
+    }
+
+    pub(crate) fn replace_disk(&mut self, cx: &mut Context, from_backup: bool) {
+        if self.process.is_none() {
+            cx.coverage.hit(if from_backup {
+                Case::DiskRestored
+            } else {
+                Case::DiskWiped
+            });
+            cx.record(FaultEvent::DiskReplaced(self.index));
+            self.disk.replace(from_backup);
+        }
+    }
+
+    pub(crate) fn step_wall_clock(&mut self, cx: &mut Context, seconds: i64) {
+        cx.coverage.hit(Case::WallClockStep);
+        cx.record(FaultEvent::WallClockStepped(self.index));
+        self.wall_offset += seconds;
+    }
+
+    /// Schedules a step. The scheduling delay lets several inputs share it.
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
+        if self.process.is_some() && !self.paused {
+            self.next_step = self.next_step.min(cx.now + cx.rng.u64(..300));
+        }
+    }
+
+    pub(crate) fn next_step(&self) -> Micros {
+        self.next_step
+    }
+
+    pub(crate) fn step(&mut self, cx: &mut Context) {
+        if std::mem::take(&mut self.paused) {
+            cx.record(FaultEvent::Resumed(self.index));
+        }
+        let now = self.read_clocks(cx);
+        let process = self
+            .process
+            .as_mut()
+            .expect("only a running node is scheduled");
+        let before = (
+            process.node().engine().is_active(),
+            process.node().log().last(),
+        );
+        if let Err(exit) = process.step(cx, now, &mut self.disk) {
+            return self.exit(cx, exit);
+        }
+        if let Some(case) = transition(before, process.node()) {
+            tracing::info!(position = ?process.node().log().last(), "{case:?}");
+            cx.coverage.hit(case);
+        }
+        let timeout = process
+            .node()
+            .poll_timeout()
+            .map_or(NEVER, |at| self.clock.time_of(at.0));
+        self.yields = if timeout <= cx.now {
+            self.yields + 1
+        } else {
+            0
+        };
+        assert!(
+            self.yields < MAX_YIELDS,
+            "node {} is in a busy loop",
+            self.index
+        );
+        self.next_step = timeout.min(self.disk.next_step()).max(cx.now + 10);
+    }
+
+    /// Adds the counters of the current process.
+    pub(crate) fn record_coverage(&self, coverage: &mut Coverage) {
+        let Some(status) = self.node().map(Node::status) else {
+            return;
+        };
+        coverage.add(Case::HandOver, status.stats.handed_over);
+        coverage.add(Case::LeaseExpiry, status.stats.expired);
+        coverage.add(Case::GrantRevoked, status.stats.undelivered);
+        coverage.add(Case::StaleRetryDropped, status.stats.stale_retries_dropped);
+        coverage.add(Case::RequestDeferred, status.counters.deferred);
+        coverage.add(Case::JournalFailure, status.counters.journal_errors);
+        coverage.add(Case::IdleTimeout, status.counters.limit(Limit::IdleTimeout));
+    }
+
+    fn exit(&mut self, cx: &mut Context, exit: Exit) {
+        self.record_coverage(&mut cx.coverage);
+        (self.process, self.paused, self.next_step) = (None, false, NEVER);
+        let (crash, case) = match exit {
+            Exit::Stopped => (None, Case::GracefulStop),
+            Exit::Crashed(crash @ Crash::Kill) => (Some(crash), Case::Kill),
+            Exit::Crashed(crash @ Crash::PowerLoss) => (Some(crash), Case::PowerLoss),
+        };
+        cx.coverage.hit(case);
+        cx.record(crash.map_or(FaultEvent::Stopped(self.index), |crash| {
+            FaultEvent::Crashed(self.index, crash)
+        }));
+        self.disk.crash(cx, crash.unwrap_or(Crash::Kill));
+        match crash {
+            Some(Crash::PowerLoss) => cx.network.power_off(Host::Node(self.index)),
+            _ => cx.network.close_all(cx.now, Host::Node(self.index)),
+        }
+    }
+
+    fn read_clocks(&self, cx: &Context) -> Now {
+        let wall = self.wall_offset + (cx.now / SECOND) as i64;
+        Now {
+            time: Time(self.clock.read(cx.now)),
+            wall: wall.try_into().unwrap_or(0),
+        }
+    }
+}
+
+/// Classifies what a step did to a node, for coverage and the trace.
+fn transition((was_active, previous): (bool, Position), node: &Node) -> Option<Case> {
+    let (base, last) = (node.log().base(), node.log().last());
+    match (was_active, node.engine().is_active()) {
+        (false, true) => Some(Case::Promotion),
+        (true, false) => Some(Case::Demotion),
+        (true, true) => (last.term != previous.term).then_some(Case::TermAdvance),
+        _ if last != previous && last == base => Some(Case::SnapshotResync),
+        _ => (last.node != previous.node && node.log().entries_after(previous).is_some())
+            .then_some(Case::IncrementalResync),
+    }
+}

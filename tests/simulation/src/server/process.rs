@@ -1,0 +1,248 @@
+//! Drives a [`Node`] as the tokio driver does, on the simulated network and disk.
+
+use super::disk::Disk;
+use crate::context::Context;
+use crate::coverage::Case;
+use crate::fault::Crash;
+use crate::history::{Connection, Traffic};
+use crate::network::{Host, Packet, Socket, resolve};
+use fairlock_state::cluster::DialError;
+use fairlock_state::journal::{FileId, Job, Operation};
+use fairlock_state::time::Now;
+use fairlock_state::{Input, Node, Output, SocketId};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+const MAX_OUTPUTS_PER_STEP: usize = 100_000;
+
+pub(super) enum Exit {
+    Stopped,
+    Crashed(Crash),
+}
+
+struct Stream {
+    id: SocketId,
+    dialing: bool,
+    unsent: Vec<u8>,
+}
+
+pub(super) struct Process {
+    index: usize,
+    node: Node,
+    streams: BTreeMap<Socket, Stream>,
+    sockets: BTreeMap<SocketId, Socket>,
+    shutdown_pending: bool,
+    /// A pending crash, and the number of outputs before it.
+    crash: Option<(Crash, u32)>,
+}
+
+impl Process {
+    pub(super) fn new(index: usize, node: Node) -> Self {
+        Self {
+            index,
+            node,
+            streams: BTreeMap::new(),
+            sockets: BTreeMap::new(),
+            shutdown_pending: false,
+            crash: None,
+        }
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub(super) fn request_shutdown(&mut self) {
+        self.shutdown_pending = true;
+    }
+
+    pub(super) fn crash_after(&mut self, crash: Crash, outputs: u32) {
+        self.crash = Some((crash, outputs));
+    }
+
+    /// Feeds the node all ready input, then executes its outputs.
+    pub(super) fn step(&mut self, cx: &mut Context, now: Now, disk: &mut Disk) -> Result<(), Exit> {
+        let timed_out = self.node.poll_timeout().is_some_and(|at| at <= now.time);
+        // A process can be paused between polling its sockets and checking its timer.
+        let timer_first = timed_out && cx.rng.bool();
+        if timer_first {
+            self.node.handle(now, Input::Timeout);
+        }
+        while let Some(completion) = disk.poll(cx) {
+            self.node.handle(now, Input::Disk(completion));
+        }
+        for socket in cx.network.take_ready(Host::Node(self.index)) {
+            self.read(cx, now, socket);
+            self.write(cx, now, socket);
+        }
+        if timed_out && !timer_first {
+            self.node.handle(now, Input::Timeout);
+        }
+        if std::mem::take(&mut self.shutdown_pending) {
+            self.node.handle(now, Input::Shutdown);
+        }
+        for _ in 0..MAX_OUTPUTS_PER_STEP {
+            let Some(output) = self.node.poll_output(now) else {
+                return Ok(());
+            };
+            match &mut self.crash {
+                Some((crash, 0)) => {
+                    if let Output::Disk(job) = output {
+                        cx.coverage.hit(Case::TornWrite);
+                        disk.tear(cx, job);
+                    }
+                    return Err(Exit::Crashed(*crash));
+                }
+                Some((_, outputs)) => *outputs -= 1,
+                None => {}
+            }
+            self.execute(cx, now, disk, output)?;
+        }
+        panic!("node {} never runs out of outputs", self.index);
+    }
+
+    fn execute(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        disk: &mut Disk,
+        output: Output,
+    ) -> Result<(), Exit> {
+        let host = Host::Node(self.index);
+        match output {
+            Output::Send { socket, data } => {
+                if let Some(&socket) = self.sockets.get(&socket) {
+                    self.observe(cx, socket, Traffic::Written(&data));
+                    self.stream(socket).unsent.extend_from_slice(&data);
+                    self.write(cx, now, socket);
+                }
+            }
+            Output::ResumeReading(id) => {
+                if let Some(&socket) = self.sockets.get(&id) {
+                    cx.network.mark_ready(socket);
+                }
+            }
+            Output::CloseWrite(id) => {
+                if let Some(&socket) = self.sockets.get(&id) {
+                    self.observe(cx, socket, Traffic::Closed);
+                    cx.network.shutdown(cx.now, socket);
+                }
+            }
+            Output::Close(id) => self.close(cx, now, id, Input::Closed(id)),
+            Output::Dial {
+                socket: id,
+                address,
+            } => {
+                let socket = cx.network.connect(cx.now, host, resolve(&address));
+                self.register(socket, id, true);
+            }
+            Output::Disk(job) => {
+                cx.coverage.add(Case::Compaction, self.is_compaction(&job));
+                if let Some(completion) = disk.submit(cx, job) {
+                    self.node.handle(now, Input::Disk(completion));
+                }
+            }
+            Output::CheckPassword(_) => unreachable!("no user has a password hash"),
+            Output::StopListening => cx.network.stop_listening(host),
+            Output::Stopped => return Err(Exit::Stopped),
+            Output::Fatal(error) => {
+                cx.checker.fatal_error(cx.now, self.index, &error);
+                return Err(Exit::Crashed(Crash::Kill));
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, cx: &mut Context, now: Now, socket: Socket) {
+        if !self.streams.contains_key(&socket) && cx.network.read(socket) == Some(Packet::Syn) {
+            let address = SocketAddr::from(([10, 0, 0, 1], 1));
+            let Some(id) = self.node.accept(now, address, address) else {
+                return cx.network.close(cx.now, socket, false);
+            };
+            self.register(socket, id, false);
+            self.node.handle(now, Input::Connected(id));
+        }
+        while let Some(&Stream { id, dialing, .. }) = self.streams.get(&socket)
+            && self.node.read_capacity(id) > 0
+            && let Some(packet) = cx.network.read(socket)
+        {
+            let failed = |error| Input::DialFailed { socket: id, error };
+            match packet {
+                Packet::Syn => unreachable!("already accepted"),
+                Packet::SynAck => {
+                    self.stream(socket).dialing = false;
+                    self.node.handle(now, Input::Connected(id));
+                }
+                Packet::Data(ref data) => {
+                    self.observe(cx, socket, Traffic::Read(data));
+                    self.node.handle(now, Input::Received { socket: id, data });
+                }
+                Packet::Fin => {
+                    self.observe(cx, socket, Traffic::Closed);
+                    self.node.handle(now, Input::Eof(id));
+                }
+                Packet::Refused => self.close(cx, now, id, failed(DialError::Refused)),
+                Packet::Reset if dialing => self.close(cx, now, id, failed(DialError::Aborted)),
+                Packet::Reset => self.close(cx, now, id, Input::Closed(id)),
+            }
+        }
+    }
+
+    fn write(&mut self, cx: &mut Context, now: Now, socket: Socket) {
+        let Some(Stream { id, unsent, .. }) = self.streams.get_mut(&socket) else {
+            return;
+        };
+        let len = cx.network.write(cx.now, socket, unsent);
+        unsent.drain(..len);
+        if len > 0 {
+            self.node.handle(now, Input::Sent { socket: *id, len });
+        }
+        if !unsent.is_empty() {
+            cx.coverage.hit(Case::WriteBlocked);
+            self.node.handle(now, Input::WriteBlocked(*id));
+            self.observe(cx, socket, Traffic::WriteBlocked);
+        }
+    }
+
+    fn register(&mut self, socket: Socket, id: SocketId, dialing: bool) {
+        let unsent = Vec::new();
+        self.streams.insert(
+            socket,
+            Stream {
+                id,
+                dialing,
+                unsent,
+            },
+        );
+        self.sockets.insert(id, socket);
+    }
+
+    fn close(&mut self, cx: &mut Context, now: Now, id: SocketId, report: Input<'_>) {
+        if let Some(socket) = self.sockets.remove(&id) {
+            self.streams.remove(&socket);
+            self.observe(cx, socket, Traffic::Closed);
+            cx.network.close(cx.now, socket, false);
+            self.node.handle(now, report);
+        }
+    }
+
+    fn stream(&mut self, socket: Socket) -> &mut Stream {
+        self.streams.get_mut(&socket).expect("an open socket")
+    }
+
+    fn observe(&self, cx: &mut Context, socket: Socket, traffic: Traffic<'_>) {
+        if !cx.network.is_peer_link(socket) {
+            let node = self.index;
+            cx.checker
+                .traffic(cx.now, Connection { node, socket }, traffic);
+        }
+    }
+
+    fn is_compaction(&self, job: &Job) -> bool {
+        let starts_snapshot =
+            |operation| matches!(operation, &Operation::Create(FileId::TempSnapshot(_)));
+        self.node.engine().is_active()
+            && self.node.journal().is_healthy()
+            && job.operations.iter().any(starts_snapshot)
+    }
+}

@@ -1,0 +1,41 @@
+//! Simulated time, and each host's imperfect view of it.
+
+use fastrand::Rng;
+
+/// A duration, or the time since the start of the run.
+pub type Micros = u64;
+/// One millisecond.
+pub const MS: Micros = 1000;
+/// One second.
+pub const SECOND: Micros = 1000 * MS;
+pub(crate) const NEVER: Micros = Micros::MAX;
+
+/// A monotonic clock with its own origin and rate.
+#[derive(Clone, Copy)]
+pub(crate) struct Clock {
+    origin: u64,
+    ticks_per_second: u64,
+}
+
+impl Clock {
+    pub(crate) fn random(rng: &mut Rng, drift_ppm: u64) -> Self {
+        Self {
+            origin: rng.u64(SECOND..100_000 * SECOND),
+            ticks_per_second: rng.u64(SECOND - drift_ppm..=SECOND + drift_ppm),
+        }
+    }
+
+    pub(crate) fn read(self, now: Micros) -> u64 {
+        self.origin + now * self.ticks_per_second / SECOND
+    }
+
+    /// Returns the first simulated time at which the clock shows at least `reading`.
+    pub(crate) fn time_of(self, reading: u64) -> Micros {
+        let ticks = reading.saturating_sub(self.origin);
+        ticks.saturating_mul(SECOND).div_ceil(self.ticks_per_second)
+    }
+}
+
+pub(crate) fn seconds(time: Micros) -> f64 {
+    time as f64 / SECOND as f64
+}

@@ -1,0 +1,263 @@
+//! The application that uses a client session.
+//!
+//! It competes for a few contended keys with short leases, and holds other keys through many
+//! faults. It reports what it holds to the checker, and checks the session's own deadlines.
+
+use crate::checker::Property;
+use crate::context::Context;
+use crate::coverage::Case;
+use crate::history::Hold;
+use crate::plan::{LONG_LEASE, Profile, one_in, pick};
+use crate::time::{Clock, MS, Micros, NEVER, SECOND};
+use fairlock::__internal::session::{AcquireOptions, CallId, Command, LockId, Outcome, Session};
+use fairlock::{Error, ErrorKind, LostReason};
+use fairlock_protocol::{Key, Millis, Wait};
+use std::collections::BTreeMap;
+
+const MAX_CALLS: usize = 4;
+/// How long after its wait an acquire may complete (Clients 7).
+const WAIT_SLACK: Micros = 1060 * MS;
+
+pub(crate) const LONG_PREFIX: &str = "long";
+
+enum Call {
+    Acquire { long: bool, deadline: Micros },
+    Release(LockId),
+    Other,
+}
+
+struct Lock {
+    hold: Hold,
+    valid_until: Micros,
+    release_at: Micros,
+}
+
+pub(crate) struct Workload {
+    client: usize,
+    clock: Clock,
+    calls: BTreeMap<CallId, Call>,
+    locks: BTreeMap<LockId, Lock>,
+    next_step: Micros,
+    paused_until: Micros,
+    finishing: bool,
+}
+
+impl Workload {
+    pub(crate) fn new(client: usize, clock: Clock) -> Self {
+        Self {
+            client,
+            clock,
+            calls: BTreeMap::new(),
+            locks: BTreeMap::new(),
+            next_step: 0,
+            paused_until: 0,
+            finishing: false,
+        }
+    }
+
+    pub(crate) fn finish(&mut self) {
+        self.finishing = true;
+        self.next_step = NEVER;
+    }
+
+    pub(crate) fn excuse_delays_until(&mut self, time: Micros) {
+        self.paused_until = time;
+    }
+
+    pub(crate) fn pending_calls(&self) -> usize {
+        self.calls.len()
+    }
+
+    pub(crate) fn next_step(&self) -> Micros {
+        self.next_step
+    }
+
+    pub(crate) fn step(&mut self, cx: &mut Context, session: &mut Session) {
+        let now = self.clock.read(cx.now);
+        let mut done = Vec::new();
+        for (id, lock) in &mut self.locks {
+            let status = session.lock_status(*id, now);
+            // The last eighth is the margin for clock drift (Leases 5).
+            let usable = status.remaining.saturating_sub(status.lease / 8);
+            let valid_until = self.clock.time_of(now + usable.as_micros() as u64);
+            if status.held && valid_until != lock.valid_until {
+                lock.valid_until = valid_until;
+                cx.checker.hold(cx.now, &lock.hold, valid_until);
+            }
+            done.extend((self.finishing || lock.release_at <= cx.now).then_some(*id));
+        }
+        for lock in done {
+            self.release(cx, session, lock);
+        }
+        if self.finishing {
+            self.calls
+                .keys()
+                .for_each(|call| session.cancel(*call, now));
+            session.drain(now);
+        } else if self.next_step <= cx.now {
+            self.next_step = cx.now + cx.rng.u64(cx.plan.think_time.clone());
+            self.act(cx, session);
+        }
+    }
+
+    fn act(&mut self, cx: &mut Context, session: &mut Session) {
+        let (rng, plan, now) = (&mut cx.rng, &cx.plan, self.clock.read(cx.now));
+        let long = one_in(rng, 3);
+        let (prefix, count) = if long {
+            (LONG_PREFIX, plan.long_keys)
+        } else {
+            ("key", plan.contended_keys)
+        };
+        let key =
+            Key::encode(format!("{prefix}{}", rng.usize(..count)).as_bytes()).expect("a valid key");
+        let (command, call) = match (rng.u8(..10), rng.choice(self.locks.keys())) {
+            (0, _) => {
+                if let Some(call) = rng.choice(self.calls.keys()) {
+                    session.cancel(*call, now);
+                }
+                return;
+            }
+            _ if self.calls.len() >= MAX_CALLS => return,
+            (1, Some(&lock)) => (Command::RenewLock { lock, lease: None }, Call::Other),
+            (1..=3, _) => (Command::Inspect { key }, Call::Other),
+            _ => {
+                let wait = match rng.u8(..6) {
+                    _ if long => Wait::No,
+                    0 => Wait::No,
+                    1 | 2 => Wait::Forever,
+                    3 => Wait::For(Millis(rng.u64(1..60))),
+                    _ => Wait::For(Millis(rng.u64(100..6000))),
+                };
+                let deadline = match wait {
+                    Wait::For(wait) => self.clock.time_of(now + wait.0 * MS),
+                    _ => NEVER,
+                };
+                let lease = if long {
+                    LONG_LEASE
+                } else {
+                    Millis(rng.u64(plan.lease_ms.clone()))
+                };
+                let options = AcquireOptions {
+                    lease,
+                    wait,
+                    keep_alive: rng.bool(),
+                    max_hold: None,
+                };
+                (
+                    Command::Acquire { key, options },
+                    Call::Acquire { long, deadline },
+                )
+            }
+        };
+        self.calls.insert(session.submit(command, now), call);
+    }
+
+    fn release(&mut self, cx: &mut Context, session: &mut Session, lock: LockId) {
+        let now = self.clock.read(cx.now);
+        cx.checker
+            .release(&self.locks.remove(&lock).expect("a held lock").hold);
+        if one_in(&mut cx.rng, 3) {
+            session.drop_lock(lock, now);
+        } else {
+            self.calls.insert(
+                session.submit(Command::ReleaseLock { lock }, now),
+                Call::Release(lock),
+            );
+        }
+    }
+
+    pub(crate) fn completed(
+        &mut self,
+        cx: &mut Context,
+        session: &mut Session,
+        call: CallId,
+        result: Result<Outcome, Error>,
+    ) {
+        let mut may_fail =
+            cx.plan.profile != Profile::RollingRestarts || !cx.checker.has_ever_settled();
+        match self
+            .calls
+            .remove(&call)
+            .expect("a call completes only once")
+        {
+            Call::Acquire { long, deadline } => {
+                may_fail |= cx.now >= deadline;
+                if cx.now.saturating_sub(WAIT_SLACK) > deadline.max(self.paused_until) {
+                    self.fail(
+                        cx,
+                        Property::Deadlines,
+                        format!("an acquire exceeded its wait: {result:?}"),
+                    );
+                }
+                if let Ok(Outcome::Acquired { lock, key, token }) = result {
+                    let max_hold = match long {
+                        true => pick(&mut cx.rng, &[10 * SECOND, 100 * SECOND]),
+                        false if one_in(&mut cx.rng, 12) => 15 * SECOND,
+                        false => pick(&mut cx.rng, &[10 * MS, 500 * MS]),
+                    };
+                    let hold = Hold {
+                        key,
+                        token,
+                        client: self.client,
+                    };
+                    let release_at = cx.now + cx.rng.u64(..max_hold);
+                    self.locks.insert(
+                        lock,
+                        Lock {
+                            hold,
+                            valid_until: cx.now,
+                            release_at,
+                        },
+                    );
+                    return;
+                }
+            }
+            Call::Release(lock) => session.drop_lock(lock, self.clock.read(cx.now)),
+            // A renewal fails if its lock is released or expires first.
+            Call::Other => may_fail = true,
+        }
+        if let Err(error) = result
+            && !may_fail
+            && !matches!(error.kind(), ErrorKind::WaitTimeout | ErrorKind::Cancelled)
+        {
+            self.fail(
+                cx,
+                Property::Availability,
+                format!("a call failed: {error}"),
+            );
+        }
+    }
+
+    pub(crate) fn lost(
+        &mut self,
+        cx: &mut Context,
+        session: &mut Session,
+        lock: LockId,
+        reason: LostReason,
+    ) {
+        let Some(Lock {
+            hold, valid_until, ..
+        }) = self.locks.remove(&lock)
+        else {
+            return;
+        };
+        cx.coverage.hit(Case::LockLost);
+        cx.checker.release(&hold);
+        session.drop_lock(lock, self.clock.read(cx.now));
+        if cx.now > valid_until.max(self.paused_until) + MS {
+            self.fail(
+                cx,
+                Property::Deadlines,
+                format!("the loss of {hold:?} was reported late: {reason}"),
+            );
+        }
+    }
+
+    fn fail(&self, cx: &mut Context, property: Property, message: String) {
+        cx.checker.fail(
+            cx.now,
+            property,
+            format!("client {}: {message}", self.client),
+        );
+    }
+}

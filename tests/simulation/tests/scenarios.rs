@@ -1,0 +1,261 @@
+//! Scripted scenarios that random seeds reach too rarely, or cannot judge precisely.
+
+use fairlock_protocol::Token;
+use fairlock_simulation::{Crash, DiskState, Fault, Host, MS, Plan, SECOND, Violation, World};
+use fairlock_state::acl::{Credential, Permission, User};
+use fairlock_state::config::Secret;
+use fairlock_state::engine::term_of;
+use fairlock_state::journal::{self, Durability};
+
+type Result<T = ()> = std::result::Result<T, Violation>;
+
+/// A term ahead of the wall clock.
+const HIGH_TERM: u32 = 2_000_000;
+
+fn start(plan: Plan) -> Result<World> {
+    let mut world = World::new(plan, 0);
+    world.run_for(5 * SECOND)?;
+    assert_eq!(world.serving(), [0]);
+    Ok(world)
+}
+
+fn pair() -> Result<World> {
+    start(Plan::scripted(2))
+}
+
+fn with_journal_sync(nodes: usize) -> Result<World> {
+    let mut plan = Plan::scripted(nodes);
+    plan.journal.durability = Durability::Fsync;
+    start(plan)
+}
+
+fn split(world: &mut World) -> Result {
+    world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
+    world.inject(Fault::Cut(Host::Node(1), Host::Node(0)));
+    world.run_for(3 * SECOND)?;
+    assert_eq!(world.serving(), [0, 1]);
+    Ok(())
+}
+
+fn heal(world: &mut World) -> Result {
+    world.inject(Fault::Heal);
+    world.run_for(3 * SECOND)?;
+    assert_eq!(world.serving(), [0]);
+    Ok(())
+}
+
+fn token(reply: &str) -> Token {
+    let token = reply
+        .strip_prefix("A key ")
+        .and_then(|token| Token::new(token.parse().ok()?));
+    token.unwrap_or_else(|| panic!("not a grant: {reply}"))
+}
+
+fn acquire(world: &mut World, node: usize) -> Result<Token> {
+    Ok(token(&world.request(node, "A key 60 5")?))
+}
+
+fn release(world: &mut World, node: usize, token: Token) -> Result<String> {
+    world.request(node, &format!("R key {token}"))
+}
+
+fn report_term(world: &mut World, node: usize, term: u32) -> Result<String> {
+    world.request(node, &format!("H 1 seen={}", u64::from(term) << 32))
+}
+
+fn held(world: &World) -> [usize; 2] {
+    [0, 1].map(|node| world.node(node).expect("running").engine().table().held())
+}
+
+#[test]
+fn release_on_either_side_survives_merge() -> Result {
+    for granted_on in [None, Some(0), Some(1)] {
+        for released_on in [0, 1] {
+            let world = &mut pair()?;
+            if granted_on.is_some() {
+                split(world)?;
+            }
+            let token = acquire(world, granted_on.unwrap_or(0))?;
+            if granted_on.is_none() {
+                world.run_for(SECOND)?;
+                split(world)?;
+            }
+            release(world, released_on, token)?;
+            heal(world)?;
+            assert_eq!(
+                held(world),
+                [0, 0],
+                "granted on {granted_on:?}, released on {released_on}"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn remembered_release_needs_key_and_permission() -> Result {
+    let mut plan = Plan::scripted(2);
+    let user = |name: &str, permissions| {
+        User::new(
+            name.to_owned(),
+            Credential::Password(Secret::new("pw")),
+            permissions,
+            None,
+        )
+    };
+    plan.config.users = Some(vec![
+        user("owner", &[Permission::Lock]),
+        user("other", &[Permission::Lock]),
+        user("admin", &Permission::ALL),
+    ]);
+    plan.config.cluster.secret = Some(Secret::new("peers"));
+    let cases = [
+        ("owner", "key", 0),
+        ("admin", "key", 0),
+        ("other", "key", 1),
+        ("admin", "wrong", 1),
+    ];
+    for (user, key, remaining) in cases {
+        for node in [0, 1] {
+            let world = &mut start(plan.clone())?;
+            split(world)?;
+            let token = token(&world.request(node, "H 1 auth=owner:pw\nA key 60 -")?);
+            let reply = world.request(1 - node, &format!("H 1 auth={user}:pw\nR {key} {token}"))?;
+            assert_eq!(reply, format!("R {key} stale"));
+            heal(world)?;
+            assert_eq!(
+                held(world),
+                [remaining; 2],
+                "{user} released {key}, granted on {node}"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn merged_release_waits_for_new_term() -> Result {
+    let world = &mut pair()?;
+    let first = acquire(world, 0)?;
+    let waiter = world.connect(0);
+    world.send(waiter, "A key 60 0");
+    world.run_for(SECOND)?;
+    split(world)?;
+    release(world, 1, first)?;
+    let other = acquire(world, 1)?;
+    release(world, 1, other)?;
+
+    world.inject(Fault::Disk(0, DiskState::Stalled));
+    world.inject(Fault::Heal);
+    assert_eq!(world.receive(waiter, 900 * MS)?, None);
+    assert!(world.serving().is_empty());
+    world.inject(Fault::Disk(0, DiskState::Healthy));
+    assert!(token(&world.receive(waiter, SECOND)?.unwrap()) > other);
+    Ok(())
+}
+
+#[test]
+fn unreplicated_grant_survives_pause() -> Result {
+    let world = &mut pair()?;
+    world.inject(Fault::Crash(1, Crash::Kill));
+    acquire(world, 0)?;
+    world.inject(Fault::Pause(0, 5 * SECOND));
+    world.inject(Fault::Start(1));
+    world.run_for(4 * SECOND)?;
+    assert_eq!((world.serving(), held(world)), (vec![1], [1, 0]));
+    world.run_for(2 * SECOND)?;
+    assert_eq!(held(world), [1, 1]);
+    Ok(())
+}
+
+#[test]
+fn handoff_keeps_deadline_of_delayed_grant() -> Result {
+    let world = &mut with_journal_sync(2)?;
+    world.inject(Fault::Disk(0, DiskState::Stalled));
+    let client = world.connect(0);
+    world.send(client, "A key 4 0");
+    assert_eq!(world.receive(client, SECOND)?, None);
+    world.inject(Fault::Disk(0, DiskState::Healthy));
+    token(&world.receive(client, SECOND)?.unwrap());
+    let expiry = world.now() + 4 * SECOND;
+
+    world.run_for(SECOND)?;
+    world.inject(Fault::Stop(0));
+    world.run_for(SECOND)?;
+    acquire(world, 1)?;
+    assert!(
+        world.now().abs_diff(expiry) <= 5 * MS,
+        "{} instead of {expiry}",
+        world.now()
+    );
+    Ok(())
+}
+
+#[test]
+fn synced_renewal_survives_power_loss() -> Result {
+    let world = &mut with_journal_sync(1)?;
+    // Unsynced data survives some power losses.
+    for _ in 0..10 {
+        let token = token(&world.request(0, "A key 1 -")?);
+        assert_eq!(world.request(0, &format!("K key {token} 60"))?, "K key ok");
+        world.inject(Fault::Crash(0, Crash::PowerLoss));
+        world.inject(Fault::Start(0));
+        world.run_for(2 * SECOND)?;
+        assert_eq!(release(world, 0, token)?, "R key ok");
+    }
+    Ok(())
+}
+
+#[test]
+fn full_disk_retries_failed_handoff() -> Result {
+    let world = &mut pair()?;
+    world.inject(Fault::Disk(0, DiskState::Failing(journal::Fault::Full)));
+    world.inject(Fault::Disk(1, DiskState::Stalled));
+    report_term(world, 0, HIGH_TERM)?;
+    world.run_for(2 * SECOND)?;
+    assert!(world.serving().is_empty());
+    world.inject(Fault::Disk(1, DiskState::Healthy));
+    world.run_for(3 * SECOND)?;
+    assert!(term_of(acquire(world, 1)?) > HIGH_TERM);
+    Ok(())
+}
+
+#[test]
+fn terms_reported_to_standby_rarely_freeze_active() -> Result {
+    let world = &mut pair()?;
+    let mut frozen = 0;
+    for step in 1..=100 {
+        report_term(world, 1, HIGH_TERM + 10 * step)?;
+        for _ in 0..100 {
+            world.run_for(MS)?;
+            frozen += MS * u64::from(world.serving().is_empty());
+        }
+    }
+    assert!(frozen < SECOND, "frozen for {frozen} µs in 10 s");
+    world.run_for(SECOND)?;
+    assert!(term_of(acquire(world, 0)?) > HIGH_TERM + 1000);
+    Ok(())
+}
+
+#[test]
+fn failover_exceeds_reported_term() -> Result {
+    let world = &mut pair()?;
+    world.inject(Fault::Crash(0, Crash::PowerLoss));
+    report_term(world, 1, HIGH_TERM)?;
+    world.run_for(2 * SECOND)?;
+    assert!(term_of(acquire(world, 1)?) > HIGH_TERM);
+    Ok(())
+}
+
+#[test]
+fn seen_token_replaces_lost_disk_and_clock() -> Result {
+    let world = &mut start(Plan::scripted(1))?;
+    let before = acquire(world, 0)?;
+    world.inject(Fault::Crash(0, Crash::PowerLoss));
+    world.inject(Fault::WipeDisk(0));
+    world.inject(Fault::StepWallClock(0, -1000));
+    world.inject(Fault::Start(0));
+    world.run_for(SECOND)?;
+    assert!(token(&world.request(0, &format!("H 1 seen={before}\nA key 60 5"))?) > before);
+    Ok(())
+}
