@@ -76,6 +76,8 @@ fn documented_users_file_works() {
     let released = as_user(&server, on_call, &["release", "order:42", token]);
     assert_eq!(released.code, 0, "{released:?}");
     assert_eq!(server.run(&["status"]).code, 77, "without a secret");
+    let line = server.process().wait_for_stderr("lock released by force");
+    assert!(line.contains("user=\"on-call\""), "{line}");
 }
 
 #[test]
