@@ -30,7 +30,7 @@ struct UnconfirmedGrant {
     deadline: Micros,
 }
 
-pub(in super::super) struct Acquire {
+pub(crate) struct Acquire {
     key: Key,
     options: AcquireOptions,
     started_at: Micros,
@@ -44,7 +44,7 @@ pub(in super::super) struct Acquire {
 }
 
 impl Acquire {
-    pub(in super::super) fn start(
+    pub(crate) fn start(
         key: Key,
         options: AcquireOptions,
         retry: RetryConfig,

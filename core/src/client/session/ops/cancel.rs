@@ -9,7 +9,7 @@ use crate::client::session::time::Micros;
 use crate::client::session::types::Outcome;
 use crate::protocol::{Key, Opcode, Request, Tag};
 
-pub(in super::super) struct Cancel {
+pub(crate) struct Cancel {
     key: Key,
     /// The acquire's tag, with an attempt number above all that were sent.
     tag: Tag,
@@ -30,7 +30,7 @@ impl Cancel {
     }
 
     /// Cancels an acquire on a new active node, unless that is already in progress.
-    pub(in super::super) fn replay(key: Key, tag: Tag, cx: &mut Context) {
+    pub(crate) fn replay(key: Key, tag: Tag, cx: &mut Context) {
         if cx.router.tag_owner(tag).is_none() {
             Cancel {
                 is_replay: true,

@@ -9,7 +9,7 @@ use crate::client::types::{HeldLock, KeyState, LockPage, Status, Waiter, Waiters
 use crate::net::Address;
 use crate::protocol::{Holder, Key, Opcode, Prefix, Reply, Request};
 
-pub(in super::super) enum QueryKind {
+pub(crate) enum QueryKind {
     /// Sends nothing, and completes as soon as a request could be sent.
     Connect,
     Inspect {
@@ -27,7 +27,7 @@ pub(in super::super) enum QueryKind {
     Status,
 }
 
-pub(in super::super) struct Query {
+pub(crate) struct Query {
     kind: QueryKind,
     retry: Retry,
     // The rows received for the current attempt.
@@ -36,12 +36,7 @@ pub(in super::super) struct Query {
 }
 
 impl Query {
-    pub(in super::super) fn start(
-        kind: QueryKind,
-        retry: RetryConfig,
-        call: CallId,
-        cx: &mut Context,
-    ) {
+    pub(crate) fn start(kind: QueryKind, retry: RetryConfig, call: CallId, cx: &mut Context) {
         let (opcode, key) = match &kind {
             QueryKind::Connect => (Opcode::Hello, None),
             QueryKind::Inspect { key } => (Opcode::Inspect, Some(key)),

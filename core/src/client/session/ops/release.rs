@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::protocol::{Key, Opcode, Reply, Request, Tag, Token};
 use tracing::warn;
 
-pub(in super::super) struct Release {
+pub(crate) struct Release {
     key: Key,
     token: Token,
     lock: Option<LockId>,
@@ -25,12 +25,7 @@ pub(in super::super) struct Release {
 
 impl Release {
     /// Releases a grant that need not belong to a lock of this session.
-    pub(in super::super) fn by_token(
-        key: Key,
-        token: Token,
-        call: Option<CallId>,
-        cx: &mut Context,
-    ) {
+    pub(crate) fn by_token(key: Key, token: Token, call: Option<CallId>, cx: &mut Context) {
         let retransmit = Retransmit::new(cx.now).fail_if_rejected();
         Release {
             retransmit,
@@ -40,12 +35,7 @@ impl Release {
     }
 
     /// Repeats a confirmed release on a new active node.
-    pub(in super::super) fn replay(
-        key: Key,
-        token: Token,
-        cancel_tag: Option<Tag>,
-        cx: &mut Context,
-    ) {
+    pub(crate) fn replay(key: Key, token: Token, cancel_tag: Option<Tag>, cx: &mut Context) {
         Release {
             cancel_tag,
             is_replay: true,
@@ -55,7 +45,7 @@ impl Release {
     }
 
     /// Releases a lock for a caller. Completes immediately if it is already lost or released.
-    pub(in super::super) fn explicit(id: LockId, call: CallId, cx: &mut Context) {
+    pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut Context) {
         cx.check_expiry(id);
         match cx.locks.state(id) {
             Some(LockState::Released { was_held }) => {
@@ -70,7 +60,7 @@ impl Release {
     }
 
     /// Releases a lock in the background if the server may still hold it.
-    pub(in super::super) fn implicit(id: LockId, cx: &mut Context) {
+    pub(crate) fn implicit(id: LockId, cx: &mut Context) {
         let Some(lock) = cx.locks.get(id).filter(|_| !cx.router.pool.is_closed()) else {
             return;
         };
@@ -144,9 +134,9 @@ impl Release {
     }
 
     fn handle_reply(&self, ok: bool, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
-        // After a retransmission, `stale` may mean that an earlier transmission succeeded.
-        let retransmitted = self.retransmit.send_count() > 1;
-        let confirmed = ok || retransmitted;
+        // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
+        // redirect or an error was not executed.
+        let confirmed = ok || exchange.is_in_doubt();
         let was_held = self
             .lock
             .and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
@@ -168,7 +158,7 @@ impl Release {
         }
         // A new active node that never received the grant may still have the acquire in its queue.
         if !ok
-            && (self.is_replay || retransmitted)
+            && (self.is_replay || self.retransmit.send_count() > 1)
             && let Some(tag) = self.cancel_tag
         {
             Cancel::replay(self.key.clone(), tag, cx);

@@ -23,7 +23,7 @@ enum Target {
     Acquire(OperationId),
 }
 
-pub(in super::super) struct Renew {
+pub(crate) struct Renew {
     key: Key,
     token: Token,
     lease: Millis,
@@ -32,13 +32,7 @@ pub(in super::super) struct Renew {
 }
 
 impl Renew {
-    pub(in super::super) fn by_token(
-        key: Key,
-        token: Token,
-        lease: Millis,
-        call: CallId,
-        cx: &mut Context,
-    ) {
+    pub(crate) fn by_token(key: Key, token: Token, lease: Millis, call: CallId, cx: &mut Context) {
         let retransmit = Retransmit::new(cx.now).fail_if_rejected();
         Renew {
             key,
@@ -70,7 +64,7 @@ impl Renew {
     }
 
     /// Renews a lock, by default for its current lease. Fails `call` if the lock is not held.
-    pub(in super::super) fn for_lock(
+    pub(crate) fn for_lock(
         id: LockId,
         lease: Option<Millis>,
         call: Option<CallId>,

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn replies_are_matched_by_tag() {
-    let mut h = Harness::up(&["a:1", "b:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1"]);
     let first = h.acquire("k", wait_ms(5000));
     h.acquire("other", wait_ms(5000));
     let second = h.acquire("k", wait_ms(1000));
@@ -25,20 +25,20 @@ fn replies_are_matched_by_tag() {
 
 #[test]
 fn try_acquire_reports_not_acquired() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::No);
     let (index, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 - #1");
     h.reply(index, "T k #1");
     assert_eq!(h.result(call), Some(Ok(Outcome::NotAcquired)));
-    h.advance(20 * S);
+    h.advance(20 * SECOND);
     let all = h.all_lines();
     assert!(all.iter().all(|(_, line)| line.starts_with('P')), "{all:?}");
 }
 
 #[test]
 fn disconnect_retries_on_next_connection() {
-    let mut h = Harness::up(&["a:1", "b:1", "c:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1", "c:1"]);
     let call = h.acquire("k", wait_ms(5000));
     assert_eq!(h.line(1), "A k 30 5 #1");
     h.advance(1500 * MS);
@@ -73,7 +73,7 @@ fn error_lists_each_address() {
         if let Some(result) = h.result(call) {
             break result.expect_err("never granted");
         }
-        assert!(h.now < broken + 7 * S, "call did not complete");
+        assert!(h.now < broken + 7 * SECOND, "call did not complete");
         h.advance(10 * MS);
     };
     let text = error.to_string();
@@ -83,7 +83,7 @@ fn error_lists_each_address() {
 
 #[test]
 fn only_unavailable_is_retried() {
-    let mut h = Harness::up(&["a:1", "b:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
     let line = h.line(1);
     h.reply(
@@ -114,13 +114,13 @@ fn only_unavailable_is_retried() {
 
 #[test]
 fn accepted_request_resets_attempts() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     for round in 0..5_u32 {
         let (index, _) = h.all_lines().pop().expect("sent again");
         assert_eq!(h.result(call), None, "round {round}");
         if round < 4 {
-            h.advance(5 * S);
+            h.advance(5 * SECOND);
             for (other, ping) in h.all_lines() {
                 h.reply(other, &ping);
             }
@@ -143,7 +143,7 @@ fn standby_pong_does_not_reset_attempts() {
     let call = h.acquire("k", Wait::Forever);
     for _ in 0..2 {
         let (index, _) = h.all_lines().pop().expect("sent");
-        h.advance(5 * S);
+        h.advance(5 * SECOND);
         for (other, line) in h.all_lines() {
             h.reply(other, &line);
         }
@@ -178,7 +178,7 @@ fn fails_after_attempting_every_connection() {
     h.refuse(1);
     // A new client's initial connection attempts count for its first call.
     let call = h.acquire("k", Wait::Forever);
-    h.advance(3 * S);
+    h.advance(3 * SECOND);
     for index in [0, 1] {
         if h.sockets.contains_key(&index) {
             h.refuse(index);
@@ -195,9 +195,9 @@ fn fails_after_attempting_every_connection() {
                 h.refuse(index);
             }
         }
-        assert!(h.now < began + 7 * S, "call did not complete");
+        assert!(h.now < began + 7 * SECOND, "call did not complete");
     }
-    assert!(h.now >= began + 3 * S);
+    assert!(h.now >= began + 3 * SECOND);
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn rejection_by_all_fails_immediately() {
 
 #[test]
 fn local_timeout_cancels_request() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(500));
     let (index, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 0.5 #1");
@@ -267,7 +267,7 @@ fn local_timeout_cancels_request() {
     assert_eq!(line, "C k #1.1");
     assert_ne!(other, cancels[0].0, "over another connection");
     h.reply(other, "C k none #1.1");
-    h.advance(4 * S);
+    h.advance(4 * SECOND);
     let all = h.all_lines();
     assert!(
         !all.iter().any(|(_, line)| line.starts_with('C')),
@@ -281,10 +281,10 @@ fn local_timeout_cancels_request() {
 
 #[test]
 fn remaining_wait_is_never_zero() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(1000));
     let (index, _) = h.all_lines().pop().expect("sent");
-    h.advance(S - 999);
+    h.advance(SECOND - 999);
     h.disconnect(index);
     assert_eq!(h.all_lines(), []);
     h.advance(999);
@@ -295,7 +295,7 @@ fn remaining_wait_is_never_zero() {
 
 #[test]
 fn timeout_cancels_lost_attempt() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(1000));
     let (index, _) = h.all_lines().pop().expect("sent");
     h.disconnect(index);
@@ -316,7 +316,7 @@ fn retry_for_extends_attempts() {
     let call = h.acquire("k", Wait::Forever);
     let begin = h.now;
     let mut attempts = 0;
-    while h.now < begin + 10 * S - MS {
+    while h.now < begin + 10 * SECOND - MS {
         for (index, line) in h.all_lines() {
             if line.starts_with('A') {
                 attempts += 1;
@@ -336,7 +336,7 @@ fn retry_for_extends_attempts() {
 
 #[test]
 fn cancel_releases_racing_grant() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, _) = h.all_lines().pop().expect("sent");
     h.cancel(call);
@@ -347,14 +347,14 @@ fn cancel_releases_racing_grant() {
     assert!(h.line(index).starts_with("R k 9 #"));
     h.reply(index, "C k ok #1");
     h.reply(index, "R k stale #2");
-    h.advance(4 * S);
+    h.advance(4 * SECOND);
     assert!(h.all_lines().is_empty());
     assert!(h.session.cx.router.is_empty());
 }
 
 #[test]
 fn resent_cancel_uses_next_attempt() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, _) = h.all_lines().pop().expect("sent");
     h.cancel(call);
@@ -379,7 +379,7 @@ fn unsent_call_needs_no_cancel() {
 
 #[test]
 fn failed_calls_leak_nothing() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     for round in 0..10_000 {
         let wait = if round % 2 == 0 {
             Wait::No
@@ -418,7 +418,7 @@ fn cancelled_calls_leave_connection_queue() {
 
 #[test]
 fn queries_decode_replies() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let key = Key::encode(b"k").expect("a key");
     let call = h.submit(Command::Inspect { key: key.clone() });
     let (index, line) = h.all_lines().pop().expect("sent");
@@ -474,7 +474,7 @@ fn queries_decode_replies() {
 
 #[test]
 fn timeout_message_names_key_and_wait() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("my job", wait_ms(300));
     h.reply(1, "T my%20job #1");
     let error = h.result(call).expect("completed").expect_err("timed out");

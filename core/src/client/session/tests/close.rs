@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn close_fails_calls_and_releases_locks() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("held", 60_000, true);
     let waiting = h.acquire("waiting", Wait::Forever);
     let key = Key::encode(b"k").expect("a key");
@@ -43,10 +43,10 @@ fn close_fails_calls_and_releases_locks() {
 
 #[test]
 fn close_times_out() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     h.hold("held", 60_000, false);
     let closing = h.submit(Command::Close);
-    h.advance(S - 1);
+    h.advance(SECOND - 1);
     assert_eq!(h.result(closing), None);
     h.advance(1);
     assert_eq!(h.result(closing), Some(Ok(Outcome::Done)));
@@ -55,7 +55,7 @@ fn close_times_out() {
 
 #[test]
 fn drain_waits_for_releases() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("held", 60_000, false);
     h.session.drop_lock(grant.lock, h.now);
     h.session.drain(h.now);
@@ -65,7 +65,7 @@ fn drain_waits_for_releases() {
     h.reply(index, &format!("R held ok {}", tag(&line)));
     assert!(h.finished && h.sockets.is_empty());
 
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     h.session.drain(h.now);
     h.pump();
     assert!(h.finished);
@@ -83,9 +83,9 @@ fn close_before_connect_is_immediate() {
 
 #[test]
 fn close_releases_overdue_lock() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 8_000, false);
-    h.now += 7 * S;
+    h.now += 7 * SECOND;
     h.submit(Command::Close);
     assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
     let (_, line) = h.all_lines().pop().expect("a release");

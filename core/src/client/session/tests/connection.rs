@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn tolerates_out_of_order_timestamps() {
-    let mut h = Harness::up(&["a:1", "b:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1"]);
     h.now -= MS;
     h.disconnect(0);
     assert!(h.sockets.contains_key(&0), "reconnects immediately");
@@ -12,7 +12,7 @@ fn tolerates_out_of_order_timestamps() {
 
 #[test]
 fn leaving_node_is_not_redialed_immediately() {
-    let mut h = Harness::up(&["a:1", "b:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1"]);
     h.disconnect(0);
     h.accept_as(0, "leaving", "b:1", "a:1,b:1");
     h.disconnect(0);
@@ -52,21 +52,21 @@ fn hello_carries_identity_and_highest_token() {
 
 #[test]
 fn idle_connection_is_pinged_then_dropped() {
-    let mut h = Harness::up(&["a:1"]);
-    h.advance(5 * S - 1);
+    let mut h = Harness::connected(&["a:1"]);
+    h.advance(5 * SECOND - 1);
     assert!(h.all_lines().is_empty());
     h.advance(1);
     let ping = h.line(0);
     assert!(ping.starts_with("P #"), "{ping}");
     // Any byte counts as a response, even a partial line.
     let id = h.sockets[&0].id;
-    h.advance(2 * S);
+    h.advance(2 * SECOND);
     h.session.handle_bytes(id, b"P", h.now);
-    h.advance(3 * S);
+    h.advance(3 * SECOND);
     let again = h.line(0);
     assert_eq!(h.sockets[&0].id, id, "still the same connection");
     assert!(again.starts_with("P #") && again != ping, "{again}");
-    h.advance(5 * S);
+    h.advance(5 * SECOND);
     assert_ne!(h.sockets[&0].id, id, "dropped and reconnected");
     assert!(h.resets >= 1);
 }
@@ -74,27 +74,27 @@ fn idle_connection_is_pinged_then_dropped() {
 #[test]
 fn urgent_request_shortens_ping_timeout() {
     for urgent in [true, false] {
-        let mut h = Harness::up(&["a:1"]);
-        h.advance(S / 2);
+        let mut h = Harness::connected(&["a:1"]);
+        h.advance(SECOND / 2);
         let wait = if urgent { Wait::No } else { Wait::Forever };
         h.acquire("k", wait);
         let (index, _) = h.all_lines().pop().expect("sent");
         let id = h.sockets[&index].id;
-        h.advance(S);
+        h.advance(SECOND);
         let pinged = h.lines(index).iter().any(|line| line.starts_with('P'));
         assert_eq!(pinged, urgent);
-        h.advance(S);
+        h.advance(SECOND);
         assert_eq!(h.sockets[&index].id != id, urgent);
     }
 }
 
 #[test]
 fn pings_when_only_sending() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     // The client keeps sending non-urgent requests and receives nothing.
     for _ in 0..9 {
         h.acquire("k", Wait::Forever);
-        h.advance(S);
+        h.advance(SECOND);
     }
     let all = h.all_lines();
     assert!(
@@ -119,8 +119,8 @@ fn round_robin_skips_down_connections() {
 
 #[test]
 fn reconnects_immediately_then_with_jitter() {
-    let mut h = Harness::up(&["a:1"]);
-    h.advance(2 * S);
+    let mut h = Harness::connected(&["a:1"]);
+    h.advance(2 * SECOND);
     h.dials.clear();
     let start = h.now;
     h.disconnect(0);
@@ -141,10 +141,10 @@ fn reconnects_immediately_then_with_jitter() {
 
 #[test]
 fn flapping_connection_backs_off() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     h.dials.clear();
     let start = h.now;
-    while h.now < start + 10 * S {
+    while h.now < start + 10 * SECOND {
         if h.sockets.get(&0).is_some_and(|socket| !socket.connected) {
             h.accept(0);
             h.disconnect(0);
@@ -159,7 +159,7 @@ fn handshake_times_out() {
     let mut h = Harness::new(&["a:1"]);
     let id = h.sockets[&0].id;
     h.connect(0);
-    h.advance(3 * S - 1);
+    h.advance(3 * SECOND - 1);
     assert_eq!(h.sockets[&0].id, id);
     h.advance(1);
     assert_ne!(h.sockets.get(&0).map(|socket| socket.id), Some(id));
@@ -168,7 +168,7 @@ fn handshake_times_out() {
 #[test]
 fn protocol_error_drops_connection() {
     for garbage in ["hello", "A k", "K k ok", "A k x #1", "A other 5 #1"] {
-        let mut h = Harness::up(&["a:1"]);
+        let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
         let (index, line) = h.all_lines().pop().expect("sent");
         assert_eq!(line, "A k 30 0 #1");
@@ -180,7 +180,7 @@ fn protocol_error_drops_connection() {
         assert_eq!(line, "A k 30 0 #1.1");
     }
     // An overlong line.
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let id = h.sockets[&0].id;
     h.session.handle_bytes(id, &[b'x'; 5000], h.now);
     h.pump();
@@ -194,7 +194,7 @@ fn protocol_error_drops_connection() {
 
 #[test]
 fn reassembles_fragmented_replies() {
-    let mut h = Harness::up(&["a:1", "b:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1"]);
     let calls: Vec<CallId> = (0..4).map(|_| h.acquire("k", Wait::Forever)).collect();
     let mut replies = BTreeMap::<Slot, String>::new();
     for (index, line) in h.all_lines() {
@@ -229,7 +229,7 @@ fn tls_failure_omits_server_hint() {
         let id = h.sockets[&1].id;
         h.session.handle_disconnected(id, failure, h.now);
         h.pump();
-        h.advance(3 * S);
+        h.advance(3 * SECOND);
         let Some(Err(error)) = h.result(call) else {
             panic!("there is no server");
         };

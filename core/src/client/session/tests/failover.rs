@@ -46,7 +46,7 @@ fn redirect_is_followed_and_remembered() {
 
 #[test]
 fn redirect_opens_new_connection() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(5000));
     let (index, _) = h.all_lines().pop().expect("sent");
     h.reply(index, "M A k z:9 #1");
@@ -100,7 +100,7 @@ fn listed_mode_ignores_unlisted_redirect() {
             break;
         }
         h.advance(MS);
-        assert!(h.now < begin + 10 * S);
+        assert!(h.now < begin + 10 * SECOND);
     }
     assert_eq!(attempts, 18, "nine requests per attempt");
 }
@@ -121,7 +121,7 @@ fn forbidden_redirect_demotes_sender() {
 
 #[test]
 fn redirect_loop_is_bounded() {
-    let mut h = Harness::up(&["a:1", "b:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
     let begin = h.now;
     let mut times = Vec::new();
@@ -132,7 +132,7 @@ fn redirect_loop_is_bounded() {
             h.reply(index, &format!("M A k {other} {}", tag(&line)));
         }
         h.advance(MS);
-        assert!(h.now < begin + 10 * S);
+        assert!(h.now < begin + 10 * SECOND);
     }
     assert_eq!(times[..4], [0, 0, 0, 20], "{times:?}");
     assert_eq!(times.len(), 18);
@@ -182,7 +182,7 @@ fn redirect_to_unreachable_node_backs_off() {
 
 #[test]
 fn unreachable_redirects_are_not_counted() {
-    let mut h = Harness::up(&["a:1", "b:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1"]);
     h.disconnect(1);
     h.refuse(1);
     let call = h.acquire("k", Wait::Forever);
@@ -199,14 +199,14 @@ fn unreachable_redirects_are_not_counted() {
             h.refuse(1);
         }
         h.advance(MS);
-        assert!(h.now < begin + 10 * S, "call did not complete");
+        assert!(h.now < begin + 10 * SECOND, "call did not complete");
     }
-    assert!(h.now >= begin + 6 * S, "two attempts of 3 s each");
+    assert!(h.now >= begin + 6 * SECOND, "two attempts of 3 s each");
 }
 
 #[test]
 fn accepted_request_resets_redirect_count() {
-    let mut h = Harness::up(&["a:1", "b:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (mut index, mut line) = h.all_lines().pop().expect("an acquire");
     for _ in 0..40 {
@@ -216,7 +216,7 @@ fn accepted_request_resets_redirect_count() {
         );
         (index, line) = h.all_lines().pop().expect("an immediate retry");
         assert!(line.starts_with('A'), "{line}");
-        let until = h.now + 7 * S;
+        let until = h.now + 7 * SECOND;
         while h.now < until {
             h.advance(MS);
             for (index, ping) in h.all_lines() {
@@ -283,7 +283,7 @@ fn failover_moves_pinned_keys() {
 
 #[test]
 fn duplicate_grant_is_released_only_if_unused() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let mut held: Vec<Grant> = Vec::new();
     let mut gone: Vec<Token> = Vec::new();
     let mut last = 0;
@@ -440,7 +440,7 @@ fn discovered_standby_announces_failover() {
     h.reply(2, &cluster_hello("standby", "n1:1"));
     let waiting = h.acquire("k", Wait::Forever);
     assert!(h.lines(2).is_empty(), "sent to the active node");
-    h.advance(S);
+    h.advance(SECOND);
     h.reply(2, "N n1:1");
     let lines = h.lines(2);
     assert_eq!(lines, ["A k 30 0 #1.1"]);
@@ -457,7 +457,7 @@ fn keeps_one_standby_connection() {
     h.reply(3, &cluster_hello("standby", "n2:1"));
     h.dials.clear();
     for _ in 0..100 {
-        h.advance(S);
+        h.advance(SECOND);
         for (index, line) in h.all_lines() {
             h.reply(index, &line);
         }
@@ -466,7 +466,7 @@ fn keeps_one_standby_connection() {
     assert_eq!(h.dials, [], "no reconnects");
     // With all standbys down, reconnects back off.
     h.disconnect(3);
-    refuse_standbys(&mut h, 100 * S);
+    refuse_standbys(&mut h, 100 * SECOND);
     let dials = h.dials.len();
     assert!((8..=14).contains(&dials), "{:?}", h.dials);
 }
@@ -474,7 +474,7 @@ fn keeps_one_standby_connection() {
 #[test]
 fn seed_outage_ends_standby_backoff() {
     let mut h = load_balanced();
-    refuse_standbys(&mut h, 60 * S);
+    refuse_standbys(&mut h, 60 * SECOND);
     h.dials.clear();
     h.disconnect(0);
     h.refuse(0);
@@ -498,18 +498,18 @@ fn listed_mode_does_not_dial_peers() {
 
 #[test]
 fn unused_discovered_connection_is_closed() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::No);
     let (index, line) = h.all_lines().pop().expect("sent");
     h.reply(index, &format!("M A k z:9 {}", tag(&line)));
     h.accept_as(2, "active", "z:9", "a:1");
     let line = h.line(2);
     h.reply(2, &format!("M A k a:1 {}", tag(&line)));
-    h.advance(S);
+    h.advance(SECOND);
     let (index, line) = h.all_lines().pop().expect("a retry");
     h.reply(index, &format!("T k {}", tag(&line)));
     for _ in 0..20 {
-        h.advance(S);
+        h.advance(SECOND);
         for (index, line) in h.all_lines() {
             h.reply(index, &line);
         }

@@ -28,39 +28,39 @@ fn idle(h: &mut Harness, time: Micros) -> Vec<(Slot, String)> {
 
 #[test]
 fn lease_starts_when_request_was_sent() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, line) = h.all_lines().pop().expect("sent");
-    h.advance(3 * S);
+    h.advance(3 * SECOND);
     h.reply(index, &format!("A k 100 {}", tag(&line)));
     let grant = h.grant(call);
-    assert_eq!(h.status(grant.lock).remaining, 27 * S);
-    h.advance(S);
-    assert_eq!(h.status(grant.lock).remaining, 26 * S);
+    assert_eq!(h.status(grant.lock).remaining, 27 * SECOND);
+    h.advance(SECOND);
+    assert_eq!(h.status(grant.lock).remaining, 26 * SECOND);
 }
 
 #[test]
 fn pong_advances_lease_start() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, line) = h.all_lines().pop().expect("sent");
-    h.advance(5 * S);
+    h.advance(5 * SECOND);
     let ping = h.line(index);
-    h.advance(S);
+    h.advance(SECOND);
     h.reply(index, &ping);
-    h.advance(2 * S);
+    h.advance(2 * SECOND);
     h.reply(index, &format!("A k 100 {}", tag(&line)));
     let grant = h.grant(call);
     assert_eq!(
         h.status(grant.lock).remaining,
-        27 * S,
+        27 * SECOND,
         "counted from the ping"
     );
 }
 
 #[test]
 fn delayed_grant_is_confirmed() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.submit(acquire("k", 8_000, Wait::Forever));
     let (index, line) = h.all_lines().pop().expect("sent");
     h.advance(1001 * MS);
@@ -75,7 +75,7 @@ fn delayed_grant_is_confirmed() {
     // Exactly seven eighths of the lease needs no confirmation.
     let call = h.submit(acquire("k", 8_000, Wait::Forever));
     let (index, line) = h.all_lines().pop().expect("sent");
-    h.advance(S);
+    h.advance(SECOND);
     h.reply(index, &format!("A k 101 {}", tag(&line)));
     h.grant(call);
 }
@@ -92,7 +92,7 @@ fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, Slot, String)
 
 #[test]
 fn confirmation_is_retransmitted() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let (call, first, _) = confirming(&mut h, 1200, Wait::Forever);
     h.advance(100 * MS);
     let (second, line) = h.all_lines().pop().expect("a retransmission");
@@ -107,7 +107,7 @@ fn confirmation_is_retransmitted() {
 
 #[test]
 fn stale_confirmation_restarts_acquire() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let (call, index, line) = confirming(&mut h, 1200, wait_ms(5000));
     h.reply(index, &format!("K k stale {}", tag(&line)));
     let (index, line) = h.all_lines().pop().expect("a new acquire");
@@ -121,7 +121,7 @@ fn stale_confirmation_restarts_acquire() {
 
 #[test]
 fn unconfirmed_grant_is_released() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let (call, ..) = confirming(&mut h, 1200, Wait::Forever);
     let lines = idle(&mut h, 1200 * MS);
     let released = lines.iter().any(|(_, line)| line.starts_with("R k 100 #"));
@@ -136,7 +136,7 @@ fn unconfirmed_grant_is_released() {
 
 #[test]
 fn cancel_releases_unconfirmed_grant() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let (call, ..) = confirming(&mut h, 1200, Wait::Forever);
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
@@ -148,7 +148,7 @@ fn cancel_releases_unconfirmed_grant() {
 
 #[test]
 fn wait_expires_during_confirmation() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let (call, ..) = confirming(&mut h, 12_000, wait_ms(3500));
     idle(&mut h, 1499 * MS);
     assert_eq!(h.result(call), None);
@@ -159,9 +159,9 @@ fn wait_expires_during_confirmation() {
 
 #[test]
 fn renewal_never_shortens_lease() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 8_000, false);
-    h.advance(2 * S);
+    h.advance(2 * SECOND);
     let lock = grant.lock;
     let call = h.submit(Command::RenewLock { lock, lease: None });
     let (index, line) = h.all_lines().pop().expect("a renewal");
@@ -178,7 +178,7 @@ fn renewal_never_shortens_lease() {
     h.reply(index, &format!("K k ok {}", tag(&line)));
     assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
     let status = h.status(lock);
-    assert_eq!((status.remaining, status.lease), (7_900 * MS, 8 * S));
+    assert_eq!((status.remaining, status.lease), (7_900 * MS, 8 * SECOND));
     h.submit(Command::RenewLock {
         lock,
         lease: Some(Millis(60_000)),
@@ -186,9 +186,9 @@ fn renewal_never_shortens_lease() {
     let (index, line) = h.all_lines().pop().expect("a renewal");
     h.reply(index, &format!("K k ok {}", tag(&line)));
     let status = h.status(lock);
-    assert_eq!((status.remaining, status.lease), (60 * S, 60 * S));
+    assert_eq!((status.remaining, status.lease), (60 * SECOND, 60 * SECOND));
     // A shorter lease applies if it expires later.
-    idle(&mut h, 20 * S);
+    idle(&mut h, 20 * SECOND);
     h.submit(Command::RenewLock {
         lock,
         lease: Some(Millis(50_000)),
@@ -196,18 +196,18 @@ fn renewal_never_shortens_lease() {
     let (index, line) = h.all_lines().pop().expect("a renewal");
     h.reply(index, &format!("K k ok {}", tag(&line)));
     let status = h.status(lock);
-    assert_eq!((status.remaining, status.lease), (50 * S, 50 * S));
+    assert_eq!((status.remaining, status.lease), (50 * SECOND, 50 * SECOND));
 }
 
 #[test]
 fn unanswered_renewal_loses_lock() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 8_000, false);
     let call = h.submit(Command::RenewLock {
         lock: grant.lock,
         lease: None,
     });
-    let lines = idle(&mut h, 7 * S - MS);
+    let lines = idle(&mut h, 7 * SECOND - MS);
     assert_eq!(h.result(call), None);
     assert!(lines.len() >= 10, "every twelfth: {lines:?}");
     idle(&mut h, MS);
@@ -218,9 +218,9 @@ fn unanswered_renewal_loses_lock() {
 
 #[test]
 fn loss_is_reported_before_expiry() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 8_000, false);
-    idle(&mut h, 7 * S - MS);
+    idle(&mut h, 7 * SECOND - MS);
     assert!(h.status(grant.lock).held);
     assert_eq!(h.lost, []);
     idle(&mut h, MS);
@@ -245,10 +245,10 @@ fn loss_is_reported_before_expiry() {
 
 #[test]
 fn keep_alive_renews_at_one_third() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 3_000, true);
     for _ in 0..50 {
-        assert!(idle(&mut h, S - MS).is_empty());
+        assert!(idle(&mut h, SECOND - MS).is_empty());
         let lines = idle(&mut h, MS);
         assert_eq!(lines.len(), 1, "{lines:?}");
         let (index, line) = &lines[0];
@@ -261,17 +261,17 @@ fn keep_alive_renews_at_one_third() {
     let (index, line) = h.all_lines().pop().expect("a release");
     h.reply(index, &format!("R k ok {}", tag(&line)));
     assert!(
-        idle(&mut h, 10 * S).is_empty(),
+        idle(&mut h, 10 * SECOND).is_empty(),
         "a renewal does not outlive the release"
     );
 }
 
 #[test]
 fn keep_alive_is_retransmitted() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 12_000, true);
     let begin = h.now;
-    idle(&mut h, 4 * S - MS);
+    idle(&mut h, 4 * SECOND - MS);
     let mut slots = Vec::new();
     while h.lost.is_empty() {
         for (index, _) in idle(&mut h, MS) {
@@ -289,7 +289,7 @@ fn keep_alive_is_retransmitted() {
 
 #[test]
 fn renewal_is_resent_on_disconnect() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 3_600_000, false).lock;
     let call = h.submit(Command::RenewLock { lock, lease: None });
     let (index, _) = h.all_lines().pop().expect("a renewal");
@@ -302,15 +302,15 @@ fn renewal_is_resent_on_disconnect() {
 
 #[test]
 fn keep_alive_survives_refusal() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 12_000, true);
-    let lines = idle(&mut h, 4 * S);
+    let lines = idle(&mut h, 4 * SECOND);
     let (index, line) = lines.last().expect("a renewal");
     h.reply(*index, &format!("E K k busy {} full", tag(line)));
-    let lines = idle(&mut h, S);
+    let lines = idle(&mut h, SECOND);
     let (index, line) = lines.last().expect("a retransmission");
     h.reply(*index, &format!("K k ok {}", tag(line)));
-    idle(&mut h, 3 * S);
+    idle(&mut h, 3 * SECOND);
     assert!(h.status(grant.lock).held);
 }
 
@@ -329,7 +329,7 @@ fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
 
 #[test]
 fn keep_alive_survives_failed_renew_call() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 3_000, true).lock;
     let renew = Command::RenewLock {
         lock,
@@ -339,21 +339,21 @@ fn keep_alive_survives_failed_renew_call() {
     let (index, line) = h.all_lines().pop().expect("a renewal");
     h.reply(index, &format!("E K k lease {} too long", tag(&line)));
     assert_eq!(h.error(call), ErrorKind::InvalidArgument);
-    assert!(idle_renewed(&mut h, 10 * S) >= 9);
+    assert!(idle_renewed(&mut h, 10 * SECOND) >= 9);
 
     let call = h.submit(Command::RenewLock { lock, lease: None });
 
     h.cancel(call);
     assert_eq!(h.error(call), ErrorKind::Cancelled);
     h.all_lines();
-    assert!(idle_renewed(&mut h, 10 * S) >= 9);
+    assert!(idle_renewed(&mut h, 10 * SECOND) >= 9);
     assert_eq!(h.lost, []);
     assert!(h.status(lock).held);
 }
 
 #[test]
 fn short_renewal_does_not_delay_keep_alive() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 12_000, true).lock;
     for _ in 0..10 {
         idle_renewed(&mut h, 3_500 * MS);
@@ -372,24 +372,24 @@ fn short_renewal_does_not_delay_keep_alive() {
 
 #[test]
 fn stale_renewal_reports_taken() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 3_000, true);
-    let lines = idle(&mut h, S);
+    let lines = idle(&mut h, SECOND);
     let (index, line) = lines.last().expect("a renewal");
     h.reply(*index, &format!("K k stale {}", tag(line)));
     assert_eq!(h.lost, [(grant.lock, LostReason::Taken)]);
     h.session.drop_lock(grant.lock, h.now);
     h.pump();
     assert!(h.all_lines().is_empty(), "there is nothing to release");
-    idle(&mut h, 10 * S);
+    idle(&mut h, 10 * SECOND);
     assert_eq!(h.lost.len(), 1, "once");
 }
 
 #[test]
 fn loss_is_reported_after_pause() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 3_000, true);
-    h.now += 3600 * S;
+    h.now += 3600 * SECOND;
     h.session.handle_timeout(h.now);
     h.pump();
     assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
@@ -398,15 +398,15 @@ fn loss_is_reported_after_pause() {
 
 #[test]
 fn late_reply_does_not_revive_lock() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 8_000, false);
-    idle(&mut h, 6 * S);
+    idle(&mut h, 6 * SECOND);
     let renewing = h.submit(Command::RenewLock {
         lock: grant.lock,
         lease: None,
     });
     let (index, line) = h.all_lines().pop().expect("a renewal");
-    h.now += S;
+    h.now += SECOND;
     let status = h.status(grant.lock);
     let lost = Some(LostReason::Unconfirmed);
     assert_eq!(
@@ -418,14 +418,14 @@ fn late_reply_does_not_revive_lock() {
     assert_eq!(h.error(renewing), ErrorKind::LockLost { reason });
     h.reply(index, &format!("K k ok {}", tag(&line)));
     assert_eq!(h.status(grant.lock), status, "loss is final");
-    idle(&mut h, 10 * S);
+    idle(&mut h, 10 * SECOND);
     assert_eq!(h.status(grant.lock), status);
     assert_eq!(h.lost.len(), 1, "once");
 }
 
 #[test]
 fn max_hold_stops_keep_alive() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.submit(Command::Acquire {
         key: Key::encode(b"k").expect("a key"),
         options: AcquireOptions {
@@ -451,21 +451,21 @@ fn max_hold_stops_keep_alive() {
 
 #[test]
 fn detached_lock_is_left_alone() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 3_000, true);
     h.session.detach_lock(grant.lock, h.now);
     h.pump();
-    assert!(idle(&mut h, 10 * S).is_empty());
+    assert!(idle(&mut h, 10 * SECOND).is_empty());
     assert_eq!(h.lost, []);
 }
 
 #[test]
 fn tiny_renewal_does_not_flood_server() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, false).lock;
     let lease = Some(Millis(1));
     h.submit(Command::RenewLock { lock, lease });
-    let sent = idle(&mut h, S).len();
+    let sent = idle(&mut h, SECOND).len();
     assert!((2..50).contains(&sent), "{sent} renewals in one second");
 }
 
@@ -475,7 +475,7 @@ fn identical_requests_are_answered_oldest_first() {
     let mut h = Harness::new(&["a:1"]);
     h.accept(0);
     h.acquire("other", wait_ms(1));
-    h.advance(S + MS);
+    h.advance(SECOND + MS);
     let call = h.acquire("k", Wait::Forever);
     h.advance(200 * MS);
     assert_eq!(

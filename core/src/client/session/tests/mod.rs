@@ -5,6 +5,7 @@ mod close;
 mod connection;
 mod failover;
 mod lease;
+mod logging;
 mod model;
 mod outage;
 mod query;
@@ -12,7 +13,7 @@ mod random;
 mod release;
 mod restart;
 
-use super::time::{MILLISECOND as MS, SECOND as S};
+use super::time::{MILLISECOND as MS, SECOND};
 use super::types::Slot;
 use super::*;
 use crate::client::types::{FollowRedirects, KeyState};
@@ -66,7 +67,7 @@ impl Harness {
     fn with(servers: &[&str], configure: impl FnOnce(&mut Config)) -> Harness {
         let mut config = default_config(servers);
         configure(&mut config);
-        let now = 1_000 * S;
+        let now = 1_000 * SECOND;
         let mut h = Harness {
             session: Session::new(config, now),
             now,
@@ -82,7 +83,7 @@ impl Harness {
     }
 
     /// Creates a session with all connections established.
-    fn up(servers: &[&str]) -> Harness {
+    fn connected(servers: &[&str]) -> Harness {
         let mut h = Harness::new(servers);
         h.accept_all();
         h

@@ -46,7 +46,7 @@ fn keep_alive_survives_short_restart() {
             h.accept_all();
             h.hold("k", lease, true);
             let gone = h.now + seed * lease * MS / 150;
-            let until = h.now + 20 * S;
+            let until = h.now + 20 * SECOND;
             serve(&mut h, |now| !(gone..gone + 50 * MS).contains(&now), until);
             times += usize::from(!h.lost.is_empty());
         }
@@ -69,7 +69,7 @@ fn release_survives_two_restarts() {
         let call = h.submit(Command::ReleaseLock { lock: grant.lock });
         let down =
             |now| now < begin + 50 * MS || (begin + 2_600 * MS..begin + 3_350 * MS).contains(&now);
-        serve(&mut h, |now| !down(now), begin + 6 * S);
+        serve(&mut h, |now| !down(now), begin + 6 * SECOND);
         failed += usize::from(h.result(call) != Some(Ok(Outcome::Confirmed)));
     }
     assert_eq!(failed, 0, "failed releases out of 50");
@@ -86,7 +86,7 @@ fn call_survives_crash_behind_load_balancer() {
         h.reply(index, &hello("n0:1"));
     }
     let call = h.acquire("k", Wait::Forever);
-    h.advance(S);
+    h.advance(SECOND);
     // The node crashes, and the load balancer switches to the next one.
     for index in [1, 0] {
         h.disconnect(index);
@@ -101,7 +101,7 @@ fn call_survives_crash_behind_load_balancer() {
 fn unreleased(h: &mut Harness) -> Grant {
     let grant = h.hold("k", 60_000, false);
     let call = h.submit(Command::ReleaseLock { lock: grant.lock });
-    h.advance(5 * S);
+    h.advance(5 * SECOND);
     assert_eq!(h.error(call), ErrorKind::ReleaseUnconfirmed);
     h.accept_all();
     h.all_lines();
@@ -110,7 +110,7 @@ fn unreleased(h: &mut Harness) -> Grant {
 
 #[test]
 fn drop_retries_unconfirmed_release() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = unreleased(&mut h);
     h.session.drop_lock(grant.lock, h.now);
     h.pump();
@@ -123,7 +123,7 @@ fn drop_retries_unconfirmed_release() {
 
 #[test]
 fn close_retries_unconfirmed_release() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     unreleased(&mut h);
     h.submit(Command::Close);
     let all = h.all_lines();
@@ -135,7 +135,7 @@ fn close_retries_unconfirmed_release() {
 
 #[test]
 fn full_session_accepts_release_and_close() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     for _ in 0..MAX_IN_FLIGHT {
         h.acquire("k", Wait::Forever);

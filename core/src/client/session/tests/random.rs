@@ -62,7 +62,7 @@ struct Simulation {
 
 impl Simulation {
     fn new(seed: u64) -> Simulation {
-        let now = 50 * S;
+        let now = 50 * SECOND;
         let session = |nth: usize| {
             let config = Config {
                 id: ClientId([nth as u8; 16]),
@@ -182,7 +182,7 @@ impl Simulation {
         self.acquires[client].push(call);
         if let Wait::For(time) = wait {
             // Allow for the reply grace period and one clock tick.
-            let end = self.now + time.0 * MS + S + MS;
+            let end = self.now + time.0 * MS + SECOND + MS;
             self.deadlines.insert((client, call), end);
         }
     }

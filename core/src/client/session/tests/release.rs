@@ -8,7 +8,7 @@ fn release(h: &mut Harness, lock: LockId) -> CallId {
 
 #[test]
 fn retransmits_until_timeout() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     let begin = h.now;
     let call = release(&mut h, grant.lock);
@@ -26,7 +26,7 @@ fn retransmits_until_timeout() {
             }
         }
         h.advance(MS);
-        assert!(h.now <= begin + 5 * S + MS);
+        assert!(h.now <= begin + 5 * SECOND + MS);
     }
     let expected: Vec<u64> = (0..25).map(|nth| nth * 200).collect();
     assert_eq!(sent, expected);
@@ -65,16 +65,16 @@ fn follows_failover() {
 
 #[test]
 fn unanswered_release_is_unconfirmed() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     let call = release(&mut h, grant.lock);
-    h.advance(5 * S);
+    h.advance(5 * SECOND);
     assert_eq!(h.error(call), ErrorKind::ReleaseUnconfirmed);
 }
 
 #[test]
 fn unconfirmed_error_includes_cause() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     let call = release(&mut h, grant.lock);
     h.disconnect(0);
@@ -90,7 +90,7 @@ fn unconfirmed_error_includes_cause() {
     let text = unconfirmed(&mut h, call);
     assert!(text.contains("(a:1: connection refused)"), "{text}");
 
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     let call = release(&mut h, grant.lock);
     for _ in 0..49 {
@@ -107,7 +107,7 @@ fn unconfirmed_error_includes_cause() {
 }
 
 fn unconfirmed(h: &mut Harness, call: CallId) -> String {
-    h.advance(5 * S);
+    h.advance(5 * SECOND);
     let error = h.result(call).expect("completed").expect_err("unconfirmed");
     assert_eq!(error.kind(), &ErrorKind::ReleaseUnconfirmed);
     error.to_string()
@@ -115,7 +115,7 @@ fn unconfirmed(h: &mut Harness, call: CallId) -> String {
 
 #[test]
 fn stale_after_retransmission_is_success() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     let call = release(&mut h, grant.lock);
     let (index, line) = h.all_lines().pop().expect("a release");
@@ -135,8 +135,26 @@ fn stale_after_retransmission_is_success() {
 }
 
 #[test]
+fn stale_after_redirect_or_unavailable_is_stale() {
+    for reply in ["M R k a:1 TAG", "E R k unavailable TAG none"] {
+        let mut h = Harness::connected(&["a:1"]);
+        let grant = h.hold("k", 60_000, false);
+        let call = release(&mut h, grant.lock);
+        let (index, line) = h.all_lines().pop().expect("a release");
+        h.reply(index, &reply.replace("TAG", tag(&line)));
+        let resent = (0..=200).find_map(|_| {
+            h.advance(MS);
+            h.all_lines().pop()
+        });
+        let (index, line) = resent.expect("a retransmission");
+        h.reply(index, &format!("R k stale {}", tag(&line)));
+        assert_eq!(h.result(call), Some(Ok(Outcome::Stale)), "{reply}");
+    }
+}
+
+#[test]
 fn only_unavailable_is_retried() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     let call = release(&mut h, grant.lock);
     let (index, line) = h.all_lines().pop().expect("a release");
@@ -153,7 +171,7 @@ fn only_unavailable_is_retried() {
 
 #[test]
 fn cancel_does_not_stop_release() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     let call = h.submit(Command::ReleaseLock { lock: grant.lock });
     h.cancel(call);
@@ -168,7 +186,7 @@ fn cancel_does_not_stop_release() {
 
 #[test]
 fn release_pins_key_to_connection() {
-    let mut h = Harness::up(&["a:1", "b:1", "c:1"]);
+    let mut h = Harness::connected(&["a:1", "b:1", "c:1"]);
     let grant = h.hold("k", 60_000, false);
     release(&mut h, grant.lock);
     let (position, line) = h.all_lines().pop().expect("a release");
@@ -205,7 +223,7 @@ fn replays_after_disconnect() {
     let line = h.line(0);
     h.reply(0, &format!("R k ok {}", tag(&line)));
     assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
-    h.advance(S);
+    h.advance(SECOND);
     h.all_lines();
     h.disconnect(0);
     let line = h.line(1);
@@ -215,7 +233,7 @@ fn replays_after_disconnect() {
     let cancel = h.line(1);
     assert_eq!(cancel, "C k #1.1");
     h.reply(1, "C k ok #1.1");
-    h.advance(4 * S);
+    h.advance(4 * SECOND);
     let all = h.all_lines();
     assert!(
         !all.iter().any(|(_, line)| line.starts_with(['R', 'C'])),
@@ -225,7 +243,7 @@ fn replays_after_disconnect() {
 
 #[test]
 fn failover_replays_only_recent_releases() {
-    for (passed, expected) in [(S, 1), (4 * S, 0)] {
+    for (passed, expected) in [(SECOND, 1), (4 * SECOND, 0)] {
         let mut h = Harness::new(&["a:1", "b:1"]);
         h.accept_as(0, "active", "a:1", "a:1,b:1");
         h.accept_as(1, "standby", "a:1", "a:1,b:1");
@@ -248,7 +266,7 @@ fn failover_replays_only_recent_releases() {
 
 #[test]
 fn releases_by_token() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let key = Key::encode(b"k").expect("a key");
     let call = h.submit(Command::Release {
         key,
@@ -302,7 +320,7 @@ fn token_call_lists_unreachable_servers() {
         let call = submit_by_token(&mut h, renew);
         h.refuse(0);
         h.refuse(1);
-        h.advance(5 * S);
+        h.advance(5 * SECOND);
         let error = h.result(call).expect("completed").expect_err("failed");
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
         let text = error.to_string();
@@ -312,7 +330,7 @@ fn token_call_lists_unreachable_servers() {
 
 #[test]
 fn sent_release_is_unconfirmed_despite_rejection() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = submit_by_token(&mut h, false);
     assert_eq!(h.all_lines().len(), 1);
     for index in [0, 1] {
@@ -327,7 +345,7 @@ fn sent_release_is_unconfirmed_despite_rejection() {
 
 #[test]
 fn drop_releases_lock() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, true);
     h.session.drop_lock(grant.lock, h.now);
     h.pump();
@@ -339,7 +357,7 @@ fn drop_releases_lock() {
 
 #[test]
 fn stale_after_unsent_release_is_stale() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     h.disconnect(0);
     h.disconnect(1);
@@ -355,7 +373,7 @@ fn stale_after_unsent_release_is_stale() {
 
 #[test]
 fn stale_after_refused_release_is_stale() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     release(&mut h, grant.lock);
     let (index, line) = h.all_lines().pop().expect("a release");
@@ -369,12 +387,12 @@ fn stale_after_refused_release_is_stale() {
 
 #[test]
 fn errors_have_transport_source() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 60_000, false);
     h.disconnect(0);
     h.disconnect(1);
     let calls = [release(&mut h, grant.lock), submit_by_token(&mut h, true)];
-    h.advance(5 * S - MS);
+    h.advance(5 * SECOND - MS);
     h.refuse(0);
     h.advance(MS);
     for call in calls {

@@ -23,7 +23,7 @@ impl Harness {
     fn line_after_reconnect(&mut self) -> (Slot, String) {
         let from = self.now;
         while self.sockets.is_empty() {
-            assert!(self.now < from + 4 * S, "no reconnect");
+            assert!(self.now < from + 4 * SECOND, "no reconnect");
             self.advance(10 * MS);
         }
         let index = *self.sockets.keys().next().expect("a connection");
@@ -35,9 +35,9 @@ impl Harness {
 #[test]
 fn call_survives_restart() {
     for (leaves, refuses) in [(false, false), (true, false), (false, true)] {
-        let mut h = Harness::up(&["a:1"]);
+        let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", wait_ms(20_000));
-        h.advance(S);
+        h.advance(SECOND);
         if refuses {
             // A graceful shutdown rejects waiters before it closes the connections.
             while let Some((index, line)) = h.all_lines().pop() {
@@ -60,7 +60,7 @@ fn call_survives_restart() {
             }
         }
         while h.sockets.is_empty() {
-            assert!(h.now < broken + 4 * S, "no reconnect");
+            assert!(h.now < broken + 4 * SECOND, "no reconnect");
             assert_eq!(h.result(call), None, "{leaves} {refuses}");
             h.advance(10 * MS);
         }
@@ -78,7 +78,7 @@ fn call_survives_restart() {
 
 #[test]
 fn call_fails_if_server_stays_down() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     h.disconnect(1);
     h.disconnect(0);
@@ -92,27 +92,27 @@ fn call_fails_if_server_stays_down() {
         if let Some(result) = h.result(call) {
             break result.expect_err("never granted");
         }
-        assert!(h.now < broken + 7 * S, "call did not complete");
+        assert!(h.now < broken + 7 * SECOND, "call did not complete");
         h.advance(10 * MS);
     };
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
-    assert!(h.now >= broken + 3 * S, "the connect timeout");
+    assert!(h.now >= broken + 3 * SECOND, "the connect timeout");
 }
 
 #[test]
 fn call_fails_during_crash_loop() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let began = h.now;
     let error = loop {
         if let Some(result) = h.result(call) {
             break result.expect_err("never granted");
         }
-        assert!(h.now < began + 20 * S, "call did not complete");
+        assert!(h.now < began + 20 * SECOND, "call did not complete");
         for index in [0, 1] {
             match h.sockets.get(&index) {
                 Some(socket) if socket.connected => h.disconnect(index),
-                Some(_) if h.now % (2 * S) < S => h.refuse(index),
+                Some(_) if h.now % (2 * SECOND) < SECOND => h.refuse(index),
                 Some(_) => {
                     h.accept(index);
                 }
@@ -122,16 +122,16 @@ fn call_fails_during_crash_loop() {
         h.advance(100 * MS);
     };
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
-    assert!(h.now >= began + 3 * S, "the connect timeout");
+    assert!(h.now >= began + 3 * SECOND, "the connect timeout");
 }
 
 #[test]
 fn slow_reconnect_counts_as_restart() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     h.disconnect_all();
     // The SYN was dropped, and TCP retransmits it after a second.
-    h.advance(S);
+    h.advance(SECOND);
     assert_eq!(h.result(call), None);
     h.accept(0);
     assert_eq!(h.line(0), "A k 30 0 #1.2");
@@ -142,17 +142,17 @@ fn slow_reconnect_counts_as_restart() {
 
 #[test]
 fn wait_expiring_in_outage_is_connection_error() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(2000));
-    h.advance(S);
+    h.advance(SECOND);
     h.disconnect_all();
     h.refuse_all();
-    h.advance(S - 1);
+    h.advance(SECOND - 1);
     assert_eq!(h.result(call), None);
     h.advance(1);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(100));
     while let Some((index, line)) = h.all_lines().pop() {
         h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
@@ -164,7 +164,7 @@ fn wait_expiring_in_outage_is_connection_error() {
 
 #[test]
 fn falls_back_to_discovered_node() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, line) = h.all_lines().pop().expect("sent");
     h.reply(index, &format!("M A k b:1 {}", tag(&line)));
@@ -191,7 +191,7 @@ fn retry_for_expires_on_time() {
     let call = h.acquire("k", Wait::Forever);
     h.disconnect_all();
     // Two rounds of connection attempts time out after 3 s each.
-    h.advance(7 * S);
+    h.advance(7 * SECOND);
     assert_eq!(h.result(call), None);
     h.advance(400 * MS);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
@@ -204,7 +204,7 @@ fn try_acquire_and_query_survive_restart() {
         acquire("k", 30_000, Wait::No),
         Command::Inspect { key: key() },
     ] {
-        let mut h = Harness::up(&["a:1"]);
+        let mut h = Harness::connected(&["a:1"]);
         let call = h.submit(command);
         h.disconnect_all();
         h.refuse_all();
@@ -221,7 +221,7 @@ fn try_acquire_and_query_survive_restart() {
 
 #[test]
 fn waits_for_leaving_node() {
-    let mut h = Harness::up(&["a:1"]);
+    let mut h = Harness::connected(&["a:1"]);
     h.acquire("k", Wait::Forever);
     h.disconnect_all();
     h.accept_as(0, "leaving", "-", "a:1");
@@ -235,7 +235,7 @@ fn waits_for_leaving_node() {
 #[test]
 fn cancel_during_outage_is_sent_later() {
     for close in [false, true] {
-        let mut h = Harness::up(&["a:1"]);
+        let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
         h.disconnect_all();
         h.refuse(0);
@@ -249,7 +249,7 @@ fn cancel_during_outage_is_sent_later() {
         h.accept(1);
         assert_eq!(h.line(1), "C k #1.2");
         h.reply(1, "C k ok #1.2");
-        h.advance(4 * S);
+        h.advance(4 * SECOND);
         assert!(h.session.cx.router.is_empty() && h.session.in_flight() == 0);
     }
 }
@@ -262,7 +262,7 @@ fn call_survives_restart_of_last_node() {
         h.refuse_all();
         let call = h.acquire("k", Wait::Forever);
         assert_eq!(h.line(0), "A k 30 0 #1");
-        h.advance(S);
+        h.advance(SECOND);
         h.disconnect(0);
         // The immediate reconnect fails.
         h.refuse(0);
