@@ -159,6 +159,22 @@ test('reports an unreachable server and recovers', { timeout: TIMEOUT }, async (
   assert.equal(await page.locator('#error').isHidden(), true)
 })
 
+test('distinguishes HTTP and rendering errors from an outage', { timeout: TIMEOUT }, async (t) => {
+  const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'])
+  t.after(() => server.kill())
+  const { page } = await open(server)
+  for (const [response, expected] of [
+    [{ status: 503, json: { error: 'busy' } }, /could not be updated \(HTTP 503: busy\)/],
+    [{ json: {} }, /could not be updated \(.*undefined/],
+  ]) {
+    await waitForText(page, 'live', 'live')
+    await page.route('**/status.json', (route) => route.fulfill(response))
+    await waitForText(page, 'live', 'error')
+    assert.match(await text(page, 'error'), expected)
+    await page.unrouteAll()
+  }
+})
+
 test('stops polling while hidden', { timeout: TIMEOUT }, async (t) => {
   const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'])
   t.after(() => server.kill())
