@@ -43,6 +43,7 @@ pub mod __internal {
     pub use crate::error::InvalidDuration;
     #[cfg(feature = "simulation")]
     pub use crate::mutation::Mutation;
+    pub use crate::sys::clock::now as lease_clock;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
     pub use crate::sys::thread::SignalMask;
     #[cfg(feature = "server")]

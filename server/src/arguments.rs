@@ -119,8 +119,8 @@ COMMAND runs in its own process group, with FAIRLOCK_KEY and FAIRLOCK_TOKEN in i
 Signals are forwarded to the group. The lock is released when the whole group has exited. \
 If `fairlock run` is killed, the group is killed too.\n\n\
 If the lease is not renewed in time, the group receives SIGTERM with 1/8 of the lease left and \
-SIGKILL with 1/16 left. A forced release, lost server state or split brain is detected only \
-afterwards, so COMMAND can overlap with another holder. To protect a read-modify-write, record \
+SIGKILL with 1/16 left. After a forced release, lost server state or split brain, another \
+client may hold the lock while COMMAND is still running. To protect a read-modify-write, record \
 FAIRLOCK_TOKEN at the resource before reading, and check it atomically with the write.\n\n\
 Exits with the exit code of COMMAND, or: 64 invalid arguments, 69 server unreachable, \
 74 lock lost, 75 lock not acquired, 77 request refused, 126 COMMAND not executable, \
@@ -157,9 +157,10 @@ pub(crate) struct Connection {
     #[arg(long, value_name = "HOST:PORT,...", env = "FAIRLOCK_SERVERS")]
     #[arg(value_parser = values::addresses, hide_env_values = true)]
     pub(crate) servers: Option<String>,
-    /// File containing the shared secret or USER:PASSWORD; alternatively, set FAIRLOCK_SECRET
-    /// [default: none]
-    #[arg(long, value_name = "FILE", env = "FAIRLOCK_SECRET_FILE")]
+    /// File containing the shared secret or USER:PASSWORD; alternatively, set FAIRLOCK_SECRET or
+    /// FAIRLOCK_SECRET_FILE [default: none]
+    // No `env`: the library reads both variables, and only this flag overrides FAIRLOCK_SECRET.
+    #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
     /// PEM file of trusted CA certificates; implies --tls [default: system CAs]
     #[arg(long, value_name = "FILE", env = "FAIRLOCK_CA_FILE")]

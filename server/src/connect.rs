@@ -8,8 +8,7 @@ use fairlock::__internal::Block;
 use fairlock::protocol::limits;
 use fairlock::{CancelHandle, Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock};
 use std::io::{self, IsTerminal};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,21 +54,6 @@ impl Connection {
         }
     }
 
-    /// Reads the secret from `--secret-file`, `FAIRLOCK_SECRET` or `FAIRLOCK_SECRET_FILE`, in that
-    /// order of precedence.
-    pub(crate) fn secret(&self) -> Result<Option<Vec<u8>>, Failure> {
-        let variable = std::env::var_os("FAIRLOCK_SECRET").filter(|secret| !secret.is_empty());
-        let Some(path) = &self.secret_file else {
-            return Ok(variable.map(OsStringExt::into_vec));
-        };
-        let is_argument =
-            std::env::var_os("FAIRLOCK_SECRET_FILE").as_deref() != Some(path.as_os_str());
-        match variable {
-            Some(secret) if !is_argument => Ok(Some(secret.into_vec())),
-            _ => read_secret(path).map(Some),
-        }
-    }
-
     pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
         let has_whitespace = |address: &str| address.trim().contains(char::is_whitespace);
         if let Some(list) = &self.servers
@@ -80,8 +64,8 @@ impl Connection {
             )));
         }
         let mut builder = Client::builder();
-        if let Some(secret) = self.secret()? {
-            builder = builder.secret(secret);
+        if let Some(path) = &self.secret_file {
+            builder = builder.secret_file(path);
         }
         if let Some(path) = &self.ca_file {
             builder = builder.ca_file(path);
@@ -163,25 +147,8 @@ pub(crate) fn report_wait(client: &Client, key: &[u8]) {
         Ok(KeyState::Held(lock)) => report(format_args!(
             "waiting for lock {quoted}, held by {} at {}",
             text::name(lock.name.as_deref()),
-            lock.address
+            text::escape(lock.address.as_bytes())
         )),
         _ => report(format_args!("waiting for lock {quoted}")),
     });
-}
-
-/// Reads a secret file, ignoring one trailing newline.
-fn read_secret(path: &Path) -> Result<Vec<u8>, Failure> {
-    let mut secret = std::fs::read(path).map_err(|error| {
-        Failure::usage(format_args!(
-            "cannot read the secret file {}: {error}",
-            path.display()
-        ))
-    })?;
-    if secret.ends_with(b"\n") {
-        secret.pop();
-        if secret.ends_with(b"\r") {
-            secret.pop();
-        }
-    }
-    Ok(secret)
 }

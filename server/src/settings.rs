@@ -272,6 +272,7 @@ fn merge(
     let mut settings = Settings::default();
     let mut sources: HashMap<&str, Source> = HashMap::new();
     for value in values.iter().filter(|value| !is_overridden(value)) {
+        reject_credentials(value)?;
         settings
             .set(value.name, &value.text)
             .map_err(|error| failure(&error, Some(&value.source)))?;
@@ -283,6 +284,20 @@ fn merge(
         .check()
         .map_err(|error| failure(&error, sources.get(error.name.as_str())))?;
     Ok(settings)
+}
+
+/// Rejects an address with user information or a query, before another message can quote it.
+fn reject_credentials(value: &Value) -> Result<(), Failure> {
+    let is_address =
+        |setting: &Setting| setting.name == value.name && setting.kind == SettingKind::Text;
+    if value.text.contains(['@', '?']) && Settings::ALL.iter().any(is_address) {
+        return Err(Failure::usage(format_args!(
+            "{} is `{}`: an address must not contain credentials",
+            value.source.describe(value.name),
+            crate::text::redact(&value.text)
+        )));
+    }
+    Ok(())
 }
 
 fn failure(error: &SettingError, source: Option<&Source>) -> Failure {

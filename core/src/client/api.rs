@@ -393,8 +393,8 @@ impl ClientBuilder {
 
     /// Limits each connection attempt, including TLS and authentication. The default is 3 s.
     ///
-    /// While the client is disconnected, a call waits this long for a connection, and until every
-    /// server has been tried once more. The client reconnects every 3 s.
+    /// While the client is disconnected, a call waits this long for a connection. A call may exceed
+    /// this timeout because it tries every server before failing. The client reconnects every 3 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.0.connect_timeout = Some(timeout);
         self
@@ -442,10 +442,11 @@ impl ClientBuilder {
         Ok(client)
     }
 
-    /// Returns a dialer with these options, for `fairlock bench`.
+    /// Returns the dialer and the secret, for tools that use the wire protocol directly.
     #[doc(hidden)]
-    pub fn into_dialer(self) -> Result<Dialer, Error> {
-        Ok(self.0.resolve()?.dialer())
+    pub fn into_dialer_and_secret(self) -> Result<(Dialer, Option<Vec<u8>>), Error> {
+        let config = self.0.resolve()?;
+        Ok((config.dialer(), config.secret))
     }
 }
 

@@ -5,7 +5,7 @@
 
 /// Returns microseconds since an unspecified starting point.
 #[cfg(unix)]
-pub(crate) fn now() -> u64 {
+pub fn now() -> u64 {
     use rustix::time::{ClockId, clock_gettime};
 
     #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -18,7 +18,7 @@ pub(crate) fn now() -> u64 {
 
 /// Returns microseconds since an unspecified starting point.
 #[cfg(windows)]
-pub(crate) fn now() -> u64 {
+pub fn now() -> u64 {
     use std::sync::LazyLock;
     use std::time::Instant;
 

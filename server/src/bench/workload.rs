@@ -47,7 +47,7 @@ pub(crate) enum Name {
     HotKey,
     /// 100,000 held keys; measures memory per key
     Held,
-    /// 10,000 waiters for one key; measures memory per waiter and handover latency
+    /// 10,000 waiters for one key; measures memory per waiter and release-to-grant latency
     Queue,
     /// 10,000 leases expiring together; measures the delay until the next grant
     Expiry,

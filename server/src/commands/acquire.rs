@@ -27,7 +27,7 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
             format_args!("cannot set up signal handling: {error}"),
         )
     })?;
-    let lock = wait_for(&inbox, arguments)?;
+    let lock = acquire_interruptibly(&inbox, arguments)?;
     let mut out = io::stdout().lock();
     match writeln!(out, "{}", lock.token()).and_then(|()| out.flush()) {
         Ok(()) => {
@@ -47,7 +47,7 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
     }
 }
 
-fn wait_for(
+fn acquire_interruptibly(
     inbox: &Inbox<Result<Option<Lock>, Error>>,
     arguments: &Acquire,
 ) -> Result<Lock, Failure> {
@@ -58,7 +58,6 @@ fn wait_for(
     let pending = arguments
         .acquire
         .submit(&client, key, false, move |result| done.send(result));
-    let mut cancelled_by = None;
     let mut notice_at = connect::wait_notice_delay().map(|time| Instant::now() + time);
     loop {
         let timeout = notice_at.map(|time| time.saturating_duration_since(Instant::now()));
@@ -68,28 +67,19 @@ fn wait_for(
                 format_args!("cannot poll for events: {error}"),
             )
         })?;
-        match (received, cancelled_by) {
-            (None, _) => {
+        match received {
+            None => {
                 if notice_at.take_if(|time| *time <= Instant::now()).is_some() {
                     connect::report_wait(&client, key);
                 }
             }
-            (Some(Received::Signal { number, .. }), None) => {
-                cancelled_by = Some(number);
+            Some(Received::Signal { number, .. }) => {
                 pending.cancel();
-            }
-            // A second signal exits without waiting for the server.
-            (Some(Received::Signal { .. }), Some(number)) => return Err(Failure::signal(number)),
-            (Some(Received::Message(result)), Some(number)) => {
-                if let Ok(Some(lock)) = result {
-                    // If the release fails, the lease expires.
-                    let _ = lock.release().block();
-                }
-                // Waits up to one second for the cancellation to reach the server.
+                // Releases a lock that was just granted, and waits up to one second for the server.
                 let _ = client.close().block();
                 return Err(Failure::signal(number));
             }
-            (Some(Received::Message(result)), None) => {
+            Some(Received::Message(result)) => {
                 return result?.ok_or_else(|| {
                     let key = text::key(key);
                     Failure::new(

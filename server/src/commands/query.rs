@@ -140,20 +140,18 @@ pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
         ]))
     };
     let mut after: Option<Vec<u8>> = None;
-    let mut first = true;
     loop {
         let page = client
             .locks(prefix, after.as_deref(), DEFAULT_ROWS)
             .block()?;
-        if first {
+        if after.is_none() {
             // Deferred until the first reply, so that a connection error prints no partial JSON.
             printer.begin(&mut out)?;
-            first = false;
         }
         for lock in &page.locks {
             printer.row(&mut out, lock)?;
         }
-        printer.page(&mut out)?;
+        printer.flush_rows(&mut out)?;
         match page.next {
             Some(next) => after = Some(next),
             None => break,
@@ -196,7 +194,7 @@ impl Printer {
         Ok(())
     }
 
-    fn page(&mut self, out: &mut impl Write) -> io::Result<()> {
+    fn flush_rows(&mut self, out: &mut impl Write) -> io::Result<()> {
         match self {
             Printer::Json { .. } => Ok(()),
             Printer::Table(table) => table.write(out),

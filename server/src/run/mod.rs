@@ -8,7 +8,6 @@
 //!   shell's job control works. The lease is checked before the command resumes.
 //! - [`watchdog`] kills the group if `run` dies, or is paused until the lease is about to expire.
 
-mod clock;
 mod group;
 mod state;
 mod supervisor;
@@ -70,4 +69,9 @@ pub(crate) fn run(arguments: Run) -> Result<u8, Failure> {
 
 fn io_failure(operation: &str, error: &io::Error) -> Failure {
     Failure::new(exit::FAILED, format_args!("cannot {operation}: {error}"))
+}
+
+/// Reads the lease clock, which is system-wide and includes time spent in suspend.
+fn now() -> state::Time {
+    state::Time(fairlock::__internal::lease_clock())
 }

@@ -1,8 +1,8 @@
 //! Drives the [state machine](super::state) of `run`, connecting it to the client, the process
 //! group, the watchdog and the terminal.
 
-use super::clock::now;
 use super::group::{self, Change};
+use super::now;
 use super::state::{Action, Event, Lost, Policy, Released, StateMachine, Time};
 use super::terminal::Terminal;
 use super::watchdog::{Instruction, Watchdog};

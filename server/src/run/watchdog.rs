@@ -4,8 +4,8 @@
 //! enforce the lease. So `run` sends the group id and the lease deadlines over a pipe. The watchdog
 //! signals the group when a deadline passes, or when the pipe closes unexpectedly.
 
-use super::clock::now;
 use super::group::send;
+use super::now;
 use super::state::Time;
 use super::terminal::Terminal;
 use nix::sys::signal::SigSet;

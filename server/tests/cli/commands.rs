@@ -420,14 +420,17 @@ fn authenticates_with_shared_secret() {
         let outcome = with(environment, &["status"]);
         assert_eq!(outcome.code, 0, "{environment:?}: {outcome:?}");
     }
-    let argument = with(
-        &[("FAIRLOCK_SECRET", "open barley")],
-        &["status", "--secret-file", &right],
-    );
-    assert_eq!(
-        argument.code, 0,
-        "the flag must override the environment: {argument:?}"
-    );
+    for file in ["", &right, &wrong] {
+        let environment = [
+            ("FAIRLOCK_SECRET", "open barley"),
+            ("FAIRLOCK_SECRET_FILE", file),
+        ];
+        let outcome = with(&environment, &["status", "--secret-file", &right]);
+        assert_eq!(
+            outcome.code, 0,
+            "the flag must override {environment:?}: {outcome:?}"
+        );
+    }
 }
 
 #[test]

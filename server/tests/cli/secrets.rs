@@ -62,6 +62,12 @@ fn address_passwords_are_redacted() {
             &["acquire", "--lease", address, "k"],
             &[&inline, "status"],
             &[address],
+            &["serve", address],
+            &["serve", "--ephemeral", "--listen", address],
+            &["serve", "--ephemeral", "--advertise", address],
+            &["serve", "--ephemeral", "--admin", address],
+            &["serve", "--ephemeral", "--peers", address],
+            &["serve", "--ephemeral", "--node", address],
         ];
         for args in cases {
             let output = outcome(fairlock(*args));
