@@ -74,7 +74,7 @@ impl<T: Send + 'static> Acquire<T> {
         self
     }
 
-    /// Renews the lock in the background after every third of the lease, until it is released.
+    /// Renews the lock in the background every `lease / 3`, until it is released.
     ///
     /// Renewals continue while the caller's thread is busy. The lease must be at least 1 s.
     pub fn keep_alive(mut self) -> Self {

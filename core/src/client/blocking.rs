@@ -18,7 +18,8 @@
 //! ```
 //!
 //! In a callback on the background thread, a call that would block fails with
-//! [`InvalidArgument`](crate::ErrorKind::InvalidArgument) instead of deadlocking.
+//! [`InvalidArgument`](crate::ErrorKind::InvalidArgument) instead of deadlocking. A release that
+//! fails this way still proceeds in the background.
 
 use super::acquire::{Acquire, TryAcquire};
 use super::call::Block;

@@ -178,7 +178,7 @@ fn block_on<T>(
         if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return result;
         }
-        if runtime::is_current_thread() {
+        if runtime::on_runtime_thread() {
             return Err(Error::invalid_argument(
                 "a blocking call in a callback would deadlock; use an asynchronous call",
             ));

@@ -6,12 +6,14 @@ use crate::sys::clock;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
 const MAX_SLEEP: Micros = 60_000_000;
+/// Keeps the jitter between two clock readings from resetting the timer.
+const TIMER_SLACK: Duration = Duration::from_micros(100);
 const RESTART_DELAY: Duration = Duration::from_millis(10);
 
 /// Drives a client until its session is over.
@@ -48,16 +50,18 @@ async fn drive_until_timeout(shared: &Shared, buffer: &mut [u8]) -> bool {
         let Some(deadline) = deadline.flatten() else {
             return Poll::Ready(false);
         };
-        // The lease clock decides, because it is ahead of tokio's after a system suspend.
+        armed = deadline;
+        // Tokio's clock stops during a system suspend, so the timer can be late even if the
+        // deadline is unchanged.
         let remaining = Duration::from_micros(deadline.saturating_sub(clock::now()));
-        if !remaining.is_zero() {
-            if deadline < armed {
-                armed = deadline;
-                timer.as_mut().reset(Instant::now() + remaining);
-            }
-            ready!(timer.as_mut().poll(cx));
+        if remaining.is_zero() {
+            return Poll::Ready(true);
         }
-        Poll::Ready(true)
+        let wake_at = Instant::now() + remaining;
+        if wake_at + TIMER_SLACK < timer.deadline() {
+            timer.as_mut().reset(wake_at);
+        }
+        timer.as_mut().poll(cx).map(|()| true)
     })
     .await
 }

@@ -16,9 +16,10 @@ use std::time::Duration;
 /// server's confirmation.
 ///
 /// A lock can be lost. The client reports lease expiry when an eighth of the lease remains, and so
-/// before the key is granted again, unless this process is paused. A forced release or lost server
-/// state is detected only afterwards. Protect the resource with the fencing [`token`](Self::token).
-/// See "Leases" and "Failures" in `docs/semantics.md`.
+/// before the key is granted again, unless this process is paused. After a forced release, lost
+/// server state or split brain, another client may hold the lock before you are notified. Protect
+/// the resource with the fencing [`token`](Self::token). See "Leases" and "Failures" in
+/// `docs/semantics.md`.
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
     guard: Arc<ReleaseOnDrop>,
@@ -182,7 +183,8 @@ impl Lock {
     /// Calls `callback` once when the lock is lost, or immediately if it already is.
     ///
     /// The callback is dropped if the lock is released first. The rules of [`Call::submit`] apply
-    /// to it; in particular, it must not block.
+    /// to it; in particular, it must not block. As an exception, if the lock is already lost, the
+    /// callback runs before this method returns, even inside another callback.
     ///
     /// # Examples
     ///

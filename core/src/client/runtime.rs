@@ -82,14 +82,14 @@ pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> io::Resu
 }
 
 /// Returns whether this is the runtime's thread, where a blocking call would deadlock.
-pub(super) fn is_current_thread() -> bool {
+pub(super) fn on_runtime_thread() -> bool {
     STARTED_IN.get() == Some(fork::generation())
 }
 
 /// Exits if a callback forked on the runtime's thread and returned in the child. The child has no
 /// application thread to return to, and the inherited runtime would consume the parent's events.
 pub(super) fn exit_if_inherited() {
-    if STARTED_IN.get().is_some() && !is_current_thread() {
+    if STARTED_IN.get().is_some() && !on_runtime_thread() {
         fork::exit_child();
     }
 }

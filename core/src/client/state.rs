@@ -211,8 +211,8 @@ impl State {
 
     /// Ends a driver iteration. Returns the time of the next one, or `None` if the session is over.
     ///
-    /// `armed` is the current deadline of the driver's timer. The timer is only ever moved forward
-    /// by firing, so that callers rarely have to wake the driver to shorten it.
+    /// `armed` is the current deadline of the driver's timer. An armed timer is never postponed, so
+    /// that callers rarely have to wake the driver to shorten it.
     pub(super) fn finish_iteration(&mut self, armed: Micros, now: Micros) -> Option<Micros> {
         match self.corked_until {
             Some(deadline) if now < deadline => self.drain_events(),

@@ -119,8 +119,8 @@ mod imp {
     use std::io;
     use std::mem::ManuallyDrop;
     use std::os::fd::{AsRawFd, RawFd};
-    use std::sync::atomic::Ordering;
-    use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::{Mutex, MutexGuard, PoisonError};
 
     type SocketsGuard = MutexGuard<'static, Vec<RawFd>>;
 
@@ -136,16 +136,22 @@ mod imp {
         SOCKETS.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Registers the fork handlers. `Once` would hang a child that is forked during this call, so
+    /// racing threads each register them, and the handlers tolerate running repeatedly.
     pub(super) fn install_handlers() {
-        static INSTALL: Once = Once::new();
-        // SAFETY: the handlers do not unwind, and the child handler neither allocates nor blocks.
-        INSTALL.call_once(|| unsafe {
-            libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child));
-        });
+        static INSTALLED: AtomicBool = AtomicBool::new(false);
+        if !INSTALLED.load(Ordering::Acquire) {
+            // SAFETY: the handlers do not unwind, and `in_child` neither allocates nor blocks.
+            unsafe { libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child)) };
+            INSTALLED.store(true, Ordering::Release);
+        }
     }
 
     extern "C" fn before_fork() {
-        FORK_GUARD.set(Some(ManuallyDrop::new(sockets())));
+        let guard = FORK_GUARD
+            .take()
+            .unwrap_or_else(|| ManuallyDrop::new(sockets()));
+        FORK_GUARD.set(Some(guard));
     }
 
     extern "C" fn in_parent() {
@@ -188,6 +194,16 @@ mod imp {
                 sockets.shrink_to_fit();
             }
         }
+    }
+
+    #[test]
+    fn tolerates_double_registration() {
+        before_fork();
+        before_fork();
+        assert!(SOCKETS.try_lock().is_err());
+        in_parent();
+        in_parent();
+        assert!(FORK_GUARD.take().is_none());
     }
 }
 
