@@ -103,7 +103,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The p99 handover latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}
+          summary: The p99 release-to-grant latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}
           description: The server is slow to grant released locks. Check for CPU contention or throttling.
       - alert: FairlockHighExpiryRate
         expr: rate(fairlock_leases_expired_total[15m]) > 0.1 * rate(fairlock_grants_total[15m]) and increase(fairlock_leases_expired_total[15m]) > 10

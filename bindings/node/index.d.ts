@@ -19,8 +19,9 @@ export interface ClientOptions {
   /** File with the secret; a trailing newline is ignored. Default: `FAIRLOCK_SECRET_FILE`. */
   secretFile?: string
   /**
-   * Timeout of one connection attempt, and how long a call waits while disconnected. A call also
-   * waits for the next attempt on each server; attempts are 3 s apart. Default: 3,000.
+   * Timeout of one connection attempt, and how long a call waits while disconnected. A call may
+   * exceed this timeout because it tries every server before failing; attempts are 3 s apart.
+   * Default: 3,000.
    */
   connectTimeoutMs?: number
   /** How long an acquire keeps retrying after all connections have failed. Default: 0. */
@@ -51,8 +52,8 @@ export interface TryAcquireOptions extends CallOptions {
   /** Time until the lock expires unless it is renewed. Default: 30,000. */
   leaseMs?: number
   /**
-   * Renews the lock after each third of its lease. Renewal runs on a background thread, even while
-   * the event loop is blocked. Requires a lease of at least one second. Default: false.
+   * Renews the lock every `leaseMs / 3`. Renewal runs on a background thread, even while the event
+   * loop is blocked. Requires a lease of at least one second. Default: false.
    */
   keepAlive?: boolean
   /** Stops renewing after this time, so that a hung task loses the lock. Requires `keepAlive`. */
@@ -197,8 +198,9 @@ export class Lock implements AsyncDisposable {
    * Aborts with a {@link LockLost} if the lock is lost before it is released.
    *
    * Expiry is reported with an eighth of the lease left, and so before the key is granted again,
-   * unless the process is paused or the event loop is blocked. A forced release, lost server state
-   * and split brain are detected only afterwards. See docs/semantics.md, "Failures".
+   * unless the process is paused or the event loop is blocked. After a forced release, lost server
+   * state or split brain, another client may hold the lock before you are notified. See
+   * docs/semantics.md, "Failures".
    *
    * @example
    * await fetch(url, { signal: lock.lostSignal })

@@ -29,9 +29,12 @@
  * Errors
  *   A function that fails sets fairlock_last_error() and sets its output to NULL or 0. NULL for a
  *   required pointer yields FAIRLOCK_INVALID_ARGUMENT, or NULL or 0 if the function returns no
- *   status. No function unwinds. Functions that contact a server block, and share these "request
- *   errors": FAIRLOCK_INVALID_ARGUMENT, FAIRLOCK_CONNECTION_FAILED, FAIRLOCK_REFUSED,
- *   FAIRLOCK_CLOSED and, in a callback, FAIRLOCK_WOULD_DEADLOCK.
+ *   status. No function unwinds.
+ *
+ * Request errors
+ *   Functions that contact a server block, and can fail with FAIRLOCK_INVALID_ARGUMENT,
+ *   FAIRLOCK_CONNECTION_FAILED, FAIRLOCK_REFUSED, FAIRLOCK_CLOSED and, in a callback,
+ *   FAIRLOCK_WOULD_DEADLOCK.
  *
  * Threads
  *   Any thread may use any handle, concurrently with others. The call that frees a handle must be
@@ -272,8 +275,8 @@ typedef struct fairlock_client_options {
   /**
    * The limit for each connection attempt, including TLS and authentication. Default: 3000.
    *
-   * While the client is disconnected, a call waits this long for a connection, and until every
-   * server has been tried once more. The client reconnects every 3 s.
+   * While the client is disconnected, a call waits this long for a connection. A call may exceed
+   * this timeout because it tries every server before failing. The client reconnects every 3 s.
    */
   uint64_t connect_timeout_ms;
   /**
@@ -333,8 +336,8 @@ typedef struct fairlock_options {
    */
   uint64_t wait_ms;
   /**
-   * If nonzero, the lock is renewed in the background after every third of the lease. Requires
-   * a `lease_ms` of at least 1000. Default: 0.
+   * If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
+   * `lease_ms` of at least 1000. Default: 0.
    */
   int keep_alive;
   /**
@@ -534,7 +537,7 @@ enum fairlock_status fairlock_client_open(const char *servers,
  * Blocks until the client is connected to a server. Use it to fail early at startup; other calls
  * wait for a connection themselves.
  *
- * Errors: the request errors.
+ * Errors: the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_client_wait_connected(const struct fairlock_client *client);
 
@@ -557,7 +560,7 @@ void fairlock_client_close(struct fairlock_client *client);
  * Signals do not interrupt the wait. For a wait that can be cancelled, use
  * fairlock_acquire_async().
  *
- * Errors: FAIRLOCK_WAIT_TIMEOUT and the request errors.
+ * Errors: FAIRLOCK_WAIT_TIMEOUT and the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_acquire(const struct fairlock_client *client,
                                       const void *key,
@@ -625,8 +628,8 @@ const char *fairlock_lock_key(const struct fairlock_lock *lock, size_t *length);
  * Returns the fencing token, a positive number below 2^63. See `fairlock_fence` for its use.
  *
  * A later grant of a key has a higher token. The exception is a network partition, in which both
- * sides may grant: tokens are then unique (given equal peer lists) but not ordered in real time.
- * See "Fencing tokens" in docs/semantics.md.
+ * sides may grant: tokens are then unique (given equal peer lists), but a later grant may have a
+ * lower token. See "Fencing tokens" in docs/semantics.md.
  */
 uint64_t fairlock_lock_token(const struct fairlock_lock *lock);
 
@@ -651,7 +654,7 @@ int fairlock_lock_held(const struct fairlock_lock *lock);
  * fairlock_lock_lease_ms(). Blocks until the renewal is confirmed or the lock is lost. See
  * "Leases" in docs/semantics.md.
  *
- * Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED and the request errors.
+ * Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED and the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_lock_renew(const struct fairlock_lock *lock, uint64_t lease_ms);
 
@@ -669,8 +672,9 @@ enum fairlock_status fairlock_lock_renew_async(const struct fairlock_lock *lock,
  * thread before the function returns.
  *
  * Lease expiry is reported when an eighth of the lease remains, and so before the key is granted
- * again, unless this process is paused. A forced release, lost server state and split brain are
- * detected only afterwards. See "Leases" and "Failures" in docs/semantics.md.
+ * again, unless this process is paused. After a forced release, lost server state or split brain,
+ * another client may hold the lock before you are notified. See "Leases" and "Failures" in
+ * docs/semantics.md.
  *
  * This function and those that free the lock wait for the previous callback if another thread is
  * running it. Once they return, it is never called again and its data can be freed.
@@ -709,7 +713,7 @@ uint64_t fairlock_lock_detach(struct fairlock_lock *lock);
  * Queries the state of a key. fairlock_result_lock() returns its holder, if any, at index 0, and
  * fairlock_result_waiting() returns the length of its queue.
  *
- * Errors: the request errors.
+ * Errors: the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_inspect(const struct fairlock_client *client,
                                       const void *key,
@@ -720,7 +724,7 @@ enum fairlock_status fairlock_inspect(const struct fairlock_client *client,
  * Lists the first `limit` waiters (1 to 100,000) for a key. fairlock_result_waiter() returns them
  * in queue order, and fairlock_result_waiting() returns the length of the whole queue.
  *
- * Errors: the request errors.
+ * Errors: the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_waiters(const struct fairlock_client *client,
                                       const void *key,
@@ -735,7 +739,7 @@ enum fairlock_status fairlock_waiters(const struct fairlock_client *client,
  * An empty prefix matches all keys and may be NULL. `after` is NULL for the first page, and the
  * cursor from fairlock_result_next() for each further page.
  *
- * Errors: the request errors.
+ * Errors: the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_locks(const struct fairlock_client *client,
                                     const void *prefix,
@@ -748,7 +752,7 @@ enum fairlock_status fairlock_locks(const struct fairlock_client *client,
 /**
  * Queries the status of the node that serves this client. fairlock_result_node() returns it.
  *
- * Errors: the request errors.
+ * Errors: the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_server_status(const struct fairlock_client *client,
                                             struct fairlock_result **result);
@@ -791,7 +795,7 @@ void fairlock_result_free(struct fairlock_result *result);
  * another client; see "Authorization" in docs/semantics.md.
  *
  * Errors: FAIRLOCK_LOCK_LOST if `token` does not hold `key`, FAIRLOCK_RELEASE_UNCONFIRMED if the
- * request was sent but no server replied, and the request errors.
+ * request was sent but no server replied, and the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_release_token(const struct fairlock_client *client,
                                             const void *key,
@@ -802,7 +806,8 @@ enum fairlock_status fairlock_release_token(const struct fairlock_client *client
  * Renews a lock by its token, so that it expires no earlier than `lease_ms` (at least 1) from
  * now. Blocks until a server confirms it.
  *
- * Errors: FAIRLOCK_LOCK_LOST if `token` does not hold `key`, and the request errors.
+ * Errors: FAIRLOCK_LOCK_LOST if `token` does not hold `key`, and the "Request errors" at the top
+ * of this header.
  */
 enum fairlock_status fairlock_renew_token(const struct fairlock_client *client,
                                           const void *key,

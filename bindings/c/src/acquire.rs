@@ -30,7 +30,7 @@ pub struct fairlock_cancel_handle(Arc<Cancellation>);
 /// Signals do not interrupt the wait. For a wait that can be cancelled, use
 /// fairlock_acquire_async().
 ///
-/// Errors: FAIRLOCK_WAIT_TIMEOUT and the request errors.
+/// Errors: FAIRLOCK_WAIT_TIMEOUT and the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_acquire(
     client: *const fairlock_client,
@@ -39,7 +39,8 @@ pub unsafe extern "C" fn fairlock_acquire(
     options: *const fairlock_options,
     lock: *mut *mut fairlock_lock,
 ) -> fairlock_status {
-    // SAFETY: the API contract.
+    // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
+    // `options` is NULL or initialized, and `lock` is NULL or writable.
     catch(|| unsafe {
         let request = Request::new(client, key, key_length, options, waiting);
         acquire_blocking(request, output(lock))
@@ -57,7 +58,8 @@ pub unsafe extern "C" fn fairlock_try_acquire(
     options: *const fairlock_options,
     lock: *mut *mut fairlock_lock,
 ) -> fairlock_status {
-    // SAFETY: the API contract.
+    // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
+    // `options` is NULL or initialized, and `lock` is NULL or writable.
     catch(|| unsafe {
         let request = Request::new(client, key, key_length, options, immediate);
         acquire_blocking(request, output(lock))
@@ -78,7 +80,9 @@ pub unsafe extern "C" fn fairlock_acquire_async(
     data: *mut c_void,
     cancel: *mut *mut fairlock_cancel_handle,
 ) -> fairlock_status {
-    // SAFETY: the API contract.
+    // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
+    // `options` is NULL or initialized, and `cancel` is NULL or writable. `data` outlives the
+    // callback.
     catch(|| unsafe {
         let request = Request::new(client, key, key_length, options, waiting);
         acquire_async(request, callback, UserData(data), cancel)
@@ -96,7 +100,9 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
     data: *mut c_void,
     cancel: *mut *mut fairlock_cancel_handle,
 ) -> fairlock_status {
-    // SAFETY: the API contract.
+    // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
+    // `options` is NULL or initialized, and `cancel` is NULL or writable. `data` outlives the
+    // callback.
     catch(|| unsafe {
         let request = Request::new(client, key, key_length, options, immediate);
         acquire_async(request, callback, UserData(data), cancel)
@@ -111,7 +117,7 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_cancel(handle: *const fairlock_cancel_handle) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `handle` is NULL or a live handle.
         let handle = required(unsafe { handle.as_ref() }, "handle")?;
         // Cloned because the callback may free the handle.
         handle.0.clone().cancel();
@@ -135,7 +141,8 @@ struct Request<T> {
 impl<T: Send + 'static> Request<T> {
     /// # Safety
     ///
-    /// The pointers must satisfy the API contract.
+    /// Unless NULL, `client` must be a live handle, `key` readable for `key_length` bytes, and
+    /// `options` initialized.
     unsafe fn new(
         client: *const fairlock_client,
         key: *const c_void,
@@ -197,7 +204,7 @@ fn acquire_blocking<T: Into<Option<Lock>> + Send + 'static>(
 
 /// # Safety
 ///
-/// The arguments must satisfy the API contract.
+/// `cancel` must be NULL or writable, and `callback` safe to call with `data` on any thread.
 unsafe fn acquire_async<T: Into<Option<Lock>> + Send + 'static>(
     request: Result<Request<T>>,
     callback: fairlock_acquire_callback,

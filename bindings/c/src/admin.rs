@@ -139,7 +139,7 @@ fn query(
 /// Queries the state of a key. fairlock_result_lock() returns its holder, if any, at index 0, and
 /// fairlock_result_waiting() returns the length of its queue.
 ///
-/// Errors: the request errors.
+/// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_inspect(
     client: *const fairlock_client,
@@ -148,7 +148,8 @@ pub unsafe extern "C" fn fairlock_inspect(
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length`
+        // bytes, and `result` is NULL or writable.
         let (out, client, key) = unsafe {
             (
                 output(result),
@@ -174,7 +175,7 @@ pub unsafe extern "C" fn fairlock_inspect(
 /// Lists the first `limit` waiters (1 to 100,000) for a key. fairlock_result_waiter() returns them
 /// in queue order, and fairlock_result_waiting() returns the length of the whole queue.
 ///
-/// Errors: the request errors.
+/// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_waiters(
     client: *const fairlock_client,
@@ -184,7 +185,8 @@ pub unsafe extern "C" fn fairlock_waiters(
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length`
+        // bytes, and `result` is NULL or writable.
         let (out, client, key) = unsafe {
             (
                 output(result),
@@ -210,7 +212,7 @@ pub unsafe extern "C" fn fairlock_waiters(
 /// An empty prefix matches all keys and may be NULL. `after` is NULL for the first page, and the
 /// cursor from fairlock_result_next() for each further page.
 ///
-/// Errors: the request errors.
+/// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_locks(
     client: *const fairlock_client,
@@ -222,7 +224,8 @@ pub unsafe extern "C" fn fairlock_locks(
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `client` is NULL or a live handle, `prefix` and `after` are NULL or readable for
+        // their lengths, and `result` is NULL or writable.
         let (out, client, prefix, after) = unsafe {
             (
                 output(result),
@@ -246,14 +249,14 @@ pub unsafe extern "C" fn fairlock_locks(
 
 /// Queries the status of the node that serves this client. fairlock_result_node() returns it.
 ///
-/// Errors: the request errors.
+/// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_server_status(
     client: *const fairlock_client,
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `client` is NULL or a live handle, and `result` is NULL or writable.
         let (out, client) = unsafe { (output(result), client.as_ref()) };
         let call = required(client, "client")?.inner.status();
         query(out, |result| {
@@ -302,7 +305,7 @@ pub unsafe extern "C" fn fairlock_result_next(
     length: *mut usize,
 ) -> *const c_void {
     catch_or_default(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `length` is NULL or writable.
         let length = required(unsafe { output(length) }, "length")?;
         let Some(next) = &required(result, "result")?.next else {
             return Ok(ptr::null());
@@ -322,7 +325,7 @@ pub extern "C" fn fairlock_result_free(result: Option<Box<fairlock_result>>) {
 /// another client; see "Authorization" in docs/semantics.md.
 ///
 /// Errors: FAIRLOCK_LOCK_LOST if `token` does not hold `key`, FAIRLOCK_RELEASE_UNCONFIRMED if the
-/// request was sent but no server replied, and the request errors.
+/// request was sent but no server replied, and the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_release_token(
     client: *const fairlock_client,
@@ -331,7 +334,8 @@ pub unsafe extern "C" fn fairlock_release_token(
     token: u64,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `client` is NULL or a live handle, and `key` is NULL or readable for `key_length`
+        // bytes.
         let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")?) };
         let (client, token) = (required(client, "client")?, args::token(token)?);
         check_held(block_on(client.inner.release(key, token))?)
@@ -341,7 +345,8 @@ pub unsafe extern "C" fn fairlock_release_token(
 /// Renews a lock by its token, so that it expires no earlier than `lease_ms` (at least 1) from
 /// now. Blocks until a server confirms it.
 ///
-/// Errors: FAIRLOCK_LOCK_LOST if `token` does not hold `key`, and the request errors.
+/// Errors: FAIRLOCK_LOCK_LOST if `token` does not hold `key`, and the "Request errors" at the top
+/// of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_renew_token(
     client: *const fairlock_client,
@@ -351,7 +356,8 @@ pub unsafe extern "C" fn fairlock_renew_token(
     lease_ms: u64,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `client` is NULL or a live handle, and `key` is NULL or readable for `key_length`
+        // bytes.
         let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")?) };
         let (client, token) = (required(client, "client")?, args::token(token)?);
         let lease = Duration::from_millis(lease_ms);

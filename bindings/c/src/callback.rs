@@ -41,7 +41,7 @@ fn thread_id() -> usize {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct UserData(pub(crate) *mut c_void);
 
-// SAFETY: the pointer is only passed back to C, and the API contract allows that on any thread.
+// SAFETY: the pointer is only passed back to C, whose callbacks must accept it on any thread.
 unsafe impl Send for UserData {}
 
 impl UserData {

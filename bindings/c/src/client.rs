@@ -38,7 +38,8 @@ pub unsafe extern "C" fn fairlock_client_open(
     client: *mut *mut fairlock_client,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `client` is NULL or writable, `servers` is NULL or NUL-terminated, and `options`
+        // is NULL or initialized.
         let (client, builder) = unsafe { (output(client), client_builder(servers, options)?) };
         let client = required(client, "client")?;
         *client = Box::into_raw(Box::new(fairlock_client {
@@ -53,13 +54,13 @@ pub unsafe extern "C" fn fairlock_client_open(
 /// Blocks until the client is connected to a server. Use it to fail early at startup; other calls
 /// wait for a connection themselves.
 ///
-/// Errors: the request errors.
+/// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_client_wait_connected(
     client: *const fairlock_client,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `client` is NULL or a live handle.
         let client = required(unsafe { client.as_ref() }, "client")?;
         block_on(client.inner.connected())
     })
@@ -76,7 +77,8 @@ pub unsafe extern "C" fn fairlock_client_wait_connected(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
     catch_or_default(|| {
-        // SAFETY: the API contract. The handle is only borrowed while callbacks may still use it.
+        // SAFETY: `client` is NULL or a live handle. The handle is only borrowed while callbacks
+        // may still use it.
         let Some(borrowed) = (unsafe { client.as_ref() }) else {
             return Ok(());
         };

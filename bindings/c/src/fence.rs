@@ -35,7 +35,7 @@ pub unsafe extern "C" fn fairlock_fence_check(
     token: u64,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `key` is NULL or readable for `key_length` bytes.
         let key = unsafe { bytes(key, key_length, "key") }?;
         Ok(required(fence, "fence")?
             .0
@@ -51,7 +51,7 @@ pub unsafe extern "C" fn fairlock_fence_highest(
     key_length: usize,
 ) -> u64 {
     catch_or_default(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `key` is NULL or readable for `key_length` bytes.
         let key = unsafe { bytes(key, key_length, "key") }?;
         let highest = required(fence, "fence")?.0.highest(key);
         Ok(highest.map_or(0, Token::get))
@@ -66,7 +66,7 @@ pub unsafe extern "C" fn fairlock_fence_forget(
     key_length: usize,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `key` is NULL or readable for `key_length` bytes.
         let key = unsafe { bytes(key, key_length, "key") }?;
         required(fence, "fence")?.0.forget(key);
         Ok(())

@@ -6,9 +6,9 @@
 //!
 //! # Safety
 //!
-//! `SAFETY` comments refer to the API contract at the top of the header: each pointer argument is
-//! NULL or valid. A handle is passed as a raw pointer, rather than `Option<&T>`, wherever a
-//! callback or another thread may free it before the function returns.
+//! The header requires each pointer argument to be NULL or valid. A handle is passed as a raw
+//! pointer, rather than `Option<&T>`, wherever a callback or another thread may free it before the
+//! function returns.
 
 // The public items are a C API, whose safety contract is stated once in the header.
 #![allow(

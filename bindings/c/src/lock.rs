@@ -64,7 +64,7 @@ impl fairlock_lock {
 
     fn guard(&self, callback: fairlock_done_callback, data: UserData) -> Option<CallbackGuard<()>> {
         let callback = callback?;
-        // SAFETY: the API contract.
+        // SAFETY: the caller keeps `data` valid until the callback has run, on any thread.
         let callback = move |status, ()| unsafe { callback(data.get(), status) };
         Some(CallbackGuard::new(&self.callbacks, callback))
     }
@@ -78,7 +78,7 @@ pub unsafe extern "C" fn fairlock_lock_key(
     length: *mut usize,
 ) -> *const c_char {
     catch_or_default(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `length` is NULL or writable.
         let length = unsafe { output(length) };
         let lock = required(lock, "lock")?;
         if let Some(length) = length {
@@ -91,8 +91,8 @@ pub unsafe extern "C" fn fairlock_lock_key(
 /// Returns the fencing token, a positive number below 2^63. See `fairlock_fence` for its use.
 ///
 /// A later grant of a key has a higher token. The exception is a network partition, in which both
-/// sides may grant: tokens are then unique (given equal peer lists) but not ordered in real time.
-/// See "Fencing tokens" in docs/semantics.md.
+/// sides may grant: tokens are then unique (given equal peer lists), but a later grant may have a
+/// lower token. See "Fencing tokens" in docs/semantics.md.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_lock_token(lock: Option<&fairlock_lock>) -> u64 {
     catch_or_default(|| Ok(required(lock, "lock")?.inner.token().get()))
@@ -121,13 +121,13 @@ pub extern "C" fn fairlock_lock_held(lock: Option<&fairlock_lock>) -> c_int {
 /// fairlock_lock_lease_ms(). Blocks until the renewal is confirmed or the lock is lost. See
 /// "Leases" in docs/semantics.md.
 ///
-/// Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED and the request errors.
+/// Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED and the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_renew(
     lock: *const fairlock_lock,
     lease_ms: u64,
 ) -> fairlock_status {
-    // SAFETY: the API contract.
+    // SAFETY: `lock` is NULL or a live handle.
     catch(|| block_on(required(unsafe { lock.as_ref() }, "lock")?.renew(lease_ms)))
 }
 
@@ -140,7 +140,7 @@ pub unsafe extern "C" fn fairlock_lock_renew_async(
     data: *mut c_void,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `lock` is NULL or a live handle.
         let lock = required(unsafe { lock.as_ref() }, "lock")?;
         let mut guard = required(lock.guard(callback, UserData(data)), "callback")?;
         lock.renew(lease_ms)
@@ -154,8 +154,9 @@ pub unsafe extern "C" fn fairlock_lock_renew_async(
 /// thread before the function returns.
 ///
 /// Lease expiry is reported when an eighth of the lease remains, and so before the key is granted
-/// again, unless this process is paused. A forced release, lost server state and split brain are
-/// detected only afterwards. See "Leases" and "Failures" in docs/semantics.md.
+/// again, unless this process is paused. After a forced release, lost server state or split brain,
+/// another client may hold the lock before you are notified. See "Leases" and "Failures" in
+/// docs/semantics.md.
 ///
 /// This function and those that free the lock wait for the previous callback if another thread is
 /// running it. Once they return, it is never called again and its data can be freed.
@@ -166,7 +167,7 @@ pub unsafe extern "C" fn fairlock_lock_on_lost(
     data: *mut c_void,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `lock` is NULL or a live handle.
         let lock = required(unsafe { lock.as_ref() }, "lock")?;
         // Cloned because the callback may free the handle.
         let listener = lock.listener.clone();
@@ -186,7 +187,7 @@ pub unsafe extern "C" fn fairlock_lock_on_lost(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_release(lock: *mut fairlock_lock) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `lock` is NULL or a live handle, which the caller does not use again.
         let Some(lock) = (unsafe { fairlock_lock::take(lock) }) else {
             return Ok(());
         };
@@ -208,7 +209,7 @@ pub unsafe extern "C" fn fairlock_release_async(
     data: *mut c_void,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `lock` is NULL or a live handle, which the caller does not use again.
         let lock = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
         let guard = lock.guard(callback, UserData(data));
         lock.inner.release().submit(move |result| {
@@ -227,7 +228,7 @@ pub unsafe extern "C" fn fairlock_release_async(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_detach(lock: *mut fairlock_lock) -> u64 {
     catch_or_default(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `lock` is NULL or a live handle, which the caller does not use again.
         let lock = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
         Ok(lock.inner.detach().get())
     })

@@ -47,8 +47,8 @@ pub struct fairlock_client_options {
     pub secret_file: *const c_char,
     /// The limit for each connection attempt, including TLS and authentication. Default: 3000.
     ///
-    /// While the client is disconnected, a call waits this long for a connection, and until every
-    /// server has been tried once more. The client reconnects every 3 s.
+    /// While the client is disconnected, a call waits this long for a connection. A call may exceed
+    /// this timeout because it tries every server before failing. The client reconnects every 3 s.
     pub connect_timeout_ms: u64,
     /// How long an acquire keeps retrying before it fails with FAIRLOCK_CONNECTION_FAILED.
     /// Default: 0, which allows one attempt per connection.
@@ -81,8 +81,8 @@ pub struct fairlock_options {
     /// How long to wait for the lock. Default: 0, which means no limit. To avoid waiting, use
     /// fairlock_try_acquire().
     pub wait_ms: u64,
-    /// If nonzero, the lock is renewed in the background after every third of the lease. Requires
-    /// a `lease_ms` of at least 1000. Default: 0.
+    /// If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
+    /// `lease_ms` of at least 1000. Default: 0.
     pub keep_alive: c_int,
     /// Stops renewing this long after the grant, so that a hung thread cannot hold the lock
     /// forever. Requires `keep_alive`. Default: 0, which means no limit.

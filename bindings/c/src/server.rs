@@ -41,7 +41,8 @@ pub unsafe extern "C" fn fairlock_server_start(
     server: *mut *mut fairlock_server,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `server` is NULL or writable, `listen` is NULL or NUL-terminated, and `settings`
+        // is NULL or an array that ends with a NULL name.
         let (server, listen, mut settings) = unsafe {
             (
                 required(output(server), "server")?,
@@ -93,7 +94,7 @@ pub extern "C" fn fairlock_server_kill(server: Option<Box<fairlock_server>>) -> 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_server_reserve_address(address: *mut c_char) -> fairlock_status {
     catch(|| {
-        // SAFETY: the API contract.
+        // SAFETY: `address` is NULL or writable for FAIRLOCK_ADDRESS_SIZE bytes.
         let buffer = required(unsafe { output(address.cast()) }, "address")?;
         let reserved =
             Server::free_address().map_err(|error| Error::new(FAIRLOCK_SERVER_FAILED, error))?;

@@ -38,8 +38,8 @@ class BaseClient:
             secret: Shared secret, or `user:password`. Default: `FAIRLOCK_SECRET`.
             secret_file: File that contains the secret. Default: `FAIRLOCK_SECRET_FILE`.
             connect_timeout: Seconds allowed for a connection attempt, and for a call to wait for
-                a connection. A call also waits for the next attempt on each server; attempts
-                are 3 seconds apart. Default: 3.
+                a connection. A call may exceed this timeout because it tries every server before
+                failing; attempts are 3 seconds apart. Default: 3.
             retry_for: Seconds to keep retrying an acquire while no server is reachable.
                 Default: 0.
             follow_redirects: Follow redirects to `"any"` address (the default), or only to those

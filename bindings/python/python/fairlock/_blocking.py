@@ -151,8 +151,8 @@ class Client(BaseClient):
             lease: Seconds until the lock expires unless it is renewed. Default: 30.
             wait: Maximum seconds to wait, including retries. 0, the default, means no limit; use
                 `try_acquire` to avoid waiting.
-            keep_alive: Renew in the background after each third of the lease. Requires a lease of
-                at least 1 second.
+            keep_alive: Renew in the background every `lease / 3`. Requires a lease of at least 1
+                second.
             max_hold: Seconds after which automatic renewal stops. Requires `keep_alive`.
             on_lost: Called once with `Lock.lost_reason` if the lock is lost before it is released.
                 All callbacks share one daemon thread, so a slow one delays the others. Exceptions
