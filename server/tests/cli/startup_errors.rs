@@ -71,7 +71,7 @@ fn invalid_config_fails_without_creating_data() {
         case(
             1,
             ["--tls-cert", &broken, "--tls-key", &server_key],
-            ["TLS file", &broken, "no PEM file"],
+            ["TLS file", &broken, "malformed PEM file"],
         ),
         case(
             1,
