@@ -81,7 +81,7 @@ fn invalid_config_fails_without_creating_data() {
         case(
             1,
             ["--tls-cert", &expired, "--tls-key", &expired_key],
-            [&expired, "it expired"],
+            [&expired, "certificate: expired"],
         ),
         case(
             1,
