@@ -29,6 +29,7 @@ pub mod __internal {
     pub use crate::client::runtime::join_background_thread;
     pub use crate::client::session;
     pub use crate::error::InvalidDuration;
+    pub use crate::sys::clock::now as lease_clock;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
     pub use crate::sys::thread::SignalMask;
     pub use fairlock_protocol as protocol;
