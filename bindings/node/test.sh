@@ -17,7 +17,7 @@ fi
 tools/node_modules/.bin/prettier --log-level warn --check '**/*.{js,mjs,ts,mts}'
 
 # Selecting the workspace lets the debug build share dependencies with the Rust tests.
-cargo build --quiet --workspace --exclude fairlock-python --exclude fairlock-simulation \
+cargo build --quiet --workspace --exclude fairlock-python --exclude fairlock-simulation --exclude fairlock-simulation \
     --lib --bin fairlock --example test_certificates
 if [ "$FAIRLOCK_PROFILE" != dev ]; then
     cargo build --quiet --profile "$FAIRLOCK_PROFILE" --package fairlock-node

@@ -54,6 +54,6 @@ if [ -z "${FAIRLOCK_BIN:-}" ] || [ ! -x "$FAIRLOCK_BIN" ]; then
 fi
 export FAIRLOCK_BIN
 export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
-(cd "$ROOT" && cargo build --quiet --workspace --exclude fairlock-python --example test_certificates)
+(cd "$ROOT" && cargo build --quiet --workspace --exclude fairlock-python --exclude fairlock-simulation --example test_certificates)
 
 exec "$PYTHON" -X dev -W error -m pytest "$@"
