@@ -5,7 +5,7 @@
 //! type checks, promises, `AbortSignal` support and error classes.
 //!
 //! An asynchronous method takes a call id from `lib/queue.js` and returns immediately. Its result
-//! is delivered under that id through the completion [`queue`].
+//! is delivered under that id through the completion queue.
 
 // napi does not register exports in test builds, which makes them look unused.
 #![cfg_attr(test, allow(dead_code, unused_imports))]

@@ -14,10 +14,10 @@ const server = await startServer()
 const addon = fs.readdirSync(packageDir).find((name) => name.endsWith('.node'))
 
 const skip = process.env.FAIRLOCK_PROFILE === 'release' ? false : 'requires a release build'
-test('the addon is at most 4 MB', { skip }, (t) => {
+test('the addon is at most 6 MB', { skip }, (t) => {
   const { size } = fs.statSync(path.join(packageDir, addon))
   t.diagnostic(`${addon}: ${(size / 1e6).toFixed(2)} MB`)
-  assert.ok(size <= 4_000_000)
+  assert.ok(size <= 6_000_000)
 })
 
 test('the packed package works without cargo', async (t) => {

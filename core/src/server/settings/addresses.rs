@@ -85,10 +85,14 @@ impl Settings {
             ("peers", &self.peers),
             ("node", &self.node),
         ] {
-            if let Some((_, host)) = value.as_deref().and_then(|value| value.rsplit_once('@')) {
-                let expected = "an address must not contain credentials";
-                return Err(SettingError::new(name, format!("***@{host}"), expected));
-            }
+            let value = value.as_deref().unwrap_or_default();
+            let redacted = match value.rsplit_once('@') {
+                _ if value.contains('?') => "***".to_owned(),
+                Some((_, host)) => format!("***@{host}"),
+                None => continue,
+            };
+            let expected = "an address must not contain credentials";
+            return Err(SettingError::new(name, redacted, expected));
         }
         Ok(())
     }
