@@ -7,7 +7,7 @@ use std::ops::{Index, IndexMut};
 pub(crate) type Slot = u32;
 
 /// Large enough for the allocator to map pages separately, so that freeing one shrinks the process.
-const PAGE_LEN: usize = 2048;
+const PAGE_BYTES: usize = 256 << 10;
 
 struct Page<T> {
     /// Has no storage while `len` is 0.
@@ -34,19 +34,21 @@ impl<T> Default for SparseVec<T> {
 }
 
 impl<T> SparseVec<T> {
+    const PAGE_LEN: usize = PAGE_BYTES / size_of::<Option<T>>();
+
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     pub(crate) fn get(&self, slot: Slot) -> Option<&T> {
-        let page = self.pages.get(slot as usize / PAGE_LEN)?;
-        page.values.get(slot as usize % PAGE_LEN)?.as_ref()
+        let page = self.pages.get(slot as usize / Self::PAGE_LEN)?;
+        page.values.get(slot as usize % Self::PAGE_LEN)?.as_ref()
     }
 
     /// Fills a vacant slot.
     pub(crate) fn insert(&mut self, slot: Slot, value: T) {
         debug_assert!(self.get(slot).is_none());
-        let index = slot as usize / PAGE_LEN;
+        let index = slot as usize / Self::PAGE_LEN;
         while self.pages.len() <= index {
             self.pages.push(Page {
                 values: Vec::new(),
@@ -56,17 +58,22 @@ impl<T> SparseVec<T> {
         let page = &mut self.pages[index];
         if page.len == 0 {
             page.values = std::mem::take(&mut self.spare);
-            page.values.resize_with(PAGE_LEN, || None);
+            page.values
+                .reserve_exact(Self::PAGE_LEN - page.values.len());
         }
-        page.values[slot as usize % PAGE_LEN] = Some(value);
+        let offset = slot as usize % Self::PAGE_LEN;
+        if page.values.len() <= offset {
+            page.values.resize_with(offset + 1, || None);
+        }
+        page.values[offset] = Some(value);
         page.len += 1;
         self.len += 1;
     }
 
     /// Vacates an occupied slot.
     pub(crate) fn remove(&mut self, slot: Slot) -> T {
-        let page = &mut self.pages[slot as usize / PAGE_LEN];
-        let value = page.values[slot as usize % PAGE_LEN].take();
+        let page = &mut self.pages[slot as usize / Self::PAGE_LEN];
+        let value = page.values[slot as usize % Self::PAGE_LEN].take();
         page.len -= 1;
         self.len -= 1;
         if page.len == 0 {
@@ -86,8 +93,8 @@ impl<T> Index<Slot> for SparseVec<T> {
 
 impl<T> IndexMut<Slot> for SparseVec<T> {
     fn index_mut(&mut self, slot: Slot) -> &mut T {
-        let page = &mut self.pages[slot as usize / PAGE_LEN];
-        let value = page.values[slot as usize % PAGE_LEN].as_mut();
+        let page = &mut self.pages[slot as usize / Self::PAGE_LEN];
+        let value = page.values[slot as usize % Self::PAGE_LEN].as_mut();
         value.expect("slot is occupied")
     }
 }
