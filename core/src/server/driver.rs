@@ -39,8 +39,6 @@ const BATCH_SOCKETS: usize = 32;
 const BATCH_BYTES: usize = 4096;
 const ACCEPTS_PER_ROUND: usize = 64;
 const HANDSHAKE_TIME_PER_ROUND: Millis = Millis(1);
-/// A round that takes this long may have been interrupted by a pause of the process.
-const STALLED_ROUND: Millis = Millis(10);
 
 /// Breaks with the server's result when it stops.
 type Flow<T = ()> = ControlFlow<Result<(), ServerError>, T>;
@@ -73,7 +71,6 @@ pub(super) struct Driver {
     /// The number of sockets that had more input than their share, in this round and the last.
     backlogged: usize,
     previously_backlogged: usize,
-    timeout_postponed: bool,
     on_started: Option<Box<dyn FnOnce() + Send>>,
 }
 
@@ -94,7 +91,6 @@ impl Driver {
             read_buffer: vec![0; MAX_READ],
             backlogged: 0,
             previously_backlogged: 0,
-            timeout_postponed: false,
             on_started: None,
         }
     }
@@ -140,8 +136,10 @@ impl Driver {
             received = self.poll_sources(&sources)?;
             sources.clear();
             self.poll_handshakes()?;
+            // Timers come last, so that input that arrived before their deadline still counts.
             if timeout_due {
-                self.handle_timeout(start)?;
+                self.input(Input::Timeout);
+                self.drain_outputs()?;
             }
         }
     }
@@ -172,18 +170,6 @@ impl Driver {
             total += bytes;
         }
         Continue(total)
-    }
-
-    /// Runs the timers. After a pause, the sockets are first read once more, so that connections
-    /// with unread input do not look idle.
-    fn handle_timeout(&mut self, polled_at: Time) -> Flow {
-        let now = clock::now();
-        self.timeout_postponed =
-            !self.timeout_postponed && now.time > polled_at.after(STALLED_ROUND);
-        if !self.timeout_postponed {
-            self.node.handle(now, Input::Timeout);
-        }
-        self.drain_outputs()
     }
 
     fn poll_control(&mut self) -> Flow {

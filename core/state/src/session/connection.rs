@@ -18,8 +18,8 @@ use fairlock_protocol::{
 };
 use std::sync::Arc;
 
-/// A session yields to others after producing this many bytes of replies.
-const TURN_BYTES: usize = 32 << 10;
+/// A session yields to others after producing at most this many bytes of replies.
+pub(super) const TURN_BYTES: usize = 32 << 10;
 /// The cost of a listing step against [`TURN_BYTES`]. A scan is work even if it finds no rows.
 const LISTING_STEP_COST: usize = TURN_BYTES / 8;
 /// A session stops executing requests while this many bytes of replies wait at the gate.
@@ -165,16 +165,17 @@ impl Session {
             && cx.gate.delayed_bytes(self.endpoint.socket) < MAX_DELAYED_BYTES
     }
 
-    pub(super) fn receive(&mut self, cx: &mut Context<'_>, data: &[u8]) {
+    pub(super) fn receive(&mut self, cx: &mut Context<'_>, data: &[u8], budget: usize) {
         if let Phase::Open(_) = self.phase {
             self.since = cx.now.time;
             self.grace_end = None;
         }
-        self.run(cx, data);
+        self.run(cx, data, budget);
     }
 
-    /// Processes the buffered input and then `data`, for at most one turn. Buffers the rest.
-    pub(super) fn run(&mut self, cx: &mut Context<'_>, data: &[u8]) {
+    /// Processes the buffered input and then `data`, until the turn has cost `budget`. Buffers
+    /// the rest.
+    pub(super) fn run(&mut self, cx: &mut Context<'_>, data: &[u8], budget: usize) {
         let mut buffered = std::mem::take(&mut self.input);
         let mut input = if buffered.is_empty() {
             data
@@ -182,7 +183,7 @@ impl Session {
             buffered.extend_from_slice(data);
             &buffered
         };
-        while self.turn_cost < TURN_BYTES && self.can_run(cx) {
+        while self.turn_cost < budget && self.can_run(cx) {
             let staged = cx.gate.staged_bytes();
             if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
                 handler.continue_listing(cx);
@@ -199,6 +200,10 @@ impl Session {
             self.input = input.to_vec();
         }
         self.close_if_done(cx);
+    }
+
+    pub(super) fn turn_cost(&self) -> usize {
+        self.turn_cost
     }
 
     /// Processes the first line of `input`, and returns its length if it was consumed.

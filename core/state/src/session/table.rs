@@ -1,6 +1,6 @@
 //! The table of sessions: admission, scheduling and timers.
 
-use super::connection::Session;
+use super::connection::{Session, TURN_BYTES};
 use super::context::Context;
 use super::handler::Endpoint;
 use super::limits::{Slot, TotalUsage, Usage};
@@ -17,9 +17,9 @@ const MAX_EXCESS: u64 = 4;
 /// The same on a cluster node, where each of them may be a peer.
 const MAX_EXCESS_WITH_PEERS: u64 = 64;
 const TIMERS_PER_STEP: usize = 256;
-/// The number of turns per step, and how many of them may end with work left.
+/// The number of turns per step, and their total cost.
 const TURNS_PER_STEP: usize = 64;
-const FULL_TURNS_PER_STEP: usize = 2;
+const COST_PER_STEP: usize = 2 * TURN_BYTES;
 
 /// A session and its membership in the table's indexes.
 struct Entry {
@@ -159,8 +159,9 @@ impl Sessions {
         data: &[u8],
     ) -> Option<(LinkId, Vec<u8>)> {
         cx.counters.reads += 1;
+        let budget = self.turn_budget();
         self.update(socket, |session| {
-            session.receive(cx, data);
+            session.receive(cx, data, budget);
             session.take_peer()
         })?
     }
@@ -204,9 +205,15 @@ impl Sessions {
         }
     }
 
+    /// Turns shrink when many sessions are busy, because a request may wait for a turn of each.
+    fn turn_budget(&self) -> usize {
+        TURN_BYTES / (1 + self.runnable.len() / 4).min(64)
+    }
+
     /// Gives a turn to some of the sessions that have work left.
     pub(crate) fn run(&mut self, cx: &mut Context<'_>) {
-        let mut full_turns = 0;
+        let budget = self.turn_budget();
+        let mut cost = 0;
         for _ in 0..TURNS_PER_STEP {
             let Some(socket) = self.runnable.pop_front() else {
                 return;
@@ -215,10 +222,10 @@ impl Sessions {
                 .entry(socket)
                 .and_modify(|entry| entry.runnable = false);
             self.update(socket, |session| {
-                session.run(cx, &[]);
-                full_turns += usize::from(session.has_work());
+                session.run(cx, &[], budget);
+                cost += session.turn_cost();
             });
-            if full_turns == FULL_TURNS_PER_STEP {
+            if cost >= COST_PER_STEP {
                 return;
             }
         }

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 #[test]
 fn unread_replies_are_bounded() {
     // Few enough to finish before the 10 s TCP timeout, whose disconnects are not counted.
-    const READERS: usize = 40;
+    const READERS: usize = 16;
     let node = Node::with_metrics(&[
         "--max-output-buffer",
-        "1MiB",
+        "256KiB",
         "--max-output-buffer-total",
-        "4MiB",
+        "512KiB",
     ]);
     let mut monitor = node.connect();
     // A long name makes long replies to short requests.
@@ -31,8 +31,11 @@ fn unread_replies_are_bounded() {
     for mut reader in &readers {
         // The server may disconnect the client during the write.
         let _ = reader.write_all(lines.as_bytes());
-        // Each round trip lets the server process more of this client's input.
-        (0..25).for_each(|_| monitor.expect_no_reply());
+    }
+    let started = Instant::now();
+    while node.limit_hits("max_output_buffer_total") < 2 {
+        assert!(started.elapsed() < LIMIT, "the limit was not enforced");
+        std::thread::sleep(Duration::from_millis(20));
         peak = peak.max(node.rss());
     }
     let latencies = bystander.finish("unread replies");
