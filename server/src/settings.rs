@@ -291,7 +291,7 @@ fn merge(
 fn reject_credentials(value: &Value) -> Result<(), Failure> {
     let is_address =
         |setting: &Setting| setting.name == value.name && setting.kind == SettingKind::Text;
-    if value.text.contains(['@', '?']) && Settings::ALL.iter().any(is_address) {
+    if value.text.contains(['@', '?']) && SETTINGS.iter().any(is_address) {
         return Err(Failure::usage(format_args!(
             "{} is `{}`: an address must not contain credentials",
             value.source.describe(value.name),
