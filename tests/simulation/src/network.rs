@@ -235,6 +235,21 @@ impl Network {
         self.open.iter().copied().collect()
     }
 
+    /// Returns whether a write would fail.
+    pub(crate) fn is_broken(&self, socket: Socket) -> bool {
+        self.endpoints[socket.0].broken
+    }
+
+    /// Resets half-open connections, as TCP keepalive does.
+    pub(crate) fn probe_connections(&mut self, now: Micros) {
+        for socket in self.open_sockets() {
+            let idle = |socket: Socket| self.endpoints[socket.0].in_flight.is_empty();
+            if !self.open.contains(&socket.peer()) && idle(socket) && idle(socket.peer()) {
+                self.deliver(now, socket, Packet::Reset);
+            }
+        }
+    }
+
     pub(crate) fn is_peer_link(&self, socket: Socket) -> bool {
         matches!(self.route(socket), (Host::Node(_), Host::Node(_)))
     }

@@ -108,7 +108,9 @@ impl Fifo {
         coverage: &mut Coverage,
     ) -> Result<(), String> {
         let kept = |waiter: &Waiter| {
-            request.read_at <= waiter.retry_by && model.is_continuous_since(waiter.request.read_at)
+            !request.obstructed
+                && request.read_at <= waiter.retry_by
+                && model.is_continuous_since(waiter.request.read_at)
         };
         let queued = self
             .waiters
@@ -117,17 +119,20 @@ impl Fifo {
             .map_or(request, |waiter| waiter.request);
         coverage.add(Case::QueuePositionKept, queued.sequence != request.sequence);
 
-        let issuer = |token| (term_of(token), node_of(token));
-        let comparable =
-            |other| issuer(other) == issuer(token) || model.is_continuous_since(queued.read_at);
+        // After a merge, a node can reply with a token that the other side issued to a retry.
+        let same_queue = |other| {
+            term_of(other) == term_of(token)
+                && [other, token].map(node_of) == [request.node as u8; 2]
+        };
+        let comparable = |other| same_queue(other) || model.is_continuous_since(queued.read_at);
         let grants = self.grants.entry(key).or_default();
         grants.insert(self.first_read[&id], token);
         let mut later = grants.range(queued.sequence + 1..).map(|(_, other)| *other);
         match later.find(|other| *other < token && comparable(*other)) {
-            Some(other) => Err(format!(
+            Some(other) if !queued.obstructed => Err(format!(
                 "token {other} overtook token {token} of {queued:?}"
             )),
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 }

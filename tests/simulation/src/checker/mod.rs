@@ -212,7 +212,7 @@ impl Checker {
                     tracing::debug!("{:?} < {}", connection.socket, line.escape_ascii());
                     let reply = Reply::parse(line).expect("a valid reply");
                     match self.replies.reply(now, connection, &reply) {
-                        Ok(Some(request)) => self.reply(now, connection.node, request, reply),
+                        Ok(Some(request)) => self.reply(now, request, reply),
                         result => self.check(now, Property::Replies, result.map(drop)),
                     }
                 }
@@ -226,13 +226,13 @@ impl Checker {
         }
     }
 
-    fn reply(&mut self, now: Micros, node: usize, request: Pending, reply: Reply<'_>) {
+    fn reply(&mut self, now: Micros, request: Pending, reply: Reply<'_>) {
         let settled = self.model.is_settled_since(request.read_at);
         match reply {
-            Reply::Granted { key, token, .. } => self.granted(now, node, request, key, token),
+            Reply::Granted { key, token, .. } => self.granted(now, request, key, token),
             Reply::Held { holder, .. } => {
                 self.grants
-                    .confirmed(now, node, holder.token, settled, &mut self.coverage)
+                    .confirmed(now, request.node, holder.token, settled, &mut self.coverage)
             }
             Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
             Reply::Renewed { ok: false, key, .. } => {
@@ -259,14 +259,7 @@ impl Checker {
         }
     }
 
-    fn granted(
-        &mut self,
-        now: Micros,
-        node: usize,
-        request: Pending,
-        key: KeyRef<'_>,
-        token: Token,
-    ) {
+    fn granted(&mut self, now: Micros, request: Pending, key: KeyRef<'_>, token: Token) {
         let Some(acquire) = request.acquire else {
             return;
         };
@@ -281,7 +274,9 @@ impl Checker {
         let fair = self
             .fifo
             .granted((key.to_key(), token), acquire.id, request, model, coverage);
-        let new = self.grants.granted(now, node, token, acquire, model);
+        let new = self
+            .grants
+            .granted(now, request.node, token, acquire, model);
         coverage.hit(if new {
             Case::Grant
         } else {

@@ -17,7 +17,10 @@ pub(super) type AcquireId = (ClientId, u64);
 pub(super) struct Pending {
     opcode: Opcode,
     tag: Option<Tag>,
+    pub(super) node: usize,
     pub(super) read_at: Micros,
+    /// Whether backpressure may have delayed its execution.
+    pub(super) obstructed: bool,
     /// Orders all reads of the run.
     pub(super) sequence: u64,
     pub(super) acquire: Option<Acquire>,
@@ -114,7 +117,9 @@ impl Replies {
             stream.pending.push(Pending {
                 opcode,
                 tag,
+                node: connection.node,
                 read_at: now,
+                obstructed: stream.obstructed,
                 sequence: self.sequence,
                 acquire,
                 token,

@@ -192,6 +192,10 @@ impl Process {
         let Some(Stream { id, unsent, .. }) = self.streams.get_mut(&socket) else {
             return;
         };
+        if !unsent.is_empty() && cx.network.is_broken(socket) {
+            let id = *id;
+            return self.close(cx, now, id, Input::Closed(id));
+        }
         let len = cx.network.write(cx.now, socket, unsent);
         unsent.drain(..len);
         if len > 0 {
