@@ -23,7 +23,7 @@ pub(super) struct Handle {
 }
 
 impl Handle {
-    /// Starts a session with a new client id.
+    /// Starts a session with a new client ID.
     pub(super) fn start(config: &Config) -> Result<Arc<Self>, Error> {
         let shared = spawn_session(config).map_err(|error| {
             let message = format!("cannot start the client: {error}");

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// 2026-01-01 UTC, in Unix seconds.
 const TERM_EPOCH: u64 = 1_767_225_600;
-/// A later reading is an error, and following it would exhaust the terms.
+/// Later wall clock readings are ignored, because they would exhaust the terms.
 const YEAR_2090: u64 = 3_786_912_000;
 
 pub(super) fn time() -> Time {

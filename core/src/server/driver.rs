@@ -201,7 +201,7 @@ impl Driver {
     }
 
     fn complete_disk_job(&mut self, completion: Completion) -> Flow {
-        // The node would keep retrying, but a server that cannot start must report it.
+        // Unlike the node's `Output::Fatal`, this error identifies the data directory.
         if self.on_started.is_some()
             && completion.queue == Queue::Term
             && let (Err(error), Some(path)) = (&completion.result, &self.settings.data_dir)

@@ -366,7 +366,7 @@ impl ServerThread {
 
     fn request_stop(&mut self, command: Command) -> Result<(), ServerError> {
         if self.process != process::id() {
-            // These belong to the parent.
+            // These belong to the parent process.
             std::mem::forget((
                 self.commands.take(),
                 self.handle.take(),

@@ -27,7 +27,7 @@ const RETAINED_CAPACITY: usize = 2048;
 /// The size of the allocations that encoded replies share.
 const ARENA_BYTES: usize = 16 << 10;
 
-/// A grant on its way to the client.
+/// A grant that has not been sent to the client yet.
 #[derive(Clone, Copy)]
 pub(crate) struct Delivery {
     pub(crate) grant: GrantId,

@@ -91,7 +91,7 @@ impl Cluster {
     }
 }
 
-/// Connects to a node in any role, with a client id that repeats `digit`.
+/// Connects to a node in any role, with a client ID that repeats `digit`.
 fn connect_with_id(address: SocketAddr, digit: char) -> RawClient {
     let mut peer = RawClient::connect(address);
     let id = digit.to_string().repeat(32);

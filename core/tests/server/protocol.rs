@@ -404,7 +404,7 @@ fn limits_are_exact() {
     other.send_line("A c 30 0");
     assert_rejected(other.request("A c 30 0"), "E A c busy ", Limit::Waiters);
     until_waiting(&mut other, "c", 1);
-    // Releases and hand-overs still work at the limits.
+    // Releases and handovers still work at the limits.
     client.send_line(&format!("R a {token}"));
     let next = crate::raw::token(&client.read_line());
     assert_eq!(client.read_line(), "R a ok");

@@ -20,7 +20,7 @@ fn users_file(test: &str) -> File {
     File::new(test, &entries.concat())
 }
 
-/// Authenticates as `name`, with a client id that repeats `digit`.
+/// Authenticates as `name`, with a client ID that repeats `digit`.
 fn login(address: SocketAddr, name: &str, digit: char) -> RawClient {
     let mut peer = RawClient::connect(address);
     let id = digit.to_string().repeat(32);

@@ -27,7 +27,7 @@ const SLACK: u64 = 8 * SECOND;
 /// An acquire call and, if it succeeded, the release or loss of the lock.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Attempt {
-    /// The id of the client. The server receives a client's requests for a key in call order.
+    /// The ID of the client. The server receives a client's requests for a key in call order.
     pub client: u64,
     /// The key.
     pub key: String,

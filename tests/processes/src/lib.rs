@@ -147,7 +147,7 @@ impl Node {
         RawClient::connect(self.address)
     }
 
-    /// Returns the process id.
+    /// Returns the process ID.
     #[must_use]
     pub fn pid(&self) -> Pid {
         Pid::from_child(&self.process)

@@ -97,7 +97,7 @@ fn skips_disconnected_waiters() {
     let held = holder.acquire("A k 60 5");
     let dead: Vec<RawClient> = (0..500)
         .map(|number| {
-            // Waiters with a client id keep their position for `reconnect_grace`.
+            // Waiters with a client ID keep their position for `reconnect_grace`.
             let mut client = node.connect();
             if number % 2 == 0 {
                 client.request(&format!("H 1 id={number:032x}"));

@@ -1,4 +1,4 @@
-//! What passes between the cluster and the node that owns it.
+//! The cluster's inputs and outputs.
 
 use super::election::ServingMode;
 use super::membership::NodeId;

@@ -1,4 +1,4 @@
-//! Encoded frames on their way to one peer.
+//! The queue of encoded frames for one peer.
 
 use super::frame::{Append, Frame};
 use crate::log::{Log, Position};

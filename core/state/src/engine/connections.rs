@@ -44,7 +44,7 @@ pub(super) struct Connections {
     connections: Slab<Connection>,
     /// Indexed by the waiter's slot in the lock table.
     attachments: SparseVec<Attachment>,
-    /// Closed connections whose waiters have yet to be detached, with the end of their grace.
+    /// Closed connections whose waiters have yet to be detached, with their grace deadlines.
     closing: VecDeque<(Slot, Time)>,
     generation: u32,
 }
@@ -103,7 +103,7 @@ impl Connections {
         if connection.waiters.is_empty() {
             self.connections.remove(id.index);
         } else {
-            // At the front, so that a small connection does not wait for a large one.
+            // At the front, so that an earlier connection with many waiters cannot delay this one.
             self.closing.push_front((id.index, grace_end));
         }
         Some(owner)
@@ -113,7 +113,7 @@ impl Connections {
         !self.closing.is_empty()
     }
 
-    /// Detaches a waiter of a closed connection, and returns it with the end of its grace.
+    /// Detaches a waiter of a closed connection, and returns it with its grace deadline.
     pub(super) fn pop_orphan(&mut self) -> Option<(Slot, Time)> {
         loop {
             let &(index, grace_end) = self.closing.front()?;

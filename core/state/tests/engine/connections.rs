@@ -82,7 +82,7 @@ fn reservation_ends_with_grace_or_wait() {
 }
 
 #[test]
-fn closed_connection_id_is_inert() {
+fn closed_connection_id_is_ignored() {
     let (mut f, [a]) = setup();
     granted(f.request(a, "k", tag(1, 0)));
     f.disconnect(a, &[]);

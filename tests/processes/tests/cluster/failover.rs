@@ -30,7 +30,7 @@ fn clients_survive_active_crash() {
 }
 
 #[test]
-fn standby_crashes_are_invisible() {
+fn standby_crashes_do_not_affect_clients() {
     let mut cluster = Cluster::start(3);
     let servers = cluster.servers();
     let load = Load::start(&servers, 3, 4);

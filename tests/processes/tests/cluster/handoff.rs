@@ -28,7 +28,7 @@ fn shutdown_preserves_locks_and_queues() {
 }
 
 #[test]
-fn rolling_restart_is_invisible() {
+fn rolling_restart_does_not_affect_clients() {
     let mut cluster = Cluster::start_with(3, &["--preempt-delay", "0.5"]);
     let servers = cluster.servers();
     let load = Load::start(&servers, 3, 4).with_python(&servers);

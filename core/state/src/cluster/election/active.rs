@@ -143,7 +143,7 @@ impl Active {
             self.advanced_at
                 .is_none_or(|at| cx.now >= at.after(interval))
         };
-        // Two nodes could outbid each other forever: the two sides of a handoff, or two active
+        // Two nodes could raise their terms forever: the two sides of a handoff, or two active
         // nodes that are only connected through a third.
         let held_back = self.is_handing_off() || !elapsed(cx.timing.heartbeat_interval);
         if held_back || self.advancing_to.is_some() || !cx.disk.is_healthy() {
@@ -182,7 +182,7 @@ impl Active {
                 .find(|peer| preempts_at(cx, peer).is_some_and(|at| cx.now >= at))
                 .map(|peer| peer.id);
         }
-        // Any standby will do. Try each in turn, and start over while there is time.
+        // Try each standby in turn, and repeat until the deadline.
         let untried = |failed: NodeSet| {
             standbys()
                 .map(|peer| peer.id)

@@ -1,6 +1,6 @@
 //! Failure detection and redialing for one peer.
 //!
-//! A closed connection proves nothing. A peer has failed once it refuses a new connection, which
+//! A disconnect is not a failure. A peer has failed once it refuses a new connection, which
 //! detects a crash within milliseconds, or has been silent for the failure timeout.
 
 use super::event::LinkEvent;
@@ -228,7 +228,7 @@ impl Dialer {
                 self.aborted_handshakes = (self.aborted_handshakes + 1).min(MAX_BACKOFF_EXPONENT);
                 self.attempt = Attempt::Idle;
             }
-            // Avoid a busy loop if every connection is dropped, as when two processes share an id.
+            // Avoid a busy loop if every connection is dropped, as when two processes share an ID.
             LinkEvent::OutboundClosed => {
                 let short = self
                     .connected_at

@@ -292,7 +292,7 @@ impl Election {
         };
         peer.detector.redial_if_refused(cx.now);
         if !peer.detector.is_alive(cx.now) {
-            // Nothing that was established before its failure still holds.
+            // State from before the peer's failure is no longer valid.
             peer.synced_since = None;
             self.incoming.take_if(|handoff| handoff.from == from);
         }
@@ -576,7 +576,7 @@ impl Election {
     fn heartbeat(&self) -> Heartbeat {
         let active = match self.state {
             State::Active(active) => return active.heartbeat(&self.cx),
-            // Passing on second-hand reports would let standbys keep a failed node alive forever.
+            // Forwarding indirect reports would let standbys keep a failed node alive forever.
             State::Following {
                 active,
                 direct: true,

@@ -56,7 +56,7 @@ fn password_checks_are_shared_and_cached() {
 }
 
 #[test]
-fn decoy_hash_admits_nobody() {
+fn decoy_hash_never_authenticates() {
     let mut server = start();
     let (client, _) = hello(&mut server, "auth=unknown:pw\nA k 30 -");
     assert_eq!(server.checks[0].password, server.checks[0].hash);

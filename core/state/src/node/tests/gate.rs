@@ -116,7 +116,7 @@ fn reset_revokes_delayed_grant() {
 }
 
 #[test]
-fn hand_over_time_includes_fsync() {
+fn handover_time_includes_fsync() {
     let (mut server, client, token) = stalled_fsync();
     server.request(client, &format!("A held 30 0\nR held {token}"));
     server.advance(250);

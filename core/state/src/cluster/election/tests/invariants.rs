@@ -54,7 +54,7 @@ fn check_term(before: &World, after: &World, new: &NewTerm) -> Result<(), String
         term > known,
         "node {node} starts term {term} but knows of {known}"
     );
-    // Two nodes that start from nothing within a second may share a term. Their ids differ.
+    // Two nodes that start empty within a second may share a term. Their IDs differ.
     let has_predecessor = new
         .reason
         .is_some_and(|reason| reason != PromotionReason::Start);
