@@ -175,3 +175,40 @@ impl Connection {
         self.sent + self.unflushed
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::ready::{ReadyQueue, Source};
+    use tokio::io::{AsyncReadExt, BufWriter, DuplexStream, duplex};
+
+    // Like TLS, this accepts more than the socket does.
+    impl Stream for BufWriter<DuplexStream> {}
+
+    fn blocked_connection() -> (Connection, DuplexStream) {
+        let (server, client) = duplex(4);
+        let registration = ReadyQueue::default().register(Source::Control);
+        let mut connection = Connection::new(Box::pin(BufWriter::new(server)), registration, false);
+        connection.queue("A k 17\n".into());
+        assert_eq!(connection.write().unwrap(), 0);
+        assert!(connection.is_write_blocked());
+        (connection, client)
+    }
+
+    #[tokio::test]
+    async fn buffered_bytes_are_sent_once_flushed() {
+        let (mut connection, mut client) = blocked_connection();
+        client.read_exact(&mut [0; 4]).await.unwrap();
+        assert_eq!(connection.write().unwrap(), 7);
+        assert!(!connection.is_write_blocked());
+        assert_eq!(connection.close(), 0);
+    }
+
+    #[test]
+    fn close_reports_buffered_but_not_queued_bytes() {
+        let (mut connection, _client) = blocked_connection();
+        connection.queue("A j 18\n".into());
+        assert_eq!(connection.write().unwrap(), 0);
+        assert_eq!(connection.close(), 7);
+    }
+}
