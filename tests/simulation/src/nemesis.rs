@@ -39,7 +39,7 @@ impl<'a> Nemesis<'a> {
             match profile {
                 Profile::RollingRestarts => self.rolling_restart()?,
                 Profile::SingleFaults => self.single_fault()?,
-                Profile::Partitions => self.partition_and_heal(false)?,
+                Profile::Partitions => self.flapping_partition()?,
                 Profile::Outages => self.outage()?,
                 Profile::Chaos => self.any_fault()?,
             }
@@ -87,6 +87,20 @@ impl<'a> Nemesis<'a> {
             self.crash(node)?;
         }
         self.world.inject(Fault::Heal);
+        Ok(())
+    }
+
+    /// Sometimes interrupts the merge with another network fault.
+    fn flapping_partition(&mut self) -> Result {
+        self.partition_and_heal(false)?;
+        while self.rng.bool() {
+            self.wait(0..400 * MS)?;
+            if self.rng.bool() {
+                self.partition_and_heal(false)?;
+            } else {
+                self.break_connection()?;
+            }
+        }
         Ok(())
     }
 

@@ -267,7 +267,7 @@ impl World {
     fn impair(&mut self, from: Host, to: Host, delay: Micros, case: Case) {
         self.cx.coverage.hit(case);
         self.cx.network.impair(from, to, delay);
-        if matches!((from, to), (Host::Node(_), Host::Node(_))) {
+        if from != to && matches!((from, to), (Host::Node(_), Host::Node(_))) {
             self.cx.record(FaultEvent::Partitioned);
         }
     }

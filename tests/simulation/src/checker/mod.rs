@@ -230,10 +230,9 @@ impl Checker {
         let settled = self.model.is_settled_since(request.read_at);
         match reply {
             Reply::Granted { key, token, .. } => self.granted(now, request, key, token),
-            Reply::Held { holder, .. } => {
-                self.grants
-                    .confirmed(now, request.node, holder.token, settled, &mut self.coverage)
-            }
+            Reply::Held { holder, .. } if !self.tokens.may_repeat(holder.token) => self
+                .grants
+                .confirmed(now, request.node, holder.token, settled, &mut self.coverage),
             Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
             Reply::Renewed { ok: false, key, .. } => {
                 self.coverage.hit(Case::StaleReply);

@@ -19,9 +19,9 @@ const JOURNAL_RETRY: Micros = 6 * SECOND;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Split {
     None,
-    /// A partition was the only fault, so the merge must keep every grant (Clustering 13).
+    /// Only the network failed, so the merge must keep every grant (Clustering 13).
     Partition,
-    /// Faults overlapped, so the merge can lose grants ("Known limitations").
+    /// A disk failed, or a node fault overlapped another fault. A side can vanish before the merge.
     Lossy,
 }
 
@@ -195,9 +195,12 @@ impl Model {
         match event {
             _ if self.nodes.len() == 1 => Split::None,
             Healed | Resumed(_) | Stopped(_) | DiskRepaired(_) | DiskReplaced(_) => Split::None,
-            Partitioned if settled || self.partitioned => Split::Partition,
-            PeerLinkStalled { .. } if settled => Split::Partition,
             Stopping(_) | Paused(_) | PeerLinkReset if settled => Split::None,
+            Partitioned | PeerLinkStalled { .. } | PeerLinkReset
+                if settled || self.split == Split::Partition =>
+            {
+                Split::Partition
+            }
             Started { .. } | Crashed(..) if self.split == Split::None && !in_transition => {
                 Split::None
             }
