@@ -54,12 +54,12 @@ groups:
           summary: No fairlock standby is synced
           description: A failover now could lose locks. Restore a standby before restarting the active node.
       - alert: FairlockReplicationLag
-        expr: fairlock_replication_lag_records > 100000
+        expr: fairlock_replication_lag_entries > 10000
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: Standby {{ $labels.peer }} is {{ $value }} records behind
+          summary: Standby {{ $labels.peer }} is {{ $value }} log entries behind
           description: A standby cannot keep up. Check its CPU and network.
       - alert: FairlockFrequentRestarts
         expr: changes(process_start_time_seconds{job="fairlock"}[1h]) > 2

@@ -324,7 +324,7 @@ export interface ServerOptions {
   maxWaitersPerKey?: number
   maxWaiters?: number
   maxConnections?: number
-  maxWaitingPerConnection?: number
+  maxWaitersPerConnection?: number
   /** A number of bytes, or a string such as `'8MiB'`. */
   maxOutputBuffer?: number | string
   /** A number of bytes, or a string such as `'1GiB'`. */

@@ -328,7 +328,7 @@ pub(crate) struct Bench {
     pub(crate) depth: Option<u32>,
     /// Comma-separated workloads to run [default: all]
     #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',')]
-    pub(crate) workload: Vec<crate::bench::Name>,
+    pub(crate) workload: Vec<WorkloadName>,
     /// Number of keys or waiters for held, queue and expiry [default: depends on the workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000), allow_hyphen_values = true)]
     pub(crate) count: Option<u32>,
@@ -338,6 +338,25 @@ pub(crate) struct Bench {
     /// Print JSON [default: off]
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// A value of `--workload`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum WorkloadName {
+    /// One connection, one request at a time
+    Single,
+    /// 64 connections, one request at a time on each
+    Connections,
+    /// 4 connections, 64 requests in flight on each
+    Pipelined,
+    /// 16 connections contending for one key
+    HotKey,
+    /// 100,000 held keys; measures memory per key
+    Held,
+    /// 10,000 waiters for one key; measures memory per waiter and release-to-grant latency
+    Queue,
+    /// 10,000 leases expiring together; measures the delay until the next grant
+    Expiry,
 }
 
 fn bench_seconds(text: &str) -> Result<Duration, String> {

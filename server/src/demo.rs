@@ -55,7 +55,7 @@ impl Demo {
         }
         let mut holder = "anna";
         for waiter in &waiters {
-            lock = self.hand_over(holder, &lock, waiter)?;
+            lock = self.release_to(holder, &lock, waiter)?;
             holder = waiter.name;
         }
         lock.release().block()?;
@@ -155,19 +155,19 @@ impl Demo {
             "{} is killed; {} becomes active",
             peers[0], peers[1]
         ))?;
-        let lock = self.hand_over("anna", &lock, &ben)?;
+        let lock = self.release_to("anna", &lock, &ben)?;
 
         second.stop_blocking()?;
         self.print(format_args!(
             "{} shuts down gracefully and hands off to {}",
             peers[1], peers[2]
         ))?;
-        self.hand_over("ben", &lock, &chloe)?.release().block()?;
+        self.release_to("ben", &lock, &chloe)?.release().block()?;
         Ok(())
     }
 
     /// Releases `lock` and checks that `next` acquires it with a higher token.
-    fn hand_over(&self, holder: &str, lock: &Lock, next: &Waiter) -> Result<Lock, Failure> {
+    fn release_to(&self, holder: &str, lock: &Lock, next: &Waiter) -> Result<Lock, Failure> {
         if !lock.release().block()? {
             return Err(demo_failure("a lock was lost"));
         }

@@ -98,8 +98,8 @@ CASES = {
         + [on("fairlock_peer_synced", "1x90", 'peer="c"')],
     ),
     "FairlockReplicationLag": (
-        [on("fairlock_replication_lag_records", "200000x90", 'peer="b"')],
-        [on("fairlock_replication_lag_records", "50x90", 'peer="b"')],
+        [on("fairlock_replication_lag_entries", "20000x90", 'peer="b"')],
+        [on("fairlock_replication_lag_entries", "50x90", 'peer="b"')],
     ),
     "FairlockFrequentRestarts": (
         [on("process_start_time_seconds", "1x19 2x19 3x19 4x40")],

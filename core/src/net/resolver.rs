@@ -67,7 +67,7 @@ mod tests {
     use std::sync::atomic::{AtomicU16, Ordering};
     use tokio::time::timeout;
 
-    const LIMIT: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn localhost(port: u16) -> Vec<SocketAddr> {
         vec![([127, 0, 0, 1], port).into()]
@@ -79,8 +79,14 @@ mod tests {
         let mut resolver = Resolver::new();
         resolver.lookup = |_| Ok(localhost(PORT.fetch_add(1, Ordering::Relaxed)));
         let name = Address::parse("name").unwrap();
-        assert_eq!(resolver.resolve(&name, LIMIT).await.unwrap(), localhost(1));
-        assert_eq!(resolver.resolve(&name, LIMIT).await.unwrap(), localhost(2));
+        assert_eq!(
+            resolver.resolve(&name, TIMEOUT).await.unwrap(),
+            localhost(1)
+        );
+        assert_eq!(
+            resolver.resolve(&name, TIMEOUT).await.unwrap(),
+            localhost(2)
+        );
     }
 
     #[tokio::test]
@@ -102,7 +108,7 @@ mod tests {
             SECOND.wait();
             Ok(localhost(2))
         };
-        let second = timeout(LIMIT, resolver.resolve(&name, Duration::ZERO)).await;
+        let second = timeout(TIMEOUT, resolver.resolve(&name, Duration::ZERO)).await;
         SECOND.wait();
         assert_eq!(second.unwrap().unwrap(), localhost(1));
     }

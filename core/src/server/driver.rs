@@ -20,7 +20,6 @@ use crate::sys::{self, timer::Timer};
 use fairlock_protocol::{Millis, Role};
 use fairlock_state::cluster::DialError;
 use fairlock_state::io::MAX_READ;
-use fairlock_state::journal::{Completion, Queue};
 use fairlock_state::metrics::Limit;
 use fairlock_state::time::Time;
 use fairlock_state::{Input, Node, Output, SocketId, log_rate_limited};
@@ -177,7 +176,7 @@ impl Driver {
         control.rearm();
         let cx = &mut control.context();
         while let Poll::Ready(completion) = self.disk.poll_completion(cx) {
-            self.complete_disk_job(completion)?;
+            self.input(Input::Disk(completion));
         }
         if let Poll::Ready(Some(command)) = self.resources.commands.poll_recv(cx) {
             control.wake();
@@ -197,19 +196,6 @@ impl Driver {
             self.drain_outputs()?;
         }
         control.wake();
-        Continue(())
-    }
-
-    fn complete_disk_job(&mut self, completion: Completion) -> Flow {
-        // Unlike the node's `Output::Fatal`, this error identifies the data directory.
-        if self.on_started.is_some()
-            && completion.queue == Queue::Term
-            && let (Err(error), Some(path)) = (&completion.result, &self.settings.data_dir)
-        {
-            let (path, source) = (path.clone(), io::Error::other(error.clone()));
-            return Break(Err(ServerError::DataDir { path, source }));
-        }
-        self.input(Input::Disk(completion));
         Continue(())
     }
 
@@ -359,13 +345,17 @@ impl Driver {
                 }
                 Output::Disk(job) => {
                     if let Some(completion) = self.disk.submit(job) {
-                        self.complete_disk_job(completion)?;
+                        self.input(Input::Disk(completion));
                     }
                 }
                 Output::CheckPassword(check) => self.resources.passwords.submit(check),
                 Output::StopListening => self.resources.listener = None,
                 Output::Stopped => return Break(Ok(())),
-                Output::Fatal(reason) => return Break(Err(ServerError::Internal(reason))),
+                Output::Fatal(reason) => {
+                    let path = self.settings.data_dir.clone().unwrap_or_default();
+                    let source = io::Error::other(reason);
+                    return Break(Err(ServerError::DataDir { path, source }));
+                }
             }
         }
         Continue(())

@@ -166,7 +166,7 @@ fn node_config(
             max_keys: settings.max_keys,
             max_waiters_per_key: settings.max_waiters_per_key,
             max_waiters: settings.max_waiters,
-            max_waiting_per_connection: settings.max_waiting_per_connection,
+            max_waiters_per_connection: settings.max_waiters_per_connection,
             reconnect_grace: Millis::at_least(settings.reconnect_grace),
             ..EngineConfig::default()
         },

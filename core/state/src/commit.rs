@@ -32,7 +32,7 @@ const ARENA_BYTES: usize = 16 << 10;
 pub(crate) struct Delivery {
     pub(crate) grant: GrantId,
     /// The time of the grant, if it went to a waiter.
-    pub(crate) handed_over_at: Option<Time>,
+    pub(crate) dequeued_at: Option<Time>,
 }
 
 /// A grant or renewal. It is encoded on leaving, because it can still become an error or redirect.
@@ -109,7 +109,7 @@ impl GatedReply {
 
 /// The log indexes up to which replies can leave.
 #[derive(Clone, Copy)]
-struct Progress {
+struct Watermarks {
     written: u64,
     committed: u64,
     /// Grants and renewals above this index fail, so they need not wait (Durability 6).
@@ -117,9 +117,9 @@ struct Progress {
     acknowledged: u64,
 }
 
-impl Progress {
+impl Watermarks {
     fn of(store: &Store) -> Self {
-        let mut progress = Self {
+        let mut watermarks = Self {
             written: u64::MAX,
             committed: u64::MAX,
             failed_after: u64::MAX,
@@ -129,17 +129,17 @@ impl Progress {
         if store.engine.is_active() {
             let synced = store.journal.synced_index();
             let acknowledged = store.cluster.acknowledged_index();
-            progress.written = store.journal.written_index();
-            progress.acknowledged = acknowledged.unwrap_or(0);
-            progress.committed = match acknowledged {
+            watermarks.written = store.journal.written_index();
+            watermarks.acknowledged = acknowledged.unwrap_or(0);
+            watermarks.committed = match acknowledged {
                 Some(acknowledged) if !store.is_leaving() => synced.min(acknowledged),
                 _ => synced,
             };
             if store.journal.rejects_grants() {
-                progress.failed_after = synced;
+                watermarks.failed_after = synced;
             }
         }
-        progress
+        watermarks
     }
 
     fn allows(self, reply: &GatedReply) -> bool {
@@ -167,10 +167,10 @@ impl Lane {
         self.replies.push_back((now, reply));
     }
 
-    fn pop(&mut self, progress: Progress) -> Option<GatedReply> {
+    fn pop(&mut self, watermarks: Watermarks) -> Option<GatedReply> {
         self.replies
             .front()
-            .filter(|(_, reply)| progress.allows(reply))?;
+            .filter(|(_, reply)| watermarks.allows(reply))?;
         let (_, reply) = self.replies.pop_front()?;
         match self.bytes(reply.socket) - reply.size() {
             0 => self.bytes.remove(&reply.socket),
@@ -183,7 +183,7 @@ impl Lane {
     }
 }
 
-/// The replies that have been decided but not yet released to their connections.
+/// The replies that have been decided but not yet passed to their connections.
 #[derive(Default)]
 pub(crate) struct CommitGate {
     sync_standbys: u32,
@@ -247,18 +247,18 @@ impl CommitGate {
         self.staged.push_back(reply);
     }
 
-    /// Returns the size of the replies staged since the last [`Self::release`].
+    /// Returns the size of the replies staged since the last [`Self::flush`].
     pub(crate) fn staged_bytes(&self) -> usize {
         self.staged_bytes
     }
 
-    /// Returns the size of the replies for `socket` that the last [`Self::release`] held back.
+    /// Returns the size of the replies for `socket` that the last [`Self::flush`] held back.
     pub(crate) fn delayed_bytes(&self, socket: SocketId) -> usize {
         self.leases.bytes(socket) + self.others.bytes(socket)
     }
 
     /// Passes each reply that can leave to `send`.
-    pub(crate) fn release(
+    pub(crate) fn flush(
         &mut self,
         now: Time,
         store: &mut Store,
@@ -270,15 +270,18 @@ impl CommitGate {
         {
             store.cluster.mark_lagging(index, &store.log);
         }
-        let progress = Progress::of(store);
+        let watermarks = Watermarks::of(store);
         // A frozen node cannot restart a lease, and another node may already have replaced it.
         let frozen = store.engine.is_active() && !store.is_serving();
+        // Staged grants wait only after a pause (Clustering 15). In a handoff the successor
+        // inherits them, and a redirect would orphan the lock of a client without an ID.
+        let paused = store.cluster.is_frozen_after_pause();
         let mut emit = |gated: GatedReply, delayed| match gated.body {
             Body::Encoded(line) => send(gated.socket, &line, None),
             Body::Lease(lease) => {
                 let reply = lease.resolve(now, store, gated.index, delayed);
                 let succeeded = matches!(reply, Reply::Granted { .. } | Reply::Renewed { .. });
-                if succeeded && gated.index > progress.acknowledged {
+                if succeeded && gated.index > watermarks.acknowledged {
                     log_rate_limited!(
                         now,
                         warn,
@@ -296,10 +299,10 @@ impl CommitGate {
                 );
             }
         };
-        while !frozen && let Some(reply) = self.leases.pop(progress) {
+        while !frozen && let Some(reply) = self.leases.pop(watermarks) {
             emit(reply, true);
         }
-        while let Some(reply) = self.others.pop(progress) {
+        while let Some(reply) = self.others.pop(watermarks) {
             emit(reply, true);
         }
         for reply in self.staged.drain(..) {
@@ -308,10 +311,10 @@ impl CommitGate {
                 Some(Opcode::Acquire | Opcode::Renew) => Some(&mut self.leases),
                 _ => Some(&mut self.others),
             };
+            let ready =
+                watermarks.allows(&reply) && !(paused && matches!(reply.body, Body::Lease(_)));
             match lane {
-                Some(lane) if !progress.allows(&reply) || lane.bytes(reply.socket) > 0 => {
-                    lane.push(now, reply)
-                }
+                Some(lane) if !ready || lane.bytes(reply.socket) > 0 => lane.push(now, reply),
                 _ => emit(reply, false),
             }
         }
@@ -319,7 +322,7 @@ impl CommitGate {
         self.staged_bytes = 0;
     }
 
-    /// Returns when [`Self::release`] must run even if nothing else happens.
+    /// Returns when [`Self::flush`] must run even if nothing else happens.
     pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
         self.standby_deadline(store).map(|(deadline, _)| deadline)
     }

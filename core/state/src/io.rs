@@ -91,7 +91,7 @@ pub enum Output {
     StopListening,
     /// The shutdown is complete. This is the last output.
     Stopped,
-    /// The node cannot continue, and has logged this reason. This is the last output.
+    /// A single node cannot persist its first term, for this reason. This is the last output.
     Fatal(String),
 }
 

@@ -31,7 +31,7 @@ pub struct Counters {
     /// Journal write failures and fsync timeouts.
     pub journal_errors: u64,
     /// Time from a release or expiry to sending the next waiter's grant.
-    pub hand_over: Histogram,
+    pub delivery_times: Histogram,
     /// Indexed by opcode, then outcome. The last row is for lines without a valid opcode.
     requests: [[u64; Outcome::ALL.len()]; OPERATIONS.len() + 1],
     errors: [u64; ErrorCode::ALL.len()],
@@ -47,8 +47,8 @@ pub enum Limit {
     WaitersPerKey,
     /// Waiters for all keys (`max_waiters`).
     Waiters,
-    /// Waiting or deferred requests of one connection (`max_waiting_per_connection`).
-    WaitingPerConnection,
+    /// Waiting or deferred requests of one connection (`max_waiters_per_connection`).
+    WaitersPerConnection,
     /// Total size of the requests waiting for an active node.
     PendingBytes,
     /// Open connections (`max_connections`).
@@ -73,7 +73,7 @@ impl Limit {
         Limit::Keys,
         Limit::WaitersPerKey,
         Limit::Waiters,
-        Limit::WaitingPerConnection,
+        Limit::WaitersPerConnection,
         Limit::PendingBytes,
         Limit::Connections,
         Limit::OutputBuffer,
@@ -91,7 +91,7 @@ impl Limit {
             Limit::Keys => "max_keys",
             Limit::WaitersPerKey => "max_waiters_per_key",
             Limit::Waiters => "max_waiters",
-            Limit::WaitingPerConnection => "max_waiting_per_connection",
+            Limit::WaitersPerConnection => "max_waiters_per_connection",
             Limit::PendingBytes => "pending_bytes",
             Limit::Connections => "max_connections",
             Limit::OutputBuffer => "max_output_buffer",
@@ -202,7 +202,7 @@ impl Counters {
             RejectReason::MaxKeys => Limit::Keys,
             RejectReason::MaxWaitersPerKey => Limit::WaitersPerKey,
             RejectReason::MaxWaiters => Limit::Waiters,
-            RejectReason::MaxWaitingPerConnection => Limit::WaitingPerConnection,
+            RejectReason::MaxWaitersPerConnection => Limit::WaitersPerConnection,
             RejectReason::TokensExhausted | RejectReason::ShuttingDown | RejectReason::Denied => {
                 return;
             }

@@ -26,7 +26,7 @@ pub enum Record {
     /// A request acquired a key without waiting, or a grant was merged from another node.
     Granted(Grant),
     /// The first waiter acquired a free key. Its lease starts now.
-    HandedOver {
+    WaiterGranted {
         key: Key,
         waiter: WaiterId,
         token: Token,

@@ -27,7 +27,7 @@ pub struct Status {
     /// The number of open client connections.
     pub connections: u64,
     /// The number of requests waiting for a node to become active.
-    pub pending: u64,
+    pub deferred: u64,
     /// Lock table statistics. A standby reports its replica.
     pub stats: Stats,
     /// Counters since startup.

@@ -1,6 +1,6 @@
 //! In-process clusters over real sockets: roles, redirects, handoff and peer authentication.
 
-use crate::raw::{LIMIT, RawClient, token};
+use crate::raw::{RawClient, TIMEOUT, token};
 use fairlock::__internal::Block;
 use fairlock::server::{Secret, Settings};
 use fairlock::{Client, FollowRedirects, Role, Server};
@@ -19,7 +19,7 @@ impl Cluster {
     fn start(size: usize) -> Cluster {
         let mut cluster = Cluster::planned(size);
         for index in 0..size {
-            cluster.bring_up(index, |_| {});
+            cluster.start_node(index, |_| {});
         }
         cluster
     }
@@ -32,7 +32,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn bring_up(&mut self, index: usize, configure: impl FnOnce(&mut Settings)) {
+    pub(crate) fn start_node(&mut self, index: usize, configure: impl FnOnce(&mut Settings)) {
         let mut settings = Settings::default();
         settings.peers = Some(self.list());
         settings.node = Some(self.addresses[index].to_string());
@@ -62,7 +62,7 @@ impl Cluster {
             if status.contains(text) {
                 return;
             }
-            assert!(started.elapsed() < LIMIT, "{status}");
+            assert!(started.elapsed() < TIMEOUT, "{status}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -85,7 +85,7 @@ impl Cluster {
             if standbys.split(',').filter(|name| *name != "-").count() == others {
                 return;
             }
-            assert!(started.elapsed() < LIMIT, "{status}");
+            assert!(started.elapsed() < TIMEOUT, "{status}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -180,7 +180,7 @@ fn client_survives_handoff_and_failover() {
                 return;
             }
             assert!(
-                started.elapsed() < LIMIT,
+                started.elapsed() < TIMEOUT,
                 "expected {count} synced standbys"
             );
         }
@@ -210,7 +210,7 @@ fn client_survives_handoff_and_failover() {
     assert!(lock.release().block().expect("reply"), "lock was lost");
     let granted = second
         .0
-        .recv_timeout(LIMIT)
+        .recv_timeout(TIMEOUT)
         .expect("grant before the timeout");
     let granted = granted.expect("first waiter's grant");
     assert!(granted.token() > lock.token());
@@ -223,7 +223,7 @@ fn client_survives_handoff_and_failover() {
     assert!(granted.release().block().expect("reply"), "lock was lost");
     let last = third
         .0
-        .recv_timeout(LIMIT)
+        .recv_timeout(TIMEOUT)
         .expect("grant before the timeout");
     let last = last.expect("second waiter's grant");
     assert!(last.token() > granted.token());
@@ -256,7 +256,7 @@ fn returning_node_preempts_with_all_locks() {
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     let reply = client.request("I k");
     assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
-    cluster.bring_up(0, |_| {});
+    cluster.start_node(0, |_| {});
     assert_eq!(client.read_line(), format!("N {}", cluster.addresses[0]));
     cluster.settle(0);
     let mut client = connect_with_id(cluster.addresses[0], 'a');
@@ -270,7 +270,7 @@ fn requests_are_deferred_during_discovery() {
     let mut cluster = Cluster::planned(2);
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
-    cluster.bring_up(1, |settings| {
+    cluster.start_node(1, |settings| {
         settings.discovery_timeout = Duration::from_millis(800);
     });
     let mut client = connect_with_id(cluster.addresses[1], 'a');
@@ -295,7 +295,7 @@ fn deferred_lists_keep_their_order() {
     let mut cluster = Cluster::planned(2);
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
-    cluster.bring_up(1, |settings| {
+    cluster.start_node(1, |settings| {
         settings.discovery_timeout = Duration::from_millis(800);
     });
     let mut client = RawClient::connect(cluster.addresses[1]);
@@ -320,7 +320,7 @@ fn shutdown_during_discovery_rejects_requests() {
     let mut cluster = Cluster::planned(2);
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
-    cluster.bring_up(1, |_| {});
+    cluster.start_node(1, |_| {});
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     client.send_line("R k 5 #1");
     client.send_line("I k #2");
@@ -378,7 +378,7 @@ fn incompatible_peers_are_rejected() {
 #[test]
 fn connection_flood_does_not_block_peers() {
     let mut cluster = Cluster::planned(2);
-    cluster.bring_up(0, |settings| settings.max_connections = 2);
+    cluster.start_node(0, |settings| settings.max_connections = 2);
     let address = cluster.addresses[0];
     let mut admitted: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
     admitted.iter_mut().for_each(RawClient::expect_no_reply);
@@ -401,7 +401,7 @@ fn connection_flood_does_not_block_peers() {
 #[test]
 fn only_authenticated_peers_exceed_the_limit() {
     let mut cluster = Cluster::planned(2);
-    cluster.bring_up(0, |settings| {
+    cluster.start_node(0, |settings| {
         settings.max_connections = 2;
         settings.cluster_secret = Some(Secret::new("open sesame"));
     });
@@ -452,9 +452,9 @@ fn peer_with_wrong_secret_never_serves() {
         settings.cluster_secret = Some(Secret::new("open sesame"));
         settings.discovery_timeout = Duration::from_millis(300);
     };
-    cluster.bring_up(0, with_secret);
+    cluster.start_node(0, with_secret);
     cluster.wait_for(0, "role=active");
-    cluster.bring_up(1, |settings| {
+    cluster.start_node(1, |settings| {
         settings.cluster_secret = Some(Secret::new("wrong"));
         settings.discovery_timeout = Duration::from_millis(300);
     });
@@ -473,7 +473,7 @@ fn peer_with_wrong_secret_never_serves() {
         std::thread::sleep(Duration::from_millis(20));
     }
     cluster.stop(1);
-    cluster.bring_up(1, with_secret);
+    cluster.start_node(1, with_secret);
     cluster.settle(0);
 }
 
@@ -484,7 +484,7 @@ fn one_sync_standby(settings: &mut Settings) {
 #[test]
 fn grants_with_synchronous_standby() {
     let mut cluster = Cluster::planned(2);
-    (0..2).for_each(|index| cluster.bring_up(index, one_sync_standby));
+    (0..2).for_each(|index| cluster.start_node(index, one_sync_standby));
     cluster.settle(0);
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     let tokens: Vec<u64> = (0..100)
@@ -510,12 +510,12 @@ fn grants_with_synchronous_standby() {
 #[test]
 fn grants_without_enough_standbys() {
     let mut cluster = Cluster::planned(2);
-    cluster.bring_up(0, one_sync_standby);
+    cluster.start_node(0, one_sync_standby);
     cluster.wait_for(0, "role=active");
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A k 30 5 #1"));
     assert!(client.request("I k").starts_with("I k held"));
-    cluster.bring_up(1, one_sync_standby);
+    cluster.start_node(1, one_sync_standby);
     cluster.settle(0);
     token(&client.request("A other 30 5 #2"));
 }
@@ -523,17 +523,17 @@ fn grants_without_enough_standbys() {
 #[test]
 fn standby_restart_does_not_block_grants() {
     let mut cluster = Cluster::planned(2);
-    cluster.bring_up(0, |settings| {
+    cluster.start_node(0, |settings| {
         one_sync_standby(settings);
         settings.failure_timeout = Duration::from_millis(800);
     });
-    cluster.bring_up(1, one_sync_standby);
+    cluster.start_node(1, one_sync_standby);
     cluster.settle(0);
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A first 30 5 #1"));
     cluster.stop(1);
     token(&client.request("A second 30 5 #2"));
-    cluster.bring_up(1, one_sync_standby);
+    cluster.start_node(1, one_sync_standby);
     cluster.settle(0);
     token(&client.request("A third 30 5 #3"));
 }

@@ -1,7 +1,7 @@
 //! Half-closed, slow, idle and excess connections.
 
 use crate::nodes::{server, server_with};
-use crate::raw::{LIMIT, RawClient, token, until, until_waiting};
+use crate::raw::{RawClient, TIMEOUT, token, until, until_waiting};
 use fairlock::__internal::server::view;
 use fairlock::__internal::state::metrics::Limit;
 use fairlock::server::ByteSize;
@@ -78,7 +78,7 @@ fn slow_consumer_is_disconnected() {
     let mut sink = vec![0; 1 << 20];
     let started = Instant::now();
     while slow.socket().read(&mut sink).is_ok_and(|count| count > 0) {
-        assert!(started.elapsed() < LIMIT);
+        assert!(started.elapsed() < TIMEOUT);
     }
     until(&mut holder, "S", |reply| reply.contains(" waiting=0 "));
     let reply = holder.request("S");

@@ -1,7 +1,7 @@
 //! Startup, startup errors and shutdown.
 
 use crate::nodes::{server, server_with};
-use crate::raw::{LIMIT, RawClient, token};
+use crate::raw::{RawClient, TIMEOUT, token};
 use fairlock::Server;
 use fairlock::ServerError;
 use std::time::Instant;
@@ -26,7 +26,7 @@ fn shutdown_rejects_waiters() {
         .join()
         .expect("no panic")
         .expect("graceful shutdown");
-    assert!(started.elapsed() < LIMIT);
+    assert!(started.elapsed() < TIMEOUT);
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn shutdown_times_out_slow_consumer() {
     client.read_line();
     let started = Instant::now();
     server.stop_blocking().expect("graceful shutdown");
-    assert!(started.elapsed() < LIMIT);
+    assert!(started.elapsed() < TIMEOUT);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The requests, replies and error codes of `docs/protocol.md`.
 
 use crate::nodes::{server, server_with};
-use crate::raw::{LIMIT, RawClient, token, until_waiting};
+use crate::raw::{RawClient, TIMEOUT, token, until_waiting};
 use fairlock::__internal::server::view;
 use fairlock::__internal::state::metrics::Limit;
 use fairlock::server::Secret;
@@ -70,7 +70,7 @@ fn wait_never_times_out_early() {
     let started = Instant::now();
     assert_eq!(client.request("A k 30 0.2"), "T k");
     assert!(started.elapsed() >= Duration::from_millis(200));
-    assert!(started.elapsed() < LIMIT);
+    assert!(started.elapsed() < TIMEOUT);
     assert_eq!(client.request(&format!("R k {token}")), "R k ok");
     assert_eq!(client.request("I k"), "I k free 0");
 }
@@ -365,7 +365,7 @@ fn limits_are_exact() {
         settings.max_keys = 3;
         settings.max_waiters_per_key = 2;
         settings.max_waiters = 5;
-        settings.max_waiting_per_connection = 4;
+        settings.max_waiters_per_connection = 4;
     });
     let mut client = RawClient::connect(server.address());
     let token = client.acquire("A a 30 5");
@@ -398,7 +398,7 @@ fn limits_are_exact() {
     assert_rejected(
         client.request("A c 30 0"),
         "E A c busy ",
-        Limit::WaitingPerConnection,
+        Limit::WaitersPerConnection,
     );
     let mut other = RawClient::connect(server.address());
     other.send_line("A c 30 0");

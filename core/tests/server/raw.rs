@@ -5,7 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 /// The timeout for every wait, generous enough for a loaded machine.
-pub const LIMIT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection to a server.
 pub struct RawClient {
@@ -19,10 +19,10 @@ impl RawClient {
         let socket = TcpStream::connect(address).expect("connect");
         socket.set_nodelay(true).expect("set socket option");
         socket
-            .set_read_timeout(Some(LIMIT))
+            .set_read_timeout(Some(TIMEOUT))
             .expect("set socket option");
         socket
-            .set_write_timeout(Some(LIMIT))
+            .set_write_timeout(Some(TIMEOUT))
             .expect("set socket option");
         RawClient {
             lines: BufReader::new(socket),
@@ -127,7 +127,10 @@ pub fn until(client: &mut RawClient, line: &str, predicate: impl Fn(&str) -> boo
         if predicate(&reply) {
             return reply;
         }
-        assert!(started.elapsed() < LIMIT, "timed out, last reply: {reply}");
+        assert!(
+            started.elapsed() < TIMEOUT,
+            "timed out, last reply: {reply}"
+        );
         std::thread::sleep(Duration::from_millis(2));
     }
 }

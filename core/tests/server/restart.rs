@@ -1,7 +1,7 @@
 //! The data directory, and the order of fencing tokens across restarts.
 
 use crate::nodes::server;
-use crate::raw::{LIMIT, RawClient, token};
+use crate::raw::{RawClient, TIMEOUT, token};
 use fairlock::{Server, ServerError};
 use std::collections::BTreeSet;
 use std::fs;
@@ -168,7 +168,7 @@ fn term_advances_are_rate_limited() {
         if term == last {
             break;
         }
-        assert!(started.elapsed() < LIMIT, "{term} instead of {last}");
+        assert!(started.elapsed() < TIMEOUT, "{term} instead of {last}");
     }
     terms.remove(&(first >> 32));
     assert!(

@@ -4,12 +4,12 @@ use crate::cluster::Cluster;
 use crate::nodes::{server, server_with};
 use crate::raw::{RawClient, token, until};
 use crate::restart::TempDir;
-use crate::users::{File, user};
+use crate::users::{UsersFile, user};
 use fairlock::server::Secret;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-fn users_file(test: &str) -> File {
+fn users_file(test: &str) -> UsersFile {
     let users = [
         ("alice", r#""lock""#),
         ("mallory", r#""lock""#),
@@ -17,7 +17,7 @@ fn users_file(test: &str) -> File {
         ("root", r#""lock", "inspect", "list", "release_others""#),
     ];
     let entries = users.map(|(name, permissions)| user(name, r#""""#, permissions));
-    File::new(test, &entries.concat())
+    UsersFile::new(test, &entries.concat())
 }
 
 /// Authenticates as `name`, with a client ID that repeats `digit`.
@@ -39,8 +39,8 @@ fn request(address: SocketAddr, name: &str, digit: char, line: &str) -> String {
     reply
 }
 
-fn start_node(cluster: &mut Cluster, index: usize, users: &File, data: &TempDir) {
-    cluster.bring_up(index, |settings| {
+fn start_with_users(cluster: &mut Cluster, index: usize, users: &UsersFile, data: &TempDir) {
+    cluster.start_node(index, |settings| {
         settings.users_file = Some(users.0.clone());
         settings.ephemeral = false;
         settings.data_dir = Some(data.0.join(index.to_string()));
@@ -110,8 +110,8 @@ fn ownership_survives_handoff() {
     let (users, data) = (users_file("handoff"), TempDir::new("handoff"));
     let mut cluster = Cluster::planned(2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
-    start_node(&mut cluster, 0, &users, &data);
-    start_node(&mut cluster, 1, &users, &data);
+    start_with_users(&mut cluster, 0, &users, &data);
+    start_with_users(&mut cluster, 1, &users, &data);
     wait_active(first, true);
     let held = token(&request(first, "alice", '1', "A k 60 - #1"));
     cluster.stop(0);
@@ -124,7 +124,7 @@ fn remembered_releases_are_authorized() {
     let (users, data) = (users_file("remembered"), TempDir::new("remembered"));
     let mut cluster = Cluster::planned(2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
-    start_node(&mut cluster, 1, &users, &data);
+    start_with_users(&mut cluster, 1, &users, &data);
     wait_active(second, false);
     let term = token(&request(second, "root", '0', "A probe 60 -")) >> 32;
     // Each user releases the key named after it, guessing the first node's future tokens.
@@ -139,7 +139,7 @@ fn remembered_releases_are_authorized() {
         peer.send_line("P");
         while peer.read_line() != "P" {}
     }
-    start_node(&mut cluster, 0, &users, &data);
+    start_with_users(&mut cluster, 0, &users, &data);
     wait_active(first, true);
     for (key, _) in cases {
         token(&request(first, "alice", '1', &format!("A {key} 60 -")));
@@ -158,7 +158,7 @@ fn deferred_requests_are_authorized() {
     let mut cluster = Cluster::planned(2);
     // A peer that never answers keeps the node in discovery.
     let _silent = std::net::TcpListener::bind(cluster.addresses[1]).expect("free port");
-    start_node(&mut cluster, 0, &users, &data);
+    start_with_users(&mut cluster, 0, &users, &data);
     let reply = request(cluster.addresses[0], "operator", '1', "A k 60 0");
     assert!(reply.starts_with("E A k denied "), "{reply}");
 }

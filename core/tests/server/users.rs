@@ -1,7 +1,7 @@
 //! Authentication, permissions and reloading of the users file.
 
 use crate::nodes::server_with;
-use crate::raw::{LIMIT, RawClient, until};
+use crate::raw::{RawClient, TIMEOUT, until};
 use fairlock::__internal::protocol::ErrorCode;
 use fairlock::__internal::server::{hash_secret, view};
 use fairlock::__internal::state::metrics::Limit;
@@ -11,12 +11,12 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 /// A temporary users file, deleted on drop.
-pub(crate) struct File(pub(crate) PathBuf);
+pub(crate) struct UsersFile(pub(crate) PathBuf);
 
-impl File {
-    pub(crate) fn new(name: &str, text: &str) -> File {
+impl UsersFile {
+    pub(crate) fn new(name: &str, text: &str) -> UsersFile {
         let name = format!("fairlock-users-{}-{name}.toml", std::process::id());
-        let file = File(std::env::temp_dir().join(name));
+        let file = UsersFile(std::env::temp_dir().join(name));
         file.write(text);
         file
     }
@@ -33,7 +33,7 @@ impl File {
     }
 }
 
-impl Drop for File {
+impl Drop for UsersFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }
@@ -64,7 +64,7 @@ fn permission_matrix() {
         + &user("no-key", "", all)
         + &user("all", "\"ci:\"", all)
         + &user("root", "\"\"", all);
-    let file = File::new("permissions", &text);
+    let file = UsersFile::new("permissions", &text);
     let server = file.server(Some("plain"));
     let requests = [
         ('A', "A {k} 30 -"),
@@ -119,7 +119,7 @@ fn grants_belong_to_users() {
     let text = user("a", "\"k\"", "\"lock\"")
         + &user("b", "\"k\"", "\"lock\"")
         + &user("operator", "\"k\"", "\"release_others\"");
-    let file = File::new("others", &text);
+    let file = UsersFile::new("others", &text);
     let server = file.server(None);
     let mut holder = hello(&server, "a", '1');
     let token = holder.acquire("A k 30 - #1");
@@ -158,7 +158,7 @@ fn list_is_filtered_by_key_prefixes() {
     let text = user("some", "\"a:\", \"b:\"", "\"list\"")
         + &user("none", "", "\"list\"")
         + &user("root", "\"\"", "\"lock\"");
-    let file = File::new("list", &text);
+    let file = UsersFile::new("list", &text);
     let server = file.server(None);
     let mut root = hello(&server, "root", '1');
     for key in ["a:1", "a:2", "b:1", "c:1", "a%20:", "a"] {
@@ -190,7 +190,7 @@ fn list_is_filtered_by_key_prefixes() {
 fn pipelined_requests_wait_for_auth() {
     let hash = hash_secret(b"of-h").expect("hash");
     let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
-    let file = File::new(
+    let file = UsersFile::new(
         "pipelined",
         &(text + &user("root", "\"\"", "\"inspect\", \"lock\"")),
     );
@@ -232,7 +232,7 @@ fn pipelined_requests_wait_for_auth() {
 fn password_flood_spares_cached_users() {
     let hash = hash_secret(b"of-h").expect("hash");
     let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
-    let file = File::new("flood", &(text + &user("root", "\"\"", "\"lock\"")));
+    let file = UsersFile::new("flood", &(text + &user("root", "\"\"", "\"lock\"")));
     let server = file.server(None);
     let timed_login = |started: Instant| {
         let mut client = RawClient::connect(server.address());
@@ -275,7 +275,7 @@ fn password_flood_spares_cached_users() {
 fn reload_restricts_open_connections() {
     let all = "\"lock\", \"inspect\", \"list\"";
     let root = user("root", "\"\"", all);
-    let file = File::new("less", &(user("a", "\"k\", \"l\"", "\"lock\"") + &root));
+    let file = UsersFile::new("less", &(user("a", "\"k\", \"l\"", "\"lock\"") + &root));
     let server = file.server(None);
     let mut root_client = hello(&server, "root", '3');
     let k2 = root_client.acquire("A k2 30 -");
@@ -336,7 +336,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
     let root = user("root", "\"\"", "\"lock\", \"inspect\"");
     let a = user("a", "\"\"", "\"lock\"");
     let before = a.clone() + &user("removed", "\"\"", "\"lock\"") + &root;
-    let file = File::new("removed", &before);
+    let file = UsersFile::new("removed", &before);
     let server = file.server(None);
     let mut root_client = hello(&server, "root", '3');
     let mut clients = [("a", '1'), ("removed", '2')].map(|(name, digit)| {
@@ -388,7 +388,7 @@ fn revoked_user_keeps_locks_but_not_waiters() {
 fn revocation_applies_to_blocked_client() {
     let root = user("root", "\"\"", "\"lock\", \"inspect\"");
     let removed = user("removed", "\"\"", "\"lock\", \"inspect\"");
-    let file = File::new("unread", &(removed + &root));
+    let file = UsersFile::new("unread", &(removed + &root));
     let server = file.server(None);
     let mut root_client = hello(&server, "root", '3');
     let token = root_client.acquire("A k 30 -");
@@ -426,7 +426,7 @@ fn revocation_applies_to_blocked_client() {
 
 #[test]
 fn users_file_is_watched() {
-    let file = File::new("seen", &user("a", "\"\"", "\"lock\""));
+    let file = UsersFile::new("seen", &user("a", "\"\"", "\"lock\""));
     let server = file.server(None);
     let mut a = hello(&server, "a", '1');
     a.acquire("A k 30 -");
@@ -441,7 +441,7 @@ fn users_file_is_watched() {
         if client.request("H 1 auth=b:of-b").starts_with("H 1 ") {
             break;
         }
-        assert!(started.elapsed() < LIMIT, "the new user is still unknown");
+        assert!(started.elapsed() < TIMEOUT, "the new user is still unknown");
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     a.expect_no_reply();

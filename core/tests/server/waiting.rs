@@ -168,6 +168,9 @@ fn detached_waiter_expires_after_grace() {
     next.send_line("A k 30 0");
     until_waiting(&mut holder, "k", 2);
     drop(detached);
+    until(&mut holder, "S", |reply| {
+        reply.split(' ').any(|field| field == "connections=2")
+    });
     assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
     assert_eq!(token(&next.read_line()), held + 1);
     until(&mut holder, "I k", |reply| {

@@ -183,7 +183,7 @@ impl Metrics {
             (
                 "fairlock_requests_pending",
                 "Requests waiting for a node to become active.",
-                self.node.pending,
+                self.node.deferred,
             ),
             (
                 "fairlock_connections_open",
@@ -246,7 +246,7 @@ impl Metrics {
             (
                 "fairlock_handovers",
                 "Locks granted to a queued request.",
-                stats.handed_over,
+                stats.granted_to_waiters,
             ),
             (
                 "fairlock_releases",
@@ -357,7 +357,7 @@ impl Metrics {
         out.histogram(
             "fairlock_handover",
             "Server-side time from a release or expiry to sending the next waiter's grant.",
-            &self.node.counters.hand_over,
+            &self.node.counters.delivery_times,
             1..=22,
         )
     }
@@ -375,8 +375,8 @@ impl Metrics {
             peers().map(|peer| ([("peer", &*peer.address)], u64::from(peer.synced))),
         )?;
         out.gauges(
-            "fairlock_replication_lag_records",
-            "Records that a standby has not acknowledged. Reported by the active node.",
+            "fairlock_replication_lag_entries",
+            "Log entries that a standby has not acknowledged. Reported by the active node.",
             peers().filter_map(|peer| Some(([("peer", &*peer.address)], peer.lag?))),
         )
     }

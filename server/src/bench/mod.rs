@@ -9,9 +9,7 @@ mod report;
 mod task;
 mod workload;
 
-pub(crate) use workload::Name;
-
-use crate::arguments::Bench;
+use crate::arguments::{Bench, WorkloadName};
 use crate::exit::{self, Failure};
 use crate::shutdown::ShutdownSignals;
 use clap::ValueEnum;
@@ -149,8 +147,8 @@ impl Runner {
 }
 
 fn selected_workloads(arguments: &Bench) -> Vec<Workload> {
-    let configure = |name: &Name| {
-        let defaults = name.workload();
+    let configure = |name: &WorkloadName| {
+        let defaults = Workload::from(*name);
         Workload {
             connections: arguments.connections.unwrap_or(defaults.connections),
             depth: arguments.depth.unwrap_or(defaults.depth),
@@ -161,9 +159,12 @@ fn selected_workloads(arguments: &Bench) -> Vec<Workload> {
     match &arguments.workload[..] {
         [] if arguments.connections.is_some() || arguments.depth.is_some() => vec![Workload {
             name: "custom",
-            ..configure(&Name::Single)
+            ..configure(&WorkloadName::Single)
         }],
-        [] => Name::value_variants().iter().map(configure).collect(),
+        [] => WorkloadName::value_variants()
+            .iter()
+            .map(configure)
+            .collect(),
         names => names.iter().map(configure).collect(),
     }
 }

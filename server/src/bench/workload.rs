@@ -1,6 +1,6 @@
 //! Workload definitions.
 
-use clap::ValueEnum;
+use crate::arguments::WorkloadName;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Workload {
@@ -34,35 +34,16 @@ pub(super) enum Kind {
     Expiry,
 }
 
-/// A value of `--workload`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum Name {
-    /// One connection, one request at a time
-    Single,
-    /// 64 connections, one request at a time on each
-    Connections,
-    /// 4 connections, 64 requests in flight on each
-    Pipelined,
-    /// 16 connections contending for one key
-    HotKey,
-    /// 100,000 held keys; measures memory per key
-    Held,
-    /// 10,000 waiters for one key; measures memory per waiter and release-to-grant latency
-    Queue,
-    /// 10,000 leases expiring together; measures the delay until the next grant
-    Expiry,
-}
-
-impl Name {
-    pub(super) fn workload(self) -> Workload {
-        let (name, kind, connections, depth, count) = match self {
-            Name::Single => ("single", Kind::Uncontended, 1, 1, 0),
-            Name::Connections => ("connections", Kind::Uncontended, 64, 1, 0),
-            Name::Pipelined => ("pipelined", Kind::Uncontended, 4, 64, 0),
-            Name::HotKey => ("hot-key", Kind::HotKey, 16, 1, 0),
-            Name::Held => ("held", Kind::Held, 4, 64, 100_000),
-            Name::Queue => ("queue", Kind::Queue, 4, 64, 10_000),
-            Name::Expiry => ("expiry", Kind::Expiry, 4, 64, 10_000),
+impl From<WorkloadName> for Workload {
+    fn from(name: WorkloadName) -> Workload {
+        let (name, kind, connections, depth, count) = match name {
+            WorkloadName::Single => ("single", Kind::Uncontended, 1, 1, 0),
+            WorkloadName::Connections => ("connections", Kind::Uncontended, 64, 1, 0),
+            WorkloadName::Pipelined => ("pipelined", Kind::Uncontended, 4, 64, 0),
+            WorkloadName::HotKey => ("hot-key", Kind::HotKey, 16, 1, 0),
+            WorkloadName::Held => ("held", Kind::Held, 4, 64, 100_000),
+            WorkloadName::Queue => ("queue", Kind::Queue, 4, 64, 10_000),
+            WorkloadName::Expiry => ("expiry", Kind::Expiry, 4, 64, 10_000),
         };
         Workload {
             name,

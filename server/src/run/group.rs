@@ -1,4 +1,4 @@
-//! Spawns, signals and reaps the command's process group.
+//! Spawns and reaps the command's process group.
 
 use super::state::Exited;
 use super::terminal::Terminal;
@@ -6,7 +6,7 @@ use super::watchdog::{Instruction, Pipe};
 use nix::sys::signal::{SigHandler, SigSet, Signal as NixSignal};
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpgrp, getpid, getppid, kill_process_group, set_child_subreaper,
+    Pid, Signal, WaitOptions, getpgrp, getpid, getppid, set_child_subreaper,
     set_parent_process_death_signal, test_kill_process_group, wait,
 };
 use std::ffi::{OsStr, OsString};
@@ -82,11 +82,6 @@ pub(super) fn spawn(options: SpawnOptions<'_>) -> io::Result<Pid> {
         .ok()
         .and_then(Pid::from_raw)
         .ok_or_else(|| io::Error::from(Errno::SRCH))
-}
-
-/// Sends a signal to every member of a process group.
-pub(super) fn send(group: Pid, signal: Signal) -> rustix::io::Result<()> {
-    kill_process_group(group, signal)
 }
 
 /// Whether the group has no members. EPERM means that it still has one.

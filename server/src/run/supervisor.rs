@@ -14,7 +14,7 @@ use crate::text;
 use fairlock::__internal::Block;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
 use nix::sys::signal::{SigSet, Signal as NixSignal};
-use rustix::process::{Pid, Signal, getpgid, getpgrp};
+use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process_group};
 use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
@@ -199,7 +199,7 @@ impl Supervisor {
                         .is_some_and(|terminal| terminal.is_foreground(pid));
                     if for_terminal && has_terminal {
                         // The command accessed the terminal just before it entered the foreground.
-                        let _ = group::send(pid, Signal::CONT);
+                        let _ = kill_process_group(pid, Signal::CONT);
                     } else if for_terminal || signal == NixSignal::SIGTSTP as i32 {
                         events.push(Event::Stopped);
                     }
@@ -337,7 +337,7 @@ impl Supervisor {
 
     fn signal_group(&self, signal: Signal) {
         let Some(group) = self.group else { return };
-        match group::send(group, signal) {
+        match kill_process_group(group, signal) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => {}
             Err(error) => report(format_args!(
                 "cannot signal the command: {}",
@@ -351,7 +351,7 @@ impl Supervisor {
     fn suspend(&mut self) -> Option<Event> {
         self.reclaim_terminal();
         let stop: SigSet = [NixSignal::SIGTSTP].into_iter().collect();
-        let _ = group::send(getpgrp(), Signal::TSTP);
+        let _ = kill_process_group(getpgrp(), Signal::TSTP);
         let _ = stop.thread_unblock();
         // The process stops here until SIGCONT.
         let _ = stop.thread_block();

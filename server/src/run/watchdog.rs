@@ -4,13 +4,12 @@
 //! enforce the lease. So `run` sends the group id and the lease deadlines over a pipe. The watchdog
 //! signals the group when a deadline passes, or when the pipe closes unexpectedly.
 
-use super::group::send;
 use super::now;
 use super::state::Time;
 use super::terminal::Terminal;
 use nix::sys::signal::SigSet;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::File;
 use std::io::{self, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
@@ -194,12 +193,12 @@ impl Monitor {
         };
         if self.term_at.is_some_and(|time| time <= now) {
             self.term_at = None;
-            let _ = send(group, Signal::TERM);
-            let _ = send(group, Signal::CONT);
+            let _ = kill_process_group(group, Signal::TERM);
+            let _ = kill_process_group(group, Signal::CONT);
         }
         if self.kill_at.is_some_and(|time| time <= now) {
             self.kill_at = Some(now.plus(Duration::from_millis(50)));
-            let _ = send(group, Signal::KILL);
+            let _ = kill_process_group(group, Signal::KILL);
         }
         [self.term_at, self.kill_at]
             .into_iter()
@@ -214,7 +213,7 @@ impl Monitor {
         let Some((group, supervisor)) = self.group else {
             return 0;
         };
-        while send(group, Signal::KILL).is_ok() {
+        while kill_process_group(group, Signal::KILL).is_ok() {
             std::thread::sleep(Duration::from_millis(10));
         }
         if let Some(terminal) = Terminal::open() {

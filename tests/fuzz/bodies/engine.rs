@@ -77,7 +77,7 @@ impl Harness {
             max_keys: 4,
             max_waiters_per_key: 5,
             max_waiters: 9,
-            max_waiting_per_connection: 3,
+            max_waiters_per_connection: 3,
             reconnect_grace: Millis(30),
             dedup_retention: Millis(400),
             max_dedup_entries: 3,
@@ -353,7 +353,7 @@ impl Harness {
         for record in record::decode(&payload).flatten() {
             self.events.push(match record {
                 Record::Granted(grant) => Event::Granted(grant.token),
-                Record::HandedOver { token, .. } => Event::Granted(token),
+                Record::WaiterGranted { token, .. } => Event::Granted(token),
                 Record::Released { token, .. } => Event::Released(token),
                 Record::Expired { token, .. } => Event::Expired(token),
                 Record::Dequeued { waiter, .. } => Event::Dequeued(waiter.0),

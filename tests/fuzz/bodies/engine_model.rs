@@ -146,7 +146,7 @@ impl Model {
             return Reply::Rejected(RejectReason::MaxWaiters);
         }
         if self.connection_is_full(&new) {
-            return Reply::Rejected(RejectReason::MaxWaitingPerConnection);
+            return Reply::Rejected(RejectReason::MaxWaitersPerConnection);
         }
         self.last_waiter += 1;
         self.requests.push(new);
@@ -157,7 +157,7 @@ impl Model {
         let full = self.connection_is_full(new);
         let old = &mut self.requests[index];
         if old.token.is_none() && old.connection != new.connection && full {
-            return Reply::Rejected(RejectReason::MaxWaitingPerConnection);
+            return Reply::Rejected(RejectReason::MaxWaitersPerConnection);
         }
         (old.connection, old.tag) = (new.connection, new.tag);
         (old.lease, old.grace_end) = (new.lease, Time::NEVER);
@@ -274,7 +274,7 @@ impl Model {
 
     fn connection_is_full(&self, new: &Request) -> bool {
         let waiters = self.waiters().filter(|r| r.connection == new.connection);
-        waiters.count() >= self.config.max_waiting_per_connection as usize
+        waiters.count() >= self.config.max_waiters_per_connection as usize
     }
 
     fn finished_attempt(&self, id: (ClientId, u64)) -> u32 {

@@ -1,6 +1,6 @@
 //! A cluster of server processes whose addresses, data and logs persist across restarts.
 
-use crate::{LIMIT, Node, RawClient, TempDir, serve};
+use crate::{Node, RawClient, TIMEOUT, TempDir, serve};
 use rustix::process::Signal;
 use std::fs::{self, File, OpenOptions};
 use std::net::{SocketAddr, TcpListener};
@@ -172,7 +172,7 @@ impl Cluster {
         let started = Instant::now();
         while !self.log(index).contains(text) {
             assert!(
-                started.elapsed() < LIMIT,
+                started.elapsed() < TIMEOUT,
                 "node {index} did not log: {text}"
             );
             std::thread::sleep(Duration::from_millis(5));

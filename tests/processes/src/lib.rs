@@ -13,7 +13,7 @@ pub mod history;
 pub mod load;
 pub mod network;
 
-pub use raw::{LIMIT, RawClient, token, until, until_waiting};
+pub use raw::{RawClient, TIMEOUT, token, until, until_waiting};
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -172,7 +172,7 @@ impl Node {
             .expect("process is running")
             .all(is_stopped)
         {
-            assert!(started.elapsed() < LIMIT, "timed out pausing the process");
+            assert!(started.elapsed() < TIMEOUT, "timed out pausing the process");
         }
     }
 
@@ -189,7 +189,7 @@ impl Node {
                 return status;
             }
             assert!(
-                started.elapsed() < LIMIT,
+                started.elapsed() < TIMEOUT,
                 "timed out waiting for the process to exit"
             );
             std::thread::sleep(Duration::from_millis(2));
@@ -263,7 +263,7 @@ pub fn serve() -> Command {
     command
 }
 
-/// Runs a command to completion within [`LIMIT`]. Its output must fit in the pipe buffers.
+/// Runs a command to completion within [`TIMEOUT`]. Its output must fit in the pipe buffers.
 #[must_use]
 pub fn run(mut command: Command) -> Output {
     let mut process = command
@@ -274,7 +274,7 @@ pub fn run(mut command: Command) -> Output {
         .expect("spawn the server");
     let started = Instant::now();
     while process.try_wait().expect("child process").is_none() {
-        if started.elapsed() > LIMIT {
+        if started.elapsed() > TIMEOUT {
             let _ = process.kill();
             panic!("timed out waiting for the process to exit");
         }
@@ -316,11 +316,11 @@ impl Drop for TempDir {
     }
 }
 
-/// Discards input until the connection closes, which must happen within [`LIMIT`].
+/// Discards input until the connection closes, which must happen within [`TIMEOUT`].
 pub fn drain(client: &RawClient) {
     let mut sink = vec![0; 1 << 20];
     let started = Instant::now();
     while client.socket().read(&mut sink).is_ok_and(|count| count > 0) {
-        assert!(started.elapsed() < LIMIT);
+        assert!(started.elapsed() < TIMEOUT);
     }
 }

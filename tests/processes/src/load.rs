@@ -1,7 +1,7 @@
 //! Workloads that run Rust and Python clients during faults and record their history.
 
 use crate::history::{Attempt, Outcome, Release, Timestamp, now};
-use crate::{LIMIT, skip};
+use crate::{TIMEOUT, skip};
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind, Lock};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Exceeds any legitimate wait in these tests.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Outlasts every injected fault.
 const LEASE: Duration = Duration::from_secs(20);
 
@@ -46,7 +46,10 @@ impl Recorder {
     pub fn wait_for_grants(&self, count: usize) {
         let (started, before) = (Instant::now(), self.grants());
         while self.grants() < before + count {
-            assert!(started.elapsed() < TIMEOUT, "timed out waiting for grants");
+            assert!(
+                started.elapsed() < LOAD_TIMEOUT,
+                "timed out waiting for grants"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -67,7 +70,7 @@ impl Recorder {
                 return;
             }
             assert!(
-                started.elapsed() < TIMEOUT,
+                started.elapsed() < LOAD_TIMEOUT,
                 "timed out waiting for grants to every client"
             );
             std::thread::sleep(Duration::from_millis(5));
@@ -169,7 +172,7 @@ impl Load {
         let started = Instant::now();
         for thread in self.threads.drain(..) {
             while !thread.is_finished() {
-                assert!(started.elapsed() < TIMEOUT, "a client is stuck");
+                assert!(started.elapsed() < LOAD_TIMEOUT, "a client is stuck");
                 std::thread::sleep(Duration::from_millis(2));
             }
             thread.join().expect("client thread");
@@ -361,7 +364,7 @@ impl LockQueue {
         let (pending, done) = &*self.pending;
         let remaining = pending.lock().expect("mutex is not poisoned");
         let (remaining, waited) = done
-            .wait_timeout_while(remaining, TIMEOUT, |remaining| *remaining > 0)
+            .wait_timeout_while(remaining, LOAD_TIMEOUT, |remaining| *remaining > 0)
             .expect("mutex is not poisoned");
         assert!(!waited.timed_out(), "{remaining} requests are stuck");
         let mut history = self.recorder.take();
@@ -474,7 +477,7 @@ impl Python {
                 break status;
             }
             assert!(
-                started.elapsed() < LIMIT,
+                started.elapsed() < TIMEOUT,
                 "timed out waiting for Python to exit"
             );
             std::thread::sleep(Duration::from_millis(2));

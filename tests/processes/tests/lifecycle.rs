@@ -1,6 +1,6 @@
 //! Startup errors, shutdown and restarts.
 
-use fairlock_processes::{LIMIT, Node, TempDir, run, serve};
+use fairlock_processes::{Node, TIMEOUT, TempDir, run, serve};
 use rustix::process::Signal;
 use std::fs;
 use std::net::TcpListener;
@@ -59,7 +59,7 @@ fn shutdown_notifies_waiters() {
         client.expect_eof();
         drop(client);
         assert!(node.wait().success());
-        assert!(started.elapsed() < LIMIT);
+        assert!(started.elapsed() < TIMEOUT);
     }
 }
 

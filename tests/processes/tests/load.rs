@@ -1,6 +1,6 @@
 //! Behaviour at scale and at resource limits.
 
-use fairlock_processes::{LIMIT, Node, RawClient, binary, drain, token, until};
+use fairlock_processes::{Node, RawClient, TIMEOUT, binary, drain, token, until};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -159,7 +159,7 @@ fn disconnects_slow_consumers() {
     }
     let grown = node.rss().saturating_sub(before);
     println!("a bystander waited at most {slowest:?}, memory grew by {grown}");
-    assert!(slowest < LIMIT);
+    assert!(slowest < TIMEOUT);
     assert!(grown < 64 << 20);
     until(&mut holder, "S", |reply| reply.contains(" connections=2 "));
     for client in &slow {
@@ -179,5 +179,5 @@ fn waiter_does_not_block_connection() {
         assert_eq!(client.request(&format!("R other {held}")), "R other ok");
     }
     println!("{:?} per pair", started.elapsed() / 1000);
-    assert!(started.elapsed() < LIMIT);
+    assert!(started.elapsed() < TIMEOUT);
 }

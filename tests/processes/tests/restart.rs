@@ -3,7 +3,7 @@
 use fairlock_processes::history::{FaultWindow, Outcome, check, now};
 use fairlock_processes::load::{Load, LockQueue};
 use fairlock_processes::{
-    LIMIT, Node, RawClient, TempDir, run, serve, token, until, until_waiting,
+    Node, RawClient, TIMEOUT, TempDir, run, serve, token, until, until_waiting,
 };
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use std::fs;
@@ -117,7 +117,7 @@ fn wait_for<T>(event: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = poll() {
             return value;
         }
-        assert!(started.elapsed() < LIMIT, "timed out waiting for {event}");
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting for {event}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -188,7 +188,7 @@ fn compaction_under_load_keeps_locks() {
     let started = Instant::now();
     // The first segment is number 1, so this takes two compactions.
     while list(&setup.journal())[0] < setup.journal().join("0000000003") {
-        assert!(started.elapsed() < 4 * LIMIT, "too few compactions");
+        assert!(started.elapsed() < 4 * TIMEOUT, "too few compactions");
         let lines: String = (0..1000)
             .map(|number| format!("A {pad}-{number} 600 5\n"))
             .collect();

@@ -1,7 +1,7 @@
 //! Timer accuracy. Firing early is always a bug. Delays depend on the machine's load, so they are
 //! printed and only loosely bounded.
 
-use fairlock_processes::{LIMIT, Node, RawClient, token, until};
+use fairlock_processes::{Node, RawClient, TIMEOUT, token, until};
 use std::time::{Duration, Instant};
 
 const MAX_DELAY: Duration = Duration::from_secs(2);
@@ -147,6 +147,9 @@ fn idle_node_uses_no_cpu() {
         if used <= Duration::from_millis(10) {
             break;
         }
-        assert!(started.elapsed() < LIMIT, "still using {used:?} per second");
+        assert!(
+            started.elapsed() < TIMEOUT,
+            "still using {used:?} per second"
+        );
     }
 }

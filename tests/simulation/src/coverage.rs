@@ -21,7 +21,7 @@ cases! {
     // Requests
     Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
     // Nodes
-    HandOver LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
+    WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
     Promotion Demotion TermAdvance SplitBrain SnapshotResync IncrementalResync
     Compaction LocksRecovered JournalFailure FatalError
     // Checks that applied, and so could have failed

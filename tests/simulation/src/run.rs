@@ -179,7 +179,7 @@ fn release_orphans(world: &mut World, active: usize) -> Result<(), Violation> {
 
 fn leftovers(node: &Node) -> Option<String> {
     let status = node.status();
-    let (stats, open, deferred) = (status.stats, status.connections, status.pending);
+    let (stats, open, deferred) = (status.stats, status.connections, status.deferred);
     let entries = stats.keys + stats.held + stats.waiting + stats.detached + stats.dedup_entries;
     (entries + stats.connections + open + deferred > 0).then(|| {
         format!(

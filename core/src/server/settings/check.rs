@@ -87,8 +87,8 @@ impl Settings {
             ("max_connections", self.max_connections),
             ("max_handshakes", self.max_handshakes),
             (
-                "max_waiting_per_connection",
-                self.max_waiting_per_connection,
+                "max_waiters_per_connection",
+                self.max_waiters_per_connection,
             ),
         ] {
             if value == 0 || value > 1_000_000_000 {

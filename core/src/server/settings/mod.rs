@@ -134,7 +134,7 @@ settings! {
     /// Maximum number of client connections. Reduced if the open file limit is lower.
     max_connections: u32 = 100_000,
     /// Maximum number of waiting requests on one connection.
-    max_waiting_per_connection: u32 = 100_000,
+    max_waiters_per_connection: u32 = 100_000,
     /// Maximum size of unsent replies for one client. A client that exceeds it is disconnected.
     max_output_buffer: ByteSize = ByteSize(8 << 20),
     /// Maximum size of unsent replies for all clients. Once half is used, clients with more than an

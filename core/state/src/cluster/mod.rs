@@ -78,6 +78,8 @@ pub struct Cluster {
     /// The last client has left, and the exit is waiting for the merge.
     drained: bool,
     logged_role: Role,
+    /// The process was paused, and this node has not served since.
+    was_paused: bool,
     last_tick: Time,
     next_tick: Time,
     next_flush: Time,
@@ -127,6 +129,7 @@ impl Cluster {
             table_term: 0,
             drained: false,
             logged_role: Role::Starting,
+            was_paused: false,
             last_tick: cx.now.time,
             next_tick: Time::NEVER,
             next_flush: Time::NEVER,
@@ -142,9 +145,11 @@ impl Cluster {
     pub fn tick(&mut self, cx: &mut Context<'_>) {
         let now = cx.now.time;
         let last = std::mem::replace(&mut self.last_tick, now);
+        self.was_paused &= self.mode() != ServingMode::Serve;
         if self.has_peers() && now > last.after(Millis(self.config.timing.failure_timeout.0 / 2)) {
             let paused_ms = now.since(last).0;
             log_rate_limited!(now, warn, paused_ms, "process was paused, rechecking peers");
+            self.was_paused = true;
             self.dispatch(cx, Event::PauseDetected);
         }
         if now >= self.next_tick {
@@ -333,6 +338,11 @@ impl Cluster {
     /// Returns whether this node is completing a handoff or checking its leadership after a pause.
     pub fn is_handing_off(&self) -> bool {
         self.election.node_state() == NodeState::Suspended
+    }
+
+    /// Returns whether this node is frozen after a pause, during which it may have been replaced.
+    pub fn is_frozen_after_pause(&self) -> bool {
+        self.was_paused && self.mode() == ServingMode::Freeze
     }
 
     /// Returns whether the cluster has more than one node.

@@ -19,6 +19,8 @@ const SEND_INTERVAL: Millis = Millis(1);
 /// The replication state of one standby. It ends with the connection to that standby.
 pub(super) struct Progress {
     round: u64,
+    /// The index at which this round started.
+    start_index: u64,
     /// The position that the next entry follows.
     sent: Position,
     snapshot: Option<SnapshotCursor>,
@@ -43,9 +45,11 @@ impl Progress {
             snapshot,
             in_history,
         }));
+        let sent = if snapshot { last } else { request.position };
         Self {
             round,
-            sent: if snapshot { last } else { request.position },
+            start_index: sent.index,
+            sent,
             snapshot: snapshot.then(SnapshotCursor::default),
             acknowledged: None,
             lagging_until: 0,
@@ -62,10 +66,11 @@ impl Progress {
         self.acknowledged.is_some()
     }
 
+    /// Returns the number of unacknowledged entries, excluding those that a snapshot replaces.
     pub(super) fn lag(&self, log: &Log) -> u64 {
         log.last()
             .index
-            .saturating_sub(self.acknowledged.unwrap_or(0))
+            .saturating_sub(self.acknowledged.unwrap_or(self.start_index))
     }
 
     /// Returns the acknowledged index if the standby counts for `sync_standbys`.

@@ -239,7 +239,7 @@ fn grants_changed_after(cx: &Context<'_>, position: Position) -> Option<Vec<Gran
         entries.flat_map(|(_, entry)| record::decode(&entry.payload).map_while(Result::ok));
     let grants = records.filter_map(|record| match record {
         Record::Granted(Grant { key, token, .. })
-        | Record::HandedOver { key, token, .. }
+        | Record::WaiterGranted { key, token, .. }
         | Record::GrantRetried { key, token, .. }
         | Record::Renewed { key, token, .. } => {
             cx.engine.table().grant(cx.now.time, key.as_ref(), token)

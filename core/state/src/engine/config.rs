@@ -12,7 +12,7 @@ pub struct EngineConfig {
     /// The maximum number of waiters.
     pub max_waiters: u32,
     /// The maximum number of waiters of one connection.
-    pub max_waiting_per_connection: u32,
+    pub max_waiters_per_connection: u32,
     /// How long waiters and undelivered grants outlive their connection.
     pub reconnect_grace: Millis,
     /// How long the latest attempt of a finished request is remembered.
@@ -29,7 +29,7 @@ impl Default for EngineConfig {
             max_keys: 10_000_000,
             max_waiters_per_key: 100_000,
             max_waiters: 10_000_000,
-            max_waiting_per_connection: 100_000,
+            max_waiters_per_connection: 100_000,
             reconnect_grace: Millis(500),
             dedup_retention: Millis(600_000),
             max_dedup_entries: 1_000_000,

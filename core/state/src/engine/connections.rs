@@ -20,7 +20,6 @@ struct Connection {
     generation: u32,
     owner: Arc<Owner>,
     waiters: List,
-    accepts_hello: bool,
     open: bool,
 }
 
@@ -66,7 +65,6 @@ impl Connections {
             generation,
             owner: Arc::new(owner.with_serial(generation)),
             waiters: List::default(),
-            accepts_hello: true,
             open: true,
         });
         ConnectionId { index, generation }
@@ -79,20 +77,17 @@ impl Connections {
         user: Option<UserId>,
         name: NameRef<'_>,
     ) -> bool {
-        let Some(connection) = self.get_mut(id).filter(|open| open.accepts_hello) else {
+        let Some(connection) = self.get_mut(id) else {
             return false;
         };
         let owner = Owner::new(client, user, name, connection.owner.address());
         connection.owner = Arc::new(owner.with_serial(id.generation));
-        connection.accepts_hello = false;
         true
     }
 
-    /// Returns the owner for a request on an open connection. A later hello cannot change it.
-    pub(super) fn begin_request(&mut self, id: ConnectionId) -> Option<Arc<Owner>> {
-        let connection = self.get_mut(id)?;
-        connection.accepts_hello = false;
-        Some(connection.owner.clone())
+    /// Returns the owner of an open connection.
+    pub(super) fn owner(&self, id: ConnectionId) -> Option<Arc<Owner>> {
+        Some(self.get(id)?.owner.clone())
     }
 
     /// Closes a connection. Its waiters are then returned by [`Self::pop_orphan`].
@@ -103,8 +98,7 @@ impl Connections {
         if connection.waiters.is_empty() {
             self.connections.remove(id.index);
         } else {
-            // At the front, so that an earlier connection with many waiters cannot delay this one.
-            self.closing.push_front((id.index, grace_end));
+            self.closing.push_back((id.index, grace_end));
         }
         Some(owner)
     }
@@ -119,6 +113,8 @@ impl Connections {
             let &(index, grace_end) = self.closing.front()?;
             if let Some(waiter) = self.connections[index].waiters.first() {
                 self.detach(waiter);
+                // Round robin, so that no connection can starve another.
+                self.closing.rotate_left(1);
                 return Some((waiter, grace_end));
             }
             self.connections.remove(index);

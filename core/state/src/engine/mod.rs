@@ -148,7 +148,7 @@ impl Engine {
         wait: Wait,
         tag: Option<Tag>,
     ) -> AcquireResult {
-        let Some(owner) = self.connections.begin_request(connection) else {
+        let Some(owner) = self.connections.owner(connection) else {
             return AcquireResult::StaleRetry;
         };
         if !self.is_active() {
@@ -304,8 +304,8 @@ impl Engine {
     }
 
     fn check_connection_limit(&self, connection: ConnectionId) -> Result<(), RejectReason> {
-        if self.connections.waiter_count(connection) >= self.config.max_waiting_per_connection {
-            return Err(RejectReason::MaxWaitingPerConnection);
+        if self.connections.waiter_count(connection) >= self.config.max_waiters_per_connection {
+            return Err(RejectReason::MaxWaitersPerConnection);
         }
         Ok(())
     }
@@ -349,7 +349,7 @@ impl Engine {
         key: KeyRef<'_>,
         tag: Tag,
     ) -> bool {
-        let owner = self.connections.begin_request(connection);
+        let owner = self.connections.owner(connection);
         let id = owner.and_then(|owner| owner.request_id(Some(tag)));
         let Some(id) = id.filter(|_| self.is_active()) else {
             return false;
@@ -381,7 +381,7 @@ impl Engine {
         self.connections.open(address)
     }
 
-    /// Identifies a connection. Returns false after an earlier hello, acquire or cancel.
+    /// Identifies a connection, before its first request. Returns false if it is closed.
     pub fn hello(
         &mut self,
         connection: ConnectionId,
@@ -627,11 +627,11 @@ impl Engine {
         self.wait_times
             .record(now.0.saturating_sub(request.since.0));
         let key = self.table.key(slot).clone();
-        self.commit(now, Record::HandedOver { key, waiter, token });
+        self.commit(now, Record::WaiterGranted { key, waiter, token });
         self.connections.detach(slot);
         self.set_timer(now, slot, Time::NEVER);
         self.counters.granted += 1;
-        self.counters.handed_over += 1;
+        self.counters.granted_to_waiters += 1;
         Ok(GrantId { token, slot })
     }
 

@@ -54,8 +54,8 @@ pub enum RejectReason {
     MaxWaitersPerKey,
     /// `max_waiters` is reached.
     MaxWaiters,
-    /// `max_waiting_per_connection` is reached.
-    MaxWaitingPerConnection,
+    /// `max_waiters_per_connection` is reached.
+    MaxWaitersPerConnection,
     /// The node has no term with unused tokens.
     TokensExhausted,
     /// The node is shutting down.
@@ -71,7 +71,7 @@ impl RejectReason {
             Self::MaxKeys
             | Self::MaxWaitersPerKey
             | Self::MaxWaiters
-            | Self::MaxWaitingPerConnection => ErrorCode::Busy,
+            | Self::MaxWaitersPerConnection => ErrorCode::Busy,
             Self::TokensExhausted => ErrorCode::Internal,
             Self::ShuttingDown => ErrorCode::Unavailable,
             Self::Denied => ErrorCode::Denied,
@@ -84,7 +84,7 @@ impl RejectReason {
             Self::MaxKeys => "max_keys reached",
             Self::MaxWaitersPerKey => "max_waiters_per_key reached",
             Self::MaxWaiters => "max_waiters reached",
-            Self::MaxWaitingPerConnection => "max_waiting_per_connection reached",
+            Self::MaxWaitersPerConnection => "max_waiters_per_connection reached",
             Self::TokensExhausted => "fencing tokens exhausted for this term",
             Self::ShuttingDown => "server is shutting down",
             Self::Denied => "no permission to lock this key",

@@ -20,7 +20,7 @@ pub struct Stats {
     /// Total grants.
     pub granted: u64,
     /// Total grants to waiters.
-    pub handed_over: u64,
+    pub granted_to_waiters: u64,
     /// Total grants that were released or cancelled.
     pub released: u64,
     /// Total leases that expired.

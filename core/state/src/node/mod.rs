@@ -1,6 +1,6 @@
 //! The node, which connects the sessions, the store and the commit gate to a driver.
 
-mod pause;
+mod expiry_delay;
 mod peers;
 #[cfg(test)]
 mod tests;
@@ -21,8 +21,8 @@ use crate::store::Store;
 use crate::time::{Now, Time};
 use crate::view::Status;
 use blake2::{Blake2s256, Digest};
+use expiry_delay::ExpiryDelay;
 use fairlock_protocol::Role;
-use pause::PauseDetector;
 use peers::PeerSockets;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -56,10 +56,12 @@ pub struct Node {
     client_sockets: BTreeMap<ConnectionId, SocketId>,
     peer_sockets: PeerSockets,
     last_socket: SocketId,
-    pause: PauseDetector,
+    expiry_delay: ExpiryDelay,
     counters: Counters,
     outputs: VecDeque<Output>,
     needs_flush: bool,
+    /// The last output was an inline disk job.
+    writing: bool,
     lifecycle: Lifecycle,
 }
 
@@ -87,10 +89,11 @@ impl Node {
             client_sockets: BTreeMap::new(),
             peer_sockets: PeerSockets::default(),
             last_socket: SocketId::default(),
-            pause: PauseDetector::default(),
+            expiry_delay: ExpiryDelay::default(),
             counters: Counters::default(),
             outputs: VecDeque::new(),
             needs_flush: true,
+            writing: false,
             lifecycle: Lifecycle::Running,
         }
     }
@@ -199,13 +202,13 @@ impl Node {
 
     fn handle_timeout(&mut self, now: Now) {
         self.expire_locks(now);
-        let catching_up = self.pause.is_catching_up();
+        let catching_up = self.expiry_delay.is_catching_up();
         let (mut cx, sessions, sweeper) = self.split(now);
         sweeper.step(&mut cx, sessions);
         sessions.run(&mut cx);
         if catching_up {
             let executed = self.counters.lines - self.deferred.len() as u64;
-            self.pause.end_round(self.counters.reads + executed);
+            self.expiry_delay.end_round(self.counters.reads + executed);
         } else {
             sessions.expire_timers(&mut cx);
         }
@@ -215,7 +218,7 @@ impl Node {
     fn expire_locks(&mut self, now: Now) {
         if let Some(deadline) = self.store.engine.poll_timeout()
             && deadline <= now.time
-            && self.pause.allows_expiry(now.time, deadline)
+            && self.expiry_delay.allows_expiry(now.time, deadline)
         {
             self.store
                 .engine
@@ -227,21 +230,25 @@ impl Node {
     /// Returns the next action for the driver. The driver may call [`handle`](Self::handle) with
     /// the result before it polls again.
     pub fn poll_output(&mut self, now: Now) -> Option<Output> {
+        // An entry can take several jobs, all of which must precede the queued sends.
+        if self.writing {
+            self.needs_flush = self.flush(now);
+        }
         while self.outputs.is_empty() && self.needs_flush && self.lifecycle < Lifecycle::Stopped {
             self.needs_flush = self.flush(now);
         }
-        self.outputs.pop_front()
+        let output = self.outputs.pop_front();
+        self.writing = matches!(&output, Some(Output::Disk(job)) if job.queue == Queue::Inline);
+        output
     }
 
     /// Seals and writes the log entry, then sends replies. Returns whether it must run again.
     fn flush(&mut self, now: Now) -> bool {
         if self.is_running() {
+            // The process may have been paused since the last input.
+            self.store.with_cluster(now, Cluster::tick);
             self.store.with_cluster(now, Cluster::flush);
             self.poll_cluster(now);
-        }
-        if let Some((term, result)) = self.store.journal.poll_term() {
-            self.term_written(now, term, result);
-            return true;
         }
         while let Some(job) = self.store.journal.poll_job(now, self.store.engine.table()) {
             if job.queue == Queue::Inline {
@@ -250,6 +257,10 @@ impl Node {
                 return true;
             }
             self.outputs.push_back(Output::Disk(job));
+        }
+        if let Some((term, result)) = self.store.journal.poll_term() {
+            self.term_written(now, term, result);
+            return true;
         }
         if !self.is_running() {
             if self.store.journal.is_closed() {
@@ -311,7 +322,6 @@ impl Node {
             // No other node can serve instead, so waiting would only hide the problem.
             Err(error) if self.role() == Role::Starting && !self.store.cluster.has_peers() => {
                 let error = format!("cannot persist term: {error}");
-                tracing::error!(error, "fatal error, stopping");
                 self.lifecycle = Lifecycle::Failed;
                 return self.outputs.push_back(Output::Fatal(error));
             }
@@ -337,7 +347,9 @@ impl Node {
             self.gate.poll_timeout(&self.store),
             self.sessions.poll_timeout(),
             self.sweeper.poll_timeout(&self.store, &self.deferred),
-            self.pause.is_catching_up().then_some(Time::IMMEDIATELY),
+            self.expiry_delay
+                .is_catching_up()
+                .then_some(Time::IMMEDIATELY),
         ];
         timeouts.into_iter().flatten().min()
     }
@@ -398,7 +410,7 @@ impl Node {
         counters.journal_errors = journal.errors();
         let stats = engine.stats();
         let mut wait_times = engine.wait_times().clone();
-        wait_times.record_many(0, stats.granted - stats.handed_over);
+        wait_times.record_many(0, stats.granted - stats.granted_to_waiters);
         let address = self.config.advertise.as_deref();
         Status {
             role: self.role(),
@@ -409,7 +421,7 @@ impl Node {
             journal_healthy: journal.is_healthy(),
             journal_error: journal.is_failed().then_some(JOURNAL_FAILING),
             connections: self.sessions.connection_count(),
-            pending: self.deferred.len() as u64,
+            deferred: self.deferred.len() as u64,
             stats,
             counters,
             wait_times,

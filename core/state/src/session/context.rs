@@ -49,15 +49,12 @@ impl Context<'_> {
         key: KeyRef<'_>,
         tag: Option<Tag>,
         outcome: Outcome,
-        handed_over_at: Option<Time>,
+        dequeued_at: Option<Time>,
     ) {
         let subject = Subject::new(Opcode::Acquire, key, tag);
         match outcome {
             Outcome::Granted(grant) => {
-                let delivery = Some(Delivery {
-                    grant,
-                    handed_over_at,
-                });
+                let delivery = Some(Delivery { grant, dequeued_at });
                 let reply = LeaseReply {
                     key: key.to_key(),
                     tag,

@@ -48,8 +48,8 @@ impl DeferredQueue {
         }
         let ids = self.by_socket.entry(request.socket).or_default();
         if ids.len() >= max_per_socket as usize {
-            let text = format!("max_waiting_per_connection reached: {max_per_socket}");
-            return Err((Limit::WaitingPerConnection, text));
+            let text = format!("max_waiters_per_connection reached: {max_per_socket}");
+            return Err((Limit::WaitersPerConnection, text));
         }
         self.bytes = bytes;
         self.last_id += 1;

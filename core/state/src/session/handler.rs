@@ -141,7 +141,7 @@ impl Handler {
             received: cx.now.time,
             deadline: cx.now.time.after(timeout),
         };
-        let max_waiting = cx.config.engine.max_waiting_per_connection;
+        let max_waiting = cx.config.engine.max_waiters_per_connection;
         match cx.deferred.push(deferred, max_waiting) {
             Ok(()) => cx.counters.deferred += 1,
             Err((limit, text)) => {

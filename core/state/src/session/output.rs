@@ -40,7 +40,7 @@ impl OutputBuffer {
         Some(std::mem::take(&mut self.queued).into())
     }
 
-    pub(super) fn mark_sent(&mut self, now: Time, len: usize, hand_over_times: &mut Histogram) {
+    pub(super) fn mark_sent(&mut self, now: Time, len: usize, delivery_times: &mut Histogram) {
         self.sent += len as u64;
         self.send_remaining = self.send_remaining.saturating_sub(len);
         self.blocked &= self.send_remaining > 0;
@@ -48,8 +48,8 @@ impl OutputBuffer {
             && end <= self.sent
         {
             self.grants.pop_front();
-            if let Some(start) = delivery.handed_over_at {
-                hand_over_times.record(now.0.saturating_sub(start.0));
+            if let Some(start) = delivery.dequeued_at {
+                delivery_times.record(now.0.saturating_sub(start.0));
             }
         }
         if self.grants.is_empty() {

@@ -167,7 +167,7 @@ impl Sessions {
     }
 
     pub(crate) fn sent(&mut self, cx: &mut Context<'_>, socket: SocketId, len: usize) {
-        let (now, histogram) = (cx.now.time, &mut cx.counters.hand_over);
+        let (now, histogram) = (cx.now.time, &mut cx.counters.delivery_times);
         self.update(socket, |session| {
             session.output().mark_sent(now, len, histogram)
         });
@@ -256,7 +256,7 @@ impl Sessions {
                 self.writable.push_back(socket);
             }
         };
-        cx.gate.release(cx.now.time, cx.store, cx.counters, enqueue);
+        cx.gate.flush(cx.now.time, cx.store, cx.counters, enqueue);
         // In this order, a waiter's grant is written before the reply to the release.
         while let Some(socket) = self.writable.pop_front() {
             self.update(socket, |session| session.send(cx));

@@ -94,16 +94,6 @@ fn closed_connection_id_is_ignored() {
 }
 
 #[test]
-fn hello_must_come_first() {
-    let (mut f, [a]) = setup();
-    let anonymous = f.engine.connect("host:0");
-    f.hold(anonymous, "k");
-    for connection in [a, anonymous] {
-        assert!(!f.engine.hello(connection, None, None, NameRef::NONE));
-    }
-}
-
-#[test]
 fn undelivered_grant_is_revoked() {
     for linger in [0, 5000] {
         let (mut f, [a, b]) = setup();
@@ -202,4 +192,19 @@ fn retry_and_timeout_during_cleanup() {
     while f.handle_timeout(3) {}
     assert_eq!(f.completions(), []);
     assert_eq!(f.engine.stats().waiting, 0);
+}
+
+#[test]
+fn churn_does_not_starve_cleanup() {
+    let (mut f, [a, b]) = setup_with(|config| config.cleanup_batch_size = 2);
+    f.hold(a, "old");
+    f.hold(a, "new");
+    (0..5).for_each(|_| f.queue(b, "old", None));
+    f.disconnect(b, &[]);
+    for _ in 0..10 {
+        let c = f.connect(3);
+        (0..2).for_each(|_| f.queue(c, "new", None));
+        f.disconnect(c, &[]);
+    }
+    assert_eq!(f.row("old").waiters, 0);
 }

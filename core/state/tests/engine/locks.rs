@@ -150,7 +150,7 @@ fn limits_reject_new_requests() {
         config.max_keys = 3;
         config.max_waiters_per_key = 2;
         config.max_waiters = 4;
-        config.max_waiting_per_connection = 3;
+        config.max_waiters_per_connection = 3;
     });
     f.request_many(a, 3);
     for (from, name, limit) in [
@@ -159,7 +159,7 @@ fn limits_reject_new_requests() {
         (b, "k0", None),
         (b, "k0", Some("max_waiters_per_key")),
         (b, "k1", None),
-        (b, "k1", Some("max_waiting_per_connection")),
+        (b, "k1", Some("max_waiters_per_connection")),
         (a, "k1", None),
         (a, "k2", Some("max_waiters")),
     ] {

@@ -142,7 +142,7 @@ fn inconsistent_records_are_rejected() {
             lease,
             remaining: lease,
         },
-        Record::HandedOver {
+        Record::WaiterGranted {
             key: k(),
             waiter,
             token,

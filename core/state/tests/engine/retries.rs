@@ -100,7 +100,7 @@ fn cancel_releases_up_to_its_attempt() {
 
 #[test]
 fn retry_moves_waiter_within_limit() {
-    let (mut f, [a, b]) = setup_with(|config| config.max_waiting_per_connection = 1);
+    let (mut f, [a, b]) = setup_with(|config| config.max_waiters_per_connection = 1);
     let other = f.connect(2);
     f.hold(a, "k");
     f.queue(b, "k", tag(1, 0));
@@ -109,7 +109,7 @@ fn retry_moves_waiter_within_limit() {
     f.queue(b, "k", tag(2, 0));
     assert_eq!(
         f.request(b, "k", tag(1, 3)),
-        Rejected(RejectReason::MaxWaitingPerConnection)
+        Rejected(RejectReason::MaxWaitersPerConnection)
     );
     f.disconnect(b, &[]);
     f.advance(GRACE);

@@ -149,7 +149,7 @@ fn counters_and_histograms() {
         connections: 2,
         term: 1,
         granted: 3,
-        handed_over: 1,
+        granted_to_waiters: 1,
         released: 1,
         expired: 1,
         timed_out: 1,

@@ -50,7 +50,7 @@ fn request_limits() {
             "A c 30 0",
         ),
         (
-            "max_waiting_per_connection",
+            "max_waiters_per_connection",
             "A a 30 -\nA b 30 -",
             "A a 30 0\nA b 30 0",
             "A b 30 0",

@@ -513,7 +513,7 @@ fn probes_in_cluster() {
         (format!("fairlock_peer_up{{peer=\"{second}\"}}"), 1.0),
         (format!("fairlock_peer_synced{{peer=\"{second}\"}}"), 1.0),
         (
-            format!("fairlock_replication_lag_records{{peer=\"{second}\"}}"),
+            format!("fairlock_replication_lag_entries{{peer=\"{second}\"}}"),
             0.0,
         ),
         ("fairlock_role{role=\"active\"}".to_owned(), 1.0),

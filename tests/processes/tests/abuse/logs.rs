@@ -1,6 +1,6 @@
 //! Logging under abuse.
 
-use fairlock_processes::{LIMIT, Node, RawClient, TempDir, serve, until};
+use fairlock_processes::{Node, RawClient, TIMEOUT, TempDir, serve, until};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -48,7 +48,7 @@ fn abuse(node: &Node, count: usize) {
     let send = |bytes: &[u8]| {
         let mut socket = TcpStream::connect(node.address()).expect("connect");
         socket
-            .set_read_timeout(Some(LIMIT))
+            .set_read_timeout(Some(TIMEOUT))
             .expect("set socket option");
         let _ = socket.write_all(bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
@@ -87,7 +87,7 @@ fn logs_are_rate_limited_and_escaped() {
     drop(many);
     let started = Instant::now();
     while !logged.log().contains("max_connections") {
-        assert!(started.elapsed() < LIMIT);
+        assert!(started.elapsed() < TIMEOUT);
     }
     let log = logged.log();
     println!("{log}");

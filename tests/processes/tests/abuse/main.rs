@@ -8,7 +8,7 @@ mod queues;
 mod readers;
 mod writers;
 
-use fairlock_processes::{LIMIT, Node, RawClient};
+use fairlock_processes::{Node, RawClient, TIMEOUT};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ const MAX_P99: Duration = Duration::from_millis(250);
 fn assert_memory_released(node: &Node, label: &str, before: u64, peak: u64, slack: u64) {
     let started = Instant::now();
     let mut after = node.rss();
-    while after > before + slack && started.elapsed() < LIMIT {
+    while after > before + slack && started.elapsed() < TIMEOUT {
         std::thread::sleep(Duration::from_millis(20));
         after = node.rss();
     }
@@ -40,10 +40,10 @@ fn connect_small_buffer(node: &Node) -> TcpStream {
     let socket = TcpStream::connect(node.address()).expect("connect");
     rustix::net::sockopt::set_socket_recv_buffer_size(&socket, 1).expect("set socket option");
     socket
-        .set_write_timeout(Some(LIMIT))
+        .set_write_timeout(Some(TIMEOUT))
         .expect("set socket option");
     socket
-        .set_read_timeout(Some(LIMIT))
+        .set_read_timeout(Some(TIMEOUT))
         .expect("set socket option");
     socket
 }

@@ -2,7 +2,7 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released, connect_small_buffer, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_processes::{LIMIT, Node};
+use fairlock_processes::{Node, TIMEOUT};
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -34,7 +34,7 @@ fn unread_replies_are_bounded() {
     }
     let started = Instant::now();
     while node.limit_hits("max_output_buffer_total") < 2 {
-        assert!(started.elapsed() < LIMIT, "the limit was not enforced");
+        assert!(started.elapsed() < TIMEOUT, "the limit was not enforced");
         std::thread::sleep(Duration::from_millis(20));
         peak = peak.max(node.rss());
     }
@@ -46,7 +46,7 @@ fn unread_replies_are_bounded() {
     // Every disconnect is counted exactly once.
     let started = Instant::now();
     while READERS as u64 + 1 - status(&mut monitor, "connections") != counted() {
-        assert!(started.elapsed() < LIMIT, "{} were counted", counted());
+        assert!(started.elapsed() < TIMEOUT, "{} were counted", counted());
     }
     assert!(peak < before + 12 * MIB, "{peak} after {before}");
     assert!(latencies.p99 < MAX_P99);

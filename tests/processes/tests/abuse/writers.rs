@@ -2,7 +2,7 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released, connect_small_buffer, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_processes::{LIMIT, Node, RawClient, serve, until};
+use fairlock_processes::{Node, RawClient, TIMEOUT, serve, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -116,7 +116,7 @@ fn unauthenticated_connections_time_out() {
     let started = Instant::now();
     until(&mut monitor, "S", |reply| reply.contains(" connections=2 "));
     println!("all were closed after {:?}", started.elapsed());
-    assert!(started.elapsed() < LIMIT / 2);
+    assert!(started.elapsed() < TIMEOUT / 2);
     assert_eq!(node.limit_hits("handshake_timeout"), 3000);
     let latencies = bystander.finish("silent connections");
     assert!(latencies.p99 < MAX_P99);
@@ -152,7 +152,7 @@ fn silent_connections_are_evicted_when_full() {
             rejected += 1;
             std::thread::sleep(Duration::from_millis(50));
         }
-        assert!(started.elapsed() < LIMIT, "only {} admitted", late.len());
+        assert!(started.elapsed() < TIMEOUT, "only {} admitted", late.len());
     }
     println!(
         "50 admitted in {:?}, {rejected} rejected",

@@ -3,7 +3,7 @@
 use fairlock::__internal::Block;
 use fairlock::Client;
 use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::{LIMIT, TempDir, binary, run, skip};
+use fairlock_processes::{TIMEOUT, TempDir, binary, run, skip};
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
@@ -29,7 +29,7 @@ fn waiter_fails_over_to_discovered_node() {
     cluster.node(0).pause();
     let paused_at = Instant::now();
     assert!(held.release().block().expect("release after failover"));
-    let lock = granted.recv_timeout(LIMIT).expect("grant after failover");
+    let lock = granted.recv_timeout(TIMEOUT).expect("grant after failover");
     let took = paused_at.elapsed();
     println!("granted by another node after {took:?}");
     assert!(took < IDLE_TIMEOUT, "{took:?}");

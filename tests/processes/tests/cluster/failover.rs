@@ -4,7 +4,7 @@ use fairlock::__internal::Block;
 use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::{Load, LockQueue};
-use fairlock_processes::{LIMIT, RawClient, token};
+use fairlock_processes::{RawClient, TIMEOUT, token};
 use std::time::{Duration, Instant};
 
 const LEASE: Duration = Duration::from_secs(20);
@@ -116,7 +116,9 @@ fn recovers_from_full_outage() {
     for index in [2, 0, 1] {
         cluster.start_node(index);
     }
-    let lock = receive.recv_timeout(3 * LIMIT).expect("acquire completes");
+    let lock = receive
+        .recv_timeout(3 * TIMEOUT)
+        .expect("acquire completes");
     let lock = lock.expect("acquire succeeds");
     assert!(lock.token().get() > before);
     cluster.until_synced(0);

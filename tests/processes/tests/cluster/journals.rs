@@ -1,7 +1,7 @@
 //! Recovery from the journals after all nodes have stopped.
 
 use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::{LIMIT, RawClient, skip, until};
+use fairlock_processes::{RawClient, TIMEOUT, skip, until};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -18,7 +18,7 @@ fn active(cluster: &Cluster, nodes: &[usize]) -> usize {
                 return *index;
             }
         }
-        assert!(started.elapsed() < LIMIT, "no active node");
+        assert!(started.elapsed() < TIMEOUT, "no active node");
     }
 }
 

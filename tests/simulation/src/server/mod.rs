@@ -212,7 +212,7 @@ impl Server {
         let Some(status) = self.node().map(Node::status) else {
             return;
         };
-        coverage.add(Case::HandOver, status.stats.handed_over);
+        coverage.add(Case::WaiterGranted, status.stats.granted_to_waiters);
         coverage.add(Case::LeaseExpiry, status.stats.expired);
         coverage.add(Case::GrantRevoked, status.stats.undelivered);
         coverage.add(Case::StaleRetryDropped, status.stats.stale_retries_dropped);

@@ -69,7 +69,7 @@ impl LockTable {
             Record::LeasesRestarted => self.restart_all_leases(now),
             Record::Granted(grant) => return self.add_grant(now, grant).map(Some),
             Record::Enqueued(waiter) => return self.add_waiter(now, waiter).map(Some),
-            Record::HandedOver { key, waiter, token } => {
+            Record::WaiterGranted { key, waiter, token } => {
                 let lock = self.find_lock(key.as_ref()).ok_or(Inconsistent)?;
                 let slot = self.next_in_line(lock).ok_or(Inconsistent)?;
                 ensure(self.requests[slot].waiter_id() == Some(waiter))?;
@@ -567,7 +567,7 @@ impl LockTable {
             Record::Seeded { .. } | Record::TermStarted { .. } | Record::LeasesRestarted => None,
             Record::Granted(Grant { key, .. })
             | Record::Enqueued(Waiter { key, .. })
-            | Record::HandedOver { key, .. }
+            | Record::WaiterGranted { key, .. }
             | Record::Renewed { key, .. }
             | Record::Released { key, .. }
             | Record::Expired { key, .. }

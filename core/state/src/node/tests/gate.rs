@@ -1,6 +1,7 @@
 use super::harness::{Harness, Pair, assert_prefix};
 use crate::journal::{Durability, Fault, Queue};
 use crate::{Config, Input, Output, SocketId};
+use fairlock_protocol::Millis;
 
 /// Returns a node whose fsyncs hang, and a client that holds the key `held` with the given token.
 fn stalled_fsync() -> (Harness, SocketId, u64) {
@@ -116,12 +117,12 @@ fn reset_revokes_delayed_grant() {
 }
 
 #[test]
-fn handover_time_includes_fsync() {
+fn delivery_time_includes_fsync() {
     let (mut server, client, token) = stalled_fsync();
     server.request(client, &format!("A held 30 0\nR held {token}"));
     server.advance(250);
     server.resume_disk();
-    let times = server.counters().hand_over;
+    let times = server.counters().delivery_times;
     assert_eq!((times.count(), times.sum()), (1, 0.25));
 }
 
@@ -214,4 +215,58 @@ fn handoff_redirects_delayed_grant() {
     pair.run(500);
     assert_eq!(pair.nodes[0].read(client), "M A k b:1 #1\nN b:1");
     assert_eq!(pair.nodes[0].exit, Some(Ok(())));
+}
+
+/// Passes an acquire to the node without executing its outputs.
+fn stage_grant(server: &mut Harness, socket: SocketId) {
+    let data = b"A k 30 -\n";
+    server
+        .node
+        .handle(server.now, Input::Received { socket, data });
+}
+
+fn pair_with_staged_grant() -> (Pair, SocketId) {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    let client = pair.nodes[0].connect();
+    stage_grant(&mut pair.nodes[0], client);
+    (pair, client)
+}
+
+#[test]
+fn write_precedes_replication_after_term_write() {
+    let (mut pair, client) = sync_pair();
+    let active = &mut pair.nodes[0];
+    active.stalled = Some(Queue::Term);
+    active.node.store.journal.persist_term(0);
+    active.input(Input::Timeout);
+    let completion = active.disk.finish(Queue::Term).expect("term write");
+    active.node.handle(active.now, Input::Disk(completion));
+    stage_grant(active, client);
+    let first = active.node.poll_output(active.now);
+    assert!(
+        matches!(&first, Some(Output::Disk(job)) if job.queue == Queue::Inline),
+        "{first:?}"
+    );
+}
+
+#[test]
+fn pause_holds_staged_grant() {
+    let (mut pair, client) = pair_with_staged_grant();
+    let active = &mut pair.nodes[0];
+    active.now.time = active.now.time.after(Millis(600));
+    active.advance(0);
+    assert_eq!(active.read(client), "");
+    pair.run(1500);
+    assert_prefix(&pair.nodes[0].read(client), "A k ");
+}
+
+#[test]
+fn handoff_delivers_staged_grant() {
+    let (mut pair, client) = pair_with_staged_grant();
+    pair.nodes[0].input(Input::Shutdown);
+    pair.run(500);
+    assert_prefix(&pair.nodes[0].read(client), "A k ");
+    let other = pair.nodes[1].connect();
+    assert_prefix(&pair.nodes[1].request(other, "I k"), "I k held ");
 }

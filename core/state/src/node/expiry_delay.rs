@@ -10,7 +10,7 @@ const THRESHOLD: Millis = Millis(500);
 const MAX_ROUNDS: u32 = 1000;
 
 #[derive(Default)]
-pub(super) struct PauseDetector {
+pub(super) struct ExpiryDelay {
     /// When timers last ran. A backlog of expired timers is not another pause.
     last_run: Time,
     rounds_left: u32,
@@ -18,7 +18,7 @@ pub(super) struct PauseDetector {
     progress: Option<u64>,
 }
 
-impl PauseDetector {
+impl ExpiryDelay {
     pub(super) fn is_catching_up(&self) -> bool {
         self.rounds_left > 0
     }
