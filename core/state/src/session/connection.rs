@@ -14,7 +14,7 @@ use crate::reply::{Subject, connection_error};
 use crate::time::Time;
 use fairlock_protocol::limits::LINE_BYTES;
 use fairlock_protocol::{
-    ErrorCode, Hello, LineTooLong, Millis, ParseError, Reply, Request, split_line,
+    ErrorCode, Hello, LineTooLong, Millis, Opcode, ParseError, Reply, Request, split_line,
 };
 use std::sync::Arc;
 
@@ -245,7 +245,10 @@ impl Session {
         }
         match Request::parse(line) {
             Ok(Request::Hello(hello)) => self.authenticate(cx, &hello),
-            Err(error) if error.code == ErrorCode::Version => self.fail(cx, &error.into()),
+            // A hello has no tag. What looks like one may be the end of an unescaped secret.
+            Err(error) if error.opcode == Some(Opcode::Hello) => {
+                self.fail(cx, &Subject::HELLO.error(error.code, error.text));
+            }
             parsed if cx.acl.requires_auth() => {
                 let code = ErrorCode::Auth;
                 let text = "authentication required: send a hello with auth= first";

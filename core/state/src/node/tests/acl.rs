@@ -56,6 +56,26 @@ fn password_checks_are_shared_and_cached() {
 }
 
 #[test]
+fn malformed_hello_is_a_syntax_error() {
+    let mut server = Harness::start(|config| config.secret = Some(Secret::new("sesame")));
+    for fields in [
+        "id=abc auth=sesame",
+        "id=abc auth=wrong",
+        "auth=sesame x=1",
+        "secret=sesame",
+        "auth=sesame #4711",
+    ] {
+        let (_, reply) = hello(&mut server, &format!("{fields}\nH 1 auth=sesame\nA k 30 -"));
+        assert_prefix(&reply, "E H - syntax ");
+        assert!(
+            !reply.contains("sesame") && !reply.contains("4711"),
+            "{reply}"
+        );
+        assert_eq!(server.node.engine().stats().held, 0);
+    }
+}
+
+#[test]
 fn decoy_hash_never_authenticates() {
     let mut server = start();
     let (client, _) = hello(&mut server, "auth=unknown:pw\nA k 30 -");
