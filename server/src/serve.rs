@@ -104,7 +104,14 @@ fn auth_options(settings: &Settings) -> String {
         None => {}
     }
     if settings.tls_cert.is_some() {
-        options += "--ca-file CA.pem ";
+        // `tls_client_ca` is no substitute: it may have signed only the client certificates.
+        match &settings.tls_ca {
+            Some(path) => {
+                let path = text::key(path.as_os_str().as_bytes());
+                options += &format!("--ca-file {path} ");
+            }
+            None => options += "--ca-file CA.pem ",
+        }
     }
     let needs_client_cert = match settings.tls_client_auth {
         None => settings.tls_client_ca.is_some(),
@@ -167,6 +174,10 @@ mod tests {
             (
                 &[("secret_file", "my secret"), ("users_file", "u.toml")],
                 "--secret-file 'my secret' ",
+            ),
+            (
+                &[("tls_cert", "a.pem"), ("tls_ca", "my ca.pem")],
+                "--ca-file 'my ca.pem' ",
             ),
             (
                 &[("tls_cert", "a.pem"), ("tls_client_ca", "ca.pem")],
