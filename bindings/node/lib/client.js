@@ -90,6 +90,9 @@ class Client {
 
   async withLock(key, options, body) {
     if (body === undefined && typeof options === 'function') [options, body] = [undefined, options]
+    if (typeof options === 'function') {
+      throw typeError('options must come before the function: withLock(key, options, body)')
+    }
     validate.callback(body, 'body')
     const lock = await this.acquire(key, options)
     let result

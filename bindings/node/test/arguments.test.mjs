@@ -395,6 +395,18 @@ test('string and binary keys match at any length', async (t) => {
   }
 })
 
+test('withLock explains swapped arguments', async (t) => {
+  const client = new Client('127.0.0.1:1')
+  t.after(() => client.close())
+  await assert.rejects(
+    client.withLock('k', () => {}, { waitMs: 1 }),
+    {
+      name: 'TypeError',
+      message: /withLock\(key, options, body\)/,
+    },
+  )
+})
+
 test('a password in an address is not echoed', (t) => {
   const isRedacted = (error) => error instanceof RangeError && !inspect(error).includes('hunter2')
   t.after(() => delete process.env.FAIRLOCK_SERVERS)

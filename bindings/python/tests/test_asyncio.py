@@ -65,6 +65,12 @@ def timeout(limit: float = 20) -> Any:
     return NoLimit()
 
 
+def test_plain_with_suggests_async_with(address: str) -> None:
+    scope: Any = fairlock.AsyncClient(address).lock("k")
+    with pytest.raises(TypeError, match=r"use `async with client\.lock"), scope:
+        pass
+
+
 def test_lock_lifecycle(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:

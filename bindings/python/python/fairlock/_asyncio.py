@@ -101,7 +101,13 @@ class AsyncLockScope:
             raise RuntimeError("scope has not been entered")
         await lock.__aexit__(exc_type, exc, traceback)
 
-    if not TYPE_CHECKING:  # Type checkers would otherwise accept any attribute.
+    if not TYPE_CHECKING:  # Type checkers would otherwise accept `with` and any attribute.
+
+        def __enter__(self):
+            raise TypeError("use `async with client.lock(...)` with an AsyncClient, not `with`")
+
+        def __exit__(self, *exc_info):
+            """Never called, but `with` looks it up before it calls `__enter__`."""
 
         def __getattr__(self, name):
             raise AttributeError(
