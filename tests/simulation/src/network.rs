@@ -13,6 +13,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
 const RETRANSMIT_DELAY: Range<Micros> = 100 * MS..400 * MS;
+const KEEPALIVE_INTERVAL: Micros = 30 * SECOND;
 /// `TCP_USER_TIMEOUT`.
 const USER_TIMEOUT: Micros = 10 * SECOND;
 
@@ -240,11 +241,13 @@ impl Network {
         self.endpoints[socket.0].broken
     }
 
-    /// Resets half-open connections, as TCP keepalive does.
+    /// Resets half-open connections, as zero-window and keepalive probes do. Call it every second.
     pub(crate) fn probe_connections(&mut self, now: Micros) {
         for socket in self.open_sockets() {
             let idle = |socket: Socket| self.endpoints[socket.0].in_flight.is_empty();
-            if !self.open.contains(&socket.peer()) && idle(socket) && idle(socket.peer()) {
+            let due =
+                self.endpoints[socket.0].write_blocked || now.is_multiple_of(KEEPALIVE_INTERVAL);
+            if due && !self.open.contains(&socket.peer()) && idle(socket) && idle(socket.peer()) {
                 self.deliver(now, socket, Packet::Reset);
             }
         }

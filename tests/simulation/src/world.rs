@@ -16,7 +16,6 @@ use fastrand::Rng;
 use std::collections::BTreeMap;
 
 const CHECK_INTERVAL: Micros = 100 * MS;
-const KEEPALIVE_INTERVAL: Micros = 30 * SECOND;
 const REPLY_TIMEOUT: Micros = 10 * SECOND;
 
 /// A cluster, its clients and the network between them.
@@ -253,7 +252,7 @@ impl World {
                 self.next_check = now + CHECK_INTERVAL;
                 self.cx.checker.tick(now);
                 self.cx.checker.serving(now, &self.serving());
-                if now.is_multiple_of(KEEPALIVE_INTERVAL) {
+                if now.is_multiple_of(SECOND) {
                     self.cx.network.probe_connections(now);
                 }
                 if self.cx.rng.u8(..50) == 0 {

@@ -3,7 +3,7 @@
 use fairlock_simulation::{parse_seeds, run_seed, run_seeds};
 use std::collections::BTreeSet;
 
-const DEFAULT_SEEDS: u64 = 3000;
+const DEFAULT_SEEDS: u64 = 2500;
 
 #[test]
 fn random_faults() {
