@@ -33,6 +33,7 @@ impl Store {
             config.cluster.clone(),
             incarnation,
             recovered.term.unwrap_or(0),
+            recovered.journal.durability().stores_log(),
             &mut cluster::Context {
                 now,
                 engine: &mut engine,

@@ -63,8 +63,18 @@ pub struct Heartbeat {
     pub active: Option<(NodeId, u64)>,
     /// The sender's replica.
     pub replica: ReplicaStatus,
+    /// Whether that replica is still the one that the sender recovered from its journal.
+    pub recovered: bool,
     /// Whether the sender can be promoted: it can persist a term and is not leaving.
     pub eligible: bool,
+}
+
+impl Heartbeat {
+    /// Returns whether the sender's replica may have grants that only its promotion would preserve.
+    /// That excludes a node that has stepped down, which merges its grants into any active node.
+    pub(super) fn is_authoritative(&self) -> bool {
+        self.replica.synced || self.recovered
+    }
 }
 
 /// A step of a handoff, the counterpart of Raft's leadership transfer.

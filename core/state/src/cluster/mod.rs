@@ -94,12 +94,14 @@ impl Cluster {
         config: ClusterConfig,
         incarnation: u64,
         disk_term: u32,
+        has_journal: bool,
         cx: &mut Context<'_>,
     ) -> Self {
         let members = &config.membership;
         let initial = InitialState {
             incarnation,
             disk_term,
+            has_journal,
             replica: replica_status(cx.log, false),
         };
         let ack_interval = if config.sync_standbys > 0 {

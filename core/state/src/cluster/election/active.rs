@@ -70,6 +70,15 @@ impl Active {
         {
             return Some(Demotion::HandedOff(handoff.successor()));
         }
+        // No probe is needed, and during one the peer could replace its replica with this table.
+        if self.leadership_check.is_some()
+            && let Some(to) = newer_replica_source(cx)
+        {
+            return Some(Demotion::SteppedDown {
+                to,
+                after_pause: true,
+            });
+        }
         if let Some(rival) = self.rival(cx) {
             return self.resolve_split_brain(cx, rival);
         }
@@ -339,6 +348,18 @@ impl Active {
                 .chain(deadlines),
         )
     }
+}
+
+/// If a peer that is not serving has a newer replica than this node, returns the node that wrote
+/// it. That node may have failed since, in which case stepping down leads to an election.
+fn newer_replica_source(cx: &Context) -> Option<NodeId> {
+    let newest = cx
+        .live_peers()
+        .filter(|peer| !peer.is_serving() && peer.status.is_authoritative())
+        .max_by_key(|peer| peer.status.replica.position)?;
+    let position = newest.status.replica.position;
+    let source = cx.peers.get(NodeId(position.node))?;
+    (position > cx.replica.position).then_some(source.id)
 }
 
 /// Returns when `peer` is due a handoff because of its higher priority.

@@ -7,7 +7,7 @@ use super::event::{Effect, PromotionReason};
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
 use crate::cluster::membership::{NodeId, NodeSet};
-use crate::cluster::message::{Message, ReplicaStatus};
+use crate::cluster::message::{Heartbeat, Message, NodeState};
 use crate::log::Position;
 use crate::time::Time;
 use std::cmp::Reverse;
@@ -115,18 +115,22 @@ fn promotion_reason(cx: &Context, searching_since: Time) -> Option<PromotionReas
     }
 
     // Priority decides among the synced replicas that can obtain every entry the others have.
-    let synced = || contenders(cx).filter(|(_, replica)| replica.synced);
+    let synced = || contenders(cx).filter(|(_, status)| status.replica.synced);
+    let others = || contenders(cx).filter(|(_, status)| status.is_authoritative());
     let best = synced()
-        .filter(|(_, replica)| synced().all(|(_, other)| replica.can_catch_up_with(&other)))
+        .filter(|(_, own)| others().all(|(_, other)| own.replica.can_catch_up_with(&other.replica)))
         .map(|(id, _)| id)
         .min();
     if let Some(best) = best {
         return (best == cx.id).then_some(PromotionReason::Failover);
     }
 
-    // Without a synced replica the most recent log wins, and priority only breaks ties.
-    let (best, _) = contenders(cx).max_by_key(|(id, replica)| (replica.position, Reverse(*id)))?;
-    if best != cx.id || !is_discovery_complete(cx, searching_since) {
+    // Without such a replica the most recent log wins, and priority only breaks ties.
+    let (best, _) =
+        contenders(cx).max_by_key(|(id, status)| (status.replica.position, Reverse(*id)))?;
+    // A synced standby would not wait for absent peers, so neither does a node that outranks one.
+    let ready = synced().next().is_some() || is_discovery_complete(cx, searching_since);
+    if best != cx.id || !ready {
         None
     } else if cx.replica.position == Position::default() {
         Some(PromotionReason::Start)
@@ -137,18 +141,18 @@ fn promotion_reason(cx: &Context, searching_since: Time) -> Option<PromotionReas
     }
 }
 
-fn contenders(cx: &Context) -> impl Iterator<Item = (NodeId, ReplicaStatus)> {
+fn contenders(cx: &Context) -> impl Iterator<Item = (NodeId, Heartbeat)> {
     cx.live_peers()
         .filter(|peer| peer.status.eligible)
-        .map(|peer| (peer.id, peer.status.replica))
-        .chain([(cx.id, cx.replica)])
+        .map(|peer| (peer.id, peer.status))
+        .chain([(cx.id, cx.heartbeat(NodeState::Standby))])
 }
 
 fn is_discovery_complete(cx: &Context, since: Time) -> bool {
     let timed_out = cx.now >= since.after(cx.timing.discovery_timeout);
     cx.peers.iter().map(|peer| &peer.detector).all(|peer| {
-        // After a restart, a peer that is down may be about to return with a newer journal.
-        let absent = peer.is_refused() && cx.recovered.is_none();
+        // A peer that is down may be about to return with a newer journal.
+        let absent = peer.is_refused() && !cx.has_journal;
         // A peer that rejects this node may be active, so it blocks the election indefinitely.
         !peer.is_rejecting(cx.now) && (timed_out || absent || peer.was_seen_since(since))
     })

@@ -24,6 +24,7 @@ pub(super) struct Context {
     pub(super) terms: Terms,
     pub(super) disk: DiskHealth,
     pub(super) replica: ReplicaStatus,
+    pub(super) has_journal: bool,
     /// The replica that was recovered from the journal, if any.
     pub(super) recovered: Option<ReplicaStatus>,
     /// Set after a pause, like Redis Sentinel's TILT mode.
@@ -108,6 +109,7 @@ impl Context {
             promotion_term: 0,
             active: None,
             replica: self.replica,
+            recovered: self.recovered == Some(self.replica),
             eligible: self.disk.is_healthy() && state != NodeState::Leaving,
         }
     }

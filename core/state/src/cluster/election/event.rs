@@ -112,7 +112,7 @@ pub enum Effect {
     Follow(NodeId),
     /// Stop being active, and merge this node's grants and releases into another active node.
     StepDown {
-        /// The node that stays active.
+        /// The node that stays active, or that replaced this one and may have failed since.
         to: NodeId,
         /// Set after a pause: the other node took over with the acknowledged grants.
         unacknowledged_only: bool,

@@ -62,6 +62,8 @@ pub struct InitialState {
     pub incarnation: u64,
     /// The persisted term, or 0.
     pub disk_term: u32,
+    /// Whether the node keeps a journal, even an empty one. Its peers are assumed to do the same.
+    pub has_journal: bool,
     /// The replica recovered from the journal, or the default. It is not synced.
     pub replica: ReplicaStatus,
 }
@@ -112,6 +114,7 @@ impl Election {
         let InitialState {
             incarnation,
             disk_term,
+            has_journal,
             replica,
         } = initial;
         let cx = Context {
@@ -124,6 +127,7 @@ impl Election {
             terms: Terms::new(disk_term, replica.position.term),
             disk: DiskHealth::default(),
             replica,
+            has_journal,
             recovered: (replica.position != Position::default()).then_some(replica),
             no_election_until: now.time,
             // Replies addressed to an earlier process must not match.

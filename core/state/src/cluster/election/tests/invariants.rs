@@ -73,7 +73,7 @@ fn check_term(before: &World, after: &World, new: &NewTerm) -> Result<(), String
     Ok(())
 }
 
-/// A handoff loses no entry, and an unsynced node never wins against a synced one.
+/// A handoff loses no entry, and an unsynced node needs a newer journal to beat a synced one.
 fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), String> {
     let NewTerm { node, replica, .. } = *new;
     if new.reason == Some(PromotionReason::Handoff) {
@@ -95,8 +95,10 @@ fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), Str
                 && before
                     .view(node, other)
                     .is_some_and(|status| status.eligible);
+            let newer_journal =
+                new.reason == Some(PromotionReason::Restart) && replica.position > peer.last();
             ensure!(
-                !(peer.synced && standby && known),
+                !(peer.synced && standby && known) || newer_journal,
                 "unsynced node {node} is promoted instead of {other}"
             );
         }

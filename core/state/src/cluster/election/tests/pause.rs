@@ -98,3 +98,38 @@ fn does_not_revive_failed_peer() {
         assert_eq!(s.world.serving(), [0, 1]);
     }
 }
+
+#[test]
+fn yields_to_standby_of_paused_replacement() {
+    let mut s = Scenario::converged(3);
+    s.node(Pause, 0);
+    s.run(2000);
+    let newest = s.election(1).replica().position;
+    s.node(Pause, 1);
+    // Node 2 gives up on node 1 before node 0 does.
+    s.run(500);
+    s.step(Step::Resume(0));
+    s.until_serving(2);
+    assert!(s.world.node_mut(2).log.contains(&newest));
+}
+
+#[test]
+fn yields_to_restarted_replacement() {
+    for survives in [true, false] {
+        let mut s = Scenario::converged(2);
+        s.world.journals = true;
+        s.node(Pause, 0);
+        s.run(2000);
+        s.reboot(1);
+        s.step(Step::Resume(0));
+        s.until(|s| s.mode(0) != ServingMode::Freeze);
+        assert!(!s.is_active(0));
+        if survives {
+            s.assert_converges();
+            assert_eq!(s.promotions()[2], (1, PromotionReason::Restart));
+        } else {
+            s.node(Crash, 1);
+            assert!(s.until_serving(0) <= 3000);
+        }
+    }
+}

@@ -107,3 +107,24 @@ fn does_not_redirect_to_unlisted_node() {
     assert_eq!(s.mode(1), ServingMode::Defer);
     assert_eq!(s.election(1).active(), None);
 }
+
+#[test]
+fn empty_node_waits_for_journals() {
+    let mut s = Scenario::converged(3);
+    s.world.journals = true;
+    (0..3).for_each(|node| s.node(Crash, node));
+    s.node(StartWiped, 2);
+    s.run(2000);
+    s.node(Start, 0);
+    s.node(Start, 1);
+    s.assert_converges();
+    assert_eq!(s.promotions()[1..], [(0, PromotionReason::Restart)]);
+}
+
+#[test]
+fn empty_node_serves_alone_after_discovery() {
+    let mut s = Scenario::new(3);
+    s.world.journals = true;
+    s.node(Start, 2);
+    assert_eq!(s.until_serving(2), 3000);
+}

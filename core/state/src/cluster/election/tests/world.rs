@@ -450,6 +450,7 @@ impl World {
         let initial = InitialState {
             incarnation: u64::from(starts) << 32,
             disk_term: term,
+            has_journal: self.journals,
             replica: ReplicaStatus {
                 position: journal,
                 base: journal,
