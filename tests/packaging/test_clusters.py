@@ -133,7 +133,7 @@ def test_kubernetes_resources_are_consistent():
     assert "cpu" not in container["resources"]["limits"]
     # Worst-case memory use, from "Sizing" and "Limits" in docs/operations.md.
     env = {variable["name"]: variable.get("value") for variable in container["env"]}
-    worst_case = 124 * int(env["FAIRLOCK_MAX_KEYS"]) + 96 * int(env["FAIRLOCK_MAX_WAITERS"]) + 1024 * 100_000
+    worst_case = 151 * int(env["FAIRLOCK_MAX_KEYS"]) + 101 * int(env["FAIRLOCK_MAX_WAITERS"]) + 1422 * 100_000
     worst_case += (int(env["FAIRLOCK_MAX_OUTPUT_BUFFER_TOTAL"].removesuffix("MiB")) + 256) << 20
     assert container["resources"]["limits"]["memory"] == "2Gi" and worst_case < 0.75 * (2 << 30)
 

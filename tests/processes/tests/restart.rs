@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// A node that can be restarted at the same address.
 struct Setup {
-    folder: TempDir,
+    dir: TempDir,
     address: String,
     arguments: Vec<&'static str>,
 }
@@ -24,7 +24,7 @@ impl Setup {
     fn new(name: &str, arguments: &[&'static str]) -> Setup {
         let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
         Setup {
-            folder: TempDir::new(name),
+            dir: TempDir::new(name),
             address: listener.local_addr().expect("local address").to_string(),
             arguments: arguments.to_vec(),
         }
@@ -34,7 +34,7 @@ impl Setup {
         let mut command = serve();
         command
             .args(["--listen", &self.address, "--data-dir"])
-            .arg(&self.folder.0)
+            .arg(&self.dir.0)
             .args(&self.arguments);
         command
     }
@@ -44,7 +44,7 @@ impl Setup {
     }
 
     fn journal(&self) -> PathBuf {
-        self.folder.0.join("journal")
+        self.dir.0.join("journal")
     }
 
     /// Waits until the journal consists of one segment and its snapshot, and returns the segment.
@@ -59,12 +59,12 @@ impl Setup {
 
     /// Starts the node with SIGXFSZ ignored, so that a file size limit acts like a full disk.
     fn start_logged(&self, arguments: &[&str]) -> Node {
-        fs::create_dir_all(&self.folder.0).expect("create directory");
+        fs::create_dir_all(&self.dir.0).expect("create directory");
         let server = self.command();
         let mut command = Command::new("sh");
         // The log goes through a pipe, to which the limit does not apply.
         let (mut reader, writer) = std::io::pipe().expect("create pipe");
-        let mut log = fs::File::create(self.folder.0.join("log")).expect("create log");
+        let mut log = fs::File::create(self.dir.0.join("log")).expect("create log");
         std::thread::spawn(move || std::io::copy(&mut reader, &mut log));
         command
             .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""])
@@ -78,7 +78,7 @@ impl Setup {
     /// Waits for a log message and returns how often it occurs.
     fn wait_logged(&self, message: &str) -> usize {
         wait_for(message, || {
-            let log = fs::read_to_string(self.folder.0.join("log")).expect("read log");
+            let log = fs::read_to_string(self.dir.0.join("log")).expect("read log");
             Some(log.matches(message).count()).filter(|count| *count > 0)
         })
     }
@@ -86,7 +86,7 @@ impl Setup {
     /// Checks that the node refuses to start and changes no file, and returns its error message.
     fn start_error(&self) -> String {
         let contents = || -> Vec<_> {
-            let paths = [list(&self.folder.0), list(&self.journal())].concat();
+            let paths = [list(&self.dir.0), list(&self.journal())].concat();
             let paths = paths.into_iter().filter(|path| !path.ends_with("lock"));
             paths.map(|path| (fs::read(&path).ok(), path)).collect()
         };
@@ -454,14 +454,14 @@ fn corrupt_journal_is_rejected() {
 #[test]
 fn old_data_directory_is_rejected() {
     let setup = Setup::new("restart-old", &[]);
-    fs::create_dir_all(&setup.folder.0).expect("create directory");
+    fs::create_dir_all(&setup.dir.0).expect("create directory");
     fs::write(setup.journal(), "fairlock journal, version 2\n").expect("write journal");
     let error = setup.start_error();
     assert!(
         error.contains("unsupported format version 2, expected 3"),
         "{error}"
     );
-    assert_eq!(list(&setup.folder.0), [setup.journal()]);
+    assert_eq!(list(&setup.dir.0), [setup.journal()]);
 }
 
 #[test]
@@ -470,7 +470,7 @@ fn other_nodes_journal_is_rejected() {
     let mut cluster = fairlock_processes::cluster::Cluster::start(1);
     RawClient::connect(cluster.address(0)).acquire("A k 600 5");
     cluster.kill(0);
-    fs::create_dir_all(&setup.folder.0).expect("create directory");
+    fs::create_dir_all(&setup.dir.0).expect("create directory");
     fs::rename(cluster.data_dir(0).join("journal"), setup.journal()).expect("move journal");
     let error = setup.start_error();
     assert!(error.contains(&cluster.address(0).to_string()), "{error}");
