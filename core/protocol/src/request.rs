@@ -1,6 +1,6 @@
 //! Messages from client to server.
 
-use crate::codec::{Fields, LineWriter, Named, parse_u64};
+use crate::codec::{Fields, LineWriter, Named, parse_u64, split_once};
 use crate::{
     ClientId, ErrorCode, EscapeError, KeyRef, Millis, NameRef, Opcode, Prefix, SecretRef, Tag,
     Token, Wait, limits,
@@ -18,6 +18,8 @@ pub enum Request<'a> {
         lease: Millis,
         /// How long to wait if the lock is held.
         wait: Wait,
+        /// How long after the grant the key stays held, even if the lock is released or expires.
+        min_hold: Option<Millis>,
         /// Echoed in the reply.
         tag: Option<Tag>,
     },
@@ -27,6 +29,8 @@ pub enum Request<'a> {
         key: KeyRef<'a>,
         /// The fencing token of the grant.
         token: Token,
+        /// Whether to free the key even if the grant's `min_hold` has not elapsed.
+        force: bool,
         /// Echoed in the reply.
         tag: Option<Tag>,
     },
@@ -132,15 +136,23 @@ impl<'a> Request<'a> {
                 key,
                 lease,
                 wait,
+                min_hold,
                 tag,
             } => LineWriter::new(out, b'A')
                 .field(key)
                 .field(lease)
                 .field(wait)
+                .optional(min_hold.map(|time| Named("min_hold", time)))
                 .optional(tag),
-            Request::Release { key, token, tag } => LineWriter::new(out, b'R')
+            Request::Release {
+                key,
+                token,
+                force,
+                tag,
+            } => LineWriter::new(out, b'R')
                 .field(key)
                 .field(token)
+                .optional(force.then_some(Named("force", "1")))
                 .optional(tag),
             Request::Renew {
                 key,
@@ -222,17 +234,8 @@ fn invalid_key(error: EscapeError) -> FieldError {
 
 fn request<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
     let request = match Opcode::parse(required(fields)?).ok_or(syntax("unknown operation"))? {
-        Opcode::Acquire => Request::Acquire {
-            key: key(fields)?,
-            lease: lease(fields)?,
-            wait: wait(fields)?,
-            tag: tag(fields)?,
-        },
-        Opcode::Release => Request::Release {
-            key: key(fields)?,
-            token: token(fields)?,
-            tag: tag(fields)?,
-        },
+        Opcode::Acquire => acquire(fields)?,
+        Opcode::Release => release(fields)?,
         Opcode::Renew => Request::Renew {
             key: key(fields)?,
             token: token(fields)?,
@@ -252,12 +255,7 @@ fn request<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
             limit: limit(fields)?,
             tag: tag(fields)?,
         },
-        Opcode::List => Request::List {
-            prefix: Prefix::parse(required(fields)?).map_err(invalid_key)?,
-            limit: limit(fields)?,
-            after: after(fields)?,
-            tag: tag(fields)?,
-        },
+        Opcode::List => list(fields)?,
         Opcode::Hello => Request::Hello(hello(fields)?),
         Opcode::Ping => Request::Ping { tag: tag(fields)? },
         Opcode::Status => Request::Status,
@@ -308,12 +306,75 @@ fn tag(fields: &mut Fields<'_>) -> Result<Option<Tag>, FieldError> {
         .transpose()
 }
 
-fn after<'a>(fields: &mut Fields<'a>) -> Result<Option<KeyRef<'a>>, FieldError> {
-    let Some(rest) = fields.rest().and_then(|rest| rest.strip_prefix(b"after=")) else {
-        return Ok(None);
-    };
-    *fields = Fields::new(rest);
-    key(fields).map(Some)
+/// Reads optional `name=value` fields, in any order, up to the tag or the end of the line. Returns
+/// the values in the order of `names`. Any other field fails with the message `unknown`.
+fn options<'a, const N: usize>(
+    fields: &mut Fields<'a>,
+    names: [&str; N],
+    unknown: &'static str,
+) -> Result<[Option<&'a [u8]>; N], FieldError> {
+    let mut values = [None; N];
+    while fields.rest().is_some_and(|rest| !rest.starts_with(b"#")) {
+        let (name, value) = split_once(required(fields)?, b'=');
+        let index = names.iter().position(|known| known.as_bytes() == name);
+        let (index, value) = index.zip(value).ok_or(syntax(unknown))?;
+        if values[index].replace(value).is_some() {
+            return Err(syntax("duplicate field"));
+        }
+    }
+    Ok(values)
+}
+
+/// Parses the value of an optional field.
+fn optional<'a, T>(
+    value: Option<&'a [u8]>,
+    parse: impl FnOnce(&'a [u8]) -> Option<T>,
+    error: FieldError,
+) -> Result<Option<T>, FieldError> {
+    value.map(|value| parse(value).ok_or(error)).transpose()
+}
+
+fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
+    const INVALID_MIN_HOLD: FieldError = FieldError(
+        ErrorCode::Lease,
+        "min_hold must be 0.001 to max_lease seconds, with at most 3 decimal places",
+    );
+    let (key, lease, wait) = (key(fields)?, lease(fields)?, wait(fields)?);
+    let unknown = "unknown field, expected min_hold or a tag";
+    let [min_hold] = options(fields, ["min_hold"], unknown)?;
+    Ok(Request::Acquire {
+        key,
+        lease,
+        wait,
+        min_hold: optional(min_hold, Millis::parse_bounded, INVALID_MIN_HOLD)?,
+        tag: tag(fields)?,
+    })
+}
+
+fn release<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
+    let (key, token) = (key(fields)?, token(fields)?);
+    let [force] = options(fields, ["force"], "unknown field, expected force or a tag")?;
+    if force.is_some_and(|value| value != b"1") {
+        return Err(syntax("force must be 1"));
+    }
+    Ok(Request::Release {
+        key,
+        token,
+        force: force.is_some(),
+        tag: tag(fields)?,
+    })
+}
+
+fn list<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
+    let prefix = Prefix::parse(required(fields)?).map_err(invalid_key)?;
+    let limit = limit(fields)?;
+    let [after] = options(fields, ["after"], "unknown field, expected after or a tag")?;
+    Ok(Request::List {
+        prefix,
+        limit,
+        after: after.map(KeyRef::parse).transpose().map_err(invalid_key)?,
+        tag: tag(fields)?,
+    })
 }
 
 fn hello<'a>(fields: &mut Fields<'a>) -> Result<Hello<'a>, FieldError> {
@@ -324,28 +385,20 @@ fn hello<'a>(fields: &mut Fields<'a>) -> Result<Hello<'a>, FieldError> {
             "unsupported protocol version, expected version 1",
         ));
     }
-    let mut hello = Hello::default();
-    for field in fields {
-        let duplicate = if let Some(id) = field.strip_prefix(b"id=") {
-            let id = ClientId::parse(id).ok_or(syntax("id must be 32 hex digits"))?;
-            hello.id.replace(id).is_some()
-        } else if let Some(name) = field.strip_prefix(b"name=") {
-            let name = NameRef::parse(name)
-                .map_err(|_| syntax("name must be 1 to 128 bytes, escaped like a key"))?;
-            hello.name.replace(name).is_some()
-        } else if let Some(seen) = field.strip_prefix(b"seen=") {
-            let seen = Token::parse(seen).ok_or(syntax("seen must be a token"))?;
-            hello.seen.replace(seen).is_some()
-        } else if let Some(auth) = field.strip_prefix(b"auth=") {
-            let auth = SecretRef::parse(auth)
-                .map_err(|_| syntax("auth must be 1 to 512 bytes, escaped like a key"))?;
-            hello.auth.replace(auth).is_some()
-        } else {
-            return Err(syntax("unknown field, expected id, name, seen or auth"));
-        };
-        if duplicate {
-            return Err(syntax("duplicate field"));
-        }
-    }
-    Ok(hello)
+    let unknown = "unknown field, expected id, name, seen or auth";
+    let [id, name, seen, auth] = options(fields, ["id", "name", "seen", "auth"], unknown)?;
+    Ok(Hello {
+        id: optional(id, ClientId::parse, syntax("id must be 32 hex digits"))?,
+        name: optional(
+            name,
+            |name| NameRef::parse(name).ok(),
+            syntax("name must be 1 to 128 bytes, escaped like a key"),
+        )?,
+        seen: optional(seen, Token::parse, syntax("seen must be a token"))?,
+        auth: optional(
+            auth,
+            |auth| SecretRef::parse(auth).ok(),
+            syntax("auth must be 1 to 512 bytes, escaped like a key"),
+        )?,
+    })
 }

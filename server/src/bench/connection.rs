@@ -83,6 +83,7 @@ impl Connection {
             key: key.as_ref(),
             lease,
             wait,
+            min_hold: None,
             tag: Some(Tag::first(id as u64)),
         });
     }
@@ -91,6 +92,7 @@ impl Connection {
         self.send(Request::Release {
             key: key.as_ref(),
             token,
+            force: false,
             tag: Some(Tag::first(id as u64)),
         });
     }

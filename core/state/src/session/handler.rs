@@ -220,6 +220,7 @@ impl Handler {
                 lease,
                 wait,
                 tag,
+                ..
             } => {
                 let result = engine.acquire(now, self.connection, key, lease, wait, tag);
                 cx.reply_to_waiters();
@@ -231,7 +232,9 @@ impl Handler {
                 };
                 cx.reply_to_acquire(socket, key, tag, outcome, None);
             }
-            Request::Release { key, token, tag } => self.release(cx, key, token, tag),
+            Request::Release {
+                key, token, tag, ..
+            } => self.release(cx, key, token, tag),
             Request::Renew {
                 key,
                 token,

@@ -132,6 +132,7 @@ impl Acquire {
             key: self.key.as_ref(),
             lease: self.options.lease,
             wait,
+            min_hold: None,
             tag: Some(self.tag),
         };
         exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);

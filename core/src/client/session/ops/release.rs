@@ -124,6 +124,7 @@ impl Release {
                 let request = Request::Release {
                     key: self.key.as_ref(),
                     token: self.token,
+                    force: false,
                     tag: Some(tag),
                 };
                 exchange.send(&request, tag, slot, &mut cx.router, cx.now);

@@ -106,11 +106,14 @@ impl Model {
                 lease,
                 wait,
                 tag,
+                ..
             } => {
                 let tag = tag.expect("every request has a tag");
                 self.acquire(client, socket, key.encoded(), lease, wait, tag, now);
             }
-            Request::Release { key, token, tag } => {
+            Request::Release {
+                key, token, tag, ..
+            } => {
                 let lock = self.keys.entry(key.encoded().to_vec()).or_default();
                 let ok = lock
                     .holder
