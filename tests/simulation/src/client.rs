@@ -74,18 +74,21 @@ impl Client {
         self.workload.excuse_delays_until(self.paused_until);
     }
 
-    /// Cancels all calls, releases all locks, and ends the session once that is confirmed.
+    /// Lets the pending calls complete, releases all locks, and ends the session.
     pub(crate) fn finish(&mut self, cx: &mut Context) {
         self.workload.finish();
         self.wake(cx);
     }
 
+    /// Describes the calls that have not completed.
+    pub(crate) fn pending_calls(&self) -> Option<String> {
+        let count = self.workload.pending_calls();
+        (count > 0).then(|| format!("client {} still waits for {count} calls", self.index))
+    }
+
     /// Describes what keeps the client from exiting.
     pub(crate) fn leftovers(&self) -> Option<String> {
-        let count = self.session.in_flight()
-            + self.session.lock_count()
-            + self.workload.pending_calls()
-            + self.connections.len();
+        let count = self.session.in_flight() + self.session.lock_count() + self.connections.len();
         (count > 0).then(|| format!("client {} has not finished: {:?}", self.index, self.session))
     }
 

@@ -15,6 +15,8 @@ pub(crate) struct Context {
     pub(crate) network: Network,
     pub(crate) checker: Checker,
     pub(crate) coverage: Coverage,
+    /// Set far from any fault, where requests cost time and find few bugs.
+    pub(crate) light_load: bool,
 }
 
 impl Context {
@@ -28,6 +30,7 @@ impl Context {
             plan,
             rng,
             coverage,
+            light_load: false,
         }
     }
 

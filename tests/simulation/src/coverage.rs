@@ -15,19 +15,21 @@ cases! {
     OneNode TwoNodes ThreeNodes FourNodes FiveNodes
     Ephemeral JournalOff JournalWrite JournalSync SyncStandbys
     // Faults
-    GracefulStop Kill PowerLoss TornWrite NodePause WallClockStep
+    Fault GracefulStop Kill PowerLoss TornWrite NodePause WallClockStep
     DiskError DiskStall DiskWiped DiskRestored
     LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
+    PartialHeal FaultDuringMerge
     // Requests
     Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
     // Nodes
     WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
-    Promotion Demotion TermAdvance SplitBrain SnapshotResync IncrementalResync
+    Promotion Demotion TermAdvance SplitBrain Merge SnapshotResync IncrementalResync
     Compaction LocksRecovered JournalFailure FatalError
     // Checks that applied, and so could have failed
-    SurvivedCrash SurvivedOutage SurvivedPartition QueuePositionKept TokenOrderAcrossNodes
+    SurvivedCrash SurvivedOutage SurvivedMerge QueuePositionKept TokenOrderAcrossNodes
+    RedirectAfterMerge FencedWrite FenceRejection
     // Checks that the faults excused
-    ExcusedLoss ExcusedOverlap
+    ExcusedLoss ExcusedOverlap ExcusedDuplicate
 }
 
 /// How often each situation occurred. Displays as a table.
@@ -49,6 +51,10 @@ impl Coverage {
         self.0[case as usize] += count.into();
     }
 
+    pub(crate) fn count(&self, case: Case) -> u64 {
+        self.0[case as usize]
+    }
+
     pub(crate) fn merge(&mut self, other: &Self) {
         for (case, count) in CASES.iter().zip(other.0) {
             self.add(*case, count);
@@ -58,6 +64,8 @@ impl Coverage {
     /// Returns the names of the situations that never occurred.
     pub fn missing(&self) -> Vec<String> {
         let missing = CASES.iter().zip(self.0).filter(|(_, count)| *count == 0);
+        // A duplicate needs a lost term file and a wall clock that lands on a used term.
+        let missing = missing.filter(|(case, _)| !matches!(case, Case::ExcusedDuplicate));
         missing.map(|(case, _)| format!("{case:?}")).collect()
     }
 }

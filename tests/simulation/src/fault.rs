@@ -30,6 +30,8 @@ pub enum Fault {
     Cut(Host, Host),
     /// Delays all packets in one direction.
     Slow(Host, Host, Micros),
+    /// Ends one `Cut` or `Slow`. The checkers assume a partition until `Heal`.
+    HealLink(Host, Host),
     /// Ends every `Cut` and `Slow`.
     Heal,
     /// Resets a connection.
@@ -40,6 +42,15 @@ pub enum Fault {
     CrashClient(usize, Crash),
     /// Pauses a client for this long.
     PauseClient(usize, Micros),
+}
+
+impl Fault {
+    pub(crate) fn is_repair(self) -> bool {
+        matches!(
+            self,
+            Self::Start(_) | Self::Disk(_, DiskState::Healthy) | Self::HealLink(..) | Self::Heal
+        )
+    }
 }
 
 /// How a process dies.

@@ -1,28 +1,54 @@
 //! Replays one seed with a trace, or searches a range of seeds.
 
 use fairlock_simulation::{parse_seeds, print_trace, run_seed, run_seeds};
+use std::num::NonZeroUsize;
+use std::ops::{ControlFlow, Range};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: simulate SEED        replay one seed and print its trace
-       simulate FIRST..END  run many seeds and print coverage and failures";
-const MAX_FAILURES: usize = 20;
+usage: simulate SEED                      replay one seed and print its trace
+       simulate FIRST..END [--threads N]  run many seeds (default: one thread per core)";
+const PROGRESS_INTERVAL: u64 = 1000;
 
 fn main() -> ExitCode {
-    let argument = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
-    let failed = if let Ok(seed) = argument.parse() {
-        let _trace = print_trace();
-        run_seed(seed)
-            .result
-            .inspect_err(|violation| println!("{violation}"))
-            .is_err()
-    } else if let Some(seeds) = parse_seeds(&argument) {
-        let report = run_seeds(seeds, MAX_FAILURES);
-        println!("{}{report}", report.coverage);
-        !report.failures.is_empty()
-    } else {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    let Some(passed) = execute(&arguments) else {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    ExitCode::from(u8::from(failed))
+    ExitCode::from(u8::from(!passed))
+}
+
+/// Returns whether all seeds passed, or `None` if the arguments are invalid.
+fn execute(arguments: &[String]) -> Option<bool> {
+    match arguments {
+        [seed] if !seed.contains("..") => Some(replay(seed.parse().ok()?)),
+        [seeds] => Some(search(parse_seeds(seeds)?, None)),
+        [seeds, flag, threads] if flag == "--threads" => {
+            Some(search(parse_seeds(seeds)?, Some(threads.parse().ok()?)))
+        }
+        _ => None,
+    }
+}
+
+fn replay(seed: u64) -> bool {
+    let _trace = print_trace();
+    let result = run_seed(seed).result;
+    result
+        .inspect_err(|violation| println!("{violation}"))
+        .is_ok()
+}
+
+fn search(seeds: Range<u64>, threads: Option<NonZeroUsize>) -> bool {
+    let report = run_seeds(seeds, threads, |seed, report| {
+        if let Some(violation) = report.failures.get(&seed) {
+            println!("seed {seed}: {violation}");
+        }
+        if report.runs.is_multiple_of(PROGRESS_INTERVAL) {
+            eprintln!("progress: {report}");
+        }
+        ControlFlow::Continue(())
+    });
+    println!("{}{report}", report.coverage);
+    report.failures.is_empty()
 }

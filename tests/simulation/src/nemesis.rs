@@ -1,6 +1,7 @@
-//! The random fault schedule. It looks at the nodes only to aim at the active one.
+//! The random fault schedule. It looks at the nodes only to aim its faults.
 
 use crate::checker::Violation;
+use crate::coverage::Case;
 use crate::fault::{Crash, DiskState, Fault};
 use crate::network::Host;
 use crate::plan::{Profile, one_in, pick};
@@ -31,15 +32,19 @@ impl<'a> Nemesis<'a> {
     pub(crate) fn run(mut self) -> Result {
         let profile = self.world.plan().profile;
         let max_gap = pick(&mut self.rng, &[200 * MS, SECOND, 3 * SECOND]);
-        let end = self.rng.u64(15 * SECOND..35 * SECOND);
+        let end = self.rng.u64(6 * SECOND..20 * SECOND);
         if profile != Profile::Chaos || !one_in(&mut self.rng, 4) {
             self.settle()?;
         }
         while self.world.now() < end {
+            if profile != Profile::Chaos {
+                self.wait(0..2 * SECOND)?;
+            }
             match profile {
                 Profile::RollingRestarts => self.rolling_restart()?,
                 Profile::SingleFaults => self.single_fault()?,
                 Profile::Partitions => self.flapping_partition()?,
+                Profile::Merges => self.disrupted_merge()?,
                 Profile::Outages => self.outage()?,
                 Profile::Chaos => self.any_fault()?,
             }
@@ -53,6 +58,7 @@ impl<'a> Nemesis<'a> {
         for node in 0..self.nodes {
             self.world.inject(Fault::Disk(node, DiskState::Healthy));
         }
+        self.world.set_light_load(true);
         Ok(())
     }
 
@@ -80,20 +86,112 @@ impl<'a> Nemesis<'a> {
 
     fn partition_and_heal(&mut self, with_crash: bool) -> Result {
         self.partition();
-        let longest = pick(&mut self.rng, &[3 * SECOND, 6 * SECOND, 14 * SECOND]);
+        let longest = pick(&mut self.rng, &[3, 3, 3, 6, 6, 14]) * SECOND;
         self.wait(500 * MS..longest)?;
         if with_crash {
             let node = self.rng.usize(..self.nodes);
             self.crash(node)?;
         }
+        self.heal(|_| Ok(()))
+    }
+
+    /// Heals all links at once, one direction first, or one at a time. `meanwhile` runs once.
+    fn heal(&mut self, meanwhile: fn(&mut Self) -> Result) -> Result {
+        let mut links = self.world.network().impaired_links();
+        self.rng.shuffle(&mut links);
+        let (ascending, mut max_gap) = (self.rng.bool(), 1);
+        match self.rng.u8(..3) {
+            0 => {
+                self.world.inject(Fault::Heal);
+                links.clear();
+            }
+            1 => links.retain(|(from, to)| (from < to) == ascending),
+            _ => {
+                links.truncate(self.rng.usize(..=links.len()));
+                max_gap = 3 * SECOND / (links.len() as u64 + 1);
+            }
+        }
+        for &(from, to) in &links {
+            self.wait(0..max_gap)?;
+            self.world.inject(Fault::HealLink(from, to));
+        }
+        meanwhile(self)?;
+        if !self.world.network().impaired_links().is_empty() {
+            self.wait(0..2500 * MS)?;
+        }
         self.world.inject(Fault::Heal);
+        Ok(())
+    }
+
+    fn disrupted_merge(&mut self) -> Result {
+        self.partition();
+        while self.rng.bool() {
+            self.wait(0..2500 * MS)?;
+            self.disrupt()?;
+        }
+        self.wait(SECOND..4 * SECOND)?;
+        self.heal(|nemesis| {
+            if !one_in(&mut nemesis.rng, 4) {
+                nemesis.wait_for_merge()?;
+            }
+            nemesis.disrupt()?;
+            while one_in(&mut nemesis.rng, 3) {
+                nemesis.wait_round_trips()?;
+                nemesis.disrupt()?;
+            }
+            Ok(())
+        })?;
+        while let Some(node) = self.stopped_node() {
+            self.wait(0..SECOND)?;
+            self.world.inject(Fault::Start(node));
+        }
+        Ok(())
+    }
+
+    /// Waits until a node has stepped down and is probably merging or resyncing.
+    fn wait_for_merge(&mut self) -> Result {
+        let active = |world: &World| {
+            let nodes = (0..world.plan().nodes).filter_map(|node| world.node(node));
+            nodes.filter(|node| node.engine().is_active()).count()
+        };
+        let (before, latency) = (active(self.world), self.world.plan().latency.end);
+        let deadline = self.world.now() + 1500 * MS;
+        while before > 1 && self.world.now() < deadline {
+            self.world.run_for(latency / 2)?;
+            if active(self.world) < before {
+                self.world.hit(Case::FaultDuringMerge);
+                let longest = pick(&mut self.rng, &[1, 2 * latency, 8 * latency]);
+                return self.wait(0..longest);
+            }
+        }
+        Ok(())
+    }
+
+    fn disrupt(&mut self) -> Result {
+        let node = self.target();
+        match (self.rng.u8(..12), self.stopped_node()) {
+            (..3, Some(stopped)) => self.world.inject(Fault::Start(stopped)),
+            (..4, _) => self
+                .world
+                .inject(Fault::Pause(node, self.rng.u64(100 * MS..4 * SECOND))),
+            (4..7, _) => self.world.inject(Fault::Stop(node)),
+            (7..9, _) => self.crash(node)?,
+            (9, _) => self.partition(),
+            _ => {
+                for socket in self.world.network().open_sockets() {
+                    if self.world.network().is_peer_link(socket) && one_in(&mut self.rng, 3) {
+                        self.world.inject(Fault::Reset(socket));
+                    }
+                }
+            }
+        }
         Ok(())
     }
 
     /// Sometimes interrupts the merge with another network fault.
     fn flapping_partition(&mut self) -> Result {
         self.partition_and_heal(false)?;
-        while self.rng.bool() {
+        while one_in(&mut self.rng, 3) {
             self.wait(0..400 * MS)?;
             if self.rng.bool() {
                 self.partition_and_heal(false)?;
@@ -194,7 +292,8 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Cuts one link or splits the cluster in two, sometimes in only one direction.
+    /// Cuts one link or splits the cluster in two, sometimes in only one direction. Clients may
+    /// end up on one side, or stop receiving the other side's replies.
     fn partition(&mut self) {
         let mut nodes = self.shuffled_nodes();
         if one_in(&mut self.rng, 3) {
@@ -207,6 +306,16 @@ impl<'a> Nemesis<'a> {
                 self.world.inject(Fault::Cut(a, b));
                 if symmetric {
                     self.world.inject(Fault::Cut(b, a));
+                }
+            }
+        }
+        let clients = pick(&mut self.rng, &[0, self.world.plan().clients]);
+        for client in (0..clients).map(Host::Client) {
+            let symmetric = self.rng.bool();
+            for node in pick(&mut self.rng, &[left, right, &[]]) {
+                self.world.inject(Fault::Cut(Host::Node(*node), client));
+                if symmetric {
+                    self.world.inject(Fault::Cut(client, Host::Node(*node)));
                 }
             }
         }
@@ -239,14 +348,18 @@ impl<'a> Nemesis<'a> {
 
     /// Waits until all guarantees apply again.
     fn settle(&mut self) -> Result {
-        let deadline = self.world.now() + 20 * SECOND;
+        let start = self.world.now();
+        let deadline = start + 20 * SECOND;
         while !self.world.checker().is_settled() && self.world.now() < deadline {
             if (0..self.nodes).all(|node| self.world.node(node).is_none()) {
                 self.start_all()?;
             }
+            self.world
+                .set_light_load(self.world.now() > start + 2500 * MS);
             self.world.run_for(100 * MS)?;
         }
-        self.wait(0..3 * SECOND)
+        self.world.set_light_load(false);
+        Ok(())
     }
 
     fn wait(&mut self, duration: Range<Micros>) -> Result {

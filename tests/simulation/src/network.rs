@@ -83,7 +83,7 @@ pub(crate) struct Network {
     powered: BTreeSet<Host>,
     /// The extra delay of each impaired direction, or `NEVER` if it is cut.
     impaired: BTreeMap<(Host, Host), Micros>,
-    ready: BTreeMap<Host, Vec<Socket>>,
+    ready: Vec<Socket>,
     woken: Vec<Host>,
     digest: DefaultHasher,
 }
@@ -100,7 +100,7 @@ impl Network {
             listening: BTreeSet::new(),
             powered: BTreeSet::new(),
             impaired: BTreeMap::new(),
-            ready: BTreeMap::new(),
+            ready: Vec::new(),
             woken: Vec::new(),
             digest: DefaultHasher::new(),
         }
@@ -228,6 +228,14 @@ impl Network {
         self.impaired.insert((from, to), delay);
     }
 
+    pub(crate) fn impaired_links(&self) -> Vec<(Host, Host)> {
+        self.impaired.keys().copied().collect()
+    }
+
+    pub(crate) fn heal_link(&mut self, from: Host, to: Host) {
+        self.impaired.remove(&(from, to));
+    }
+
     pub(crate) fn heal(&mut self) {
         self.impaired.clear();
     }
@@ -259,14 +267,19 @@ impl Network {
 
     /// Returns the sockets that have become readable or writable, in random order.
     pub(crate) fn take_ready(&mut self, host: Host) -> Vec<Socket> {
-        let mut ready = self.ready.remove(&host).unwrap_or_default();
+        let mut ready = self
+            .ready
+            .extract_if(.., |socket| self.endpoints[socket.0].host == host)
+            .collect::<Vec<_>>();
         self.rng.shuffle(&mut ready);
         ready
     }
 
     pub(crate) fn mark_ready(&mut self, socket: Socket) {
         let host = self.endpoints[socket.0].host;
-        self.ready.entry(host).or_default().push(socket);
+        if !self.ready.contains(&socket) {
+            self.ready.push(socket);
+        }
         self.woken.push(host);
     }
 

@@ -21,6 +21,8 @@ pub(crate) enum Profile {
     SingleFaults,
     /// Partitions that heal.
     Partitions,
+    /// Partitions with pauses, handoffs and crashes before, during and after the merge.
+    Merges,
     /// Crashes during handoffs, resyncs and partitions, and restarts of the whole cluster.
     Outages,
     /// All faults, overlapping.
@@ -81,6 +83,9 @@ impl Plan {
                 SingleFaults,
                 SingleFaults,
                 Partitions,
+                Merges,
+                Merges,
+                Merges,
                 Outages,
                 Outages,
                 Chaos,
@@ -88,7 +93,7 @@ impl Plan {
                 Chaos,
             ],
         );
-        let min_nodes = 1 + usize::from(matches!(profile, RollingRestarts | Partitions));
+        let min_nodes = 1 + usize::from(matches!(profile, RollingRestarts | Partitions | Merges));
         let nodes = rng.usize(min_nodes..=MAX_NODES);
 
         let mut config = Config {
@@ -118,9 +123,10 @@ impl Plan {
         };
 
         let slowest = if profile == Chaos { 60 * MS } else { 10 * MS };
-        let clients = pick(rng, &[1..4, 3..8, 3..8, 8..21]);
+        let clients = pick(rng, &[1..4, 3..6, 3..8]);
+        let clients = if one_in(rng, 12) { 8..21 } else { clients };
         let clients = rng.usize(clients);
-        let busy = clients < 6 && one_in(rng, 4);
+        let busy = clients < 6 && one_in(rng, 6);
         Self {
             config,
             journal,

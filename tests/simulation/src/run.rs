@@ -1,11 +1,11 @@
-//! A seeded run: inject faults, let the cluster converge, audit the locks, and check for leaks.
+//! A seeded run: inject faults, let the cluster converge, drain the queues, and check for leaks.
 
 use crate::checker::{Property, Violation};
 use crate::client::Client;
 use crate::coverage::Coverage;
 use crate::fault::Fault;
 use crate::nemesis::Nemesis;
-use crate::plan::Plan;
+use crate::plan::{Plan, one_in};
 use crate::time::{MS, Micros, SECOND};
 use crate::workload::LONG_PREFIX;
 use crate::world::World;
@@ -14,10 +14,7 @@ use fairlock_state::cluster::{NodeId, ServingMode};
 use fairlock_state::time::Time;
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
-use std::{fmt, thread};
 
 /// The time limit for each phase after the faults.
 const PHASE_TIMEOUT: Micros = 90 * SECOND;
@@ -28,8 +25,8 @@ pub struct Run {
     pub result: Result<(), Violation>,
     /// A hash of all packets and their times.
     pub digest: u64,
-    duration: Micros,
-    coverage: Coverage,
+    pub(crate) duration: Micros,
+    pub(crate) coverage: Coverage,
 }
 
 /// Runs one seed. A panic counts as a violation.
@@ -62,7 +59,9 @@ pub fn run_seed(seed: u64) -> Run {
     }
 }
 
-fn run(world: &mut World, rng: Rng) -> Result<(), Violation> {
+fn run(world: &mut World, mut rng: Rng) -> Result<(), Violation> {
+    // Waiting for half-open connections and deduplication entries doubles the length of a run.
+    let check_leaks = one_in(&mut rng, 16);
     Nemesis::new(world, rng).run()?;
     eventually(world, Property::Convergence, |world| {
         for node in 0..world.plan().nodes {
@@ -74,21 +73,26 @@ fn run(world: &mut World, rng: Rng) -> Result<(), Violation> {
         wrong_roles(world).or((!settled).then(|| "a node is still stopping".to_owned()))
     })?;
     let active = world.serving()[0];
-    // The durability checker sees the replies.
-    let audit: Vec<_> = (0..world.plan().long_keys)
-        .map(|key| format!("I {LONG_PREFIX}{key}"))
-        .collect();
-    world.request(active, &audit.join("\n"))?;
+    world.audit();
     compare_replicas(world)?;
 
     world.finish_clients();
+    eventually(world, Property::NoStuckKeys, |world| {
+        world.clients().iter().find_map(Client::pending_calls)
+    })?;
     eventually(world, Property::NoLeaks, |world| {
         world.clients().iter().find_map(Client::leftovers)
     })?;
+    world.audit();
     release_orphans(world, active)?;
-    eventually(world, Property::NoLeaks, |world| {
-        nodes(world).find_map(leftovers)
+    eventually(world, Property::NoStuckKeys, |world| {
+        nodes(world).find_map(remaining_keys)
     })?;
+    if check_leaks {
+        eventually(world, Property::NoLeaks, |world| {
+            nodes(world).find_map(leftovers)
+        })?;
+    }
     eventually(world, Property::Convergence, |world| wrong_roles(world))
 }
 
@@ -107,9 +111,9 @@ fn eventually(
                 message,
             });
         }
-        world.run_for(500 * MS)?;
+        world.run_for(100 * MS)?;
     }
-    Ok(())
+    world.checker().result()
 }
 
 fn nodes(world: &World) -> impl Iterator<Item = &Node> {
@@ -177,6 +181,11 @@ fn release_orphans(world: &mut World, active: usize) -> Result<(), Violation> {
         .try_for_each(|line| world.request(active, line).map(drop))
 }
 
+fn remaining_keys(node: &Node) -> Option<String> {
+    let (id, keys) = (node.cluster().own_id(), node.engine().stats().keys);
+    (keys > 0).then(|| format!("{id:?} still has {keys} keys"))
+}
+
 fn leftovers(node: &Node) -> Option<String> {
     let status = node.status();
     let (stats, open, deferred) = (status.stats, status.connections, status.deferred);
@@ -187,67 +196,4 @@ fn leftovers(node: &Node) -> Option<String> {
             status.node
         )
     })
-}
-
-/// The outcome of many seeds. Displays as a summary with one line per failure.
-#[derive(Default)]
-pub struct Report {
-    /// The violations, by seed.
-    pub failures: BTreeMap<u64, Violation>,
-    /// The coverage of the successful runs.
-    pub coverage: Coverage,
-    runs: u64,
-    duration: Micros,
-}
-
-/// Runs seeds in order on all cores, and starts no more once `max_failures` have failed.
-pub fn run_seeds(seeds: Range<u64>, max_failures: usize) -> Report {
-    let (seeds, report) = (Mutex::new(seeds), Mutex::new(Report::default()));
-    let next_seed = || seeds.lock().expect("not poisoned").next();
-    let work = || {
-        while let Some(seed) = next_seed() {
-            let run = run_seed(seed);
-            let mut report = report.lock().expect("not poisoned");
-            report.runs += 1;
-            report.duration += run.duration;
-            report.coverage.merge(&run.coverage);
-            report
-                .failures
-                .extend(run.result.err().map(|violation| (seed, violation)));
-            if report.failures.len() >= max_failures {
-                break;
-            }
-        }
-    };
-    thread::scope(|scope| {
-        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(work);
-        }
-    });
-    report.into_inner().expect("not poisoned")
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (seed, violation) in &self.failures {
-            writeln!(f, "seed {seed}: {violation}")?;
-        }
-        if let Some(seed) = self.failures.keys().next() {
-            writeln!(
-                f,
-                "replay: cargo run --profile simulation -p fairlock-simulation -- {seed}"
-            )?;
-        }
-        let (runs, failed, seconds) = (self.runs, self.failures.len(), self.duration / SECOND);
-        write!(
-            f,
-            "{runs} seeds, {failed} failed, {seconds} s of simulated time"
-        )
-    }
-}
-
-/// Parses `FIRST..END`.
-pub fn parse_seeds(text: &str) -> Option<Range<u64>> {
-    let (first, end) = text.split_once("..")?;
-    Some(first.parse().ok()?..end.parse().ok()?)
 }

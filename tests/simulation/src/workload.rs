@@ -90,12 +90,14 @@ impl Workload {
             self.release(cx, session, lock);
         }
         if self.finishing {
-            self.calls
-                .keys()
-                .for_each(|call| session.cancel(*call, now));
-            session.drain(now);
+            if self.calls.is_empty() {
+                session.drain(now);
+            }
         } else if self.next_step <= cx.now {
             self.next_step = cx.now + cx.rng.u64(cx.plan.think_time.clone());
+            if cx.light_load && !one_in(&mut cx.rng, 6) {
+                return;
+            }
             self.act(cx, session);
         }
     }
@@ -155,7 +157,7 @@ impl Workload {
     fn release(&mut self, cx: &mut Context, session: &mut Session, lock: LockId) {
         let now = self.clock.read(cx.now);
         cx.checker
-            .release(&self.locks.remove(&lock).expect("a held lock").hold);
+            .release(cx.now, &self.locks.remove(&lock).expect("a held lock").hold);
         if one_in(&mut cx.rng, 3) {
             session.drop_lock(lock, now);
         } else {
@@ -191,7 +193,7 @@ impl Workload {
                 }
                 if let Ok(Outcome::Acquired { lock, key, token }) = result {
                     let max_hold = match long {
-                        true => pick(&mut cx.rng, &[10 * SECOND, 100 * SECOND]),
+                        true => pick(&mut cx.rng, &[6 * SECOND, 60 * SECOND]),
                         false if one_in(&mut cx.rng, 12) => 15 * SECOND,
                         false => pick(&mut cx.rng, &[10 * MS, 500 * MS]),
                     };
@@ -242,7 +244,7 @@ impl Workload {
             return;
         };
         cx.coverage.hit(Case::LockLost);
-        cx.checker.release(&hold);
+        cx.checker.release(cx.now, &hold);
         session.drop_lock(lock, self.clock.read(cx.now));
         if cx.now > valid_until.max(self.paused_until) + MS {
             self.fail(

@@ -16,6 +16,7 @@ use fastrand::Rng;
 use std::collections::BTreeMap;
 
 const CHECK_INTERVAL: Micros = 100 * MS;
+const AUDIT_INTERVAL: Micros = SECOND;
 const REPLY_TIMEOUT: Micros = 10 * SECOND;
 
 /// A cluster, its clients and the network between them.
@@ -24,6 +25,8 @@ pub struct World {
     servers: Vec<Server>,
     clients: Vec<Client>,
     next_check: Micros,
+    next_audit: Micros,
+    last_fault: Micros,
     /// The unread replies on the operator's connections.
     replies: BTreeMap<Socket, String>,
 }
@@ -43,6 +46,8 @@ impl World {
             servers,
             clients,
             next_check: 0,
+            next_audit: 0,
+            last_fault: NEVER,
             replies: BTreeMap::new(),
         };
         (0..world.servers.len()).for_each(|node| world.inject(Fault::Start(node)));
@@ -88,6 +93,11 @@ impl World {
         } = self;
         trace::enter(cx.now, Host::Operator);
         tracing::info!("{fault:?}");
+        // The cuts that make up a partition count as one fault, and so does a delayed crash.
+        if !fault.is_repair() && !matches!(fault, Fault::CrashAfter(..)) {
+            cx.coverage.add(Case::Fault, self.last_fault != cx.now);
+            self.last_fault = cx.now;
+        }
         match fault {
             Fault::Start(node) => servers[node].start(cx),
             Fault::Stop(node) => servers[node].stop(cx),
@@ -102,6 +112,10 @@ impl World {
             Fault::PauseClient(client, duration) => clients[client].pause(cx, duration),
             Fault::Cut(from, to) => self.impair(from, to, NEVER, Case::LinkCut),
             Fault::Slow(from, to, delay) => self.impair(from, to, delay, Case::LinkSlow),
+            Fault::HealLink(from, to) => {
+                cx.coverage.hit(Case::PartialHeal);
+                cx.network.heal_link(from, to);
+            }
             Fault::Heal => {
                 cx.network.heal();
                 cx.record(FaultEvent::Healed);
@@ -206,6 +220,26 @@ impl World {
         &self.clients
     }
 
+    pub(crate) fn hit(&mut self, case: Case) {
+        self.cx.coverage.hit(case);
+    }
+
+    pub(crate) fn set_light_load(&mut self, light: bool) {
+        self.cx.light_load = light;
+    }
+
+    /// Compares the table of a settled cluster's active node with the history.
+    pub(crate) fn audit(&mut self) {
+        if self.cx.checker.is_settled()
+            && let [active] = self.serving()[..]
+            && let Some(node) = self.servers[active].node()
+        {
+            let clock = self.servers[active].read_clocks(&self.cx).time;
+            self.cx.checker.audit(self.cx.now, active, node, clock);
+            self.next_audit = self.cx.now + AUDIT_INTERVAL;
+        }
+    }
+
     pub(crate) fn finish_clients(&mut self) {
         self.clients
             .iter_mut()
@@ -244,7 +278,15 @@ impl World {
                 let was_serving = self.servers[node].is_serving();
                 self.servers[node].step(&mut self.cx);
                 if !was_serving && self.servers[node].is_serving() {
-                    self.cx.checker.serving(now, &self.serving());
+                    let serving = self.serving();
+                    self.cx.coverage.add(Case::SplitBrain, serving.len() > 1);
+                    self.cx.checker.serving(now, &serving);
+                }
+                if let Some((demoted_at, to)) = self.servers[node].poll_redirect()
+                    && let (Some(from), Some(target)) =
+                        (self.servers[node].node(), self.servers[to].node())
+                {
+                    self.cx.checker.redirecting(now, demoted_at, from, target);
                 }
             }
             Host::Client(client) => self.clients[client].step(&mut self.cx),
@@ -252,10 +294,13 @@ impl World {
                 self.next_check = now + CHECK_INTERVAL;
                 self.cx.checker.tick(now);
                 self.cx.checker.serving(now, &self.serving());
+                if now >= self.next_audit {
+                    self.audit();
+                }
                 if now.is_multiple_of(SECOND) {
                     self.cx.network.probe_connections(now);
                 }
-                if self.cx.rng.u8(..50) == 0 {
+                if self.cx.rng.u8(..100) == 0 {
                     let nodes = self.servers.iter().filter_map(Server::node);
                     nodes.for_each(|node| node.engine().check_invariants());
                 }

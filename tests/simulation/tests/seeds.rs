@@ -1,18 +1,28 @@
-//! Random runs. Set `FAIRLOCK_SEEDS=FIRST..END` to run other seeds.
+//! Random runs. Set `FAIRLOCK_SEEDS` to `COUNT` or `FIRST..END` to run other seeds.
 
 use fairlock_simulation::{parse_seeds, run_seed, run_seeds};
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 const DEFAULT_SEEDS: u64 = 2500;
 
 #[test]
 fn random_faults() {
     let seeds = match std::env::var("FAIRLOCK_SEEDS") {
-        Ok(text) => parse_seeds(&text).expect("FAIRLOCK_SEEDS must be FIRST..END"),
+        Ok(text) => parse_seeds(&text).expect("FAIRLOCK_SEEDS must be COUNT or FIRST..END"),
         Err(_) => 0..DEFAULT_SEEDS,
     };
-    let report = run_seeds(seeds.clone(), 1);
-    assert!(report.failures.is_empty(), "{report}");
+    let report = run_seeds(seeds.clone(), None, |_, report| {
+        match report.failures.len() {
+            0 => ControlFlow::Continue(()),
+            _ => ControlFlow::Break(()),
+        }
+    });
+    if let Some((seed, violation)) = report.failures.first_key_value() {
+        panic!(
+            "{violation}\nreplay: cargo run --profile simulation -p fairlock-simulation -- {seed}"
+        );
+    }
     println!("{}{report}", report.coverage);
     if seeds.end - seeds.start >= DEFAULT_SEEDS {
         let missing = report.coverage.missing();

@@ -1,10 +1,10 @@
-//! Decides which acknowledged grants the faults so far are allowed to have lost.
+//! Decides which acknowledged grants every serving node must have at this moment.
 //!
 //! For each grant it tracks the nodes that must have a copy. The grant is guaranteed until a node
 //! without a copy may legitimately become active. A long-held lock that every node has therefore
 //! survives any combination of partitions, pauses, handoffs and kills.
 
-use super::model::{Model, NodeModel, PerNode, Split};
+use super::model::{Model, NodeModel, PerNode};
 use super::replies::{Acquire, AcquireId};
 use crate::coverage::{Case, Coverage};
 use crate::fault::Crash;
@@ -23,9 +23,8 @@ const DISCOVERY_TIME: Micros = 2 * SECOND;
 enum Status {
     /// It must be visible to all requests that were read since this time.
     Guaranteed(Micros),
-    /// One side of a partition may lack it until the merge.
-    AwaitingMerge,
-    MayBeLost,
+    /// A serving node may lack it. It must return with the merge if a surviving node knew it.
+    InDoubt,
 }
 
 struct Grant {
@@ -61,7 +60,7 @@ impl Grant {
             .any(|node| node.started_at <= self.confirmed_at)
         {
             match self.acknowledgements {
-                0 => self.status = Status::MayBeLost,
+                0 => self.status = Status::InDoubt,
                 _ => self.acknowledgements -= 1,
             }
         }
@@ -69,18 +68,13 @@ impl Grant {
 
     fn reassess(&mut self, now: Micros, token: Token, model: &Model) {
         // A short lease can expire on the side that does not get its renewals.
-        let on_every_side = self.long
-            && self.status != Status::AwaitingMerge
-            && self.nodes(model, false).next().is_none();
+        let on_every_side = self.long && self.nodes(model, false).next().is_none();
         let may_win = |node: &NodeModel| {
             node.started_at > self.confirmed_at && self.may_elect(now, token, node, model)
         };
-        self.status = match model.split() {
-            _ if self.status == Status::MayBeLost || on_every_side => return,
-            Split::None if !self.nodes(model, false).any(may_win) => return,
-            Split::Partition => Status::AwaitingMerge,
-            _ => Status::MayBeLost,
-        };
+        if !on_every_side && (model.allowed().divergence || self.nodes(model, false).any(may_win)) {
+            self.status = Status::InDoubt;
+        }
     }
 
     /// Returns whether a node that started without the grant may become active without it
@@ -142,7 +136,7 @@ impl Durability {
             copies: std::array::from_fn(|index| index == node),
             acknowledgements: standbys.min(self.sync_standbys),
             status: if deposed {
-                Status::MayBeLost
+                Status::InDoubt
             } else {
                 Status::Guaranteed(0)
             },
@@ -153,21 +147,21 @@ impl Durability {
         true
     }
 
-    /// Records that `node` still has a grant. In a settled cluster, that renews the guarantee.
+    /// Renews the guarantee of a grant that the active node of a settled cluster has.
     pub(super) fn confirmed(
         &mut self,
         now: Micros,
         node: usize,
         token: Token,
-        settled: bool,
         coverage: &mut Coverage,
     ) {
-        let Some(grant) = self.grants.get_mut(&token).filter(|_| settled) else {
+        let Some(grant) = self.grants.get_mut(&token) else {
             return;
         };
         let survived = grant.survived.take();
-        if grant.status == Status::MayBeLost {
+        if grant.status == Status::InDoubt {
             (grant.status, grant.confirmed_at) = (Status::Guaranteed(now), now);
+            coverage.hit(Case::SurvivedMerge);
             (grant.fsynced_by, grant.acknowledgements) = (None, 0);
             grant.copies = std::array::from_fn(|index| index == node);
         } else if let Some(case) = survived {
@@ -210,10 +204,6 @@ impl Durability {
             if !model.is_settled() {
                 grant.reassess(now, *token, model);
                 continue;
-            }
-            if grant.status == Status::AwaitingMerge {
-                grant.status = Status::Guaranteed(now);
-                grant.survived = Some(Case::SurvivedPartition);
             }
             if now >= grant.confirmed_at + model.replication_lag() {
                 grant

@@ -71,7 +71,11 @@ impl Holders {
         Ok(())
     }
 
-    fn valid(&self, now: Micros) -> impl Iterator<Item = &Hold> {
+    pub(super) fn valid_until(&self, hold: &Hold) -> Option<Micros> {
+        self.0.get(hold).copied()
+    }
+
+    pub(super) fn valid(&self, now: Micros) -> impl Iterator<Item = &Hold> {
         self.0
             .iter()
             .filter(move |(_, until)| now < **until)

@@ -1,35 +1,58 @@
 //! Checks the history against `docs/semantics.md` while it is being produced.
 //!
-//! The checkers have no access to the nodes. Only the fault schedule can excuse an anomaly.
+//! Only the fault schedule can excuse an anomaly. The checkers read the nodes' tables and log
+//! positions only to find more anomalies.
 
+mod counter;
 mod durability;
 mod fifo;
 mod holders;
 mod model;
 mod replies;
+mod survivors;
 mod tokens;
 
 use crate::coverage::{Case, Coverage};
 use crate::history::{Connection, FaultEvent, Hold, Traffic};
 use crate::plan::Plan;
-use crate::time::{Micros, seconds};
+use crate::time::{MS, Micros, seconds};
+use crate::workload::LONG_PREFIX;
+use counter::Counters;
 use durability::Durability;
-use fairlock_protocol::{KeyRef, Reply, Token};
-use fairlock_state::journal;
+use fairlock_protocol::{KeyRef, Millis, Reply, Token};
+use fairlock_state::log::Position;
+use fairlock_state::time::Time;
+use fairlock_state::{Node, journal};
 use fifo::{FAILOVER_GRACE, Fifo, RECONNECT_GRACE};
 use holders::Holders;
-use model::{Model, Split};
+use model::Model;
 use replies::{Pending, Replies};
 use std::fmt;
+use survivors::Survivors;
 use tokens::Tokens;
 
+/// The duration of a renewal that only verifies a lock.
+const VERIFICATION: Millis = Millis(1);
+
 /// A property that holds unless the faults excuse it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Property {
     /// At most one application holds a key.
     MutualExclusion,
     /// An acknowledged grant exists until it is released or expires.
     Durability,
+    /// After healing, every grant that a surviving node knew is held.
+    MergeKeepsGrants,
+    /// After healing, no grant is held whose release a surviving node knew.
+    MergeKeepsReleases,
+    /// A node that stops being active redirects only to a node that has its grants.
+    MergeBeforeRedirect,
+    /// No node grants a key that it knows another client holds, even in a split brain.
+    GrantsOnlyFreeKeys,
+    /// A counter with two-step fencing loses no update.
+    FencedCounter,
+    /// After the faults, every waiter is served and every key becomes free.
+    NoStuckKeys,
     /// Waiters are served in order.
     Fifo,
     /// No two requests get the same token.
@@ -82,6 +105,8 @@ pub(crate) struct Checker {
     fifo: Fifo,
     grants: Durability,
     holders: Holders,
+    survivors: Survivors,
+    counters: Counters,
     ever_settled: bool,
     coverage: Coverage,
     violation: Option<Violation>,
@@ -96,6 +121,8 @@ impl Checker {
             fifo: Fifo::default(),
             grants: Durability::new(plan),
             holders: Holders::default(),
+            survivors: Survivors::default(),
+            counters: Counters::default(),
             ever_settled: false,
             coverage: Coverage::default(),
             violation: None,
@@ -143,7 +170,8 @@ impl Checker {
     pub(crate) fn fault(&mut self, now: Micros, event: FaultEvent) {
         use FaultEvent::{Crashed, Paused, Stopped};
         self.model.apply(now, event);
-        tracing::info!(split = ?self.model.split(), "{event:?}");
+        tracing::info!("{event:?}: {:?}", self.model.allowed());
+        self.survivors.fault(event);
         self.tokens.fault(now, event, &self.model);
         self.grants.fault(now, event, &self.model);
         if let Stopped(node) | Crashed(node, _) | Paused(node) = event {
@@ -167,8 +195,7 @@ impl Checker {
     }
 
     pub(crate) fn serving(&mut self, now: Micros, nodes: &[usize]) {
-        self.coverage.add(Case::SplitBrain, nodes.len() > 1);
-        if nodes.len() > 1 && self.model.split() == Split::None {
+        if nodes.len() > 1 && !self.model.allowed().split_brain {
             self.fail(
                 now,
                 Property::SingleActive,
@@ -177,15 +204,84 @@ impl Checker {
         }
     }
 
+    /// Records the end of a node's log.
+    pub(crate) fn reached(&mut self, node: usize, position: Position) {
+        self.survivors.reached(node, position);
+    }
+
+    /// Checks the table of a settled cluster's active node, whose clock shows `clock`.
+    pub(crate) fn audit(&mut self, now: Micros, index: usize, node: &Node, clock: Time) {
+        let table = node.engine().table();
+        let holds = self
+            .holders
+            .valid(now)
+            .filter(|hold| !self.tokens.may_repeat(hold.token));
+        for hold in holds.cloned().collect::<Vec<_>>() {
+            let token = hold.token;
+            let grant = table.grant(clock, hold.key.as_ref(), token);
+            let expiry = grant.map(|grant| now + grant.remaining.0 * MS);
+            let problem = if expiry.is_some() {
+                "shortened"
+            } else {
+                "lost"
+            };
+            if expiry >= self.holders.valid_until(&hold) {
+                self.grants.confirmed(now, index, token, &mut self.coverage);
+                self.survivors.confirmed(token, node.log().last());
+            } else if self.grants.is_guaranteed_since(token, now) {
+                self.fail(now, Property::Durability, format!("{problem} {hold:?}"));
+            } else if let Some(survivor) = self.survivors.of_grant(token) {
+                let message = format!("{problem} {hold:?}, which node {survivor} knew");
+                self.fail(now, Property::MergeKeepsGrants, message);
+            }
+        }
+        for grant in table.grants(clock) {
+            if let Some(survivor) = self.survivors.of_release(grant.token)
+                && !self.tokens.may_repeat(grant.token)
+            {
+                let (key, token) = (grant.key, grant.token);
+                let message =
+                    format!("{token} holds {key:?}, but node {survivor} knew its release");
+                self.fail(now, Property::MergeKeepsReleases, message);
+            }
+        }
+    }
+
+    /// Checks the first redirect of a node that was active until `demoted_at`.
+    pub(crate) fn redirecting(&mut self, now: Micros, demoted_at: Micros, from: &Node, to: &Node) {
+        let [source, target] = [from, to].map(|node| usize::from(node.cluster().own_id().0));
+        if !to.engine().is_active() || self.model.nodes()[target].started_at >= demoted_at {
+            return;
+        }
+        self.coverage.hit(Case::RedirectAfterMerge);
+        // A short lease may have expired on both nodes and been renewed on a third.
+        let missing = self.holders.valid(now).find(|hold| {
+            hold.key.encoded().starts_with(LONG_PREFIX.as_bytes())
+                && has(from, hold)
+                && !has(to, hold)
+        });
+        if let Some(hold) = missing {
+            let message = format!("node {source} redirects to node {target}, which lacks {hold:?}");
+            self.fail(now, Property::MergeBeforeRedirect, message);
+        }
+    }
+
     /// Records that an application relies on a lock until the given time.
     pub(crate) fn hold(&mut self, now: Micros, hold: &Hold, until: Micros) {
+        if self.holders.valid_until(hold).is_none() {
+            self.counters.read(hold);
+        }
         let result = self
             .holders
             .hold(now, hold, until, &self.grants, &mut self.coverage);
         self.check(now, Property::MutualExclusion, result);
     }
 
-    pub(crate) fn release(&mut self, hold: &Hold) {
+    pub(crate) fn release(&mut self, now: Micros, hold: &Hold) {
+        let result = self.counters.write(hold, &mut self.coverage);
+        if !self.tokens.may_repeat(hold.token) {
+            self.check(now, Property::FencedCounter, result);
+        }
         self.holders.release(hold);
         self.grants.forget(hold.token);
     }
@@ -194,10 +290,25 @@ impl Checker {
         self.holders = Holders::default();
     }
 
-    pub(crate) fn traffic(&mut self, now: Micros, connection: Connection, traffic: Traffic<'_>) {
+    pub(crate) fn traffic(
+        &mut self,
+        now: Micros,
+        connection: Connection,
+        traffic: Traffic<'_>,
+        node: &Node,
+    ) {
         match traffic {
             Traffic::Read(data) => {
-                for request in self.replies.read(now, connection, data) {
+                let blocker = |key: KeyRef<'_>, id| {
+                    let holds = self
+                        .holders
+                        .valid(now)
+                        .filter(|hold| hold.key.as_ref() == key && has(node, hold));
+                    holds
+                        .map(|hold| hold.token)
+                        .find(|token| self.tokens.owner(*token) != Some(id))
+                };
+                for request in self.replies.read(now, connection, data, blocker) {
                     if let Some(acquire) = request.acquire {
                         self.tokens.requested(now, acquire.id);
                         self.fifo.requested(connection, request, acquire);
@@ -212,7 +323,7 @@ impl Checker {
                     tracing::debug!("{:?} < {}", connection.socket, line.escape_ascii());
                     let reply = Reply::parse(line).expect("a valid reply");
                     match self.replies.reply(now, connection, &reply) {
-                        Ok(Some(request)) => self.reply(now, request, reply),
+                        Ok(Some(request)) => self.reply(now, request, reply, node),
                         result => self.check(now, Property::Replies, result.map(drop)),
                     }
                 }
@@ -226,13 +337,13 @@ impl Checker {
         }
     }
 
-    fn reply(&mut self, now: Micros, request: Pending, reply: Reply<'_>) {
-        let settled = self.model.is_settled_since(request.read_at);
+    fn reply(&mut self, now: Micros, request: Pending, reply: Reply<'_>, node: &Node) {
+        let position = node.log().last();
         match reply {
-            Reply::Granted { key, token, .. } => self.granted(now, request, key, token),
-            Reply::Held { holder, .. } if !self.tokens.may_repeat(holder.token) => self
-                .grants
-                .confirmed(now, request.node, holder.token, settled, &mut self.coverage),
+            Reply::Granted { key, token, .. } => self.granted(now, request, key, token, node),
+            Reply::Released { .. } => self
+                .survivors
+                .released(request.token.expect("a release"), position),
             Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
             Reply::Renewed { ok: false, key, .. } => {
                 self.coverage.hit(Case::StaleReply);
@@ -240,7 +351,14 @@ impl Checker {
                     hold.key.as_ref() == key && Some(hold.token) == request.token
                 });
             }
-            Reply::Renewed { .. } => self.coverage.hit(Case::Renewal),
+            Reply::Renewed { .. } => {
+                self.coverage.hit(Case::Renewal);
+                if let Some(token) = request.token
+                    && request.renewal > Some(VERIFICATION)
+                {
+                    self.survivors.extended(token, request.read_at, position);
+                }
+            }
             Reply::TimedOut { .. } => self.coverage.hit(Case::WaitTimeout),
             Reply::Cancelled { found, .. } => self.coverage.add(Case::Cancel, found),
             Reply::Redirect { .. } => self.coverage.hit(Case::Redirect),
@@ -258,17 +376,38 @@ impl Checker {
         }
     }
 
-    fn granted(&mut self, now: Micros, request: Pending, key: KeyRef<'_>, token: Token) {
+    fn granted(
+        &mut self,
+        now: Micros,
+        request: Pending,
+        key: KeyRef<'_>,
+        token: Token,
+        node: &Node,
+    ) {
         let Some(acquire) = request.acquire else {
             return;
         };
+        self.survivors
+            .extended(token, request.read_at, node.log().last());
+        let holder = |token| {
+            self.holders
+                .valid(now)
+                .find(|hold| hold.token == token && hold.key.as_ref() == key)
+        };
+        if let Some(other) = acquire.blocker.and_then(holder)
+            && has(node, other)
+            && holder(token).is_none()
+        {
+            let message = format!("node {} sent {token} despite {other:?}", request.node);
+            self.fail(now, Property::GrantsOnlyFreeKeys, message);
+        }
         let Self {
             model,
             tokens,
             coverage,
             ..
         } = self;
-        let unique = tokens.check_unique(acquire.id, token);
+        let unique = tokens.check_unique(acquire.id, token, coverage);
         let ordered = tokens.check_order(now, acquire.id, token, model, coverage);
         let fair = self
             .fifo
@@ -302,4 +441,9 @@ impl Checker {
             self.fail(now, property, message);
         }
     }
+}
+
+fn has(node: &Node, hold: &Hold) -> bool {
+    let table = node.engine().table();
+    table.grant_id(hold.key.as_ref(), hold.token).is_some()
 }

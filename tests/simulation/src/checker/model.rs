@@ -12,17 +12,20 @@ use fairlock_state::log::Position;
 
 /// After this long without faults, one node is active and all other running nodes are synced.
 const SETTLE_TIME: Micros = 4 * SECOND;
+/// The same for nodes that start together with empty disks.
+const STARTUP_TIME: Micros = SECOND;
 /// How long a journal may stay failed after its disk is repaired (Durability 6).
 const JOURNAL_RETRY: Micros = 6 * SECOND;
 
-/// Whether two nodes may have served at once since the cluster last settled.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Split {
-    None,
-    /// Only the network failed, so the merge must keep every grant (Clustering 13).
-    Partition,
-    /// A disk failed, or a node fault overlapped another fault. A side can vanish before the merge.
-    Lossy,
+/// What the faults since the cluster last settled allow until it settles again.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Allowed {
+    /// Two nodes may serve at once. Only a network fault between nodes allows that.
+    pub(super) split_brain: bool,
+    /// A node may serve without the changes of a node that it cannot reach, until they merge.
+    pub(super) divergence: bool,
+    /// A process has exited, and may have been the only one to know a term.
+    pub(super) lost_terms: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -44,8 +47,8 @@ pub(super) struct Model {
     durability: Durability,
     replication_lag: Micros,
     partitioned: bool,
-    split: Split,
-    quiet_since: Micros,
+    allowed: Allowed,
+    settles_at: Micros,
     settled_since: Micros,
     continuous_since: Micros,
     last_exit: Micros,
@@ -61,8 +64,8 @@ impl Model {
             durability: plan.journal.durability,
             replication_lag: 200 * MS + 20 * (plan.latency.end + plan.disk_latency.end),
             partitioned: false,
-            split: Split::None,
-            quiet_since: 0,
+            allowed: Allowed::default(),
+            settles_at: 0,
             settled_since: NEVER,
             continuous_since: NEVER,
             last_exit: 0,
@@ -77,8 +80,8 @@ impl Model {
         self.nodes.iter().filter(|node| node.running).count()
     }
 
-    pub(super) fn split(&self) -> Split {
-        self.split
+    pub(super) fn allowed(&self) -> Allowed {
+        self.allowed
     }
 
     pub(super) fn last_exit(&self) -> Micros {
@@ -126,12 +129,18 @@ impl Model {
         if matches!(event, WallClockStepped(_)) || (matches!(event, Healed) && !self.partitioned) {
             return;
         }
-        self.split = self.split.max(self.split_after(event));
-        if self.split != Split::None || self.breaks_continuity(now, event) {
+        self.allowed.split_brain |= self.may_split(event);
+        self.allowed.divergence |= self.allowed.split_brain || self.may_diverge(event);
+        self.allowed.lost_terms |= matches!(event, Stopped(_) | Crashed(..));
+        if self.allowed.divergence || self.breaks_continuity(now, event) {
             self.continuous_since = NEVER;
         }
         self.settled_since = NEVER;
-        self.quiet_since = self.quiet_since.max(now);
+        self.settles_at = self.settles_at.max(match event {
+            Started { .. } if now == 0 => STARTUP_TIME,
+            PeerLinkStalled { until } => until + SETTLE_TIME,
+            _ => now + SETTLE_TIME,
+        });
         match event {
             Started { node, journal, .. } => {
                 let node = &mut self.nodes[node];
@@ -158,15 +167,14 @@ impl Model {
             DiskRepaired(node) => self.nodes[node].journal_healthy_at = now + JOURNAL_RETRY,
             Partitioned => self.partitioned = true,
             Healed => self.partitioned = false,
-            PeerLinkStalled { until } => self.quiet_since = self.quiet_since.max(until),
-            DiskReplaced(_) | WallClockStepped(_) | PeerLinkReset => {}
+            PeerLinkStalled { .. } | DiskReplaced(_) | WallClockStepped(_) | PeerLinkReset => {}
         }
     }
 
     pub(super) fn tick(&mut self, now: Micros) {
         let faulty =
             |node: &NodeModel| node.paused || node.stopping || now < node.journal_healthy_at;
-        let quiet = now >= self.quiet_since + SETTLE_TIME + self.replication_lag;
+        let quiet = now >= self.settles_at + self.replication_lag;
         if self.is_settled()
             || !quiet
             || self.partitioned
@@ -178,33 +186,31 @@ impl Model {
         tracing::info!("settled");
         self.settled_since = now;
         self.continuous_since = self.continuous_since.min(now);
-        self.split = Split::None;
+        self.allowed = Allowed::default();
         for node in &mut self.nodes {
             (node.synced, node.was_paused, node.journal_healthy_at) = (node.running, false, 0);
         }
     }
 
-    fn split_after(&self, event: FaultEvent) -> Split {
-        use FaultEvent::*;
-        let settled = self.is_settled();
-        // Such a node may serve again, or keep serving, if its successor disappears.
-        let in_transition = self
-            .nodes
-            .iter()
-            .any(|node| node.stopping || node.was_paused);
+    fn may_split(&self, event: FaultEvent) -> bool {
         match event {
-            _ if self.nodes.len() == 1 => Split::None,
-            Healed | Resumed(_) | Stopped(_) | DiskRepaired(_) | DiskReplaced(_) => Split::None,
-            Stopping(_) | Paused(_) | PeerLinkReset if settled => Split::None,
-            Partitioned | PeerLinkStalled { .. } | PeerLinkReset
-                if settled || self.split == Split::Partition =>
-            {
-                Split::Partition
-            }
-            Started { .. } | Crashed(..) if self.split == Split::None && !in_transition => {
-                Split::None
-            }
-            _ => Split::Lossy,
+            FaultEvent::Partitioned | FaultEvent::PeerLinkStalled { .. } => true,
+            // Repeated resets can keep two nodes apart.
+            FaultEvent::PeerLinkReset => !self.is_settled(),
+            _ => false,
+        }
+    }
+
+    /// Returns whether the active node may change while the best successor is unavailable.
+    fn may_diverge(&self, event: FaultEvent) -> bool {
+        use FaultEvent::*;
+        let unavailable =
+            |node: &NodeModel| node.stopping || node.was_paused || node.journal_healthy_at > 0;
+        match event {
+            _ if self.nodes.len() == 1 => false,
+            Stopping(_) | Paused(_) | DiskFailed(_) => !self.is_settled(),
+            Started { .. } | Crashed(..) => self.nodes.iter().any(unavailable),
+            _ => false,
         }
     }
 
@@ -213,7 +219,7 @@ impl Model {
         match (event, self.nodes.len()) {
             (Crashed(node, crash), 1) => !self.journal_survives(now, node, crash, false),
             (Stopped(node), 1) => !self.journal_survives(now, node, Crash::Kill, false),
-            (DiskReplaced(_) | DiskFailed(_), 1) => true,
+            (DiskReplaced(_), 1) | (DiskFailed(_), _) => true,
             (Crashed(..) | Stopping(_), 2..) => !self.is_settled() || self.running() == 1,
             _ => false,
         }

@@ -3,7 +3,7 @@
 use super::model::Model;
 use crate::history::Connection;
 use crate::time::{MS, Micros, NEVER, SECOND};
-use fairlock_protocol::{ClientId, Millis, Opcode, Reply, Request, Tag, Token, Wait};
+use fairlock_protocol::{ClientId, KeyRef, Millis, Opcode, Reply, Request, Tag, Token, Wait};
 use std::collections::BTreeMap;
 
 /// How long a settled cluster may take to reply, in addition to the replication lag.
@@ -24,8 +24,10 @@ pub(super) struct Pending {
     /// Orders all reads of the run.
     pub(super) sequence: u64,
     pub(super) acquire: Option<Acquire>,
-    /// The token of a renewal.
+    /// The token of a renewal or release.
     pub(super) token: Option<Token>,
+    /// The duration of a renewal.
+    pub(super) renewal: Option<Millis>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +35,8 @@ pub(super) struct Acquire {
     pub(super) id: AcquireId,
     pub(super) lease: Millis,
     pub(super) wait: Wait,
+    /// Another request's grant that held the key on this node when it read the request.
+    pub(super) blocker: Option<Token>,
 }
 
 impl Pending {
@@ -70,6 +74,7 @@ impl Replies {
         now: Micros,
         connection: Connection,
         data: &[u8],
+        blocker: impl Fn(KeyRef<'_>, AcquireId) -> Option<Token>,
     ) -> Vec<Pending> {
         let stream = self.streams.entry(connection).or_default();
         let known = stream.pending.len();
@@ -79,28 +84,45 @@ impl Replies {
                 break;
             };
             tracing::debug!("{:?} > {}", connection.socket, line.escape_ascii());
-            let (mut acquire, mut token) = (None, None);
+            let (mut acquire, mut token, mut renewal) = (None, None, None);
             let (opcode, tag) = match Request::parse(line).expect("a valid request") {
                 Request::Hello(hello) => {
                     stream.client = hello.id;
                     (Opcode::Hello, None)
                 }
                 Request::Acquire {
-                    lease, wait, tag, ..
+                    key,
+                    lease,
+                    wait,
+                    tag,
+                    ..
                 } => {
                     let id = stream.client.zip(tag.map(|tag| tag.number));
-                    acquire = id.map(|id| Acquire { id, lease, wait });
+                    acquire = id.map(|id| Acquire {
+                        id,
+                        lease,
+                        wait,
+                        blocker: blocker(key, id),
+                    });
                     (Opcode::Acquire, tag)
                 }
                 Request::Renew {
                     token: renewed,
+                    lease,
                     tag,
                     ..
                 } => {
-                    token = Some(renewed);
+                    (token, renewal) = (Some(renewed), Some(lease));
                     (Opcode::Renew, tag)
                 }
-                Request::Release { tag, .. } => (Opcode::Release, tag),
+                Request::Release {
+                    token: released,
+                    tag,
+                    ..
+                } => {
+                    token = Some(released);
+                    (Opcode::Release, tag)
+                }
                 Request::Cancel { tag, .. } => (Opcode::Cancel, Some(tag)),
                 Request::Inspect { tag, .. } => (Opcode::Inspect, tag),
                 Request::Waiters { tag, .. } => (Opcode::Waiters, tag),
@@ -123,6 +145,7 @@ impl Replies {
                 sequence: self.sequence,
                 acquire,
                 token,
+                renewal,
             });
             stream.partial_line.clear();
         }

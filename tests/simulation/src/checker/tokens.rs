@@ -1,7 +1,7 @@
 //! Tokens are unique, and exceed every token that was sent before their request was read
 //! ("Fencing tokens" in `docs/semantics.md`).
 
-use super::model::{Model, PerNode, Split};
+use super::model::{Model, PerNode};
 use super::replies::AcquireId;
 use crate::coverage::{Case, Coverage};
 use crate::history::FaultEvent;
@@ -58,9 +58,18 @@ impl Tokens {
         self.requests.entry(id).or_insert((now, self.floor));
     }
 
-    pub(super) fn check_unique(&mut self, id: AcquireId, token: Token) -> Result<(), String> {
+    pub(super) fn check_unique(
+        &mut self,
+        id: AcquireId,
+        token: Token,
+        coverage: &mut Coverage,
+    ) -> Result<(), String> {
         match self.owners.insert(token, id) {
-            Some(other) if other != id && !self.may_repeat(token) => Err(format!(
+            Some(other) if other != id && self.may_repeat(token) => {
+                coverage.hit(Case::ExcusedDuplicate);
+                Ok(())
+            }
+            Some(other) if other != id => Err(format!(
                 "token {token} was granted to {other:?} and to {id:?}"
             )),
             _ => Ok(()),
@@ -95,12 +104,16 @@ impl Tokens {
         }
     }
 
+    pub(super) fn owner(&self, token: Token) -> Option<AcquireId> {
+        self.owners.get(&token).copied()
+    }
+
     pub(super) fn may_repeat(&self, token: Token) -> bool {
         term_of(token) <= self.reusable_term[usize::from(node_of(token))]
     }
 
     /// Returns whether the node that is active once the cluster settles will know current terms.
     fn terms_are_shared(now: Micros, model: &Model) -> bool {
-        model.is_continuous_since(now) || model.split() == Split::Partition
+        model.is_continuous_since(now) || !model.allowed().lost_terms
     }
 }

@@ -33,6 +33,8 @@ pub(crate) struct Server {
     paused: bool,
     next_step: Micros,
     yields: u32,
+    /// When the node stopped being active, until it redirects its clients.
+    demoted_at: Option<Micros>,
 }
 
 impl Server {
@@ -47,6 +49,7 @@ impl Server {
             paused: false,
             next_step: NEVER,
             yields: 0,
+            demoted_at: None,
         }
     }
 
@@ -59,6 +62,16 @@ impl Server {
             && self
                 .node()
                 .is_some_and(|node| node.cluster().mode() == ServingMode::Serve)
+    }
+
+    /// Returns the time of the last demotion and the first redirect target after it, once.
+    pub(crate) fn poll_redirect(&mut self) -> Option<(Micros, usize)> {
+        match self.node()?.cluster().mode() {
+            ServingMode::Redirect(to) | ServingMode::Leave(Some(to)) => {
+                Some((self.demoted_at.take()?, usize::from(to.0)))
+            }
+            _ => None,
+        }
     }
 
     pub(crate) fn start(&mut self, cx: &mut Context) {
@@ -189,7 +202,16 @@ impl Server {
         if let Some(case) = transition(before, process.node()) {
             tracing::info!(position = ?process.node().log().last(), "{case:?}");
             cx.coverage.hit(case);
+            if matches!(case, Case::Demotion) {
+                self.demoted_at = Some(cx.now);
+                let nodes = process.node().status().nodes;
+                cx.coverage.add(
+                    Case::Merge,
+                    nodes.iter().any(|node| node.is_self && !node.synced),
+                );
+            }
         }
+        cx.checker.reached(self.index, process.node().log().last());
         let timeout = process
             .node()
             .poll_timeout()
@@ -224,6 +246,7 @@ impl Server {
     fn exit(&mut self, cx: &mut Context, exit: Exit) {
         self.record_coverage(&mut cx.coverage);
         (self.process, self.paused, self.next_step) = (None, false, NEVER);
+        self.demoted_at = None;
         let (crash, case) = match exit {
             Exit::Stopped => (None, Case::GracefulStop),
             Exit::Crashed(crash @ Crash::Kill) => (Some(crash), Case::Kill),
@@ -240,7 +263,7 @@ impl Server {
         }
     }
 
-    fn read_clocks(&self, cx: &Context) -> Now {
+    pub(crate) fn read_clocks(&self, cx: &Context) -> Now {
         let wall = self.wall_offset + (cx.now / SECOND) as i64;
         Now {
             time: Time(self.clock.read(cx.now)),

@@ -192,7 +192,10 @@ impl Process {
         let Some(Stream { id, unsent, .. }) = self.streams.get_mut(&socket) else {
             return;
         };
-        if !unsent.is_empty() && cx.network.is_broken(socket) {
+        if unsent.is_empty() {
+            return;
+        }
+        if cx.network.is_broken(socket) {
             let id = *id;
             return self.close(cx, now, id, Input::Closed(id));
         }
@@ -238,7 +241,7 @@ impl Process {
         if !cx.network.is_peer_link(socket) {
             let node = self.index;
             cx.checker
-                .traffic(cx.now, Connection { node, socket }, traffic);
+                .traffic(cx.now, Connection { node, socket }, traffic, &self.node);
         }
     }
 

@@ -1,0 +1,42 @@
+//! A counter per key, which every holder increments with two-step fencing (Fencing tokens 9).
+
+use crate::coverage::{Case, Coverage};
+use crate::history::Hold;
+use fairlock::Fence;
+use fairlock_protocol::Key;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub(super) struct Counters {
+    fence: Fence,
+    values: BTreeMap<Key, u64>,
+    reads: BTreeMap<Hold, u64>,
+}
+
+impl Counters {
+    pub(super) fn read(&mut self, hold: &Hold) {
+        if self.admits(hold) {
+            let value = self.values.get(&hold.key).copied().unwrap_or(0);
+            self.reads.insert(hold.clone(), value);
+        }
+    }
+
+    /// Writes the incremented value. The holder may have lost its lock since the read.
+    pub(super) fn write(&mut self, hold: &Hold, coverage: &mut Coverage) -> Result<(), String> {
+        let Some(read) = self.reads.remove(hold).filter(|_| self.admits(hold)) else {
+            coverage.hit(Case::FenceRejection);
+            return Ok(());
+        };
+        coverage.hit(Case::FencedWrite);
+        match self.values.insert(hold.key.clone(), read + 1) {
+            Some(value) if value != read => {
+                Err(format!("{hold:?} read {read} and overwrote {value}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn admits(&self, hold: &Hold) -> bool {
+        self.fence.check(hold.key.encoded(), hold.token).is_ok()
+    }
+}

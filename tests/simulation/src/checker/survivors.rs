@@ -1,0 +1,103 @@
+//! Tracks which grants and releases a surviving process has known (Clustering 13).
+//!
+//! A change is identified by the log position of the node that acknowledged it. A process knows the
+//! change once its own log has reached that position, whatever it does with its log afterwards.
+
+use super::model::PerNode;
+use crate::history::FaultEvent;
+use crate::time::Micros;
+use fairlock_protocol::Token;
+use fairlock_state::log::Position;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+struct Process {
+    /// A journal can lose to that of a node that started earlier (Durability 7).
+    recovered: Position,
+    /// The last position that it reached in each term.
+    reached: Vec<Position>,
+}
+
+#[derive(Default)]
+struct Lease {
+    /// When the request that last extended it was read.
+    extended_at: Micros,
+    /// Positions at which a table had the extended lease.
+    positions: Vec<Position>,
+}
+
+#[derive(Default)]
+pub(super) struct Survivors {
+    processes: PerNode<Process>,
+    leases: BTreeMap<Token, Lease>,
+    releases: BTreeMap<Token, Vec<Position>>,
+}
+
+impl Survivors {
+    pub(super) fn fault(&mut self, event: FaultEvent) {
+        match event {
+            FaultEvent::Started { node, journal, .. } => self.processes[node].recovered = journal,
+            FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
+                self.processes[node].reached.clear()
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn reached(&mut self, node: usize, position: Position) {
+        let Process { recovered, reached } = &mut self.processes[node];
+        match reached.last_mut() {
+            _ if position == *recovered => {}
+            Some(last) if includes(position, *last) => *last = position,
+            _ => reached.push(position),
+        }
+    }
+
+    /// Records a grant or renewal. Older copies of the lease may expire too early.
+    pub(super) fn extended(&mut self, token: Token, read_at: Micros, position: Position) {
+        let lease = self.leases.entry(token).or_default();
+        if read_at >= lease.extended_at {
+            (lease.extended_at, lease.positions) = (read_at, vec![position]);
+        }
+    }
+
+    /// Records that the table at `position` has the lease that the holder relies on.
+    pub(super) fn confirmed(&mut self, token: Token, position: Position) {
+        let positions = &mut self.leases.entry(token).or_default().positions;
+        if positions
+            .last()
+            .is_none_or(|last| !includes(position, *last))
+        {
+            positions.push(position);
+        }
+    }
+
+    pub(super) fn released(&mut self, token: Token, position: Position) {
+        // Hand-written requests are not tracked, because they may lack the permission.
+        if self.leases.contains_key(&token) {
+            self.releases.entry(token).or_default().push(position);
+        }
+    }
+
+    /// Returns a running node that has known the grant and its latest renewal.
+    pub(super) fn of_grant(&self, token: Token) -> Option<usize> {
+        self.find(&self.leases.get(&token)?.positions)
+    }
+
+    /// Returns a running node that has known a release of the grant.
+    pub(super) fn of_release(&self, token: Token) -> Option<usize> {
+        self.find(self.releases.get(&token)?)
+    }
+
+    fn find(&self, changes: &[Position]) -> Option<usize> {
+        let has_change = |end: &Position| changes.iter().any(|change| includes(*end, *change));
+        self.processes
+            .iter()
+            .position(|process| process.reached.iter().any(has_change))
+    }
+}
+
+/// Only entries of the same term and node are known to share a history.
+fn includes(end: Position, entry: Position) -> bool {
+    (end.term, end.node) == (entry.term, entry.node) && end.index >= entry.index
+}
