@@ -1,6 +1,6 @@
 //! The error type of the client.
 
-use crate::protocol::{ErrorCode, limits};
+use crate::protocol::ErrorCode;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,6 +98,7 @@ pub struct Error(Box<Inner>);
 struct Inner {
     kind: ErrorKind,
     message: String,
+    key: Option<Vec<u8>>,
     wire_code: Option<String>,
     invalid_duration: Option<InvalidDuration>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
@@ -114,6 +115,14 @@ impl Error {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         self.0.kind.is_retryable()
+    }
+
+    /// Returns the key of the failed operation, without the client's namespace.
+    ///
+    /// This is `None` if the operation has no key or its arguments were invalid.
+    #[must_use]
+    pub fn key(&self) -> Option<&[u8]> {
+        self.0.key.as_deref()
     }
 
     /// For [`ErrorKind::Refused`], returns the code as the server sent it, even if it is unknown.
@@ -135,6 +144,7 @@ impl Error {
         Self(Box::new(Inner {
             kind,
             message: message.into(),
+            key: None,
             wire_code: None,
             invalid_duration: None,
             source: None,
@@ -153,6 +163,12 @@ impl Error {
             ErrorKind::LockLost { reason },
             format!("lock lost: {cause}"),
         )
+    }
+
+    #[doc(hidden)]
+    pub fn with_key(mut self, key: impl Into<Vec<u8>>) -> Self {
+        self.0.key = Some(key.into());
+        self
     }
 
     pub(crate) fn with_source(
@@ -174,8 +190,8 @@ impl Error {
         Self::new(ErrorKind::InvalidArgument, message)
     }
 
-    pub(crate) fn invalid_key(key: &[u8]) -> Self {
-        let (max, len) = (limits::KEY_BYTES, key.len());
+    pub(crate) fn invalid_key(key: &[u8], max: usize) -> Self {
+        let len = key.len();
         Self::invalid_argument(format!("key must be 1 to {max} bytes long, got {len}"))
     }
 

@@ -57,14 +57,15 @@ impl Fence {
     pub fn check(&self, key: impl AsRef<[u8]>, token: Token) -> Result<(), Error> {
         let key = key.as_ref();
         if !(1..=limits::KEY_BYTES).contains(&key.len()) {
-            return Err(Error::invalid_key(key));
+            return Err(Error::invalid_key(key, limits::KEY_BYTES));
         }
         let mut highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
         match highest.get_mut(key) {
             Some(seen) if token < *seen => Err(Error::new(
                 ErrorKind::StaleToken,
                 format!("stale fencing token {token}: the highest token seen is {seen}"),
-            )),
+            )
+            .with_key(key)),
             Some(seen) => {
                 *seen = token;
                 Ok(())

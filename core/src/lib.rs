@@ -12,8 +12,8 @@ use fairlock_protocol as protocol;
 
 pub use client::{
     Acquire, Call, CallFuture, CancelHandle, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT,
-    DEFAULT_LEASE, FollowRedirects, HeldLock, IntoServers, KeyState, Lock, LockPage, Status,
-    TryAcquire, Waiter, Waiters, blocking,
+    DEFAULT_LEASE, FollowRedirects, HeldLock, IntoServers, KeyState, Lock, LockPage, LogLevel,
+    LogRecord, Status, TryAcquire, Waiter, Waiters, blocking,
 };
 pub use error::{Error, ErrorKind, LostReason};
 pub use fence::Fence;
@@ -26,8 +26,10 @@ pub use server::{Server, ServerBuilder, ServerError};
 pub mod __internal {
     pub use crate::client::call::Block;
     pub use crate::client::cork::{cork, uncork};
+    pub use crate::client::registry::LockRegistry;
     pub use crate::client::runtime::join_background_thread;
     pub use crate::client::session;
+    pub use crate::client::url::{ServerList, parse_servers};
     pub use crate::error::InvalidDuration;
     pub use crate::sys::clock::now as lease_clock;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};

@@ -6,11 +6,11 @@ use super::lock::Lock;
 use super::session::{AcquireOptions, Command, Outcome};
 use super::state::OnLost;
 use super::validate;
-use crate::error::{Error, LostReason};
-use crate::protocol::{Key, Wait};
+use crate::error::{Error, ErrorKind, LostReason};
+use crate::protocol::{Key, Token, Wait};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The default of [`Acquire::lease`].
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(30);
@@ -24,41 +24,112 @@ const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
 pub struct Acquire<T = Lock> {
     handle: Result<Arc<Handle>, Error>,
     key: Result<Key, Error>,
-    lease: Duration,
-    wait: Result<Wait, Error>,
+    lease: Option<Duration>,
+    mode: Mode,
+    /// The grant to take over, instead of requesting a new one.
+    attach: Option<Token>,
     keep_alive: bool,
+    scoped: bool,
+    min_hold: Duration,
     max_hold: Option<Duration>,
     on_lost: Option<OnLost>,
-    convert: fn(Option<Lock>) -> T,
+    /// Returns `None` if the call must fail because the key is held.
+    convert: fn(Option<Lock>) -> Option<T>,
+}
+
+/// How long to wait for a held key.
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    Try,
+    Wait(Duration),
+    Deadline(Instant),
 }
 
 /// The builder returned by [`Client::try_acquire`](crate::Client::try_acquire).
 pub type TryAcquire = Acquire<Option<Lock>>;
 
+impl TryAcquire {
+    pub(super) fn nonblocking(handle: Result<Arc<Handle>, Error>, key: Result<Key, Error>) -> Self {
+        Self::new(handle, key, Mode::Try, Some)
+    }
+}
+
 impl Acquire<Lock> {
+    pub(super) fn waiting(handle: Result<Arc<Handle>, Error>, key: Result<Key, Error>) -> Self {
+        Self::new(handle, key, Mode::Wait(Duration::ZERO), |lock| lock)
+    }
+
+    pub(super) fn attach(mut self, token: Token) -> Self {
+        self.attach = Some(token);
+        self
+    }
+
     /// Sets how long to wait for the lock, including reconnects and retries.
     ///
-    /// **Zero, the default, waits without limit.** To avoid waiting, use
+    /// **Zero, the default, waits without limit**, as does [`Duration::MAX`]. For a time budget that
+    /// may run out, use [`deadline`](Self::deadline). To avoid waiting, use
     /// [`Client::try_acquire`](crate::Client::try_acquire).
     pub fn wait(mut self, wait: Duration) -> Self {
-        self.wait = validate::wait(wait);
+        self.mode = Mode::Wait(wait);
         self
+    }
+
+    /// Waits for the lock until `deadline`, replacing any [`wait`](Self::wait).
+    ///
+    /// If the deadline has passed, the call makes one attempt, and fails with
+    /// [`WaitTimeout`](ErrorKind::WaitTimeout) if the key is held.
+    pub fn deadline(mut self, deadline: Instant) -> Self {
+        self.mode = Mode::Deadline(deadline);
+        self
+    }
+
+    /// Acquires the lock, runs `body` to completion and releases the lock.
+    ///
+    /// The lock is renewed automatically unless a [`lease`](Self::lease) is set. Dropping the future
+    /// releases the lock. See "Scopes" under "Clients" in `docs/semantics.md`.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Client::acquire`](crate::Client::acquire), the error of `body`, or else
+    /// [`LockLost`](ErrorKind::LockLost) if the lock was lost before `body` finished.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn write_report(_: fairlock::Token) -> Result<(), fairlock::Error> { Ok(()) }
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// client.acquire("report").run(async |lock| write_report(lock.token()).await).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn run<R, E: From<Error>>(
+        self,
+        body: impl AsyncFnOnce(&Lock) -> Result<R, E>,
+    ) -> Result<R, E> {
+        let lock = self.scoped().await?;
+        let result = body(&lock).await;
+        let finished = lock.finish().await;
+        let value = result?;
+        finished?;
+        Ok(value)
     }
 }
 
 impl<T: Send + 'static> Acquire<T> {
-    pub(super) fn new(
+    fn new(
         handle: Result<Arc<Handle>, Error>,
-        key: &[u8],
-        wait: Wait,
-        convert: fn(Option<Lock>) -> T,
+        key: Result<Key, Error>,
+        mode: Mode,
+        convert: fn(Option<Lock>) -> Option<T>,
     ) -> Self {
         Self {
             handle,
-            key: validate::key(key),
-            lease: DEFAULT_LEASE,
-            wait: Ok(wait),
+            key,
+            lease: None,
+            mode,
+            attach: None,
             keep_alive: false,
+            scoped: false,
+            min_hold: Duration::ZERO,
             max_hold: None,
             on_lost: None,
             convert,
@@ -70,7 +141,7 @@ impl<T: Send + 'static> Acquire<T> {
     /// The range is 1 ms to the server's `max_lease`. If this process dies, other clients wait
     /// until the lease expires.
     pub fn lease(mut self, lease: Duration) -> Self {
-        self.lease = lease;
+        self.lease = Some(lease);
         self
     }
 
@@ -79,6 +150,23 @@ impl<T: Send + 'static> Acquire<T> {
     /// Renewals continue while the caller's thread is busy. The lease must be at least 1 s.
     pub fn keep_alive(mut self) -> Self {
         self.keep_alive = true;
+        self
+    }
+
+    /// Applies the default of a scope: automatic renewal unless a lease is set.
+    #[doc(hidden)]
+    pub fn scoped(mut self) -> Self {
+        self.scoped = true;
+        self
+    }
+
+    /// Keeps the key locked for at least this long after the grant, even if the lock is released or
+    /// expires sooner. Releasing does not wait.
+    ///
+    /// This makes a scheduled job run once although the hosts' clocks differ. The range is zero, the
+    /// default, to the server's `max_lease`.
+    pub fn min_hold(mut self, min_hold: Duration) -> Self {
+        self.min_hold = min_hold;
         self
     }
 
@@ -102,24 +190,43 @@ impl<T: Send + 'static> Acquire<T> {
     }
 
     fn command(&self) -> Result<Command, Error> {
-        if self.keep_alive && self.lease < MIN_KEEP_ALIVE_LEASE {
+        let keep_alive = self.keep_alive || (self.scoped && self.lease.is_none());
+        let lease = self.lease.unwrap_or(DEFAULT_LEASE);
+        if keep_alive && lease < MIN_KEEP_ALIVE_LEASE {
             let expected = "at least 1 s with keep_alive";
-            return Err(Error::invalid_duration("lease", self.lease, expected));
+            return Err(Error::invalid_duration("lease", lease, expected));
         }
         let key = self.key.clone()?;
         let max_hold = self
             .max_hold
             .map(|value| validate::duration("max_hold", value));
+        let min_hold =
+            (!self.min_hold.is_zero()).then(|| validate::duration("min_hold", self.min_hold));
         let options = AcquireOptions {
-            lease: validate::duration("lease", self.lease)?,
-            wait: self.wait.clone()?,
-            keep_alive: self.keep_alive,
+            lease: validate::duration("lease", lease)?,
+            wait: match self.mode {
+                Mode::Try => Wait::No,
+                Mode::Wait(wait) => validate::wait(wait)?,
+                Mode::Deadline(deadline) => validate::deadline(deadline)?,
+            },
+            keep_alive,
+            min_hold: min_hold.transpose()?,
             max_hold: max_hold.transpose()?,
         };
-        if self.max_hold.is_some() && !self.keep_alive {
+        if self.max_hold.is_some() && !keep_alive {
             return Err(Error::invalid_argument("max_hold requires keep_alive"));
         }
-        Ok(Command::Acquire { key, options })
+        match self.attach {
+            None => Ok(Command::Acquire { key, options }),
+            Some(_) if options.min_hold.is_some() || options.wait != Wait::Forever => Err(
+                Error::invalid_argument("wait and min_hold do not apply to attach"),
+            ),
+            Some(token) => Ok(Command::Attach {
+                key,
+                token,
+                options,
+            }),
+        }
     }
 }
 
@@ -132,14 +239,17 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
             convert,
             ..
         } = acquire;
-        Call::new(handle, command, move |outcome, handle| {
-            let Outcome::Acquired { lock, key, token } = outcome else {
-                return convert(None);
+        Call::fallible(handle, command, move |outcome, handle| {
+            let lock = match outcome {
+                Outcome::Acquired { lock, key, token } => {
+                    if let Some(on_lost) = on_lost {
+                        handle.on_lost(lock, on_lost);
+                    }
+                    Some(Lock::new(handle.clone(), lock, key, token))
+                }
+                _ => None,
             };
-            if let Some(on_lost) = on_lost {
-                handle.on_lost(lock, on_lost);
-            }
-            convert(Some(Lock::new(handle, lock, &key, token)))
+            convert(lock).ok_or_else(|| Error::new(ErrorKind::WaitTimeout, "lock is already held"))
         })
     }
 }
@@ -158,8 +268,9 @@ impl<T> fmt::Debug for Acquire<T> {
         f.debug_struct("Acquire")
             .field("key", &self.key)
             .field("lease", &self.lease)
-            .field("wait", &self.wait)
+            .field("mode", &self.mode)
             .field("keep_alive", &self.keep_alive)
+            .field("min_hold", &self.min_hold)
             .field("max_hold", &self.max_hold)
             .finish_non_exhaustive()
     }

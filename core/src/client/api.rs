@@ -4,6 +4,7 @@ use super::acquire::{Acquire, TryAcquire};
 use super::call::Call;
 use super::config::{Config, IntoServers, Options};
 use super::handle::Handle;
+use super::log::LogRecord;
 use super::session::{Command, Outcome};
 use super::types::{FollowRedirects, KeyState, LockPage, Status, Waiters};
 use super::validate;
@@ -11,7 +12,7 @@ use crate::error::Error;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::net::Dialer;
-use crate::protocol::{Token, Wait};
+use crate::protocol::{Key, Token};
 use crate::sys::fork::PerProcess;
 use std::fmt;
 use std::path::Path;
@@ -129,9 +130,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn acquire(&self, key: impl AsRef<[u8]>) -> Acquire {
-        Acquire::new(self.handle(), key.as_ref(), Wait::Forever, |lock| {
-            lock.expect("a waiting acquire returns a lock or an error")
-        })
+        Acquire::waiting(self.handle(), self.key(key))
     }
 
     /// Acquires the lock on `key` if it is free, and returns `None` otherwise.
@@ -153,7 +152,74 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn try_acquire(&self, key: impl AsRef<[u8]>) -> TryAcquire {
-        Acquire::new(self.handle(), key.as_ref(), Wait::No, |lock| lock)
+        Acquire::nonblocking(self.handle(), self.key(key))
+    }
+
+    /// Takes over a lock that was [detached](crate::Lock::detach), usually by another process.
+    ///
+    /// This renews the grant for the builder's lease (30 s by default). `wait`, `deadline` and
+    /// `min_hold` do not apply. If the call is cancelled, the lock is either released or left to
+    /// expire. See "Detach and attach" under "Clients" in `docs/semantics.md`.
+    ///
+    /// # Errors
+    ///
+    /// [`LockLost`](ErrorKind::LockLost) if `token` no longer holds `key`, or a [common
+    /// error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(web: fairlock::Client, worker: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let token = web.acquire("export").await?.detach();
+    /// let lock = worker.attach("export", token).keep_alive().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn attach(&self, key: impl AsRef<[u8]>, token: Token) -> Acquire {
+        self.acquire(key).attach(token)
+    }
+
+    /// Returns whether any client holds `key`. The answer can be out of date when it arrives.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// println!("export running: {}", client.locked("export").await?);
+    /// # Ok(()) }
+    /// ```
+    pub fn locked(&self, key: impl AsRef<[u8]>) -> Call<bool> {
+        let command = self.key(key).map(|key| Command::Inspect { key });
+        Call::new(self.handle(), command, |outcome, _| {
+            matches!(outcome, Outcome::Key(KeyState::Held(_)))
+        })
+    }
+
+    /// Releases the current grant of `key`, ignoring its `min_hold`. Returns false if there is none.
+    ///
+    /// The holder keeps running until its next renewal or release; see "Leases" in
+    /// `docs/semantics.md`. Retries never release a later grant. This needs the `inspect`
+    /// permission, and `release_others` for another user's lock.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`release`](Self::release).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// client.force_release("stuck-job").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn force_release(&self, key: impl AsRef<[u8]>) -> Call<bool> {
+        let command = self.key(key).map(|key| Command::ForceRelease { key });
+        Call::new(self.handle(), command, |outcome, _| {
+            matches!(outcome, Outcome::Confirmed)
+        })
     }
 
     /// Releases a lock by its token. Returns false if `token` does not hold `key`.
@@ -176,7 +242,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn release(&self, key: impl AsRef<[u8]>, token: Token) -> Call<bool> {
-        let command = validate::key(key.as_ref()).map(|key| Command::Release { key, token });
+        let command = self.key(key).map(|key| Command::Release { key, token });
         Call::new(self.handle(), command, |outcome, _| {
             matches!(outcome, Outcome::Confirmed)
         })
@@ -199,7 +265,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn renew(&self, key: impl AsRef<[u8]>, token: Token, lease: Duration) -> Call<bool> {
-        let command = validate::key(key.as_ref()).and_then(|key| {
+        let command = self.key(key).and_then(|key| {
             let lease = validate::duration("lease", lease)?;
             Ok(Command::Renew { key, token, lease })
         });
@@ -224,9 +290,14 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn inspect(&self, key: impl AsRef<[u8]>) -> Call<KeyState> {
-        let command = validate::key(key.as_ref()).map(|key| Command::Inspect { key });
-        Call::new(self.handle(), command, |outcome, _| match outcome {
-            Outcome::Key(state) => state,
+        let command = self.key(key).map(|key| Command::Inspect { key });
+        Call::new(self.handle(), command, |outcome, handle| match outcome {
+            Outcome::Key(mut state) => {
+                if let KeyState::Held(held) = &mut state {
+                    handle.namespace.strip(&mut held.key);
+                }
+                state
+            }
             other => unreachable!("inspect returned {other:?}"),
         })
     }
@@ -247,7 +318,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn waiters(&self, key: impl AsRef<[u8]>, limit: u32) -> Call<Waiters> {
-        let command = validate::key(key.as_ref()).and_then(|key| {
+        let command = self.key(key).and_then(|key| {
             let limit = validate::row_limit(limit)?;
             Ok(Command::Waiters { key, limit })
         });
@@ -283,16 +354,21 @@ impl Client {
         after: Option<&[u8]>,
         limit: u32,
     ) -> Call<LockPage> {
-        let prefix = Some(prefix.as_ref()).filter(|prefix| !prefix.is_empty());
+        let namespace = &self.0.config.namespace;
         let command = validate::row_limit(limit).and_then(|limit| {
             Ok(Command::Locks {
-                prefix: prefix.map(validate::key).transpose()?,
-                after: after.map(validate::key).transpose()?,
+                prefix: namespace.prefix(prefix.as_ref())?,
+                after: after.map(|after| namespace.cursor(after)).transpose()?,
                 limit,
             })
         });
-        Call::new(self.handle(), command, |outcome, _| match outcome {
-            Outcome::Locks(page) => page,
+        Call::new(self.handle(), command, |outcome, handle| match outcome {
+            Outcome::Locks(mut page) => {
+                let keys = page.locks.iter_mut().map(|held| &mut held.key);
+                keys.chain(&mut page.next)
+                    .for_each(|key| handle.namespace.strip(key));
+                page
+            }
             other => unreachable!("locks returned {other:?}"),
         })
     }
@@ -342,6 +418,22 @@ impl Client {
         Call::new(self.handle(), Ok(Command::Close), |_, _| ())
     }
 
+    /// Returns the configured server addresses, as `host:port`.
+    #[must_use]
+    pub fn servers(&self) -> Vec<String> {
+        (&self.0.config.servers).into_servers()
+    }
+
+    /// Returns the [namespace](ClientBuilder::namespace), which may be empty.
+    #[must_use]
+    pub fn namespace(&self) -> &[u8] {
+        self.0.config.namespace.as_bytes()
+    }
+
+    fn key(&self, key: impl AsRef<[u8]>) -> Result<Key, Error> {
+        self.0.config.namespace.key(key.as_ref())
+    }
+
     /// Returns this process's session, starting one if necessary.
     fn handle(&self) -> Result<Arc<Handle>, Error> {
         let ClientInner { config, handle } = &*self.0;
@@ -365,9 +457,30 @@ pub struct ClientBuilder(Options);
 impl ClientBuilder {
     /// Sets the server addresses, as `host` or `host:port`, in any order.
     ///
+    /// Alternatively, pass one URL: `fairlock://a:7420,b:7420`, or `fairlocks://` for TLS. It may
+    /// start with a percent-encoded `user:password@` or `secret@`, which [`secret`](Self::secret)
+    /// overrides.
+    ///
     /// The default is `FAIRLOCK_SERVERS`, or else `127.0.0.1:7420`.
     pub fn servers(mut self, servers: impl IntoServers) -> Self {
         self.0.servers = Some(servers.into_servers());
+        self
+    }
+
+    /// Sets a literal prefix for all keys, such as `"billing:"`. Returned keys omit it.
+    ///
+    /// It counts towards the key length limit. The default is `FAIRLOCK_NAMESPACE`, or else none.
+    pub fn namespace(mut self, prefix: impl AsRef<[u8]>) -> Self {
+        self.0.namespace = Some(prefix.as_ref().to_vec());
+        self
+    }
+
+    /// Passes reconnects, failovers, lost locks and failed releases to `callback`.
+    ///
+    /// By default they are logged with `tracing`. The rules of [`Call::submit`] apply to the
+    /// callback; in particular, it must not block.
+    pub fn on_log(mut self, callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> Self {
+        self.0.on_log = Some(Arc::new(callback));
         self
     }
 

@@ -109,6 +109,57 @@ impl Client {
         Ok(lock.map(Lock))
     }
 
+    /// Runs `body` while holding the lock on `key`, which is renewed unless `options` sets a lease.
+    ///
+    /// # Errors
+    ///
+    /// See [`Acquire::run`].
+    pub fn with_lock<R, E: From<Error>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: impl FnOnce(Acquire) -> Acquire,
+        body: impl FnOnce(&Lock) -> Result<R, E>,
+    ) -> Result<R, E> {
+        let lock = self.acquire_with(key, |acquire| options(acquire).scoped())?;
+        let result = body(&lock);
+        let finished = lock.finish();
+        let value = result?;
+        finished?;
+        Ok(value)
+    }
+
+    /// Takes over a detached lock, with the options that the closure sets.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::attach`](crate::Client::attach).
+    pub fn attach(
+        &self,
+        key: impl AsRef<[u8]>,
+        token: Token,
+        options: impl FnOnce(Acquire) -> Acquire,
+    ) -> Result<Lock, Error> {
+        options(self.0.attach(key, token)).block().map(Lock)
+    }
+
+    /// Returns whether any client holds `key`.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::locked`](crate::Client::locked).
+    pub fn locked(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.0.locked(key).block()
+    }
+
+    /// Releases the current grant of `key`. Returns false if there is none.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::force_release`](crate::Client::force_release).
+    pub fn force_release(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.0.force_release(key).block()
+    }
+
     /// Releases a lock by its token. Returns false if `token` does not hold `key`.
     ///
     /// # Errors
@@ -222,9 +273,13 @@ impl Lock {
         self.0.renew_for(lease).block()
     }
 
-    /// Stops renewing the lock and returns its token, without releasing it.
-    pub fn detach(self) -> Token {
-        self.0.detach()
+    /// Releases the lock, and fails if it was not held throughout.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Lock::finish`](crate::Lock::finish).
+    pub fn finish(&self) -> Result<(), Error> {
+        self.0.finish().block()
     }
 }
 

@@ -4,6 +4,7 @@ use super::handle::Handle;
 use super::session::{CallId, Command, Outcome};
 use super::{callback, runtime};
 use crate::error::Error;
+use crate::protocol::Key;
 use crate::sys::fork;
 use futures_channel::oneshot;
 use std::fmt;
@@ -20,19 +21,39 @@ use std::time::Duration;
 pub struct Call<T> {
     /// Invalid arguments are reported when the call starts.
     request: Result<(Arc<Handle>, Command), Error>,
-    convert: Box<dyn FnOnce(Outcome, Arc<Handle>) -> T + Send>,
+    /// The key to report in errors.
+    key: Option<Key>,
+    convert: Convert<T>,
 }
+
+type Convert<T> = Box<dyn FnOnce(Outcome, &Arc<Handle>) -> Result<T, Error> + Send>;
 
 impl<T: Send + 'static> Call<T> {
     pub(super) fn new(
         handle: Result<Arc<Handle>, Error>,
         command: Result<Command, Error>,
-        convert: impl FnOnce(Outcome, Arc<Handle>) -> T + Send + 'static,
+        convert: impl FnOnce(Outcome, &Arc<Handle>) -> T + Send + 'static,
+    ) -> Self {
+        Self::fallible(handle, command, |outcome, handle| {
+            Ok(convert(outcome, handle))
+        })
+    }
+
+    pub(super) fn fallible(
+        handle: Result<Arc<Handle>, Error>,
+        command: Result<Command, Error>,
+        convert: impl FnOnce(Outcome, &Arc<Handle>) -> Result<T, Error> + Send + 'static,
     ) -> Self {
         Self {
+            key: command.as_ref().ok().and_then(Command::key).cloned(),
             request: command.and_then(|command| Ok((handle?, command))),
             convert: Box::new(convert),
         }
+    }
+
+    pub(super) fn with_key(mut self, key: Key) -> Self {
+        self.key = Some(key);
+        self
     }
 
     /// Starts the operation and passes its result to `callback`, exactly once.
@@ -57,8 +78,14 @@ impl<T: Send + 'static> Call<T> {
             Ok((handle, _)) if handle.is_inherited() => complete(Err(Error::forked())),
             Ok((handle, command)) => {
                 let owner = handle.clone();
-                let convert = move |outcome| (self.convert)(outcome, owner);
-                let call = handle.submit(command, Box::new(|result| complete(result.map(convert))));
+                let convert = move |result: Result<Outcome, Error>| {
+                    let result = result.and_then(|outcome| (self.convert)(outcome, &owner));
+                    result.map_err(|error| match self.key {
+                        Some(key) => error.with_key(owner.namespace.decode(&key)),
+                        None => error,
+                    })
+                };
+                let call = handle.submit(command, Box::new(|result| complete(convert(result))));
                 return CancelHandle(call.map(|call| (Arc::downgrade(&handle), call)));
             }
         }

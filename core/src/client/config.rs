@@ -1,6 +1,9 @@
 //! Client configuration: explicit options, then environment variables, then defaults.
 
+use super::log::OnLog;
+use super::namespace::Namespace;
 use super::types::FollowRedirects;
+use super::url::parse_servers;
 use super::validate;
 use crate::error::Error;
 #[cfg(feature = "tls")]
@@ -15,7 +18,7 @@ use std::time::Duration;
 /// The default of [`ClientBuilder::connect_timeout`](crate::ClientBuilder::connect_timeout).
 pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One or more server addresses: a comma-separated string, a `SocketAddr`, or a list of either.
+/// One or more server addresses: a URL, a comma-separated string, a `SocketAddr`, or a list.
 pub trait IntoServers {
     /// Converts the addresses to strings.
     fn into_servers(self) -> Vec<String>;
@@ -45,6 +48,8 @@ impl_into_servers! {
 pub(super) struct Config {
     pub(super) servers: Vec<Address>,
     name: Option<Vec<u8>>,
+    pub(super) namespace: Namespace,
+    pub(super) on_log: Option<OnLog>,
     pub(super) secret: Option<Vec<u8>>,
     pub(super) connect_timeout: Duration,
     pub(super) retry_for: Duration,
@@ -81,6 +86,8 @@ impl Config {
 pub(super) struct Options {
     pub(super) servers: Option<Vec<String>>,
     pub(super) name: Option<Vec<u8>>,
+    pub(super) namespace: Option<Vec<u8>>,
+    pub(super) on_log: Option<OnLog>,
     pub(super) secret: Option<Vec<u8>>,
     pub(super) secret_file: Option<PathBuf>,
     pub(super) connect_timeout: Option<Duration>,
@@ -95,10 +102,18 @@ impl Options {
         self.resolve_with(Env(&|name| std::env::var_os(name)))
     }
 
-    fn resolve_with(self, env: Env<'_>) -> Result<Config, Error> {
+    fn resolve_with(mut self, env: Env<'_>) -> Result<Config, Error> {
         let servers = match self.servers {
             Some(servers) => servers,
             None => vec![default_servers(env)?],
+        };
+        let servers = parse_servers(&servers)?;
+        if self.secret_file.is_none() {
+            self.secret = self.secret.or(servers.secret);
+        }
+        let namespace = match self.namespace {
+            Some(namespace) => namespace,
+            None => env.string("FAIRLOCK_NAMESPACE")?.unwrap_or_default().into(),
         };
         let connect_timeout = self.connect_timeout.unwrap_or(DEFAULT_CONNECT_TIMEOUT);
         validate::duration("connect_timeout", connect_timeout)?;
@@ -113,7 +128,24 @@ impl Options {
         validate::length("secret", secret.as_deref(), limits::SECRET_BYTES)?;
         validate::length("name", self.name.as_deref(), limits::NAME_BYTES)?;
 
+        if servers.tls == Some(true) {
+            self.tls.enabled.get_or_insert(cfg!(feature = "tls"));
+        }
         let tls = self.tls.resolve(env)?;
+        match (servers.tls, &tls) {
+            (Some(true), None) => {
+                let message =
+                    "fairlocks:// requires TLS, but the tls option or feature is disabled";
+                return Err(Error::invalid_argument(message));
+            }
+            (Some(false), Some(tls)) => {
+                return Err(Error::invalid_argument(format!(
+                    "{} is set, but fairlock:// is plain TCP; use fairlocks://",
+                    tls.first_set().unwrap_or("tls")
+                )));
+            }
+            _ => {}
+        }
         #[cfg(not(feature = "tls"))]
         if let Some(tls) = tls {
             return Err(Error::invalid_argument(format!(
@@ -122,7 +154,9 @@ impl Options {
             )));
         }
         Ok(Config {
-            servers: Address::parse_list(&servers)?,
+            servers: servers.addresses,
+            namespace: Namespace::new(namespace)?,
+            on_log: self.on_log,
             name: self.name,
             secret,
             connect_timeout,
@@ -311,6 +345,15 @@ mod tests {
             o.secret_file = Some("y".into());
         });
         check("/no/file", |o| o.secret_file = Some("/no/file".into()));
+        check("namespace", |o| o.namespace = Some(vec![b'x'; 512]));
+        check("requires TLS", |o| {
+            o.servers = Some(vec!["fairlocks://a".into()]);
+            o.tls.enabled = Some(false);
+        });
+        check("ca_file is set", |o| {
+            o.servers = Some(vec!["fairlock://a".into()]);
+            o.tls.ca_file = Some("ca.pem".into());
+        });
         check("address", |o| o.servers = Some(vec![]));
     }
 
@@ -323,6 +366,14 @@ mod tests {
             with_variable("FAIRLOCK_SERVER", "a:1"),
             "mean FAIRLOCK_SERVERS?",
         );
+    }
+
+    #[test]
+    fn reads_url_and_namespace_from_environment() {
+        let config = with_variable("FAIRLOCK_SERVERS", "fairlock://u:p@a").unwrap();
+        assert_eq!(config.secret.unwrap(), b"u:p");
+        let config = with_variable("FAIRLOCK_NAMESPACE", "app:").unwrap();
+        assert_eq!(config.namespace.as_bytes(), b"app:");
     }
 
     #[test]
@@ -350,6 +401,10 @@ mod tests {
             let name = format!("FAIRLOCK_{option}");
             assert_invalid(with_variable(&name, "true"), &format!("{name} is set, but"));
         }
+        assert_invalid(
+            with_variable("FAIRLOCK_SERVERS", "fairlocks://a"),
+            "requires TLS",
+        );
         assert!(with_variable("FAIRLOCK_TLS", "false").is_ok());
     }
 }

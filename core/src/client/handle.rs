@@ -1,6 +1,7 @@
 //! The callers' side of a running session.
 
 use super::config::Config;
+use super::namespace::Namespace;
 use super::session::{self, CallId, Command, LockId, LockStatus, Session};
 use super::state::{Completion, OnLost, Shared};
 use super::{cork, driver, runtime};
@@ -20,6 +21,7 @@ const MAX_IN_FLIGHT_FOR_DIRECT_WRITE: usize = 4;
 /// In a forked child, the methods of an inherited handle have no effect.
 pub(super) struct Handle {
     shared: Arc<Shared>,
+    pub(super) namespace: Namespace,
 }
 
 impl Handle {
@@ -29,7 +31,8 @@ impl Handle {
             let message = format!("cannot start the client: {error}");
             Error::new(ErrorKind::ConnectionFailed, message).with_source(error)
         })?;
-        Ok(Arc::new(Self { shared }))
+        let namespace = config.namespace.clone();
+        Ok(Arc::new(Self { shared, namespace }))
     }
 
     pub(super) fn is_inherited(&self) -> bool {
@@ -103,9 +106,9 @@ impl Handle {
 
     pub(super) fn detach_lock(&self, lock: LockId) {
         self.shared.with(|state, now| {
-            state.unwatch(lock);
             state.session.detach_lock(lock, now);
             state.drain_events();
+            state.unwatch(lock);
         });
     }
 }
@@ -132,7 +135,7 @@ fn spawn_session(config: &Config) -> io::Result<Arc<Shared>> {
         follow_redirects: config.follow_redirects,
         seed: getrandom::u64()?,
     };
-    let shared = Shared::new(Session::new(session_config, clock::now()), config.dialer());
+    let shared = Shared::new(Session::new(session_config, clock::now()), config);
     runtime::spawn(driver::run(shared.clone()))?;
     Ok(shared)
 }

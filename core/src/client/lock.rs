@@ -8,6 +8,7 @@ use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Token};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A held lock. It is not tied to a thread, task or connection.
@@ -21,43 +22,60 @@ use std::time::Duration;
 /// the resource with the fencing [`token`](Self::token). See "Leases" and "Failures" in
 /// `docs/semantics.md`.
 #[must_use = "the lock is released when this is dropped"]
-pub struct Lock {
-    guard: Arc<ReleaseOnDrop>,
-    key: Vec<u8>,
-    token: Token,
-}
+pub struct Lock(Arc<LockInner>);
 
 /// Shared by a [`Lock`] and its calls, which may outlive it.
-struct ReleaseOnDrop {
+struct LockInner {
     handle: Arc<Handle>,
     id: LockId,
+    /// The key without the namespace.
+    key: Vec<u8>,
+    server_key: Key,
+    token: Token,
+    release_on_drop: AtomicBool,
 }
 
-impl Drop for ReleaseOnDrop {
+impl Drop for LockInner {
     fn drop(&mut self) {
-        self.handle.drop_lock(self.id);
+        if *self.release_on_drop.get_mut() {
+            self.handle.drop_lock(self.id);
+        } else {
+            self.handle.detach_lock(self.id);
+        }
     }
 }
 
 impl Lock {
-    pub(super) fn new(handle: Arc<Handle>, id: LockId, key: &Key, token: Token) -> Self {
-        Self {
-            guard: Arc::new(ReleaseOnDrop { handle, id }),
-            key: key.decode(),
+    pub(super) fn new(handle: Arc<Handle>, id: LockId, key: Key, token: Token) -> Self {
+        Self(Arc::new(LockInner {
+            key: handle.namespace.decode(&key),
+            server_key: key,
+            handle,
+            id,
             token,
-        }
+            release_on_drop: AtomicBool::new(true),
+        }))
     }
 
-    /// Returns the locked key.
+    /// Returns another handle to the same lock.
+    pub(super) fn share(&self) -> Self {
+        Self(self.0.clone())
+    }
+
+    pub(super) fn disable_release_on_drop(&self) {
+        self.0.release_on_drop.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns the locked key, without the client's namespace.
     #[must_use]
     pub fn key(&self) -> &[u8] {
-        &self.key
+        &self.0.key
     }
 
     /// Returns the fencing token. See [`Fence`](crate::Fence) for how to use it.
     #[must_use]
     pub fn token(&self) -> Token {
-        self.token
+        self.0.token
     }
 
     /// Returns the length of the lease: the one acquired, or the last one that extended the lock.
@@ -84,6 +102,35 @@ impl Lock {
         self.status().lost
     }
 
+    /// Fails unless the lock is held. This does not contact the server.
+    ///
+    /// # Errors
+    ///
+    /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost,
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it was released or detached, or
+    /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # fn example(lock: fairlock::Lock) -> Result<(), fairlock::Error> {
+    /// for batch in 0..10 {
+    ///     lock.check()?;
+    ///     println!("processing batch {batch}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn check(&self) -> Result<(), Error> {
+        let status = self.status();
+        let error = match status.lost {
+            Some(reason) => Error::lost(reason),
+            None if status.held => return Ok(()),
+            None if self.0.handle.is_inherited() => Error::forked(),
+            None => Error::invalid_argument("lock was released or detached"),
+        };
+        Err(error.with_key(self.key()))
+    }
+
     /// Renews the lease for its full length.
     ///
     /// The request is retried until it is confirmed or the lock is lost. A cancelled renewal may
@@ -106,7 +153,7 @@ impl Lock {
     /// # Ok(()) }
     /// ```
     pub fn renew(&self) -> Call<()> {
-        let lock = self.guard.id;
+        let lock = self.0.id;
         self.call(Ok(Command::RenewLock { lock, lease: None }), drop)
     }
 
@@ -126,7 +173,7 @@ impl Lock {
     /// ```
     pub fn renew_for(&self, lease: Duration) -> Call<()> {
         let command = validate::duration("lease", lease).map(|lease| Command::RenewLock {
-            lock: self.guard.id,
+            lock: self.0.id,
             lease: Some(lease),
         });
         self.call(command, drop)
@@ -152,10 +199,34 @@ impl Lock {
     /// # Ok(()) }
     /// ```
     pub fn release(&self) -> Call<bool> {
-        let lock = self.guard.id;
+        let lock = self.0.id;
         self.call(Ok(Command::ReleaseLock { lock }), |outcome| {
             matches!(outcome, Outcome::Confirmed)
         })
+    }
+
+    /// Ends a critical section: releases the lock, and fails if it was not held throughout.
+    ///
+    /// Unlike with [`release`](Self::release), a release that cannot be confirmed is only logged,
+    /// because the work was protected. This does nothing after `release` or
+    /// [`detach`](Self::detach). See "Scopes" under "Clients" in `docs/semantics.md`.
+    ///
+    /// # Errors
+    ///
+    /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost, or
+    /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let lock = client.acquire("job").await?;
+    /// println!("working");
+    /// lock.finish().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn finish(&self) -> Call<()> {
+        self.call(Ok(Command::FinishLock { lock: self.0.id }), drop)
     }
 
     /// Waits until the lock is lost and returns the reason, or `None` if it is released instead.
@@ -174,7 +245,7 @@ impl Lock {
     /// # }
     /// ```
     pub async fn lost(&self) -> Option<LostReason> {
-        if let Some(mut ended) = self.guard.handle.watch_lock(self.guard.id) {
+        if let Some(mut ended) = self.0.handle.watch_lock(self.0.id) {
             let _ = ended.changed().await;
         }
         self.lost_reason()
@@ -194,13 +265,14 @@ impl Lock {
     /// # }
     /// ```
     pub fn on_lost(&self, callback: impl FnOnce(LostReason) + Send + 'static) {
-        self.guard.handle.on_lost(self.guard.id, Box::new(callback));
+        self.0.handle.on_lost(self.0.id, Box::new(callback));
     }
 
     /// Stops renewing the lock and returns its token, without releasing it.
     ///
-    /// The key stays locked until the lease expires or the token is passed to
-    /// [`Client::release`](crate::Client::release).
+    /// The key stays locked until the lease expires. Until then, any process can pass the token to
+    /// [`Client::attach`](crate::Client::attach) or [`Client::release`](crate::Client::release).
+    /// This handle no longer affects the lock, and its `release` returns false.
     ///
     /// # Examples
     ///
@@ -210,13 +282,13 @@ impl Lock {
     /// client.release("job", token).await?;
     /// # Ok(()) }
     /// ```
-    pub fn detach(self) -> Token {
-        self.guard.handle.detach_lock(self.guard.id);
-        self.token
+    pub fn detach(&self) -> Token {
+        self.0.handle.detach_lock(self.0.id);
+        self.0.token
     }
 
     fn status(&self) -> LockStatus {
-        self.guard.handle.lock_status(self.guard.id)
+        self.0.handle.lock_status(self.0.id)
     }
 
     fn call<T: Send + 'static>(
@@ -224,19 +296,20 @@ impl Lock {
         command: Result<Command, Error>,
         convert: fn(Outcome) -> T,
     ) -> Call<T> {
-        let guard = self.guard.clone();
+        let guard = self.0.clone();
         Call::new(Ok(guard.handle.clone()), command, move |outcome, _| {
             drop(guard);
             convert(outcome)
         })
+        .with_key(self.0.server_key.clone())
     }
 }
 
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lock")
-            .field("key", &String::from_utf8_lossy(&self.key))
-            .field("token", &self.token)
+            .field("key", &String::from_utf8_lossy(&self.0.key))
+            .field("token", &self.0.token)
             .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,10 @@
 //! `session` is a sans-I/O state machine that makes every decision. The other modules connect it
 //! to sockets, timers and callers. Each group below imports only from the groups above it.
 
+mod log;
+mod namespace;
 mod types;
+pub(crate) mod url;
 mod validate;
 
 mod config;
@@ -29,6 +32,7 @@ pub(crate) mod call;
 mod lock;
 
 mod acquire;
+pub(crate) mod registry;
 
 mod api;
 
@@ -39,4 +43,5 @@ pub use api::{Client, ClientBuilder};
 pub use call::{Call, CallFuture, CancelHandle};
 pub use config::{DEFAULT_CONNECT_TIMEOUT, IntoServers};
 pub use lock::Lock;
+pub use log::{LogLevel, LogRecord};
 pub use types::{FollowRedirects, HeldLock, KeyState, LockPage, Status, Waiter, Waiters};

@@ -4,6 +4,9 @@
 //! access. Only the driver reads from sockets, but callers may write.
 
 use super::callback::{self, Action};
+use super::config::Config;
+use super::log::OnLog;
+use super::namespace::Namespace;
 use super::session::{CallId, Command, ConnectionId, Event, LockId, Micros, Outcome, Session};
 use crate::error::{Error, LostReason};
 use crate::net::{ConnectionError, Dialer, Transport};
@@ -33,9 +36,9 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(session: Session, dialer: Dialer) -> Arc<Self> {
+    pub(super) fn new(session: Session, config: &Config) -> Arc<Self> {
         Arc::new(Self {
-            state: Mutex::new(State::new(session, dialer)),
+            state: Mutex::new(State::new(session, config)),
             fork_generation: fork::generation(),
         })
     }
@@ -76,6 +79,8 @@ pub(super) struct Watchers {
 pub(super) struct State {
     pub(super) session: Session,
     dialer: Arc<Dialer>,
+    namespace: Namespace,
+    on_log: Option<OnLog>,
     dials: BTreeMap<ConnectionId, Dial>,
     transports: BTreeMap<ConnectionId, Box<dyn Transport>>,
     completions: HashMap<CallId, Completion>,
@@ -92,10 +97,12 @@ pub(super) struct State {
 }
 
 impl State {
-    fn new(session: Session, dialer: Dialer) -> Self {
+    fn new(session: Session, config: &Config) -> Self {
         Self {
             session,
-            dialer: Arc::new(dialer),
+            dialer: Arc::new(config.dialer()),
+            namespace: config.namespace.clone(),
+            on_log: config.on_log.clone(),
             dials: BTreeMap::new(),
             transports: BTreeMap::new(),
             completions: HashMap::new(),
@@ -116,7 +123,7 @@ impl State {
         now: Micros,
     ) -> CallId {
         let released = match command {
-            Command::ReleaseLock { lock } => Some(lock),
+            Command::ReleaseLock { lock } | Command::FinishLock { lock } => Some(lock),
             _ => None,
         };
         let call = self.session.submit(command, now);
@@ -275,6 +282,16 @@ impl State {
                 for on_lost in callbacks {
                     self.defer(move || callback::dispatch(move || on_lost(reason)));
                 }
+            }
+            Event::Log(mut record) => {
+                if let Some(key) = &mut record.key {
+                    self.namespace.strip(key);
+                }
+                let on_log = self.on_log.clone();
+                self.defer(move || match on_log {
+                    Some(on_log) => callback::dispatch(move || on_log(&record)),
+                    None => record.trace(),
+                });
             }
             Event::Finished => {
                 self.finished = true;

@@ -1,12 +1,8 @@
 //! Validates arguments and converts them to protocol types.
 
 use crate::error::Error;
-use crate::protocol::{Key, Millis, Wait, limits};
-use std::time::Duration;
-
-pub(super) fn key(bytes: &[u8]) -> Result<Key, Error> {
-    Key::encode(bytes).map_err(|_| Error::invalid_key(bytes))
-}
+use crate::protocol::{Millis, Wait, limits};
+use std::time::{Duration, Instant};
 
 /// Rounds down to whole milliseconds. `option` names the argument in the error.
 pub(super) fn duration(option: &'static str, value: Duration) -> Result<Millis, Error> {
@@ -21,12 +17,20 @@ pub(super) fn duration(option: &'static str, value: Duration) -> Result<Millis, 
 }
 
 pub(super) fn wait(value: Duration) -> Result<Wait, Error> {
-    if value.is_zero() {
+    if value.is_zero() || value == Duration::MAX {
         return Ok(Wait::Forever);
     }
     duration("wait", value).map(Wait::For).map_err(|_| {
         Error::invalid_duration("wait", value, "0 (no limit) or between 1 ms and 1 year")
     })
+}
+
+/// Rounds up, so that the wait does not end before the deadline.
+pub(super) fn deadline(deadline: Instant) -> Result<Wait, Error> {
+    match deadline.saturating_duration_since(Instant::now()) {
+        Duration::ZERO => Ok(Wait::No),
+        remaining => duration("deadline", Millis::at_least(remaining).duration()).map(Wait::For),
+    }
 }
 
 pub(super) fn row_limit(limit: u32) -> Result<u32, Error> {

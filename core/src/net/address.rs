@@ -54,8 +54,8 @@ impl Address {
 fn reject_credentials(text: &str) -> Result<(), Error> {
     if text.contains(['@', '/', '?', '=']) {
         return Err(Error::invalid_argument(
-            "invalid server address: expected host:port, not a URL or credentials; \
-             use the secret option or FAIRLOCK_SECRET to authenticate",
+            "invalid server address: expected host:port without credentials; \
+             use the secret option, FAIRLOCK_SECRET or a fairlock:// URL to authenticate",
         ));
     }
     Ok(())

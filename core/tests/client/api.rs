@@ -81,7 +81,7 @@ fn validates_arguments_locally() {
         .block());
     bad(client.acquire("k").lease(Duration::MAX).block());
     bad(client.acquire("k").wait(Duration::from_micros(999)).block());
-    bad(client.acquire("k").wait(Duration::MAX).block());
+    bad(client.acquire("k").wait(Duration::MAX / 2).block());
     bad(client.acquire("k").lease(second / 2).keep_alive().block());
     bad(client.acquire("k").max_hold(second).block());
     bad(client.acquire("k").max_hold(Duration::ZERO).block());

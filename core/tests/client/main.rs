@@ -10,6 +10,7 @@ mod fork;
 #[cfg(unix)]
 #[path = "../support/forked.rs"]
 mod forked;
+mod ownership;
 mod scripted;
 #[cfg(unix)]
 mod signals;

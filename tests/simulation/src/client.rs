@@ -174,7 +174,7 @@ impl Client {
                 Event::Lost { lock, reason } => {
                     self.workload.lost(cx, &mut self.session, lock, reason)
                 }
-                Event::Finished => {}
+                Event::Log(_) | Event::Finished => {}
             }
         }
     }

@@ -143,6 +143,7 @@ impl Workload {
                     lease,
                     wait,
                     keep_alive: rng.bool(),
+                    min_hold: None,
                     max_hold: None,
                 };
                 (

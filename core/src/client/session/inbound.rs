@@ -86,7 +86,7 @@ impl Inbound<'_> {
             identity.observe_token(token);
             // Release an orphaned grant, unless it is a duplicate of one that is in use.
             if !delivered && !cx.locks.contains_token(token) {
-                Release::by_token(key.to_key(), token, None, cx);
+                Release::by_token(key.to_key(), token, false, None, cx);
             }
         }
         Ok(())

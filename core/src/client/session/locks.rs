@@ -33,12 +33,14 @@ pub(super) struct Lock {
     pub(super) lease: Lease,
     pub(super) state: LockState,
     pub(super) acquired_at: Micros,
-    /// The tag that cancels all attempts of the acquire.
-    pub(super) cancel_tag: Tag,
+    /// The tag that cancels all attempts of the acquire. An attached lock has none.
+    pub(super) cancel_tag: Option<Tag>,
     /// Renewals in flight.
     pub(super) renewals: BTreeSet<OperationId>,
     /// Whether the application still has a handle to the lock.
     pub(super) has_handle: bool,
+    /// Whether the application has asked to release the lock.
+    pub(super) release_called: bool,
     /// When automatic renewal stops. `None` if it is disabled.
     renew_until: Option<Micros>,
     /// Whether a release that failed may nevertheless have reached a server.
@@ -50,7 +52,7 @@ impl Lock {
         key: Key,
         token: Token,
         lease: Lease,
-        cancel_tag: Tag,
+        cancel_tag: Option<Tag>,
         options: &AcquireOptions,
         now: Micros,
     ) -> Lock {
@@ -66,6 +68,7 @@ impl Lock {
             cancel_tag,
             renewals: BTreeSet::new(),
             has_handle: true,
+            release_called: false,
             renew_until: options.keep_alive.then_some(hold_until),
             maybe_released: false,
         }

@@ -48,6 +48,7 @@ pub use types::{
     AcquireOptions, CallId, Command, Config, ConnectionId, Event, LockId, LockStatus, Outcome,
 };
 
+use super::log::LogLevel;
 use crate::error::{Error, LostReason};
 use crate::net::ConnectionError;
 use crate::protocol::{ErrorCode, Opcode};
@@ -65,7 +66,6 @@ use retry::RetryConfig;
 use router::Router;
 use std::fmt;
 use time::{SECOND, earliest, from_duration};
-use tracing::warn;
 
 /// With this many operations in flight, only releases and `Close` are accepted.
 const MAX_IN_FLIGHT: usize = if cfg!(test) { 1000 } else { 1_000_000 };
@@ -147,6 +147,7 @@ impl Session {
     /// Forgets a lock without releasing it. Pending renewals fail with `Cancelled`.
     pub fn detach_lock(&mut self, lock: LockId, now: Micros) {
         let cx = self.context(now);
+        cx.check_expiry(lock);
         cx.stop_renewals(lock, Error::cancelled);
         cx.locks.remove(lock);
     }
@@ -264,7 +265,7 @@ impl Session {
 
     fn admit(&self, command: &Command) -> Result<(), Error> {
         match command {
-            Command::Close => Ok(()),
+            Command::Close | Command::FinishLock { .. } => Ok(()),
             Command::ReleaseLock { lock } if self.cx.locks.is_lost_or_released(*lock) => Ok(()),
             _ if !matches!(self.lifecycle, Lifecycle::Open) => Err(Error::closed()),
             Command::ReleaseLock { .. } | Command::Release { .. } => Ok(()),
@@ -284,8 +285,15 @@ impl Session {
             Command::Connect => query(QueryKind::Connect, cx),
             Command::Acquire { key, options } => Acquire::start(key, options, retry, call, cx),
             Command::ReleaseLock { lock } => Release::explicit(lock, call, cx),
+            Command::FinishLock { lock } => Release::end_scope(lock, call, cx),
+            Command::Attach {
+                key,
+                token,
+                options,
+            } => Renew::attach(key, token, options, call, cx),
+            Command::ForceRelease { key } => query(QueryKind::ForceRelease { key }, cx),
             Command::RenewLock { lock, lease } => Renew::for_lock(lock, lease, Some(call), cx),
-            Command::Release { key, token } => Release::by_token(key, token, Some(call), cx),
+            Command::Release { key, token } => Release::by_token(key, token, false, Some(call), cx),
             Command::Renew { key, token, lease } => Renew::by_token(key, token, lease, call, cx),
             Command::Inspect { key } => query(QueryKind::Inspect { key }, cx),
             Command::Waiters { key, limit } => query(QueryKind::Waiters { key, limit }, cx),
@@ -353,9 +361,10 @@ impl Session {
         for id in cx.scheduler.ids() {
             if let Some(exchange) = cx.scheduler.exchange(id)
                 && exchange.opcode() == Opcode::Release
-                && let Some(key) = exchange.key()
+                && let Some(key) = exchange.key().cloned()
             {
-                warn!(key = %errors::quote_key(key), "release not confirmed before close");
+                let message = "release was not confirmed before the client closed";
+                cx.log(LogLevel::Warn, "release_failed", &key, message);
             }
             cx.terminate(id, Error::closed());
         }

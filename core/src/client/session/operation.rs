@@ -10,10 +10,11 @@ use super::router::Router;
 use super::scheduler::{Scheduler, Task};
 use super::time::Micros;
 use super::types::{CallId, Event, LockId, OperationId, Outcome};
+use crate::client::log::{LogLevel, LogRecord};
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Opcode, Reply};
 use std::collections::VecDeque;
-use tracing::{debug, warn};
+use std::fmt::Display;
 
 pub(super) enum Input<'a> {
     Trigger(Trigger),
@@ -119,6 +120,23 @@ impl Context {
         self.events.push_back(Event::Completed { call, result });
     }
 
+    /// Logs an event that concerns a lock.
+    pub(super) fn log(
+        &mut self,
+        level: LogLevel,
+        event: &'static str,
+        key: &Key,
+        message: impl Display,
+    ) {
+        self.events.push_back(Event::Log(LogRecord {
+            level,
+            event,
+            key: Some(key.decode()),
+            server: None,
+            message: format!("{message} (key {})", quote_key(key)),
+        }));
+    }
+
     /// Ends the running operation and completes its call, if it has one.
     pub(super) fn finish(&mut self, exchange: &mut Exchange, result: Result<Outcome, Error>) {
         exchange.reset(&mut self.router);
@@ -167,11 +185,11 @@ impl Context {
         else {
             return;
         };
-        if reason == LostReason::Closed {
-            debug!(key = %quote_key(&lock.key), token = %lock.token, "releasing lock on close");
-        } else {
-            warn!(key = %quote_key(&lock.key), token = %lock.token, %reason, "lock lost");
-        }
+        let level = match reason {
+            LostReason::Closed => LogLevel::Debug,
+            _ => LogLevel::Warn,
+        };
+        self.log(level, "lock_lost", &lock.key.clone(), Error::lost(reason));
         let state = LockState::Lost {
             reason,
             needs_release: reason != LostReason::Taken,

@@ -6,12 +6,12 @@
 use super::connection::{Connection, Failure, State, Stream, Transmission};
 use super::time::{MILLISECOND, Micros, SECOND, from_duration, seconds};
 use super::types::{Config, ConnectionId, Event, Slot};
+use crate::client::log::{LogLevel, LogRecord};
 use crate::client::types::FollowRedirects;
 use crate::net::Address;
 use crate::protocol::{HelloReply, Role, Tag};
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
-use tracing::{debug, info, warn};
 
 const RECONNECT_INTERVAL: Micros = 3 * SECOND;
 /// The backoff limit for a discovered connection that no request depends on.
@@ -204,7 +204,6 @@ impl Pool {
 
     fn ping_or_close(&mut self, slot: Slot, now: Micros) -> Option<Transition> {
         if self[slot].stream.liveness.is_idle() && self.is_seed_up() && !self.is_needed(slot) {
-            debug!(address = %self[slot].address, "closing unused connection");
             return Some(self.close(slot, false));
         }
         let tag = self.next_tag();
@@ -218,11 +217,21 @@ impl Pool {
         hello: &HelloReply<'_>,
         now: Micros,
     ) -> Transition {
-        let address = &self[slot].address;
+        let address = self[slot].address.clone();
         if self[slot].failure().is_some() {
-            info!(%address, node = hello.node, role = ?hello.role, "connection restored");
+            self.log(
+                LogLevel::Info,
+                "reconnected",
+                &address,
+                "connection restored",
+            );
         } else {
-            debug!(%address, node = hello.node, role = ?hello.role, "connection established");
+            self.log(
+                LogLevel::Debug,
+                "connected",
+                &address,
+                "connection established",
+            );
         }
         self[slot].finish_handshake(hello, now);
         let peers = hello.peers.iter().take(MAX_DISCOVERED);
@@ -293,7 +302,7 @@ impl Pool {
         match &mut self.active {
             Some(active) if active.address == address => active.announced |= announced,
             _ => {
-                info!(%address, failover = announced, "active node changed");
+                self.log(LogLevel::Info, "failover", &address, "active node changed");
                 self.active = Some(ActiveNode { address, announced });
             }
         }
@@ -409,14 +418,27 @@ impl Pool {
         });
     }
 
+    fn log(&mut self, level: LogLevel, event: &'static str, server: &Address, message: &str) {
+        self.events.push_back(Event::Log(LogRecord {
+            level,
+            event,
+            key: None,
+            server: Some(server.to_string()),
+            message: format!("{message} (server {server})"),
+        }));
+    }
+
     /// Resets the open connection in `slot` and schedules its reconnect.
     pub(super) fn fail(&mut self, slot: Slot, error: Failure, now: Micros) -> Transition {
         let was_up = self[slot].is_up();
+        let address = self[slot].address.clone();
         let reconnect_at = if was_up {
-            warn!(address = %self[slot].address, %error, "connection lost");
+            let message = format!("connection lost: {error}");
+            self.log(LogLevel::Warn, "disconnected", &address, &message);
             now + self.with_jitter(RECONNECT_INTERVAL)
         } else {
-            debug!(address = %self[slot].address, %error, "connection attempt failed");
+            let message = format!("cannot connect: {error}");
+            self.log(LogLevel::Debug, "connect_failed", &address, &message);
             let backoff = self.with_jitter(self.backoff(slot));
             now.max(self[slot].attempt_started_at + backoff)
         };

@@ -68,8 +68,9 @@ fn replay(cx: &mut Context) {
             Replay::Release {
                 key,
                 token,
+                force,
                 cancel_tag,
-            } => Release::replay(key, token, cancel_tag, cx),
+            } => Release::replay(key, token, force, cancel_tag, cx),
             Replay::Cancel { key, tag } => Cancel::replay(key, tag, cx),
         }
     }

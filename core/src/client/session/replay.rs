@@ -20,6 +20,7 @@ pub(super) enum Replay {
     Release {
         key: Key,
         token: Token,
+        force: bool,
         cancel_tag: Option<Tag>,
     },
     Cancel {

@@ -74,11 +74,12 @@ impl<T: ?Sized> Scheduler<T> {
         } else if !waiting && let Some(ticket) = task.ticket.take() {
             self.awaiting_connection.remove(&ticket);
         }
-        if state == RouteState::Finished {
-            self.timers.set(id, None);
-        } else {
+        if state != RouteState::Finished {
             self.timers.set(id, deadline);
             self.tasks.insert(id, task);
+        } else if !self.tasks.contains_key(&id) {
+            // Otherwise the task has passed its call, and with it the ID, to a successor.
+            self.timers.set(id, None);
         }
     }
 

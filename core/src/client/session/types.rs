@@ -1,5 +1,6 @@
 //! The inputs and outputs of a session.
 
+use crate::client::log::LogRecord;
 use crate::client::types::{FollowRedirects, KeyState, LockPage, Status, Waiters};
 use crate::error::{Error, LostReason};
 use crate::net::Address;
@@ -58,6 +59,8 @@ pub struct AcquireOptions {
     pub wait: Wait,
     /// Whether to renew the lease automatically.
     pub keep_alive: bool,
+    /// The server keeps the key locked for at least this long after the grant.
+    pub min_hold: Option<Millis>,
     /// Stops automatic renewal this long after the grant.
     pub max_hold: Option<Millis>,
 }
@@ -70,12 +73,22 @@ pub enum Command {
     Connect,
     /// Acquires a lock: `Acquired`, or `NotAcquired` with [`Wait::No`].
     Acquire { key: Key, options: AcquireOptions },
+    /// Renews an existing grant and makes it a lock of this session: `Acquired`.
+    Attach {
+        key: Key,
+        token: Token,
+        options: AcquireOptions,
+    },
+    /// Releases a lock at the end of a scope: `Done`. Fails only if the lock was lost.
+    FinishLock { lock: LockId },
     /// Releases a lock of this session: `Confirmed` or `Stale`.
     ReleaseLock { lock: LockId },
     /// Renews a lock of this session, by default for its current lease: `Done`.
     RenewLock { lock: LockId, lease: Option<Millis> },
     /// Releases any lock by token: `Confirmed` or `Stale`.
     Release { key: Key, token: Token },
+    /// Releases the current grant of a key, ignoring its minimum hold: `Confirmed` or `Stale`.
+    ForceRelease { key: Key },
     /// Renews any lock by token: `Confirmed` or `Stale`.
     Renew {
         key: Key,
@@ -96,6 +109,22 @@ pub enum Command {
     Status,
     /// Fails pending calls, releases held locks and ends the session: `Done`.
     Close,
+}
+
+impl Command {
+    /// Returns the key that the command names, if any.
+    pub fn key(&self) -> Option<&Key> {
+        match self {
+            Command::Acquire { key, .. }
+            | Command::Attach { key, .. }
+            | Command::Release { key, .. }
+            | Command::ForceRelease { key }
+            | Command::Renew { key, .. }
+            | Command::Inspect { key }
+            | Command::Waiters { key, .. } => Some(key),
+            _ => None,
+        }
+    }
 }
 
 /// The result of a successful [`Command`].
@@ -162,6 +191,8 @@ pub enum Event {
     },
     /// A lock was lost. Emitted at most once per lock.
     Lost { lock: LockId, reason: LostReason },
+    /// Something happened that the application should log.
+    Log(LogRecord),
     /// The session has ended and needs no more I/O or timers.
     Finished,
 }

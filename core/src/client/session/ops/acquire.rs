@@ -132,7 +132,7 @@ impl Acquire {
             key: self.key.as_ref(),
             lease: self.options.lease,
             wait,
-            min_hold: None,
+            min_hold: self.options.min_hold,
             tag: Some(self.tag),
         };
         exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
@@ -197,7 +197,7 @@ impl Acquire {
             key.clone(),
             token,
             lease,
-            self.cancel_tag(),
+            Some(self.cancel_tag()),
             &self.options,
             cx.now,
         );
@@ -258,7 +258,8 @@ impl Acquire {
     fn release(&mut self, token: Token, cx: &mut Context) {
         if self.unconfirmed.is_none_or(|grant| grant.token != token) {
             self.released.push(token);
-            Release::by_token(self.key.clone(), token, None, cx);
+            let force = self.options.min_hold.is_some();
+            Release::by_token(self.key.clone(), token, force, None, cx);
         }
     }
 }

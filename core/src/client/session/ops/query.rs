@@ -1,5 +1,6 @@
 //! Read-only requests. They leave no state on the server, so each attempt is independent.
 
+use super::release::Release;
 use crate::client::session::exchange::{Action, Exchange};
 use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
@@ -13,6 +14,10 @@ pub(crate) enum QueryKind {
     /// Sends nothing, and completes as soon as a request could be sent.
     Connect,
     Inspect {
+        key: Key,
+    },
+    /// Inspects the key, then passes the call on to a release of the holder's token.
+    ForceRelease {
         key: Key,
     },
     Waiters {
@@ -39,7 +44,9 @@ impl Query {
     pub(crate) fn start(kind: QueryKind, retry: RetryConfig, call: CallId, cx: &mut Context) {
         let (opcode, key) = match &kind {
             QueryKind::Connect => (Opcode::Hello, None),
-            QueryKind::Inspect { key } => (Opcode::Inspect, Some(key)),
+            QueryKind::Inspect { key } | QueryKind::ForceRelease { key } => {
+                (Opcode::Inspect, Some(key))
+            }
             QueryKind::Waiters { key, .. } => (Opcode::Waiters, Some(key)),
             QueryKind::Locks { .. } => (Opcode::List, None),
             QueryKind::Status => (Opcode::Status, None),
@@ -60,7 +67,7 @@ impl Query {
         let tag = cx.router.pool.next_tag();
         let request = match &self.kind {
             QueryKind::Connect => return cx.finish(exchange, Ok(Outcome::Done)),
-            QueryKind::Inspect { key } => Request::Inspect {
+            QueryKind::Inspect { key } | QueryKind::ForceRelease { key } => Request::Inspect {
                 key: key.as_ref(),
                 tag: Some(tag),
             },
@@ -84,6 +91,18 @@ impl Query {
             QueryKind::Status => Request::Status,
         };
         exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+    }
+
+    fn finish(&self, outcome: Outcome, exchange: &mut Exchange, cx: &mut Context) {
+        match (&self.kind, outcome) {
+            (QueryKind::ForceRelease { key }, Outcome::Key(KeyState::Held(held))) => {
+                let call = exchange.call.take();
+                cx.finish(exchange, Ok(Outcome::Done));
+                Release::by_token(key.clone(), held.token, true, call, cx);
+            }
+            (QueryKind::ForceRelease { .. }, _) => cx.finish(exchange, Ok(Outcome::Stale)),
+            (_, outcome) => cx.finish(exchange, Ok(outcome)),
+        }
     }
 
     fn row_limit(&self) -> usize {
@@ -160,7 +179,7 @@ impl Operation for Query {
             Input::Reply { reply, current, .. } => {
                 // A superseded attempt went to a node that is no longer active.
                 if current && let Some(outcome) = self.outcome(reply, cx.router.pool.peers()) {
-                    cx.finish(exchange, Ok(outcome));
+                    self.finish(outcome, exchange, cx);
                 }
             }
             Input::Refused(error) | Input::Abort(error) => cx.finish(exchange, Err(error)),

@@ -1,7 +1,8 @@
 //! Releases a lock. A release continues in the background if its call is cancelled.
 
 use super::cancel::Cancel;
-use crate::client::session::errors::{self, quote_key};
+use crate::client::log::LogLevel;
+use crate::client::session::errors;
 use crate::client::session::exchange::{Action, Exchange, Trigger};
 use crate::client::session::locks::LockState;
 use crate::client::session::operation::{Context, Input, Operation};
@@ -9,9 +10,9 @@ use crate::client::session::replay::{REPLAY_WINDOW, Replay};
 use crate::client::session::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
 use crate::client::session::time::Micros;
 use crate::client::session::types::{CallId, LockId, Outcome, Slot};
-use crate::error::Error;
+use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Opcode, Reply, Request, Tag, Token};
-use tracing::warn;
+use std::mem;
 
 pub(crate) struct Release {
     key: Key,
@@ -20,25 +21,43 @@ pub(crate) struct Release {
     /// The tag that cancels the acquire, if the grant is too recent to be surely replicated.
     cancel_tag: Option<Tag>,
     is_replay: bool,
+    /// Whether to end the grant's minimum hold as well.
+    force: bool,
+    /// Whether the call fails if the lock was lost, rather than if the release failed.
+    ends_scope: bool,
     retransmit: Retransmit,
 }
 
 impl Release {
     /// Releases a grant that need not belong to a lock of this session.
-    pub(crate) fn by_token(key: Key, token: Token, call: Option<CallId>, cx: &mut Context) {
+    pub(crate) fn by_token(
+        key: Key,
+        token: Token,
+        force: bool,
+        call: Option<CallId>,
+        cx: &mut Context,
+    ) {
         let retransmit = Retransmit::new(cx.now).fail_if_rejected();
         Release {
             retransmit,
+            force,
             ..Release::new(key, token, cx.now)
         }
         .spawn(call, cx);
     }
 
     /// Repeats a confirmed release on a new active node.
-    pub(crate) fn replay(key: Key, token: Token, cancel_tag: Option<Tag>, cx: &mut Context) {
+    pub(crate) fn replay(
+        key: Key,
+        token: Token,
+        force: bool,
+        cancel_tag: Option<Tag>,
+        cx: &mut Context,
+    ) {
         Release {
             cancel_tag,
             is_replay: true,
+            force,
             ..Release::new(key, token, cx.now)
         }
         .spawn(None, cx);
@@ -47,6 +66,7 @@ impl Release {
     /// Releases a lock for a caller. Completes immediately if it is already lost or released.
     pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut Context) {
         cx.check_expiry(id);
+        cx.locks.update(id, |lock| lock.release_called = true);
         match cx.locks.state(id) {
             Some(LockState::Released { was_held }) => {
                 cx.complete(call, Ok(Outcome::confirmed_if(was_held)))
@@ -55,7 +75,23 @@ impl Release {
                 Release::implicit(id, cx);
                 cx.complete(call, Ok(Outcome::Stale));
             }
-            Some(_) => Release::for_lock(id, Some(call), cx),
+            Some(_) => Release::for_lock(id, Some(call), false, cx),
+        }
+    }
+
+    /// Releases a lock at the end of its scope, unless the body has released or detached it.
+    pub(crate) fn end_scope(id: LockId, call: CallId, cx: &mut Context) {
+        cx.check_expiry(id);
+        let lock = cx.locks.update(id, |lock| {
+            (mem::replace(&mut lock.release_called, true), lock.state)
+        });
+        match lock {
+            Some((false, LockState::Held)) => Release::for_lock(id, Some(call), true, cx),
+            Some((false, LockState::Lost { reason, .. })) => {
+                Release::implicit(id, cx);
+                cx.complete(call, Err(Error::lost(reason)));
+            }
+            _ => cx.complete(call, Ok(Outcome::Done)),
         }
     }
 
@@ -65,12 +101,14 @@ impl Release {
             return;
         };
         match lock.state {
-            LockState::Held | LockState::ReleaseUnconfirmed => Release::for_lock(id, None, cx),
+            LockState::Held | LockState::ReleaseUnconfirmed => {
+                Release::for_lock(id, None, false, cx)
+            }
             LockState::Lost {
                 reason,
                 needs_release: true,
             } => {
-                Release::by_token(lock.key.clone(), lock.token, None, cx);
+                Release::by_token(lock.key.clone(), lock.token, false, None, cx);
                 let state = LockState::Lost {
                     reason,
                     needs_release: false,
@@ -81,12 +119,15 @@ impl Release {
         }
     }
 
-    fn for_lock(id: LockId, call: Option<CallId>, cx: &mut Context) {
+    fn for_lock(id: LockId, call: Option<CallId>, ends_scope: bool, cx: &mut Context) {
         let release = cx.locks.update(id, |lock| {
             lock.state = LockState::Releasing;
             Release {
                 lock: Some(id),
-                cancel_tag: (cx.now < lock.acquired_at + REPLAY_WINDOW).then_some(lock.cancel_tag),
+                ends_scope,
+                cancel_tag: lock
+                    .cancel_tag
+                    .filter(|_| cx.now < lock.acquired_at + REPLAY_WINDOW),
                 ..Release::new(lock.key.clone(), lock.token, cx.now)
             }
         });
@@ -105,6 +146,8 @@ impl Release {
             lock: None,
             cancel_tag: None,
             is_replay: false,
+            force: false,
+            ends_scope: false,
             retransmit: Retransmit::new(now),
         }
     }
@@ -124,7 +167,7 @@ impl Release {
                 let request = Request::Release {
                     key: self.key.as_ref(),
                     token: self.token,
-                    force: false,
+                    force: self.force,
                     tag: Some(tag),
                 };
                 exchange.send(&request, tag, slot, &mut cx.router, cx.now);
@@ -141,10 +184,17 @@ impl Release {
         let was_held = self
             .lock
             .and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
-        cx.finish(
-            exchange,
-            Ok(Outcome::confirmed_if(was_held.unwrap_or(confirmed))),
-        );
+        let was_held = was_held.unwrap_or(confirmed);
+        let lost = || Error::lost(LostReason::Taken);
+        if !was_held && self.lock.is_some() {
+            cx.log(LogLevel::Warn, "lock_lost", &self.key, lost());
+        }
+        let result = match (self.ends_scope, was_held) {
+            (false, _) => Ok(Outcome::confirmed_if(was_held)),
+            (true, true) => Ok(Outcome::Done),
+            (true, false) => Err(lost()),
+        };
+        cx.finish(exchange, result);
 
         if !cx.router.pool.can_fail_over() {
             return;
@@ -153,6 +203,7 @@ impl Release {
             let replay = Replay::Release {
                 key: self.key.clone(),
                 token: self.token,
+                force: self.force,
                 cancel_tag: self.cancel_tag,
             };
             cx.replay.record(replay, &cx.router.pool[slot], cx.now);
@@ -178,9 +229,8 @@ impl Release {
     }
 
     fn fail(&self, error: Error, state: LockState, exchange: &mut Exchange, cx: &mut Context) {
-        if exchange.call.is_none() {
-            let key = quote_key(&self.key);
-            warn!(%key, token = %self.token, %error, "background release failed");
+        if exchange.call.is_none() || self.lock.is_some() {
+            cx.log(LogLevel::Warn, "release_failed", &self.key, &error);
         }
         if let Some(id) = self.lock {
             // Only an unanswered transmission can have released the lock.
@@ -188,7 +238,12 @@ impl Release {
                 lock.on_release_failed(state, exchange.is_in_doubt())
             });
         }
-        cx.finish(exchange, Err(error));
+        let result = if self.ends_scope {
+            Ok(Outcome::Done)
+        } else {
+            Err(error)
+        };
+        cx.finish(exchange, result);
     }
 }
 

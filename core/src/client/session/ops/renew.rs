@@ -2,11 +2,11 @@
 
 use crate::client::session::exchange::{Action, Exchange, Trigger};
 use crate::client::session::lease::Lease;
-use crate::client::session::locks::LockState;
+use crate::client::session::locks::{Lock, LockState};
 use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retransmit::Retransmit;
 use crate::client::session::time::{MILLISECOND, Micros, micros};
-use crate::client::session::types::{CallId, LockId, OperationId, Outcome};
+use crate::client::session::types::{AcquireOptions, CallId, LockId, OperationId, Outcome};
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Millis, Opcode, Reply, Request, Token};
 
@@ -17,6 +17,8 @@ const MIN_INTERVAL: Micros = 25 * MILLISECOND;
 enum Target {
     /// A grant that need not belong to this session.
     Token,
+    /// A grant that becomes a lock of this session once it is renewed.
+    Attach(AcquireOptions),
     /// A lock of this session. The renewal is stopped when the lock is lost or released.
     Lock(LockId),
     /// The unconfirmed grant of this acquire, which stops the renewal when it gives up.
@@ -40,6 +42,23 @@ impl Renew {
             lease,
             target: Target::Token,
             retransmit,
+        }
+        .spawn(Some(call), cx);
+    }
+
+    pub(crate) fn attach(
+        key: Key,
+        token: Token,
+        options: AcquireOptions,
+        call: CallId,
+        cx: &mut Context,
+    ) {
+        Renew {
+            key,
+            token,
+            lease: options.lease,
+            target: Target::Attach(options),
+            retransmit: Retransmit::new(cx.now).fail_if_rejected(),
         }
         .spawn(Some(call), cx);
     }
@@ -131,8 +150,17 @@ impl Renew {
                 cx.lose_lock(id, LostReason::Taken);
             }
             // The reply took so long that the caller would get a lock that is already lost.
-            (Target::Acquire(_), Some(lease)) if cx.now >= lease.lost_at() => {
+            (Target::Acquire(_) | Target::Attach(_), Some(lease)) if cx.now >= lease.lost_at() => {
                 self.deliver(Trigger::Ready, exchange, cx)
+            }
+            (Target::Attach(options), Some(lease)) => {
+                let (key, token) = (self.key.clone(), self.token);
+                let lock = Lock::new(key.clone(), token, lease, None, &options, cx.now);
+                let lock = cx.locks.insert(lock);
+                self.finish(Ok(Outcome::Acquired { lock, key, token }), exchange, cx);
+            }
+            (Target::Attach(_), None) => {
+                self.finish(Err(Error::lost(LostReason::Taken)), exchange, cx)
             }
             (Target::Acquire(acquire), _) => {
                 self.finish(Ok(Outcome::Done), exchange, cx);

@@ -432,6 +432,7 @@ fn max_hold_stops_keep_alive() {
             lease: Millis(3000),
             wait: Wait::Forever,
             keep_alive: true,
+            min_hold: None,
             max_hold: Some(Millis(2500)),
         },
     });

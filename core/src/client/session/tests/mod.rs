@@ -12,6 +12,7 @@ mod query;
 mod random;
 mod release;
 mod restart;
+mod scope;
 
 use super::time::{MILLISECOND as MS, SECOND};
 use super::types::Slot;
@@ -33,6 +34,7 @@ struct Harness {
     lost: Vec<(LockId, LostReason)>,
     /// The time and slot of each connection attempt.
     dials: Vec<(Micros, Slot)>,
+    logs: Vec<crate::LogRecord>,
     resets: u32,
     finished: bool,
 }
@@ -75,6 +77,7 @@ impl Harness {
             results: BTreeMap::new(),
             lost: Vec::new(),
             dials: Vec::new(),
+            logs: Vec::new(),
             resets: 0,
             finished: false,
         };
@@ -118,6 +121,7 @@ impl Harness {
                     assert!(previous.is_none(), "completed twice");
                 }
                 Event::Lost { lock, reason } => self.lost.push((lock, reason)),
+                Event::Log(record) => self.logs.push(record),
                 Event::Finished => self.finished = true,
             }
         }
@@ -311,6 +315,7 @@ fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
             lease: Millis(lease_ms),
             wait,
             keep_alive: false,
+            min_hold: None,
             max_hold: None,
         },
     }

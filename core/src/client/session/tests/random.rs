@@ -174,6 +174,7 @@ impl Simulation {
                 }),
                 wait,
                 keep_alive: self.rng.once_in(2),
+                min_hold: None,
                 max_hold: None,
             },
         };
@@ -236,7 +237,7 @@ impl Simulation {
                     assert!(!self.lost.contains(&(client, lock)), "duplicate loss event");
                     self.lost.push((client, lock));
                 }
-                Event::Finished => {}
+                Event::Log(_) | Event::Finished => {}
             }
         }
         for path in self

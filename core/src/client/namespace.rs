@@ -1,0 +1,60 @@
+//! Conversion between the application's keys and the server's.
+
+use crate::error::Error;
+use crate::protocol::{Key, limits};
+use std::sync::Arc;
+
+/// A literal key prefix, possibly empty.
+#[derive(Clone)]
+pub(super) struct Namespace(Arc<[u8]>);
+
+impl Namespace {
+    pub(super) fn new(prefix: Vec<u8>) -> Result<Self, Error> {
+        let (max, len) = (limits::KEY_BYTES - 1, prefix.len());
+        if len > max {
+            return Err(Error::invalid_argument(format!(
+                "namespace must be at most {max} bytes long, got {len}"
+            )));
+        }
+        Ok(Self(prefix.into()))
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Validates `key` and prepends the namespace.
+    pub(super) fn key(&self, key: &[u8]) -> Result<Key, Error> {
+        let qualified = Key::encode(&[&self.0, key].concat()).ok();
+        qualified
+            .filter(|_| !key.is_empty())
+            .ok_or_else(|| Error::invalid_key(key, limits::KEY_BYTES - self.0.len()))
+    }
+
+    /// Like [`key`](Self::key), for a listing's prefix, which may be empty.
+    pub(super) fn prefix(&self, prefix: &[u8]) -> Result<Option<Key>, Error> {
+        if prefix.is_empty() {
+            return Ok(Key::encode(&self.0).ok());
+        }
+        self.key(prefix).map(Some)
+    }
+
+    /// Converts a listing's cursor. It is empty if the page ended with the namespace itself.
+    pub(super) fn cursor(&self, after: &[u8]) -> Result<Key, Error> {
+        self.prefix(after)?.map_or_else(|| self.key(after), Ok)
+    }
+
+    /// Removes the namespace from a key that the server uses.
+    pub(super) fn strip(&self, key: &mut Vec<u8>) {
+        if key.starts_with(&self.0) {
+            key.drain(..self.0.len());
+        }
+    }
+
+    /// Returns the application's form of `key`.
+    pub(super) fn decode(&self, key: &Key) -> Vec<u8> {
+        let mut key = key.decode();
+        self.strip(&mut key);
+        key
+    }
+}

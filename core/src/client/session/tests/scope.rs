@@ -1,0 +1,53 @@
+//! Leaving a scope, and forced release.
+
+use super::*;
+
+#[test]
+fn expiry_fails_scope() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 1_000, false).lock;
+    h.advance(900 * MS);
+    let call = h.submit(Command::FinishLock { lock });
+    let reason = LostReason::Expired;
+    assert_eq!(h.error(call), ErrorKind::LockLost { reason });
+    assert!(h.all_lines()[0].1.starts_with("R k 100"));
+}
+
+#[test]
+fn release_in_body_suppresses_loss() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 1_000, false).lock;
+    h.advance(SECOND);
+    h.submit(Command::ReleaseLock { lock });
+    let call = h.submit(Command::FinishLock { lock });
+    assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
+}
+
+#[test]
+fn unconfirmed_release_only_logs() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 1_000, false).lock;
+    let call = h.submit(Command::FinishLock { lock });
+    h.advance(6 * SECOND);
+    assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
+    assert!(h.logs.iter().any(|record| record.event == "release_failed"));
+}
+
+#[test]
+fn forced_release_retries_same_token() {
+    let mut h = Harness::connected(&["a:1"]);
+    let key = Key::encode(b"k").unwrap();
+    let call = h.submit(Command::ForceRelease { key });
+    let (slot, line) = h.all_lines().remove(0);
+    h.reply(slot, &format!("I k held 7 10 0 - h:1 {}", tag(&line)));
+    h.advance(200 * MS);
+    let lines = h.all_lines();
+    assert_eq!(lines.len(), 2);
+    assert!(
+        lines
+            .iter()
+            .all(|(_, line)| line.starts_with("R k 7 force=1"))
+    );
+    h.reply(lines[1].0, &format!("R k ok {}", tag(&lines[1].1)));
+    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+}

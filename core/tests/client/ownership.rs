@@ -1,0 +1,127 @@
+//! Scopes, detached locks, namespaces and the bindings' lock registry.
+
+use crate::support::{TIMEOUT, client, server};
+use fairlock::__internal::{Block, LockRegistry};
+use fairlock::{Client, Error, ErrorKind, LostReason, blocking};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+const TAKEN: ErrorKind = ErrorKind::LockLost {
+    reason: LostReason::Taken,
+};
+
+#[test]
+fn scope_reports_loss_unless_body_fails() {
+    let server = server();
+    let client = client(&server);
+    let run = |result: Result<(), Error>| {
+        pollster::block_on(client.acquire("k").run(async |_| {
+            assert!(client.force_release("k").await?);
+            result
+        }))
+    };
+    let error = run(Ok(())).unwrap_err();
+    assert_eq!((error.kind(), error.key()), (&TAKEN, Some(&b"k"[..])));
+    let failure = Error::new(ErrorKind::StaleToken, "body");
+    assert_eq!(run(Err(failure.clone())), Err(failure));
+    assert_eq!(client.force_release("k").block(), Ok(false));
+}
+
+#[test]
+fn scope_renews_only_without_lease() {
+    let server = server();
+    let client = blocking::Client::from(client(&server));
+    // `max_hold` is valid only with renewal.
+    assert_eq!(
+        client.with_lock("k", |a| a.max_hold(TIMEOUT), |lock| lock.check()),
+        Ok(())
+    );
+    let result = client.with_lock(
+        "k",
+        |a| a.lease(TIMEOUT).max_hold(TIMEOUT),
+        |lock| lock.check(),
+    );
+    assert_eq!(result.unwrap_err().kind(), &ErrorKind::InvalidArgument);
+    assert_eq!(client.locked("k"), Ok(false));
+}
+
+#[test]
+fn attaches_detached_lock() {
+    let server = server();
+    let (first, second) = (client(&server), client(&server));
+    let original = first.acquire("k").block().unwrap();
+    let token = original.detach();
+    assert!(original.check().is_err());
+    assert_eq!(original.finish().block(), Ok(()));
+    first.close().block().unwrap();
+
+    let lock = second.attach("k", token).block().unwrap();
+    assert_eq!(lock.release().block(), Ok(true));
+    assert_eq!(
+        second.attach("k", token).block().unwrap_err().kind(),
+        &TAKEN
+    );
+}
+
+#[test]
+fn past_deadline_makes_one_attempt() {
+    let server = server();
+    let client = client(&server);
+    let _lock = client
+        .acquire("k")
+        .deadline(Instant::now())
+        .block()
+        .unwrap();
+    for delay in [0, 200] {
+        let deadline = Instant::now() + Duration::from_millis(delay);
+        let error = client.acquire("k").deadline(deadline).block().unwrap_err();
+        assert_eq!(error.kind(), &ErrorKind::WaitTimeout);
+        assert!(Instant::now() >= deadline);
+    }
+}
+
+#[test]
+fn namespace_is_hidden_from_results() {
+    let server = server();
+    let plain = client(&server);
+    let (sender, logged_keys) = mpsc::channel();
+    let client = Client::builder()
+        .servers(format!("fairlock://{}", server.address()))
+        .namespace("app:")
+        .on_log(move |record| drop(record.key.clone().map(|key| sender.send(key))))
+        .build()
+        .unwrap();
+    let _others = ["k", "app:"].map(|key| plain.acquire(key).block().unwrap());
+    let lock = client.acquire("k").block().unwrap();
+    assert_eq!(lock.key(), b"k");
+
+    let mut page = client.locks("", None, 1).block().unwrap();
+    let mut keys = Vec::new();
+    while let Some(after) = page.next {
+        keys.push(page.locks[0].key.clone());
+        page = client.locks("", Some(&after), 1).block().unwrap();
+    }
+    keys.sort();
+    assert_eq!(keys, [&b""[..], b"k"]);
+
+    assert_eq!(plain.force_release("app:k").block(), Ok(true));
+    assert_eq!(lock.renew().block().unwrap_err().key(), Some(&b"k"[..]));
+    assert_eq!(logged_keys.recv_timeout(TIMEOUT).unwrap(), b"k");
+    for key in [&b""[..], &[b'x'; 509]] {
+        let error = client.acquire(key).block().unwrap_err();
+        assert!(error.to_string().contains("1 to 508 bytes"), "{error}");
+    }
+}
+
+#[test]
+fn registry_holds_locks_until_exit() {
+    let server = server();
+    let registry = LockRegistry::new();
+    for (key, owner) in [("a", 1), ("b", 2)] {
+        registry.insert(&client(&server).acquire(key).block().unwrap(), owner);
+    }
+    registry.release_all(|owner| owner == 1);
+    let client = client(&server);
+    assert_eq!(client.locked("a").block(), Ok(false));
+    assert_eq!(client.locked("b").block(), Ok(true));
+}
