@@ -71,6 +71,13 @@ pub enum Record {
     },
     /// A deduplication entry expired or was evicted.
     DedupRemoved { request: RequestId },
+    /// A grant ended before its `min_hold`, and keeps the key until then. `Released` or `Expired`
+    /// follows when it leaves the table.
+    Retained {
+        key: Key,
+        token: Token,
+        reason: EndReason,
+    },
 }
 
 impl Record {
@@ -122,10 +129,23 @@ pub struct Grant {
     pub tag: Option<Tag>,
     /// The full duration of the lease.
     pub lease: Millis,
-    /// The time until the lease expires.
+    /// The time until the lease expires, or until a retained grant is removed.
     pub remaining: Millis,
     /// The time since the grant.
     pub age: Millis,
+    /// The remaining part of the minimum hold time, or zero.
+    pub min_hold: Millis,
+    /// Set if the token is stale, and only `min_hold` keeps the key held.
+    pub retained: Option<EndReason>,
+}
+
+/// How a retained grant ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum EndReason {
+    /// A client released it. Its request is finished, so it no longer has a tag.
+    Released,
+    /// Its lease expired, possibly before the client received the grant.
+    Expired,
 }
 
 /// A request that waits for a key.
@@ -146,6 +166,8 @@ pub struct Waiter {
     pub remaining: Option<Millis>,
     /// The time since it joined the queue.
     pub age: Millis,
+    /// The requested minimum hold time, or zero.
+    pub min_hold: Millis,
 }
 
 /// Identifies a waiter on every node. IDs increase in order of arrival.

@@ -343,33 +343,33 @@ fn incompatible_peers_are_rejected() {
     for (line, expected) in [
         ("J 9 node=x", "E ? - version"),
         (
-            &*format!("J 3 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1"),
+            &*format!("J 4 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1"),
             "E ? - syntax",
         ),
         (
-            &*format!("J 3 node={second} list={second},{first} public=a:1"),
+            &*format!("J 4 node={second} list={second},{first} public=a:1"),
             "E ? - syntax",
         ),
         (
-            &*format!("J 3 node={first} list={list} public=a:1"),
+            &*format!("J 4 node={first} list={list} public=a:1"),
             "E ? - syntax",
         ),
         ("J", "E ? - syntax"),
-        ("J 3", "E ? - syntax"),
+        ("J 4", "E ? - syntax"),
     ] {
         let mut peer = RawClient::connect(first);
         let reply = peer.request(line);
         assert!(reply.starts_with(expected), "{line}: {reply}");
     }
     let mut impostor = RawClient::connect(first);
-    let answer = impostor.request(&format!("J 3 node={second} list={list} public={second}"));
-    assert_eq!(answer, "J 3 ok");
+    let answer = impostor.request(&format!("J 4 node={second} list={list} public={second}"));
+    assert_eq!(answer, "J 4 ok");
     impostor.send(&u32::MAX.to_le_bytes());
     impostor.expect_eof();
     let single = Server::builder().listen("127.0.0.1:0").start_blocking();
     let single = single.expect("start the server");
     let reply = RawClient::connect(single.address())
-        .request(&format!("J 3 node={second} list={list} public=a:1"));
+        .request(&format!("J 4 node={second} list={list} public=a:1"));
     assert_eq!(reply, "E ? - syntax this node has no peers");
     cluster.settle(0);
     token(&RawClient::connect(first).request("A k 30 5"));
@@ -387,12 +387,12 @@ fn connection_flood_does_not_block_peers() {
         let started = Instant::now();
         let mut peer = RawClient::connect(address);
         let handshake = format!(
-            "J 3 node={} list={} public={}",
+            "J 4 node={} list={} public={}",
             cluster.addresses[1],
             cluster.list(),
             cluster.addresses[1]
         );
-        assert_eq!(peer.request(&handshake), "J 3 ok");
+        assert_eq!(peer.request(&handshake), "J 4 ok");
         println!("accepted after {:?}", started.elapsed());
         drop(silent);
     }
@@ -426,7 +426,7 @@ fn only_authenticated_peers_exceed_the_limit() {
     }
     assert!(admitted[0].request("S").contains(" connections=2 "));
     let handshake = format!(
-        "J 3 node={} list={} public=a:1 secret=",
+        "J 4 node={} list={} public=a:1 secret=",
         cluster.addresses[1],
         cluster.list()
     );
@@ -441,7 +441,7 @@ fn only_authenticated_peers_exceed_the_limit() {
         "wrong",
         "E ? - auth wrong or missing cluster secret"
     ));
-    assert!(eventually("open%20sesame", "J 3 ok"));
+    assert!(eventually("open%20sesame", "J 4 ok"));
     admitted.iter_mut().for_each(RawClient::expect_no_reply);
 }
 
@@ -459,7 +459,7 @@ fn peer_with_wrong_secret_never_serves() {
         settings.discovery_timeout = Duration::from_millis(300);
     });
     let reply = RawClient::connect(cluster.addresses[0]).request(&format!(
-        "J 3 node={} list={} public=a:1",
+        "J 4 node={} list={} public=a:1",
         cluster.addresses[1],
         cluster.list()
     ));

@@ -5,7 +5,8 @@ mod model;
 
 use fairlock_protocol::{ClientId, Key, Millis, NameRef, Prefix, Tag, Token, Wait};
 use fairlock_state::engine::{
-    AcquireResult, ConnectionId, Engine, EngineConfig, GrantId, Leases, ListCursor, Outcome, Term,
+    AcquireResult, ConnectionId, Engine, EngineConfig, GrantId, LeaseTerms, Leases, ListCursor,
+    Outcome, Term,
 };
 use fairlock_state::record::{self, Record};
 use fairlock_state::time::Time;
@@ -114,7 +115,12 @@ impl Harness {
         let now = self.model.now;
         match input.below(32) {
             0..=10 => self.acquire(self.pick_connection(input)?, input),
-            11..=14 => {
+            11 => {
+                let (key, token) = self.pick_grant(input)?;
+                let released = self.engine.force_release(now, key.as_ref(), token);
+                assert_eq!(released, self.model.force_release(&key, token));
+            }
+            12..=14 => {
                 let (key, token) = self.pick_grant(input)?;
                 let released = self.engine.release(now, key.as_ref(), token);
                 assert_eq!(released, self.model.release(&key, token));
@@ -146,6 +152,11 @@ impl Harness {
 
     fn acquire(&mut self, connection: ConnectionId, input: &mut Input<'_>) {
         let (now, key, lease) = (self.model.now, input.key(), input.duration());
+        let min_hold = match input.below(4) {
+            0 => input.duration(),
+            _ => Millis(0),
+        };
+        let terms = LeaseTerms { lease, min_hold };
         let wait = match input.below(6) {
             0 => Wait::No,
             1..=2 => Wait::Forever,
@@ -154,7 +165,7 @@ impl Harness {
         let tag = (input.below(5) > 0).then(|| input.tag());
         let reply = match self
             .engine
-            .acquire(now, connection, key.as_ref(), lease, wait, tag)
+            .acquire(now, connection, key.as_ref(), terms, wait, tag)
         {
             AcquireResult::Granted(grant) => self.track(connection, grant),
             AcquireResult::Queued => Reply::Queued,
@@ -164,7 +175,7 @@ impl Harness {
         };
         assert_eq!(
             reply,
-            self.model.acquire(connection, &key, lease, wait, tag)
+            self.model.acquire(connection, &key, terms, wait, tag)
         );
     }
 
@@ -227,7 +238,7 @@ impl Harness {
         let mut expired = 0;
         while let Some(&event) = self.events.get(model.events.len()) {
             let index = model
-                .position(|request| request.end_event(Event::Expired) == event)
+                .position(|request| request.timeout_event(now) == event)
                 .expect("event without a cause");
             let tick = model.requests[index].due_tick();
             assert!(tick <= now.0 / 1000, "expired early");
@@ -356,6 +367,7 @@ impl Harness {
                 Record::WaiterGranted { token, .. } => Event::Granted(token),
                 Record::Released { token, .. } => Event::Released(token),
                 Record::Expired { token, .. } => Event::Expired(token),
+                Record::Retained { token, .. } => Event::Retained(token),
                 Record::Dequeued { waiter, .. } => Event::Dequeued(waiter.0),
                 _ => continue,
             });

@@ -1,7 +1,8 @@
 //! A reference model of the lock rules: one list of requests, searched linearly.
 
 use fairlock_protocol::{ClientId, Key, Millis, Tag, Token, Wait};
-use fairlock_state::engine::{ConnectionId, EngineConfig, RejectReason};
+use fairlock_state::engine::{ConnectionId, EngineConfig, LeaseTerms, RejectReason};
+use fairlock_state::record::EndReason;
 use fairlock_state::time::Time;
 use std::collections::BTreeSet;
 
@@ -22,6 +23,7 @@ pub(crate) enum Event {
     Granted(Token),
     Released(Token),
     Expired(Token),
+    Retained(Token),
     Dequeued(u64),
 }
 
@@ -36,6 +38,9 @@ pub(crate) struct Request {
     pub(crate) deadline: Time,
     pub(crate) token: Option<Token>,
     lease: Millis,
+    min_hold: Millis,
+    min_hold_end: Time,
+    retained: Option<EndReason>,
     grace_end: Time,
     waiter: u64,
 }
@@ -45,8 +50,22 @@ impl Request {
         self.deadline.min(self.grace_end).0.div_ceil(1000)
     }
 
-    pub(crate) fn end_event(&self, if_held: fn(Token) -> Event) -> Event {
-        self.token.map_or(Event::Dequeued(self.waiter), if_held)
+    /// Returns the transition that the request's timer causes.
+    pub(crate) fn timeout_event(&self, now: Time) -> Event {
+        match self.token {
+            Some(token) if now < self.min_hold_end && self.grace_end == Time::NEVER => {
+                Event::Retained(token)
+            }
+            _ => self.end_event(Event::Expired),
+        }
+    }
+
+    fn end_event(&self, if_held: fn(Token) -> Event) -> Event {
+        match self.token {
+            None => Event::Dequeued(self.waiter),
+            Some(token) if self.retained == Some(EndReason::Released) => Event::Released(token),
+            Some(token) => if_held(token),
+        }
     }
 
     fn id(&self) -> Option<(ClientId, u64)> {
@@ -93,7 +112,7 @@ impl Model {
         &mut self,
         connection: ConnectionId,
         key: &Key,
-        lease: Millis,
+        LeaseTerms { lease, min_hold }: LeaseTerms,
         wait: Wait,
         tag: Option<Tag>,
     ) -> Reply {
@@ -103,6 +122,9 @@ impl Model {
             connection: Some(connection),
             tag,
             lease,
+            min_hold,
+            min_hold_end: Time(0),
+            retained: None,
             since: self.now,
             deadline: Time::NEVER,
             grace_end: Time::NEVER,
@@ -116,7 +138,10 @@ impl Model {
                 return Reply::Dropped;
             }
             if let Some(index) = existing {
-                return self.retry(index, &new);
+                if self.requests[index].retained.is_none() {
+                    return self.retry(index, &new);
+                }
+                self.finish(index, Event::Expired);
             }
         }
         let keys: BTreeSet<_> = self.requests.iter().map(|r| &r.key).collect();
@@ -176,6 +201,22 @@ impl Model {
     }
 
     pub(crate) fn release(&mut self, key: &Key, token: Token) -> bool {
+        let Some(index) = self.position(|r| r.key == *key && r.token == Some(token)) else {
+            return false;
+        };
+        let retained = self.requests[index].retained;
+        if retained == Some(EndReason::Released) {
+            return false;
+        }
+        if self.now < self.requests[index].min_hold_end {
+            self.retain(index, token, EndReason::Released);
+        } else {
+            self.finish(index, Event::Released);
+        }
+        retained.is_none()
+    }
+
+    pub(crate) fn force_release(&mut self, key: &Key, token: Token) -> bool {
         let holder = self.position(|r| r.key == *key && r.token == Some(token));
         holder
             .inspect(|&index| self.finish(index, Event::Released))
@@ -183,8 +224,7 @@ impl Model {
     }
 
     pub(crate) fn renew(&mut self, key: &Key, token: Token, lease: Millis) -> bool {
-        let holder = self.position(|r| r.key == *key && r.token == Some(token));
-        holder
+        self.current_holder(key, token)
             .inspect(|&index| self.requests[index].renew(self.now, lease))
             .is_some()
     }
@@ -222,6 +262,9 @@ impl Model {
     }
 
     pub(crate) fn expire(&mut self, index: usize) {
+        if let Event::Retained(token) = self.requests[index].timeout_event(self.now) {
+            return self.retain(index, token, EndReason::Expired);
+        }
         if self.requests[index].token.is_none() {
             self.complete(index, Reply::NotAcquired);
         }
@@ -230,6 +273,21 @@ impl Model {
 
     pub(crate) fn position(&self, matches: impl Fn(&Request) -> bool) -> Option<usize> {
         self.requests.iter().position(matches)
+    }
+
+    fn current_holder(&self, key: &Key, token: Token) -> Option<usize> {
+        self.position(|r| r.key == *key && r.token == Some(token) && r.retained.is_none())
+    }
+
+    fn retain(&mut self, index: usize, token: Token, reason: EndReason) {
+        self.events.push(Event::Retained(token));
+        self.remember(self.requests[index].id(), self.requests[index].attempt());
+        let request = &mut self.requests[index];
+        request.retained = Some(reason);
+        (request.deadline, request.grace_end) = (request.min_hold_end, Time::NEVER);
+        if reason == EndReason::Released {
+            (request.tag, request.connection) = (None, None);
+        }
     }
 
     /// Removes a request, and grants the key to the oldest remaining one if that is attached.
@@ -256,6 +314,7 @@ impl Model {
         let request = &mut self.requests[index];
         request.token = Some(token);
         request.deadline = self.now.after(request.lease);
+        request.min_hold_end = self.now.after(request.min_hold);
         self.events.push(Event::Granted(token));
         Reply::Granted(token)
     }

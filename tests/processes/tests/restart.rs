@@ -458,7 +458,7 @@ fn old_data_directory_is_rejected() {
     fs::write(setup.journal(), "fairlock journal, version 2\n").expect("write journal");
     let error = setup.start_error();
     assert!(
-        error.contains("unsupported format version 2, expected 3"),
+        error.contains("unsupported format version 2, expected 4"),
         "{error}"
     );
     assert_eq!(list(&setup.dir.0), [setup.journal()]);

@@ -1,8 +1,8 @@
 //! The text handshake that turns a client connection into a peer link.
 //!
 //! ```text
-//! > J 3 node=a:7420 list=a:7420,b:7420 public=lock.example:7420 secret=...
-//! < J 3 ok
+//! > J 4 node=a:7420 list=a:7420,b:7420 public=lock.example:7420 secret=...
+//! < J 4 ok
 //! > frames
 //! ```
 //!
@@ -12,10 +12,10 @@ use super::membership::{Membership, MembershipError, NodeId};
 use fairlock_protocol::{ErrorCode, SecretRef, limits};
 
 /// The version of the peer protocol, including the frame and record formats.
-const VERSION: &str = "3";
+const VERSION: &str = "4";
 
 /// The reply that accepts a handshake.
-pub const ACK: &[u8] = b"J 3 ok\n";
+pub const ACK: &[u8] = b"J 4 ok\n";
 
 /// Returns whether `line`, without its newline, is [`ACK`].
 pub fn is_ack(line: &[u8]) -> bool {
@@ -204,39 +204,39 @@ mod tests {
         for (line, code, text) in [
             ("J 9 whatever=x", ErrorCode::Version, "version 9"),
             ("J", ErrorCode::Version, "unsupported peer protocol"),
-            ("J 3 node=b:2", ErrorCode::Syntax, "list= is missing"),
+            ("J 4 node=b:2", ErrorCode::Syntax, "list= is missing"),
             (
-                "J 3 node=b:2 list=a:1,b:2",
+                "J 4 node=b:2 list=a:1,b:2",
                 ErrorCode::Syntax,
                 "public= is missing",
             ),
             (
-                "J 3 node=b:2 list=a:1,b:2 public=",
+                "J 4 node=b:2 list=a:1,b:2 public=",
                 ErrorCode::Syntax,
                 "public= is not an address",
             ),
             (
-                "J 3 node=b:2 list=a:1,b:2 public=b:2 secret=",
+                "J 4 node=b:2 list=a:1,b:2 public=b:2 secret=",
                 ErrorCode::Syntax,
                 "invalid secret=",
             ),
             (
-                "J 3 node=b:2 list=a:1,b:2 public=b:2 secret=s more",
+                "J 4 node=b:2 list=a:1,b:2 public=b:2 secret=s more",
                 ErrorCode::Syntax,
                 "unexpected field",
             ),
             (
-                "J 3 node=b:2 list=b:2,a:1 public=b:2",
+                "J 4 node=b:2 list=b:2,a:1 public=b:2",
                 ErrorCode::Syntax,
                 "a:1,b:2 here, b:2,a:1 on b:2",
             ),
             (
-                "J 3 node=a:1 list=a:1,b:2 public=b:2",
+                "J 4 node=a:1 list=a:1,b:2 public=b:2",
                 ErrorCode::Syntax,
                 "incompatible peer lists",
             ),
             (
-                "J 3 node=x:9 list=a:1,b:2 public=b:2",
+                "J 4 node=x:9 list=a:1,b:2 public=b:2",
                 ErrorCode::Syntax,
                 "node x:9 is not in the peer list",
             ),

@@ -47,7 +47,9 @@ pub use tokens::{Term, TermError, node_of, term_of};
 pub use tombstone::ReleaseTombstone;
 pub use top_keys::TopKeysScan;
 
-use crate::record::{self, Grant, Owner, Record, RecordError, RequestId, UserId, Waiter};
+use crate::record::{
+    self, EndReason, Grant, Owner, Record, RecordError, RequestId, UserId, Waiter,
+};
 use crate::time::Time;
 use bytes::Bytes;
 use collections::Slot;
@@ -72,8 +74,26 @@ pub enum Leases {
     Exact,
 }
 
+/// How long a grant holds its key. Both durations count from the grant.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseTerms {
+    /// The time until the grant expires, unless it is renewed.
+    pub lease: Millis,
+    /// The time for which the key stays held even after a release or expiry, or zero.
+    pub min_hold: Millis,
+}
+
+impl From<Millis> for LeaseTerms {
+    fn from(lease: Millis) -> Self {
+        Self {
+            lease,
+            min_hold: Millis(0),
+        }
+    }
+}
+
 /// Distinguishes a release by a client from a removal by the node.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum EndedBy {
     Client,
     Node,
@@ -85,6 +105,7 @@ struct Acquire<'a> {
     owner: Arc<Owner>,
     key: KeyRef<'a>,
     lease: Millis,
+    min_hold: Millis,
     wait: Wait,
     tag: Option<Tag>,
 }
@@ -144,7 +165,7 @@ impl Engine {
         now: Time,
         connection: ConnectionId,
         key: KeyRef<'_>,
-        lease: Millis,
+        terms: impl Into<LeaseTerms>,
         wait: Wait,
         tag: Option<Tag>,
     ) -> AcquireResult {
@@ -154,11 +175,13 @@ impl Engine {
         if !self.is_active() {
             return AcquireResult::Rejected(RejectReason::TokensExhausted);
         }
+        let LeaseTerms { lease, min_hold } = terms.into();
         let acquire = Acquire {
             connection,
             owner,
             key,
             lease,
+            min_hold,
             wait,
             tag,
         };
@@ -182,6 +205,11 @@ impl Engine {
                 return Ok(AcquireResult::StaleRetry);
             }
             if let Some(slot) = existing {
+                if self.table.request(slot).retained.is_some() {
+                    // The grant expired before the client received it (Minimum hold time 4).
+                    self.finish(now, slot, EndedBy::Node);
+                    return self.execute_acquire(now, acquire);
+                }
                 return self.retry(now, acquire, slot, attempt);
             }
         }
@@ -212,6 +240,8 @@ impl Engine {
             lease: acquire.lease,
             remaining: acquire.lease,
             age: Millis(0),
+            min_hold: acquire.min_hold,
+            retained: None,
         };
         let slot = self.add_request(now, Record::Granted(grant));
         self.counters.granted += 1;
@@ -240,6 +270,7 @@ impl Engine {
                 Wait::No | Wait::Forever => None,
             },
             age: Millis(0),
+            min_hold: acquire.min_hold,
         };
         let slot = self.add_request(now, Record::Enqueued(waiter));
         self.connections.attach(slot, acquire.connection);
@@ -315,13 +346,26 @@ impl Engine {
         let Some(grant) = self.active_grant(key, token) else {
             return false;
         };
+        // A release after expiry proves delivery too, so a later cancel must not free the key.
+        let retained = self.table.request(grant.slot).retained;
+        if retained != Some(EndReason::Released) {
+            self.end_grant(now, grant, EndReason::Released);
+        }
+        retained.is_none()
+    }
+
+    /// Like [`Self::release`], but ignores `min_hold`, and also removes a retained grant.
+    pub fn force_release(&mut self, now: Time, key: KeyRef<'_>, token: Token) -> bool {
+        let Some(grant) = self.active_grant(key, token) else {
+            return false;
+        };
         self.finish(now, grant.slot, EndedBy::Client);
         true
     }
 
     /// Extends a lease to at least `lease` from now. Returns false if `token` does not hold `key`.
     pub fn renew(&mut self, now: Time, key: KeyRef<'_>, token: Token, lease: Millis) -> bool {
-        let Some(grant) = self.active_grant(key, token) else {
+        let Some(grant) = self.current_grant(key, token) else {
             return false;
         };
         self.renew_grant(now, grant, lease);
@@ -334,6 +378,10 @@ impl Engine {
             return false;
         }
         let request = self.table.request(grant.slot);
+        if request.retained.is_some() {
+            self.schedule_revocation(now, grant.slot, now);
+            return false;
+        }
         // Most delays are shorter than a tick, and need no record.
         if self.is_running() && tick_of(now.after(request.lease)) > tick_of(request.deadline) {
             self.renew_grant(now, grant, request.lease);
@@ -408,10 +456,17 @@ impl Engine {
     /// Revokes a grant after the reconnect grace, because its reply did not reach `owner`. A retry
     /// on another connection, or a later renewal, prevents this (Locks 9).
     pub fn revoke_undelivered(&mut self, now: Time, owner: &Owner, grant: GrantId) {
-        if self.is_active() && self.table.holds(grant) && **self.table.owner(grant.slot) == *owner {
+        if self.table.holds(grant) && **self.table.owner(grant.slot) == *owner {
             let grace_end = now.after(self.config.reconnect_grace);
-            self.revocations.insert(grant.slot, grace_end);
-            self.set_timer(now, grant.slot, grace_end);
+            self.schedule_revocation(now, grant.slot, grace_end);
+        }
+    }
+
+    fn schedule_revocation(&mut self, now: Time, slot: Slot, time: Time) {
+        // A release proves that the grant was delivered.
+        if self.is_active() && self.table.request(slot).retained != Some(EndReason::Released) {
+            self.revocations.insert(slot, time);
+            self.set_timer(now, slot, time);
         }
     }
 
@@ -523,10 +578,16 @@ impl Engine {
     fn expire(&mut self, now: Time, slot: Slot) {
         let request = self.table.request(slot);
         match request.state() {
+            State::Holding(_) if request.retained.is_some() => {}
             State::Holding(_) if self.revocation_time(slot) < request.deadline => {
                 self.counters.undelivered += 1
             }
-            State::Holding(_) => self.counters.expired += 1,
+            State::Holding(token) => {
+                self.counters.expired += 1;
+                if !self.revocations.contains_key(&slot) {
+                    return self.end_grant(now, GrantId { token, slot }, EndReason::Expired);
+                }
+            }
             State::Waiting(_) => {
                 self.counters.timed_out += u64::from(self.connections.of_waiter(slot).is_some());
                 self.complete(slot, Outcome::TimedOut);
@@ -570,7 +631,40 @@ impl Engine {
         slot
     }
 
-    /// Removes a holder or waiter, and passes the key on if it is free.
+    /// Removes a grant, or retains it until its `min_hold` has elapsed (Minimum hold time 2).
+    fn end_grant(&mut self, now: Time, GrantId { token, slot }: GrantId, reason: EndReason) {
+        let by = match reason {
+            EndReason::Released => EndedBy::Client,
+            EndReason::Expired => EndedBy::Node,
+        };
+        if self.table.min_hold_end(slot) <= now {
+            return self.finish(now, slot, by);
+        }
+        let (id, attempt) = (
+            self.table.request_id(slot),
+            self.table.request(slot).attempt,
+        );
+        let key = self.table.key(slot).clone();
+        self.settle_grant(now, slot, by);
+        self.commit(now, Record::Retained { key, token, reason });
+        self.set_timer(now, slot, Time::NEVER);
+        self.remember_attempt(now, id, attempt);
+    }
+
+    /// Cancels the revocation of a grant that ends, and counts it unless it has ended before.
+    fn settle_grant(&mut self, now: Time, slot: Slot, by: EndedBy) {
+        let request = self.table.request(slot);
+        let delivered = self.revocations.remove(&slot).is_none();
+        if request.retained.is_none() {
+            self.counters.released += u64::from(by == EndedBy::Client);
+            if delivered {
+                self.hold_times
+                    .record(now.0.saturating_sub(request.since.0));
+            }
+        }
+    }
+
+    /// Removes a holder or waiter regardless of `min_hold`, and passes the key on if it is free.
     fn finish(&mut self, now: Time, slot: Slot, by: EndedBy) {
         let lock = self.table.request(slot).lock;
         self.remove_request(now, slot, by);
@@ -580,19 +674,16 @@ impl Engine {
     fn remove_request(&mut self, now: Time, slot: Slot, by: EndedBy) {
         let request = self.table.request(slot);
         let (id, attempt) = (self.table.request_id(slot), request.attempt);
-        if request.token().is_some() && self.revocations.remove(&slot).is_none() {
-            self.hold_times
-                .record(now.0.saturating_sub(request.since.0));
-        }
+        let released = by == EndedBy::Client || request.retained == Some(EndReason::Released);
         let key = self.table.key(slot).clone();
-        let record = match (request.state(), by) {
-            (State::Waiting(waiter), _) => Record::Dequeued { key, waiter },
-            (State::Holding(token), EndedBy::Node) => Record::Expired { key, token },
-            (State::Holding(token), EndedBy::Client) => {
-                self.counters.released += 1;
-                Record::Released { key, token }
-            }
+        let record = match request.state() {
+            State::Waiting(waiter) => Record::Dequeued { key, waiter },
+            State::Holding(token) if released => Record::Released { key, token },
+            State::Holding(token) => Record::Expired { key, token },
         };
+        if request.token().is_some() {
+            self.settle_grant(now, slot, by);
+        }
         self.timers.cancel(slot);
         self.connections.detach(slot);
         self.commit(now, record);
@@ -715,6 +806,12 @@ impl Engine {
 
     fn active_grant(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
         self.table.grant_id(key, token).filter(|_| self.is_active())
+    }
+
+    /// Like [`Self::active_grant`], but excludes retained grants, whose tokens are stale.
+    fn current_grant(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
+        self.active_grant(key, token)
+            .filter(|grant| self.table.request(grant.slot).retained.is_none())
     }
 
     // Roles and terms.
@@ -876,11 +973,17 @@ impl Engine {
             return;
         }
         let (key, token) = (foreign.key.as_ref(), foreign.token);
-        let same_token = self.table.grant_id(key, token).map(|grant| grant.slot);
-        let existing = same_token.or_else(|| {
-            let id = foreign.owner.request_id(foreign.tag)?;
-            self.table.find_request(self.table.find_lock(key)?, id)
-        });
+        if let Some(own) = self.table.grant_id(key, token) {
+            return self.merge_same_grant(now, own, foreign);
+        }
+        let existing = foreign
+            .owner
+            .request_id(foreign.tag)
+            .and_then(|id| self.table.find_request(self.table.find_lock(key)?, id));
+        if existing.is_some() && foreign.retained.is_some() {
+            // The request was retried here (Minimum hold time 4).
+            return;
+        }
         if let Some(own) = existing.and_then(|slot| self.table.grant_at(slot))
             && own.token >= token
         {
@@ -896,6 +999,21 @@ impl Engine {
         }
     }
 
+    /// Combines two copies of a grant. A release on either side ends it, but an expiry does not,
+    /// because the client may have renewed the other copy.
+    fn merge_same_grant(&mut self, now: Time, own: GrantId, foreign: &Grant) {
+        let request = self.table.request(own.slot);
+        match (request.retained, foreign.retained) {
+            (Some(EndReason::Released), _) | (_, Some(EndReason::Expired)) => {}
+            (_, Some(EndReason::Released)) => self.end_grant(now, own, EndReason::Released),
+            (Some(EndReason::Expired), None) => {
+                self.remove_request(now, own.slot, EndedBy::Node);
+                self.add_request(now, Record::Granted(foreign.clone()));
+            }
+            (None, None) => self.extend_lease(now, own, request.lease, foreign.remaining),
+        }
+    }
+
     /// Applies a remembered release if its sender was permitted to make it. Returns whether the
     /// token held the key; if not, the grant may still arrive.
     pub fn merge_release(&mut self, now: Time, release: &ReleaseTombstone) -> bool {
@@ -903,7 +1021,7 @@ impl Engine {
             return false;
         };
         if release.permits(self.table.owner(grant.slot)) {
-            self.finish(now, grant.slot, EndedBy::Client);
+            self.end_grant(now, grant, EndReason::Released);
         }
         true
     }

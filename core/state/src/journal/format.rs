@@ -20,7 +20,7 @@
 //! # Segments and snapshots
 //!
 //! ```text
-//! file  = "fairlock journal, version 3\n", Header frame, Entry or Chunk frames
+//! file  = "fairlock journal, version 4\n", Header frame, Entry or Chunk frames
 //! frame = FA 1C 10 C5, length of body (u32 LE), CRC-32 of body (u32 LE), body
 //! body  = `Frame` (postcard), payload
 //! ```
@@ -39,7 +39,7 @@ use crate::log::Position;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &str = "fairlock journal, version ";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 const FRAME_MARKER: [u8; 4] = [0xFA, 0x1C, 0x10, 0xC5];
 const TERM_PREFIX: &str = "fairlock term file, version 1\nterm ";
 /// The smallest unit that a disk writes atomically.

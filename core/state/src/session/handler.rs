@@ -6,7 +6,7 @@ use super::listing::Listing;
 use crate::acl::{Permission, User};
 use crate::cluster;
 use crate::commit::LeaseReply;
-use crate::engine::{AcquireResult, ConnectionId, Outcome, RejectReason};
+use crate::engine::{AcquireResult, ConnectionId, LeaseTerms, Outcome, RejectReason};
 use crate::record::Owner;
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
@@ -196,9 +196,16 @@ impl Handler {
             return self.reply(cx, &subject.error(ErrorCode::Denied, text));
         }
         if let Request::Acquire { lease, .. } | Request::Renew { lease, .. } = *request {
-            if lease > cx.config.max_lease {
+            let (field, longest) = match *request {
+                Request::Acquire {
+                    min_hold: Some(time),
+                    ..
+                } if time > lease => ("min_hold", time),
+                _ => ("lease", lease),
+            };
+            if longest > cx.config.max_lease {
                 let seconds = cx.config.max_lease.duration().as_secs_f64();
-                let text = format!("lease exceeds max_lease of {seconds} seconds");
+                let text = format!("{field} exceeds max_lease of {seconds} seconds");
                 return self.reply(cx, &subject.error(ErrorCode::Lease, &text));
             }
             if cx.store.journal.rejects_grants() {
@@ -219,10 +226,14 @@ impl Handler {
                 key,
                 lease,
                 wait,
+                min_hold,
                 tag,
-                ..
             } => {
-                let result = engine.acquire(now, self.connection, key, lease, wait, tag);
+                let terms = LeaseTerms {
+                    lease,
+                    min_hold: min_hold.unwrap_or_default(),
+                };
+                let result = engine.acquire(now, self.connection, key, terms, wait, tag);
                 cx.reply_to_waiters();
                 let outcome = match result {
                     AcquireResult::Granted(grant) => Outcome::Granted(grant),
@@ -233,8 +244,11 @@ impl Handler {
                 cx.reply_to_acquire(socket, key, tag, outcome, None);
             }
             Request::Release {
-                key, token, tag, ..
-            } => self.release(cx, key, token, tag),
+                key,
+                token,
+                force,
+                tag,
+            } => self.release(cx, key, token, force, tag),
             Request::Renew {
                 key,
                 token,
@@ -280,7 +294,14 @@ impl Handler {
         }
     }
 
-    fn release(&self, cx: &mut Context<'_>, key: KeyRef<'_>, token: Token, tag: Option<Tag>) {
+    fn release(
+        &self,
+        cx: &mut Context<'_>,
+        key: KeyRef<'_>,
+        token: Token,
+        force: bool,
+        tag: Option<Tag>,
+    ) {
         let user = self.user.as_deref();
         let only_user = user
             .filter(|user| !user.can(Permission::ReleaseOthers, key))
@@ -300,7 +321,11 @@ impl Handler {
                 "lock released by force"
             );
         }
-        let ok = cx.store.engine.release(cx.now.time, key, token);
+        let ok = if force {
+            cx.store.engine.force_release(cx.now.time, key, token)
+        } else {
+            cx.store.engine.release(cx.now.time, key, token)
+        };
         if !ok {
             // The grant may still arrive from another node (Clustering 14, Authorization 7).
             cx.store

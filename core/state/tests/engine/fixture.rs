@@ -251,6 +251,8 @@ pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
         lease: Millis(LEASE),
         remaining: Millis(20_000),
         age: Millis(10_000),
+        min_hold: Millis(0),
+        retained: None,
     }
 }
 

@@ -6,6 +6,7 @@ mod fixture;
 mod fuzz;
 mod locks;
 mod merge;
+mod min_hold;
 mod replication;
 mod retries;
 mod snapshots;

@@ -120,7 +120,7 @@ fn malformed_peer_traffic_is_harmless() {
     let list = cluster.list();
     let handshake = |number: usize| {
         let node = cluster.address(number);
-        format!("J 3 node={node} list={list} public={node}\n")
+        format!("J 4 node={node} list={list} public={node}\n")
     };
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;
     for round in 0..60 {
@@ -132,7 +132,7 @@ fn malformed_peer_traffic_is_harmless() {
             // An impostor, which displaces the real peer's link.
             1 => handshake((target + 1) % 3).into_bytes(),
             2 => handshake((target + 2) % 3).into_bytes(),
-            _ => b"J 3 ".to_vec(),
+            _ => b"J 4 ".to_vec(),
         };
         if round % 8 == 1 {
             bytes.extend_from_slice(&u32::MAX.to_le_bytes());

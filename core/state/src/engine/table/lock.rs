@@ -1,7 +1,7 @@
 //! The entries of the lock table.
 
 use crate::engine::collections::{Linked, Links, List, Slot};
-use crate::record::WaiterId;
+use crate::record::{EndReason, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Millis, Tag, Token};
 
@@ -31,9 +31,11 @@ pub(crate) struct LockRequest {
     pub(crate) lease: Millis,
     /// The start of the wait, or the time of the grant.
     pub(crate) since: Time,
-    /// The end of the wait or of the lease.
+    /// The end of the wait, of the lease or of the retention.
     pub(crate) deadline: Time,
     pub(crate) attempt: u32,
+    /// Set if the grant has ended, and only its `min_hold` keeps the key held.
+    pub(crate) retained: Option<EndReason>,
     number: u64,
     tagged: bool,
     token_or_waiter: u64,
@@ -84,6 +86,12 @@ impl LockRequest {
             Some(token) => State::Holding(token),
             None => State::Waiting(WaiterId(self.token_or_waiter)),
         }
+    }
+
+    pub(super) fn retain(&mut self, reason: EndReason, until: Time) {
+        self.retained = Some(reason);
+        self.deadline = until;
+        self.tagged &= reason != EndReason::Released;
     }
 
     pub(super) fn set_state(&mut self, state: State) {

@@ -3,6 +3,7 @@
 mod dedup;
 mod hasher;
 mod lock;
+mod min_hold;
 mod owners;
 mod rows;
 
@@ -17,6 +18,7 @@ use crate::time::Time;
 use dedup::{DedupCache, DedupEntry};
 use fairlock_protocol::{Key, KeyRef, Millis, Token};
 use hasher::SeededHasher;
+use min_hold::MinHolds;
 use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -41,6 +43,7 @@ pub struct LockTable {
     locks: Slab<Lock>,
     requests: Slab<LockRequest>,
     owners: Owners,
+    min_holds: MinHolds,
     dedup: DedupCache,
     locks_by_key: HashIndex,
     waiters_by_id: HashIndex,
@@ -78,6 +81,7 @@ impl LockTable {
                 request.set_state(State::Holding(token));
                 request.since = now;
                 request.deadline = now.after(request.lease);
+                self.min_holds.start(now, slot);
                 self.link(slot);
             }
             Record::Renewed {
@@ -92,6 +96,10 @@ impl LockTable {
             }
             Record::Released { key, token } | Record::Expired { key, token } => {
                 self.remove(&key, State::Holding(token))?;
+            }
+            Record::Retained { key, token, reason } => {
+                let slot = self.resolve(&key, State::Holding(token))?;
+                self.requests[slot].retain(reason, self.min_holds.end(slot));
             }
             Record::Dequeued { key, waiter } => self.remove(&key, State::Waiting(waiter))?,
             Record::GrantRetried {
@@ -174,8 +182,11 @@ impl LockTable {
         let lock = self.find_or_add_lock(grant.key);
         ensure(self.find_by_state(lock, state).is_none())?;
         let (since, deadline) = (before(now, grant.age), now.after(grant.remaining));
-        let request = LockRequest::new(state, grant.tag, grant.lease, since, deadline);
-        Ok(self.add_request(lock, grant.owner, request))
+        let mut request = LockRequest::new(state, grant.tag, grant.lease, since, deadline);
+        request.retained = grant.retained;
+        let slot = self.add_request(lock, grant.owner, request);
+        self.min_holds.add_holder(now, slot, grant.min_hold);
+        Ok(slot)
     }
 
     fn add_waiter(&mut self, now: Time, waiter: Waiter) -> Result<Slot, RecordError> {
@@ -188,7 +199,9 @@ impl LockTable {
         let (state, since) = (State::Waiting(waiter.id), before(now, waiter.age));
         let deadline = waiter.remaining.map_or(Time::NEVER, |wait| now.after(wait));
         let request = LockRequest::new(state, waiter.tag, waiter.lease, since, deadline);
-        Ok(self.add_request(lock, waiter.owner, request))
+        let slot = self.add_request(lock, waiter.owner, request);
+        self.min_holds.add_waiter(slot, waiter.min_hold);
+        Ok(slot)
     }
 
     fn find_or_add_lock(&mut self, key: Key) -> Slot {
@@ -218,6 +231,7 @@ impl LockTable {
         let lock = self.find_hashed(hash, key.as_ref()).ok_or(Inconsistent)?;
         let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
         self.unlink(slot);
+        self.min_holds.remove(slot);
         self.owners.release(self.requests.remove(slot).owner);
         if self.locks[lock].holders.is_empty() && self.locks[lock].queue.is_empty() {
             self.locks_by_key.remove(hash, lock);
@@ -245,8 +259,7 @@ impl LockTable {
             if self
                 .requests
                 .get(slot)
-                .and_then(LockRequest::token)
-                .is_some()
+                .is_some_and(|request| request.token().is_some() && request.retained.is_none())
                 && selected(self, slot)
             {
                 let request = &mut self.requests[slot];
@@ -297,7 +310,7 @@ impl LockTable {
     }
 }
 
-// Public queries.
+// Public queries. A retained grant counts as holding its key.
 impl LockTable {
     /// Returns the last term that was started, or 0.
     pub fn term(&self) -> u32 {
@@ -498,6 +511,10 @@ impl LockTable {
         self.owner(slot).request_id(self.requests[slot].tag())
     }
 
+    pub(super) fn min_hold_end(&self, slot: Slot) -> Time {
+        self.min_holds.end(slot)
+    }
+
     pub(super) fn grant_at(&self, slot: Slot) -> Option<GrantId> {
         self.requests[slot]
             .token()
@@ -571,6 +588,7 @@ impl LockTable {
             | Record::Renewed { key, .. }
             | Record::Released { key, .. }
             | Record::Expired { key, .. }
+            | Record::Retained { key, .. }
             | Record::Dequeued { key, .. }
             | Record::GrantRetried { key, .. }
             | Record::WaiterRetried { key, .. } => Some(self.shard_of_key(key.as_ref())),
@@ -613,6 +631,7 @@ impl LockTable {
                 lease: request.lease,
                 remaining: (request.deadline != Time::NEVER).then(|| request.deadline.since(now)),
                 age: now.since(request.since),
+                min_hold: self.min_holds.requested(slot),
             }),
         }
     }
@@ -627,6 +646,8 @@ impl LockTable {
             lease: request.lease,
             remaining: request.deadline.since(now),
             age: now.since(request.since),
+            min_hold: self.min_holds.end(slot).since(now),
+            retained: request.retained,
         }
     }
 

@@ -19,7 +19,7 @@ pub struct LockRow<'a> {
     pub key: KeyRef<'a>,
     /// The fencing token.
     pub token: Token,
-    /// The time until the lease expires.
+    /// The time until the lease expires, or until a retained grant is removed.
     pub remaining: Millis,
     /// The time since the grant.
     pub held_for: Millis,
