@@ -47,7 +47,7 @@ pub mod __internal {
         pub use crate::server::handle::view;
         pub use crate::server::password::hash_secret;
         pub use crate::server::secret_file::load_admin_secret;
-        pub use crate::server::settings::{SETTINGS, Setting, SettingKind};
+        pub use crate::server::settings::{SETTINGS, Setting, SettingKind, split_duration};
         pub use crate::server::view::{LocksView, QueueView, ServerView, TopKeys};
     }
 

@@ -27,43 +27,43 @@ pub(crate) struct Cli {
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Start a server (the default command)
-    #[command(after_help = SERVE_HELP)]
+    #[command(after_long_help = SERVE_HELP)]
     Serve(Given),
     /// Run a command while holding a lock
-    #[command(after_help = RUN_HELP)]
+    #[command(after_long_help = RUN_HELP)]
     Run(Run),
     /// Show the status of every cluster node
-    #[command(after_help = STATUS_HELP)]
+    #[command(after_long_help = STATUS_HELP)]
     Status(Status),
     /// Show a lock's holder
-    #[command(after_help = KEYS_HELP)]
+    #[command(after_long_help = KEYS_HELP)]
     Inspect(KeyQuery),
     /// List held locks
-    #[command(after_help = KEYS_HELP, aliases = ["list", "ls"])]
+    #[command(after_long_help = KEYS_HELP, aliases = ["list", "ls"])]
     Locks(Locks),
     /// Acquire a lock and print its fencing token
-    #[command(after_help = ACQUIRE_HELP)]
+    #[command(after_long_help = ACQUIRE_HELP)]
     Acquire(Acquire),
     /// Renew a lock's lease
     Renew(Renew),
-    /// Release a lock by its fencing token
+    /// Release a lock by its fencing token, or by force
     #[command(alias = "unlock")]
     Release(Release),
     /// List a lock's waiters in queue order
-    #[command(after_help = KEYS_HELP)]
+    #[command(after_long_help = KEYS_HELP)]
     Waiters(KeyQuery),
     /// Benchmark a server
-    #[command(after_help = BENCH_HELP)]
+    #[command(after_long_help = BENCH_HELP)]
     Bench(Bench),
     /// Demonstrate queueing, leases, fencing and failover in about ten seconds
     Demo(Demo),
     /// Hash a password for the users file
-    #[command(after_help = HASH_SECRET_HELP)]
+    #[command(after_long_help = HASH_SECRET_HELP)]
     HashSecret,
     /// Generate man pages
     Man(Man),
     /// Generate shell completions
-    #[command(after_help = COMPLETIONS_HELP)]
+    #[command(after_long_help = COMPLETIONS_HELP)]
     Completions(Completions),
     /// Internal: the watchdog process of `run`
     #[command(hide = true, name = "run-watchdog")]
@@ -94,7 +94,9 @@ impl Command {
 }
 
 const MAIN_HELP: &str = "\
-Without a command, `fairlock [OPTIONS]` runs `fairlock serve [OPTIONS]`.\n\n\
+Without a command, `fairlock [OPTIONS]` runs `fairlock serve [OPTIONS]`. Connection options such \
+as --servers can precede or follow the command. Durations are seconds, or have a unit: 500ms, 30s, \
+5m, 2h, 1d.\n\n\
 Exit codes: 0 success, 1 other error, 64 invalid arguments, 69 server unreachable, \
 74 lock lost or token stale, 75 lock not acquired, 77 request refused.";
 
@@ -149,16 +151,35 @@ const COMPLETIONS_HELP: &str = "\
 To enable completions in the current shell, run `source <(fairlock completions bash)`, \
 `source <(fairlock completions zsh)` or `fairlock completions fish | source`.";
 
-/// Connection options shared by all client commands. `--help` hides the values of address
-/// variables because they may contain a password.
+/// The options of `serve` and the connection options that `-h` shows. `--help` shows all.
+const COMMON_OPTIONS: [&str; 9] = [
+    "admin",
+    "config",
+    "data_dir",
+    "ephemeral",
+    "listen",
+    "node",
+    "peers",
+    "secret_file",
+    "servers",
+];
+
+/// Connection options shared by all client commands.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct Connection {
-    /// Comma-separated server addresses [default: 127.0.0.1:7420]
-    #[arg(long, value_name = "HOST:PORT,...", env = "FAIRLOCK_SERVERS")]
-    #[arg(value_parser = values::addresses, hide_env_values = true)]
+    /// Addresses or a fairlock:// URL [env: FAIRLOCK_SERVERS] [default: 127.0.0.1:7420]
+    // No `env`, because the variable may contain a secret and the flag may not.
+    #[arg(long, value_name = "HOST:PORT,...", value_parser = values::addresses)]
     pub(crate) servers: Option<String>,
-    /// File containing the shared secret or USER:PASSWORD; alternatively, set FAIRLOCK_SECRET or
-    /// FAIRLOCK_SECRET_FILE [default: none]
+    /// Prefix added to every key [default: none]
+    #[arg(long, value_name = "PREFIX", env = "FAIRLOCK_NAMESPACE")]
+    pub(crate) namespace: Option<String>,
+    /// Name shown in lists of holders and waiters [default: HOSTNAME:PID]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// File containing the shared secret or USER:PASSWORD [default: none]
+    ///
+    /// Alternatively, set FAIRLOCK_SECRET or FAIRLOCK_SECRET_FILE.
     // No `env`: the library reads both variables, and only this flag overrides FAIRLOCK_SECRET.
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
@@ -184,18 +205,36 @@ pub(crate) struct Connection {
 #[derive(Args, Debug, Clone)]
 pub(crate) struct AcquireOptions {
     /// Time until the lock expires unless renewed
-    #[arg(long, alias = "ttl", value_name = "SECONDS", default_value = "30")]
+    #[arg(long, alias = "ttl", value_name = "DURATION", default_value = "30s")]
     #[arg(value_parser = values::lease, allow_hyphen_values = true)]
     pub(crate) lease: Duration,
     /// Maximum time to wait for the lock; 0 means no limit
-    #[arg(long, value_name = "SECONDS", default_value = "0", value_parser = values::wait, allow_hyphen_values = true, conflicts_with = "no_wait")]
-    pub(crate) wait: Wait,
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = values::wait, allow_hyphen_values = true, conflicts_with = "no_wait")]
+    wait: Wait,
+    /// Like --wait, but must be greater than 0 [default: none]
+    #[arg(short = 'w', value_name = "DURATION", conflicts_with_all = ["wait", "no_wait"])]
+    #[arg(value_parser = values::limited_wait, allow_hyphen_values = true)]
+    limited_wait: Option<Duration>,
     /// Fail immediately if the lock is held [default: off]
-    #[arg(long)]
+    #[arg(short, long)]
     pub(crate) no_wait: bool,
+    /// Exit code if the lock is not acquired; 0 also omits the message
+    #[arg(short = 'E', long, value_name = "CODE", allow_hyphen_values = true)]
+    #[arg(default_value_t = exit::NOT_ACQUIRED)]
+    pub(crate) timeout_code: u8,
+    /// Keep the key held this long after the grant, even if it is released sooner
+    #[arg(long, value_name = "DURATION", default_value = "0")]
+    #[arg(value_parser = values::time, allow_hyphen_values = true)]
+    pub(crate) min_hold: Duration,
     /// How long to retry while no server is reachable, limited by --wait
-    #[arg(long, value_name = "SECONDS", default_value = "0", value_parser = values::time, allow_hyphen_values = true)]
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = values::time, allow_hyphen_values = true)]
     pub(crate) retry_for: Duration,
+}
+
+impl AcquireOptions {
+    pub(crate) fn wait(&self) -> Wait {
+        self.limited_wait.map_or(self.wait, Wait::For)
+    }
 }
 
 #[derive(Args, Debug)]
@@ -210,12 +249,13 @@ pub(crate) struct Run {
     /// Do not renew the lease; COMMAND must finish within 7/8 of it [default: off]
     #[arg(long)]
     no_keep_alive: bool,
+    /// Stop renewing the lease this long after the grant [default: no limit]
+    #[arg(long, value_name = "DURATION", conflicts_with = "no_keep_alive")]
+    #[arg(value_parser = values::lease, allow_hyphen_values = true)]
+    max_hold: Option<Duration>,
     /// Action to take if the lock is lost
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = OnLost::Stop)]
     pub(crate) on_lost: OnLost,
-    /// Exit code if the lock is not acquired
-    #[arg(long, value_name = "CODE", default_value_t = exit::NOT_ACQUIRED, allow_hyphen_values = true)]
-    pub(crate) timeout_code: u8,
     /// Exit code if the lock is lost
     #[arg(long, value_name = "CODE", default_value_t = exit::LOST, allow_hyphen_values = true)]
     pub(crate) lost_code: u8,
@@ -231,6 +271,22 @@ impl Run {
     pub(crate) fn keep_alive(&self) -> bool {
         !self.no_keep_alive
     }
+
+    pub(crate) fn renewal(&self) -> Renewal {
+        match self.max_hold {
+            Some(max_hold) => Renewal::For(max_hold),
+            None if self.keep_alive() => Renewal::Unlimited,
+            None => Renewal::Off,
+        }
+    }
+}
+
+/// How long a lease is renewed automatically.
+#[derive(Clone, Copy)]
+pub(crate) enum Renewal {
+    Off,
+    Unlimited,
+    For(Duration),
 }
 
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
@@ -257,7 +313,7 @@ pub(crate) struct Renew {
     #[command(flatten)]
     pub(crate) connection: Connection,
     /// New lease, measured from now; never shortens the current lease
-    #[arg(long, alias = "ttl", value_name = "SECONDS", default_value = "30")]
+    #[arg(long, alias = "ttl", value_name = "DURATION", default_value = "30s")]
     #[arg(value_parser = values::lease, allow_hyphen_values = true)]
     pub(crate) lease: Duration,
     /// Lock key
@@ -276,8 +332,12 @@ pub(crate) struct Release {
     #[arg(value_parser = key_parser())]
     pub(crate) key: Key,
     /// Fencing token printed by `acquire` or `inspect`
-    #[arg(value_parser = values::token, allow_hyphen_values = true)]
-    pub(crate) token: Token,
+    #[arg(value_parser = values::token, allow_negative_numbers = true)]
+    #[arg(required_unless_present = "force")]
+    pub(crate) token: Option<Token>,
+    /// Release the current holder's lock without its token, ignoring --min-hold [default: off]
+    #[arg(long, conflicts_with = "token")]
+    force: bool,
 }
 
 #[derive(Args, Debug)]
@@ -333,7 +393,7 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000), allow_hyphen_values = true)]
     pub(crate) count: Option<u32>,
     /// Duration of each timed workload
-    #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = bench_seconds, allow_hyphen_values = true)]
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = bench_seconds, allow_hyphen_values = true)]
     pub(crate) seconds: Duration,
     /// Print JSON [default: off]
     #[arg(long)]
@@ -420,9 +480,10 @@ pub(crate) enum Parsed {
 
 /// Parses the command line. `arguments` excludes the program name.
 pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Parsed, Failure> {
-    let mut command = ignore_empty_env(command());
+    let mut command = ignore_empty_env(command()).mut_subcommands(shorten_help);
     let mut argv = vec![OsString::from("fairlock")];
     argv.extend(arguments);
+    move_subcommand_first(&mut argv[1..]);
     if implies_serve(&command, &argv[1..]) {
         argv.insert(1, "serve".into());
     }
@@ -436,6 +497,40 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Par
     }
 }
 
+fn connection_options() -> clap::Command {
+    Connection::augment_args(clap::Command::new("connection"))
+}
+
+/// Moves the subcommand in front of any connection options. Clap's global options cannot be used,
+/// because they would also apply to `serve`.
+fn move_subcommand_first(arguments: &mut [OsString]) {
+    let options = connection_options();
+    let mut index = 0;
+    while let Some(argument) = arguments.get(index).map(|text| text.to_string_lossy()) {
+        if !argument.starts_with('-') {
+            return arguments[..=index].rotate_right(1);
+        }
+        let name = argument.trim_start_matches('-').split('=').next();
+        let Some(option) = options.get_arguments().find(|one| one.get_long() == name) else {
+            return;
+        };
+        index += 1 + usize::from(option.get_action().takes_values() && !argument.contains('='));
+    }
+}
+
+/// Omits uncommon options from `-h`. In the definition, this would also affect the man pages.
+fn shorten_help(subcommand: clap::Command) -> clap::Command {
+    let connection = connection_options();
+    let is_serve = subcommand.get_name() == "serve";
+    subcommand.mut_args(|option| {
+        let id = option.get_id();
+        let is_connection = connection.get_arguments().any(|one| one.get_id() == id);
+        let hide = (is_serve || is_connection) && !COMMON_OPTIONS.contains(&id.as_str());
+        let heading = (is_connection && !is_serve).then_some("Connection options");
+        option.hide_short_help(hide).help_heading(heading)
+    })
+}
+
 fn implies_serve(command: &clap::Command, arguments: &[OsString]) -> bool {
     let Some(first) = arguments.first() else {
         return true;
@@ -444,7 +539,7 @@ fn implies_serve(command: &clap::Command, arguments: &[OsString]) -> bool {
     if !first.starts_with('-') || matches!(&*first, "-h" | "--help" | "-V" | "--version") {
         return false;
     }
-    // `--servers a:1 status` has a misplaced option, which clap explains. `--data-dir locks` is
+    // `--json status` has a misplaced option, which clap explains. `--data-dir locks` is
     // valid, although its value is also the name of a subcommand.
     let name = first.trim_start_matches('-').split('=').next();
     let is_serve_option = command.find_subcommand("serve").is_some_and(|serve| {
@@ -559,7 +654,9 @@ mod tests {
             ("acquire --leese 1 k", "'--lease'"),
             ("acquier k", "'acquire'"),
             ("run k true", "<KEY> -- <COMMAND>"),
-            ("--servers a:1 status --json", "'status --servers'"),
+            ("--watch status", "'status --watch'"),
+            ("--servers a:1 stauts", "'status'"),
+            ("run -w 0 k -- true", "-n to fail immediately, or --wait 0"),
             ("--secret=x", "'--secret-file'"),
             ("run --on-lost explode k -- true", "stop, ignore"),
         ] {
@@ -578,6 +675,9 @@ mod tests {
             "acquire --ttl 3 k",
             "renew --ttl 3 k 1",
             "--data-dir locks",
+            "--secret-file locks --ephemeral",
+            "--tls --name locks --servers=a:1 ls --json",
+            "release k --force",
         ] {
             assert_eq!(parse_line(line).err(), None, "{line}");
         }

@@ -1,12 +1,14 @@
 //! Builds clients and acquire requests from command-line options.
 
-use crate::arguments::{AcquireOptions, Connection};
-use crate::exit::{Failure, report};
+use crate::arguments::{AcquireOptions, Connection, Renewal};
+use crate::exit::{self, Failure, report};
 use crate::text;
 use crate::values::{self, Wait};
-use fairlock::__internal::Block;
 use fairlock::__internal::protocol::limits;
-use fairlock::{CancelHandle, Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock};
+use fairlock::__internal::{Block, ServerList, parse_servers};
+use fairlock::{
+    Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock,
+};
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -18,52 +20,78 @@ const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(5);
 impl Connection {
     /// Builds a client, which connects in the background.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let mut builder = self.builder()?;
-        if let Some(servers) = &self.servers {
-            builder = builder.servers(servers);
-        }
-        Ok(builder.build()?)
+        Ok(self.builder()?.build()?)
     }
 
     /// Builds a client that also applies `--retry-for`.
     pub(crate) fn acquire_client(&self, acquire: &AcquireOptions) -> Result<Client, Failure> {
-        let mut builder = self.builder()?.retry_for(acquire.retry_for);
-        if let Some(servers) = &self.servers {
-            builder = builder.servers(servers);
+        Ok(self.builder()?.retry_for(acquire.retry_for).build()?)
+    }
+
+    /// Builds a client that connects only to `server` and never fails over. The scheme and the
+    /// secret of the configured URL still apply.
+    pub(crate) fn single_node_client(&self, server: &str) -> Result<Client, Failure> {
+        let list = self.server_list()?;
+        let scheme = match list.tls {
+            Some(true) => "fairlocks://",
+            Some(false) => "fairlock://",
+            None => "",
+        };
+        let mut builder = self
+            .builder()?
+            .servers(format!("{scheme}{server}"))
+            .connect_timeout(NODE_CONNECT_TIMEOUT)
+            .follow_redirects(FollowRedirects::Listed);
+        if let Some(secret) = list.secret.filter(|_| self.secret_file.is_none()) {
+            builder = builder.secret(secret);
         }
         Ok(builder.build()?)
     }
 
-    /// Builds a client that connects only to `server` and never fails over.
-    pub(crate) fn single_node_client(&self, server: &str) -> Result<Client, Failure> {
-        let builder = self
-            .builder()?
-            .servers(server)
-            .connect_timeout(NODE_CONNECT_TIMEOUT);
-        Ok(builder.follow_redirects(FollowRedirects::Listed).build()?)
+    pub(crate) fn addresses(&self) -> Result<Vec<String>, Failure> {
+        Ok(self
+            .server_list()?
+            .addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect())
     }
 
-    pub(crate) fn addresses(&self) -> Vec<String> {
-        match &self.servers {
-            None => vec![format!("127.0.0.1:{}", limits::DEFAULT_PORT)],
-            Some(list) => list
-                .split(',')
-                .map(|address| address.trim().to_owned())
-                .filter(|address| !address.is_empty())
-                .collect(),
-        }
+    fn server_list(&self) -> Result<ServerList, Failure> {
+        let default = || format!("127.0.0.1:{}", limits::DEFAULT_PORT);
+        Ok(parse_servers(&[self.servers()?.unwrap_or_else(default)])?)
     }
 
-    pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
+    /// Returns `--servers`, or else `FAIRLOCK_SERVERS`, which may contain a secret.
+    fn servers(&self) -> Result<Option<String>, Failure> {
+        let list = match (&self.servers, std::env::var_os("FAIRLOCK_SERVERS")) {
+            (Some(list), _) => list.clone(),
+            (None, Some(list)) if !list.is_empty() => list
+                .into_string()
+                .map_err(|_| Failure::usage("FAIRLOCK_SERVERS is not valid UTF-8"))?,
+            (None, _) => return Ok(None),
+        };
+        let may_contain_secret = list.contains(['@', '/', '?', '=']);
         let has_whitespace = |address: &str| address.trim().contains(char::is_whitespace);
-        if let Some(list) = &self.servers
-            && list.split(',').any(has_whitespace)
-        {
+        if !may_contain_secret && list.split(',').any(has_whitespace) {
             return Err(Failure::usage(format_args!(
                 "invalid server list {list:?}: separate addresses with commas, as in a:7420,b:7420"
             )));
         }
+        Ok(Some(list))
+    }
+
+    pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
         let mut builder = Client::builder();
+        if let Some(servers) = self.servers()? {
+            builder = builder.servers(servers);
+        }
+        if let Some(namespace) = &self.namespace {
+            builder = builder.namespace(namespace.as_str());
+        }
+        if let Some(name) = &self.name {
+            builder = builder.name(name.as_str());
+        }
         if let Some(path) = &self.secret_file {
             builder = builder.secret_file(path);
         }
@@ -91,7 +119,7 @@ impl AcquireOptions {
     pub(crate) fn check_self_deadlock(&self, client: &Client, key: &[u8]) -> Result<(), Failure> {
         let is_outer_key =
             || std::env::var_os("FAIRLOCK_KEY").is_some_and(|outer| outer.as_bytes() == key);
-        if self.no_wait || self.wait != Wait::Forever || !is_outer_key() {
+        if self.no_wait || self.wait() != Wait::Forever || !is_outer_key() {
             return Ok(());
         }
         let token = std::env::var("FAIRLOCK_TOKEN").ok();
@@ -114,25 +142,42 @@ impl AcquireOptions {
         &self,
         client: &Client,
         key: &[u8],
-        keep_alive: bool,
+        renewal: Renewal,
         done: impl FnOnce(Result<Option<Lock>, Error>) + Send + 'static,
     ) -> CancelHandle {
         if self.no_wait {
-            let mut acquire = client.try_acquire(key).lease(self.lease);
-            if keep_alive {
-                acquire = acquire.keep_alive();
-            }
-            return acquire.submit(done);
+            return self
+                .configure(client.try_acquire(key), renewal)
+                .submit(done);
         }
-        let mut acquire = client.acquire(key).lease(self.lease);
-        if let Wait::For(time) = self.wait {
+        let mut acquire = self.configure(client.acquire(key), renewal);
+        if let Wait::For(time) = self.wait() {
             acquire = acquire.wait(time);
-        }
-        if keep_alive {
-            acquire = acquire.keep_alive();
         }
         acquire.submit(|result| done(result.map(Some)))
     }
+
+    fn configure<T: Send + 'static>(&self, acquire: Acquire<T>, renewal: Renewal) -> Acquire<T> {
+        let acquire = acquire.lease(self.lease).min_hold(self.min_hold);
+        match renewal {
+            Renewal::Off => acquire,
+            Renewal::Unlimited => acquire.keep_alive(),
+            Renewal::For(max_hold) => acquire.keep_alive().max_hold(max_hold),
+        }
+    }
+
+    /// Prints why an acquire failed, unless `--timeout-code 0` makes that a success.
+    pub(crate) fn report_failure(&self, failure: &Failure) {
+        if failure.code != exit::NOT_ACQUIRED || self.timeout_code != exit::OK {
+            report(&failure.message);
+        }
+    }
+}
+
+/// The failure of an acquire with `--no-wait`.
+pub(crate) fn already_held(key: &[u8]) -> Failure {
+    let message = format!("lock {} is already held", text::key(key));
+    Failure::new(exit::NOT_ACQUIRED, message)
 }
 
 /// The delay before calling [`report_wait`], or `None` if stderr is not a terminal.

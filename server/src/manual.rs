@@ -85,7 +85,10 @@ fn public_command() -> Command {
 fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
     let title = command.get_name().to_uppercase();
     let has_subcommands = command.has_subcommands();
-    let has_notes = command.get_after_help().is_some();
+    let has_notes = command
+        .get_after_long_help()
+        .or(command.get_after_help())
+        .is_some();
     let trailing = command
         .get_positionals()
         .find(|argument| argument.is_last_set())

@@ -129,7 +129,7 @@ fn argument(setting: &Setting, defaults: &Settings) -> Arg {
             .value_name("PATH")
             .value_hint(clap::ValueHint::AnyPath),
         SettingKind::Number => argument.value_name("N"),
-        SettingKind::Seconds => argument.value_name("SECONDS"),
+        SettingKind::Seconds => argument.value_name("DURATION"),
         SettingKind::Bytes => argument.value_name("BYTES"),
         SettingKind::BusyPoll => argument.value_name("auto|off|MICROSECONDS"),
         SettingKind::Secret => argument.value_name("SECRET"),
@@ -387,10 +387,7 @@ fn lacks_quotes(text: &str, line: usize) -> bool {
     let is_bare = |letter: char| letter.is_alphanumeric() || "/.[~-$:".contains(letter);
     let takes_text = |setting: &Setting| {
         setting.name == name.trim()
-            && !matches!(
-                setting.kind,
-                SettingKind::Flag | SettingKind::Number | SettingKind::Seconds
-            )
+            && !matches!(setting.kind, SettingKind::Flag | SettingKind::Number)
     };
     value.trim_start().starts_with(is_bare) && SETTINGS.iter().any(takes_text)
 }
@@ -401,7 +398,7 @@ fn value_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, &'static
         SettingKind::Text | SettingKind::Path | SettingKind::Secret => "a quoted string",
         SettingKind::Flag => "true or false, without quotes",
         SettingKind::Number => "an integer, without quotes",
-        SettingKind::Seconds => "a number of seconds, without quotes",
+        SettingKind::Seconds => "a number of seconds, or a string such as \"5m\"",
         SettingKind::Bytes => "a number of bytes, or a string such as \"8MiB\"",
         SettingKind::BusyPoll => "\"auto\", \"off\" or a number of microseconds",
         SettingKind::Choice(_) => "a quoted string",
@@ -411,7 +408,10 @@ fn value_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, &'static
             text.to_string()
         }
         (
-            SettingKind::Bytes | SettingKind::BusyPoll | SettingKind::Choice(_),
+            SettingKind::Seconds
+            | SettingKind::Bytes
+            | SettingKind::BusyPoll
+            | SettingKind::Choice(_),
             DeValue::String(text),
         ) => text.to_string(),
         (SettingKind::Flag, DeValue::Boolean(flag)) => flag.to_string(),

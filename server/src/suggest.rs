@@ -4,8 +4,9 @@
 
 use fairlock::__internal::server::SETTINGS;
 
-const CLIENT_VARIABLES: [&str; 8] = [
+const CLIENT_VARIABLES: [&str; 9] = [
     "servers",
+    "namespace",
     "secret",
     "secret_file",
     "ca_file",

@@ -1,6 +1,7 @@
 //! Parsers for argument values. Out-of-range input is rejected, never rounded or clamped.
 
 use fairlock::__internal::protocol::limits;
+use fairlock::__internal::server::split_duration;
 use fairlock::Token;
 use std::ffi::OsStr;
 use std::fmt;
@@ -54,7 +55,9 @@ pub(crate) fn prefix(text: &OsStr) -> Result<Prefix, String> {
 /// Rejects credentials in an address list, before it is split or quoted in any other message.
 pub(crate) fn addresses(text: &str) -> Result<String, &'static str> {
     if text.contains(['@', '?']) {
-        return Err("expected HOST:PORT; pass credentials with --secret-file or FAIRLOCK_SECRET");
+        return Err(
+            "other users can see arguments; pass credentials with --secret-file or FAIRLOCK_SECRET",
+        );
     }
     Ok(text.to_owned())
 }
@@ -75,7 +78,7 @@ pub(crate) enum Wait {
 }
 
 pub(crate) fn lease(text: &str) -> Result<Duration, String> {
-    match seconds(text)? {
+    match millis(text)? {
         0 => Err("must be at least 0.001 seconds".to_owned()),
         millis => Ok(Duration::from_millis(millis)),
     }
@@ -83,42 +86,47 @@ pub(crate) fn lease(text: &str) -> Result<Duration, String> {
 
 /// Parses a duration that may be zero.
 pub(crate) fn time(text: &str) -> Result<Duration, String> {
-    seconds(text).map(Duration::from_millis)
+    millis(text).map(Duration::from_millis)
 }
 
 pub(crate) fn wait(text: &str) -> Result<Wait, String> {
-    match seconds(text)? {
+    match millis(text)? {
         0 if text == "0" => Ok(Wait::Forever),
         0 => Err("use 0 to wait without limit, or --no-wait to fail immediately".to_owned()),
         millis => Ok(Wait::For(Duration::from_millis(millis))),
     }
 }
 
-/// Parses decimal seconds, from 0 to one year, into milliseconds.
-fn seconds(text: &str) -> Result<u64, String> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+/// Parses the value of `-w`. Zero means "do not wait" to flock(1), but "no limit" to `--wait`.
+pub(crate) fn limited_wait(text: &str) -> Result<Duration, String> {
+    match millis(text)? {
+        0 => Err("use -n to fail immediately, or --wait 0 to wait without limit".to_owned()),
+        millis => Ok(Duration::from_millis(millis)),
+    }
+}
+
+/// Parses a duration from 0 to one year into milliseconds.
+fn millis(text: &str) -> Result<u64, String> {
+    let (number, unit_millis) = split_duration(text);
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let padded = whole.len() > 1 && whole.starts_with('0');
     if padded || !digits(whole) || !digits(fraction) {
-        return Err("expected a number of seconds, such as 30 or 0.25".to_owned());
+        return Err("expected a duration such as 0.5, 500ms, 30s, 5m, 2h or 1d".to_owned());
     }
     if fraction.len() > 3 {
         return Err("must have at most three decimal places".to_owned());
     }
-    let millis = whole
+    let micros = format!("{whole}{fraction:0<3}")
         .parse::<u64>()
         .ok()
-        .and_then(|seconds| seconds.checked_mul(1000))
-        .zip(format!("{fraction:0<3}").parse::<u64>().ok())
-        .and_then(|(whole, fraction)| whole.checked_add(fraction));
-    millis
-        .filter(|millis| *millis <= limits::TIME_MAX_MS)
-        .ok_or_else(|| {
-            format!(
-                "must be at most {} seconds (one year)",
-                limits::TIME_MAX_MS / 1000
-            )
-        })
+        .and_then(|thousandths| thousandths.checked_mul(unit_millis.into()))
+        .filter(|micros| *micros <= limits::TIME_MAX_MS * 1000)
+        .ok_or("must be at most 365 days")?;
+    match micros % 1000 {
+        0 => Ok(micros / 1000),
+        _ => Err("must be a whole number of milliseconds".to_owned()),
+    }
 }
 
 /// Formats a duration as seconds without trailing zeros.
@@ -159,6 +167,12 @@ mod tests {
             "030",
             " 1",
             "1 s",
+            "s",
+            "0s",
+            "1.5ms",
+            "1M",
+            "1m30s",
+            "366d",
             "0x10",
             "31536000.001",
             "99999999999999999999",
@@ -169,10 +183,23 @@ mod tests {
     }
 
     #[test]
+    fn parses_units() {
+        for (text, seconds) in [
+            ("500ms", "0.5"),
+            ("30s", "30"),
+            ("1.5m", "90"),
+            ("2h", "7200"),
+            ("365d", "31536000"),
+        ] {
+            assert_eq!(lease(text).map(format_seconds).as_deref(), Ok(seconds));
+        }
+    }
+
+    #[test]
     fn only_literal_zero_waits_forever() {
         assert_eq!(wait("0"), Ok(Wait::Forever));
         assert_eq!(wait("0.5"), Ok(Wait::For(Duration::from_millis(500))));
-        for text in ["0.0", "00", "0.000", "-0", "-1", "NaN"] {
+        for text in ["0s", "0.0", "00", "0.000", "-0", "-1", "NaN"] {
             assert!(wait(text).is_err(), "{text}");
         }
     }

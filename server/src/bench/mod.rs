@@ -45,7 +45,7 @@ pub(crate) fn bench(arguments: &Bench) -> Result<u8, Failure> {
 }
 
 async fn run_workloads(arguments: &Bench) -> Result<u8, Failure> {
-    let address = arguments.connection.addresses().into_iter().next();
+    let address = arguments.connection.addresses()?.into_iter().next();
     let address = address.ok_or_else(|| Failure::usage("no server address given"))?;
     let (dialer, secret) = arguments.connection.builder()?.into_dialer_and_secret()?;
     let target = Target {

@@ -1,10 +1,9 @@
 //! `fairlock acquire`: acquires a lock, prints its token and exits without releasing it.
 
-use crate::arguments::Acquire;
+use crate::arguments::{Acquire, Renewal};
 use crate::connect;
 use crate::exit::{self, Failure};
 use crate::inbox::{Inbox, Received};
-use crate::text;
 use fairlock::__internal::Block;
 use fairlock::{Error, Lock};
 use nix::sys::signal::Signal;
@@ -27,7 +26,13 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
             format_args!("cannot set up signal handling: {error}"),
         )
     })?;
-    let lock = acquire_interruptibly(&inbox, arguments)?;
+    let lock = match acquire_interruptibly(&inbox, arguments) {
+        Err(failure) if failure.code == exit::NOT_ACQUIRED => {
+            arguments.acquire.report_failure(&failure);
+            return Ok(arguments.acquire.timeout_code);
+        }
+        result => result?,
+    };
     let mut out = io::stdout().lock();
     match writeln!(out, "{}", lock.token()).and_then(|()| out.flush()) {
         Ok(()) => {
@@ -57,7 +62,7 @@ fn acquire_interruptibly(
     let done = inbox.sender();
     let pending = arguments
         .acquire
-        .submit(&client, key, false, move |result| done.send(result));
+        .submit(&client, key, Renewal::Off, move |result| done.send(result));
     let mut notice_at = connect::wait_notice_delay().map(|time| Instant::now() + time);
     loop {
         let timeout = notice_at.map(|time| time.saturating_duration_since(Instant::now()));
@@ -80,13 +85,7 @@ fn acquire_interruptibly(
                 return Err(Failure::signal(number));
             }
             Some(Received::Message(result)) => {
-                return result?.ok_or_else(|| {
-                    let key = text::key(key);
-                    Failure::new(
-                        exit::NOT_ACQUIRED,
-                        format_args!("lock {key} is already held"),
-                    )
-                });
+                return result?.ok_or_else(|| connect::already_held(key));
             }
         }
     }

@@ -13,25 +13,27 @@ pub(crate) fn renew(arguments: &Renew) -> Result<u8, Failure> {
     let held = client
         .renew(arguments.key.bytes(), arguments.token, arguments.lease)
         .block()?;
-    outcome(held, &client, &arguments.key, arguments.token)
+    outcome(held, &client, &arguments.key, Some(arguments.token))
 }
 
 pub(crate) fn release(arguments: &Release) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
-    let held = client
-        .release(arguments.key.bytes(), arguments.token)
-        .block()?;
+    let held = match arguments.token {
+        Some(token) => client.release(arguments.key.bytes(), token).block()?,
+        None => client.force_release(arguments.key.bytes()).block()?,
+    };
     outcome(held, &client, &arguments.key, arguments.token)
 }
 
-fn outcome(held: bool, client: &Client, key: &Key, token: Token) -> Result<u8, Failure> {
+fn outcome(held: bool, client: &Client, key: &Key, token: Option<Token>) -> Result<u8, Failure> {
     if held {
         return Ok(exit::OK);
     }
     suggest_decoded_key(client, key.bytes());
     let key = text::key(key.bytes());
+    let detail = token.map_or_else(String::new, |token| format!(" with token {token}"));
     Err(Failure::new(
         exit::LOST,
-        format_args!("lock {key} is not held with token {token}"),
+        format_args!("lock {key} is not held{detail}"),
     ))
 }

@@ -47,7 +47,7 @@ impl Response {
 pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
     let connection = &arguments.connection;
     let mut nodes = Vec::new();
-    for address in connection.addresses() {
+    for address in connection.addresses()? {
         nodes.push(target(connection, address)?);
     }
     let in_place = arguments.watch && !arguments.json && io::stdout().is_terminal();

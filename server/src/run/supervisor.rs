@@ -65,7 +65,7 @@ impl Supervisor {
             state: StateMachine::new(Policy {
                 lease: arguments.acquire.lease,
                 stop_on_lost: arguments.on_lost == OnLost::Stop,
-                timeout_code: arguments.timeout_code,
+                timeout_code: arguments.acquire.timeout_code,
                 lost_code: arguments.lost_code,
             }),
             arguments,
@@ -118,7 +118,7 @@ impl Supervisor {
         let pending = self.arguments.acquire.submit(
             &self.client,
             self.arguments.key.bytes(),
-            self.arguments.keep_alive(),
+            self.arguments.renewal(),
             move |result| done.send(Message::Acquired(result)),
         );
         self.pending = Some(pending);
@@ -212,7 +212,6 @@ impl Supervisor {
 
     fn acquired(&mut self, result: Result<Option<Lock>, Error>) -> Event {
         self.pending = None;
-        let key = text::key(self.arguments.key.bytes());
         match result {
             Ok(Some(lock)) => {
                 self.lease_expiry = now().plus(lock.remaining());
@@ -222,7 +221,8 @@ impl Supervisor {
                 Event::Granted
             }
             Ok(None) => {
-                report(format_args!("lock {key} is already held"));
+                let failure = connect::already_held(self.arguments.key.bytes());
+                self.arguments.acquire.report_failure(&failure);
                 Event::NotAcquired {
                     code: exit::NOT_ACQUIRED,
                 }
@@ -234,7 +234,7 @@ impl Supervisor {
                     return Event::NotAcquired { code: exit::FAILED };
                 }
                 let failure = Failure::from(error);
-                report(&failure.message);
+                self.arguments.acquire.report_failure(&failure);
                 Event::NotAcquired { code: failure.code }
             }
         }

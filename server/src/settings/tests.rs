@@ -94,7 +94,7 @@ fn file_errors_include_location() {
         ),
         (
             "max_lease = true",
-            "f.toml, line 1: max_lease must be a number of seconds, without quotes",
+            "f.toml, line 1: max_lease must be a number of seconds, or a string such as \"5m\"",
         ),
     ] {
         assert_eq!(file(text), Err(expected.to_owned()));

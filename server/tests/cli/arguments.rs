@@ -40,7 +40,7 @@ fn rejects_invalid_arguments() {
         "99999999999999999999",
         "",
         "abc",
-        "1s",
+        "1x",
     ];
     let mut table: Vec<(Vec<String>, &str)> = Vec::new();
     let mut invalid = |args: &[&str], needle: &'static str| {
@@ -77,6 +77,18 @@ fn rejects_invalid_arguments() {
     }
     invalid(&["release", "k"], "TOKEN");
     invalid(&["release"], "KEY");
+    invalid(&["release", "--force", "k", "1"], "--force");
+    invalid(&["acquire", "-n", "-w", "1", "k"], "--no-wait");
+    invalid(&["acquire", "--min-hold", "-1", "k"], "--min-hold");
+    invalid(&["acquire", "--name", "", "k"], "name");
+    invalid(
+        &["run", "--max-hold=1", "--no-keep-alive", "k", "--", "true"],
+        "--max-hold",
+    );
+    invalid(
+        &["status", "--servers=fairlock://a", "--tls"],
+        "fairlocks://",
+    );
     invalid(&["run", "k"], "<KEY> -- <COMMAND>");
     invalid(&["run", "k", "true"], "<KEY> -- <COMMAND>");
     invalid(&["run", "", "--", "true"], "KEY");

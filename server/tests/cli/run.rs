@@ -97,7 +97,11 @@ fn timeout_code_is_configurable() {
                 (code, ""),
                 "{args:?}: {outcome:?}"
             );
-            assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");
+            assert_eq!(
+                outcome.err.lines().count(),
+                usize::from(code != 0),
+                "{outcome:?}"
+            );
         }
     }
     assert_eq!(server.state("k"), (true, 0));

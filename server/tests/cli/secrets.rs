@@ -74,9 +74,11 @@ fn address_passwords_are_redacted() {
             assert!(!format!("{output:?}").contains(NEEDLE), "{output:?}");
             assert_eq!(output.code, 64, "{output:?}");
         }
+        // A URL is valid in the environment, but its servers are unreachable.
+        let failure = if address.contains("://") { 69 } else { 64 };
         for (args, code) in [
-            ("status --json", 64),
-            ("bench", 64),
+            ("status --json", failure),
+            ("bench", failure),
             ("locks --help", 0),
             ("man", 0),
         ] {

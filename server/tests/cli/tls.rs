@@ -107,3 +107,16 @@ fn sighup_without_tls_is_harmless() {
     server.signal(Signal::HUP);
     assert_eq!(server.run(&["status"]).code, 0);
 }
+
+#[test]
+fn url_scheme_selects_tls() {
+    let dir = certificate_dir("tls-url");
+    let server = start(&dir, &[]);
+    let url = format!("fairlocks://{}", server.address);
+    for command in ["status", "locks"] {
+        let trusted = server.run(&[command, "--servers", &url, "--ca-file", &dir.file("ca.pem")]);
+        assert_eq!(trusted.code, 0, "{trusted:?}");
+        let untrusted = server.run(&[command, "--servers", &url]);
+        assert!(untrusted.err.contains("certificate"), "{untrusted:?}");
+    }
+}

@@ -11,7 +11,9 @@ mod tests;
 mod values;
 
 pub(crate) use check::check_secret;
-pub use values::{BusyPoll, ByteSize, ClientAuth, JournalSync, LogFormat, LogLevel, SettingKind};
+pub use values::{
+    BusyPoll, ByteSize, ClientAuth, JournalSync, LogFormat, LogLevel, SettingKind, split_duration,
+};
 
 use super::error::SettingError;
 use crate::protocol::limits;

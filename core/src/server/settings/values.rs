@@ -16,7 +16,7 @@ pub enum SettingKind {
     Flag,
     /// A non-negative integer.
     Number,
-    /// A duration in seconds, optionally fractional.
+    /// A duration: seconds, or a number with the suffix `ms`, `s`, `m`, `h` or `d`.
     Seconds,
     /// A size in bytes, with an optional `KiB`, `MiB` or `GiB` suffix.
     Bytes,
@@ -93,12 +93,29 @@ impl Value for u32 {
     }
 }
 
+/// Splits a duration such as `5m` into its number and its unit in milliseconds. The default unit is
+/// the second.
+pub fn split_duration(text: &str) -> (&str, u32) {
+    const UNITS: [(&str, u32); 5] = [
+        ("ms", 1),
+        ("s", 1000),
+        ("m", 60_000),
+        ("h", 3_600_000),
+        ("d", 86_400_000),
+    ];
+    UNITS
+        .into_iter()
+        .find_map(|(suffix, millis)| Some((text.strip_suffix(suffix)?, millis)))
+        .unwrap_or((text, 1000))
+}
+
 impl Value for Duration {
     const KIND: SettingKind = SettingKind::Seconds;
     fn read(text: &str) -> Result<Self, &'static str> {
-        let seconds =
-            f64::from_str(text).map_err(|_| "must be a number of seconds, such as 0.5")?;
-        let micros = (seconds * 1e6).round();
+        let (number, unit_millis) = split_duration(text);
+        let number =
+            f64::from_str(number).map_err(|_| "must be a duration such as 0.5, 500ms or 5m")?;
+        let micros = (number * f64::from(unit_millis) * 1e3).round();
         if !(0.0..1e15).contains(&micros) {
             return Err("must be a non-negative number of seconds below 1000000000");
         }

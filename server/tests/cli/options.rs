@@ -1,0 +1,141 @@
+//! Hold times, flock(1) options, connection options and the short help.
+
+use crate::support::{Process, Server, TempDir, fairlock, outcome};
+
+/// Runs a command line, checks its exit code, and returns its stdout followed by its stderr.
+#[track_caller]
+fn expect(server: &Server, line: &str, code: i32) -> String {
+    let output = outcome(server.fairlock(line.split(' ')));
+    assert_eq!(output.code, code, "{line}: {output:?}");
+    output.out + &output.err
+}
+
+#[test]
+fn min_hold_runs_job_once() {
+    let server = Server::start();
+    let job = "run -n -E 0 --min-hold 1h k -- echo ran";
+    assert_eq!(expect(&server, job, 0), "ran\n");
+    assert_eq!(expect(&server, job, 0), "");
+    expect(&server, "release --force k", 0);
+    assert!(expect(&server, "release --force k", 74).ends_with("lock k is not held\n"));
+    expect(&server, "run --lease 1h --min-hold 200ms k -- true", 0);
+    expect(&server, "acquire k", 0);
+}
+
+#[test]
+fn min_hold_survives_restart() {
+    let dir = TempDir::new("min-hold");
+    // The first restart reads a segment, and the second one a snapshot if it was completed.
+    for code in [0, 75, 75] {
+        let mut server = Process::start(fairlock([
+            "--listen=127.0.0.1:0",
+            "--data-dir",
+            &dir.file("data"),
+        ]));
+        let servers = server
+            .line()
+            .trim_end()
+            .replace("listening on ", "--servers=");
+        let job = outcome(fairlock([
+            &servers,
+            "run",
+            "-n",
+            "--min-hold=1h",
+            "k",
+            "--",
+            "true",
+        ]));
+        assert_eq!(job.code, code, "{job:?}");
+    }
+}
+
+#[test]
+fn min_hold_is_limited_by_max_lease() {
+    let dir = TempDir::new("units");
+    let file = dir.write("units.toml", "max_lease = \"1.5m\"");
+    for arguments in [["--max-lease", "1.5m"], ["--config", &file]] {
+        let server = Server::start_with(&arguments, &[]);
+        let refused = server.run(&["acquire", "--min-hold", "91s", "k"]);
+        assert!(
+            refused
+                .err
+                .contains("min_hold exceeds max_lease of 90 seconds"),
+            "{refused:?}"
+        );
+        expect(&server, "acquire --min-hold 90s k", 0);
+    }
+}
+
+#[test]
+fn max_hold_stops_command() {
+    let output = expect(
+        &Server::start(),
+        "run --lease 1s --max-hold 100ms k -- sleep 600",
+        74,
+    );
+    assert!(output.contains("lost lock k"), "{output}");
+}
+
+#[test]
+fn accepts_flock_options() {
+    let server = Server::start();
+    server.acquire("k");
+    for (line, code) in [
+        ("run -n k -- true", 75),
+        ("run -nE1 k -- true", 1),
+        ("run -w 10ms -E 0 k -- false", 0),
+        ("acquire -w 0.01 -E 9 k", 9),
+        ("acquire -n -E 0 k", 0),
+    ] {
+        assert_eq!(expect(&server, line, code).is_empty(), code == 0, "{line}");
+    }
+}
+
+#[test]
+fn applies_name_and_namespace() {
+    let server = Server::start();
+    expect(&server, "--namespace app: acquire --name deployer job", 0);
+    assert!(expect(&server, "inspect app:job", 0).contains("deployer"));
+    server.acquire("other");
+    let mut command = server.fairlock(["locks"]);
+    command.env("FAIRLOCK_NAMESPACE", "app:");
+    let listed = outcome(command).out;
+    assert!(
+        listed.contains("job") && !listed.contains("app:") && !listed.contains("other"),
+        "{listed}"
+    );
+    expect(&server, "release --force --namespace app: job", 0);
+}
+
+#[test]
+fn url_in_environment_carries_secret() {
+    let server = Server::start_with(&[], &[("FAIRLOCK_SECRET", "open/sesame")]);
+    for line in ["status", "locks", "bench --workload single --seconds 50ms"] {
+        for (secret, code) in [("open%2Fsesame", 0), ("wrong-sesame", 77)] {
+            let mut command = fairlock(line.split(' '));
+            command.env(
+                "FAIRLOCK_SERVERS",
+                format!("fairlock://{secret}@{}", server.address),
+            );
+            let output = outcome(command);
+            assert_eq!(output.code, code, "{line}: {output:?}");
+            assert!(!format!("{output:?}").contains("sesame"), "{output:?}");
+        }
+    }
+}
+
+#[test]
+fn short_help_omits_uncommon_options() {
+    for (command, common, uncommon) in [
+        ("serve", "--peers", "--max-keys"),
+        ("run", "--servers", "--ca-file"),
+    ] {
+        let [short, long] = ["-h", "--help"].map(|flag| outcome(fairlock([command, flag])).out);
+        assert!(short.lines().count() <= 40, "{short}");
+        assert!(
+            short.contains(common) && !short.contains(uncommon),
+            "{short}"
+        );
+        assert!(long.contains(uncommon), "{long}");
+    }
+}
