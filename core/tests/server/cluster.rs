@@ -280,7 +280,7 @@ fn requests_are_deferred_during_discovery() {
     client.send_line("P #4");
     client.send_line("A k 30 - #5");
     assert_eq!(client.read_line(), "P #4");
-    assert_eq!(client.read_line(), "T k #2");
+    assert!(client.read_line().starts_with("E A k unavailable #2 "));
     let refused = client.read_line();
     assert!(refused.starts_with("E A k unavailable #5 "), "{refused}");
     let rest: Vec<String> = (0..4).map(|_| client.read_line()).collect();

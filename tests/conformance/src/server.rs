@@ -73,6 +73,8 @@ pub(crate) struct Behaviour {
     pub(crate) hello: Option<String>,
     /// Whether pings are answered automatically.
     pub(crate) pings: bool,
+    /// Whether verifications of held locks are confirmed automatically.
+    pub(crate) verifications: bool,
     /// Automatic replies by opcode. Matching requests are hidden from the scenario.
     pub(crate) auto_replies: Vec<(char, AutoReply)>,
 }
@@ -129,6 +131,7 @@ impl MockServer {
                 listener: ListenerMode::Closed,
                 hello: None,
                 pings: true,
+                verifications: true,
                 auto_replies: Vec::new(),
             })),
         });
@@ -338,6 +341,11 @@ fn auto_reply(behaviour: &Behaviour, line: &str, first: bool) -> Option<Option<S
     }
     if line == "P" || line.starts_with("P ") {
         return behaviour.pings.then(|| Some(line.to_owned()));
+    }
+    if behaviour.verifications
+        && let ["K", key, _, "0.001", tag] = line.split(' ').collect::<Vec<_>>()[..]
+    {
+        return Some(Some(format!("K {key} ok {tag}")));
     }
     let (_, rule) = behaviour
         .auto_replies

@@ -240,6 +240,13 @@ impl Checker<'_> {
             match &attempt.outcome {
                 Outcome::Granted(_) => self.report.grants += 1,
                 Outcome::NotAcquired => self.report.not_acquired += 1,
+                // A short wait can end before the client reaches a new active node (Clients 7).
+                Outcome::Failed(text)
+                    if text.contains("ConnectionFailed")
+                        && matches!(attempt.wait_ms, Some(wait @ 1..=20) if took >= wait * MILLISECOND) =>
+                {
+                    self.report.not_acquired += 1;
+                }
                 Outcome::Failed(text) => {
                     // A try-acquire does not wait for a failover.
                     let tolerated = attempt.wait_ms.is_none()

@@ -70,6 +70,8 @@ pub(super) struct Stream {
     pub(super) served_sequence: u64,
     /// The latest send time of any answered request. Later replies were produced after this time.
     pub(super) last_answered_sent_at: Micros,
+    /// Whether requests should avoid the connection, because its node does not seem to serve them.
+    pub(super) suspect: bool,
     last_sequence: u64,
     established_at: Micros,
 }
@@ -127,6 +129,15 @@ impl Connection {
 
     pub(super) fn is_up(&self) -> bool {
         self.state == State::Established
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.is_up() && !self.stream.suspect
+    }
+
+    /// Returns whether the address is not the node's own, and so may be a load balancer.
+    pub(super) fn is_indirect(&self) -> bool {
+        self.node.as_ref() != Some(&self.address)
     }
 
     pub(super) fn is_connecting(&self) -> bool {

@@ -22,12 +22,9 @@ pub(super) fn quote_key(key: &Key) -> String {
     quote(&key.decode())
 }
 
-pub(super) fn wait_timeout(key: &Key, waited: Micros, was_sent: bool) -> Error {
+pub(super) fn wait_timeout(key: &Key, waited: Micros) -> Error {
     let (key, waited) = (quote_key(key), seconds(waited));
-    let mut message = format!("timed out after {waited}s waiting for lock {key}");
-    if !was_sent {
-        message += ": not yet connected to the active node";
-    }
+    let message = format!("timed out after {waited}s waiting for lock {key}");
     Error::new(ErrorKind::WaitTimeout, message)
 }
 
@@ -59,6 +56,9 @@ pub(super) fn connection_failed<'a>(
     let details = describe(pool, |connection| match failure_of(connection) {
         Some(failure) => Some(failure.to_string()),
         None if connection.is_connecting() => Some("still connecting".to_owned()),
+        None if connection.is_up() && !pool.is_active(connection.id.slot) => {
+            Some("connected, but not the active node".to_owned())
+        }
         None if connection.is_up() => Some("connected, but no reply".to_owned()),
         None => None,
     });

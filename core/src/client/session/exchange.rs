@@ -2,9 +2,9 @@
 
 use super::connection::{Failure, Transmission};
 use super::pool::{Pool, Reachability, Transition};
-use super::router::{KeyPin, Router};
+use super::router::{Route, Router};
 use super::time::{MILLISECOND, Micros};
-use super::types::{CallId, OperationId, Slot};
+use super::types::{CallId, ConnectionId, OperationId, Slot};
 use crate::error::Error;
 use crate::protocol::{Key, Opcode, Request, Tag, Wait};
 
@@ -43,7 +43,7 @@ pub(super) enum Trigger {
     /// The connection broke before the reply. `accepted` means that the active node is known to
     /// have queued the request.
     Disconnected {
-        slot: Slot,
+        connection: ConnectionId,
         accepted: bool,
     },
     /// The server replied that no node is active.
@@ -80,7 +80,8 @@ pub(super) struct Exchange {
     key: Option<Key>,
     opcode: Opcode,
     urgent: bool,
-    pin: Option<KeyPin>,
+    /// The slot of the latest transmission. A retry prefers another one.
+    last_slot: Option<Slot>,
     /// A tag that stays registered between transmissions.
     reserved_tag: Option<Tag>,
     /// The latest transmission, until it is answered or abandoned.
@@ -106,7 +107,7 @@ impl Exchange {
             key,
             opcode,
             urgent: true,
-            pin: None,
+            last_slot: None,
             reserved_tag: None,
             current: None,
             superseded: Vec::new(),
@@ -141,9 +142,9 @@ impl Exchange {
             .filter(|_| self.superseded.is_empty() && !self.lost_transmission)
     }
 
-    /// Returns whether later requests for the key must not overtake this one.
-    pub(super) fn pins_key(&self) -> bool {
-        matches!(self.opcode, Opcode::Release | Opcode::Cancel)
+    /// Chooses the connection for the next transmission.
+    pub(super) fn route(&self, router: &mut Router) -> Route {
+        router.route(self.key(), self.id, self.last_slot)
     }
 
     pub(super) fn backoff_deadline(&self) -> Option<Micros> {
@@ -178,15 +179,31 @@ impl Exchange {
         let connection = &mut router.pool[slot];
         connection.stream.liveness.add_request(self.urgent, now);
         let transmission = connection.send(request, tag, now);
-        self.superseded.extend(self.current.replace(transmission));
+        let unanswered = self.take_current(router, |_| true);
+        self.superseded.extend(unanswered);
+        self.current = Some(transmission);
+        self.last_slot = Some(slot);
         self.state = RouteState::Sent;
         router.register_tag(tag, self.id);
-        if self.pins_key()
-            && let Some(key) = &self.key
+        // A request that followed a retransmission could overtake those on the first connection.
+        if let Some(key) = &self.key
+            && (unanswered.is_none() || router.pin_before(key, self.id).is_none())
         {
-            let pin = self.pin.get_or_insert_with(|| router.new_pin(key));
-            router.pin(pin, slot);
+            router.pin(key, self.id, slot);
         }
+    }
+
+    /// Removes the current transmission and its pin if it matches `filter`.
+    fn take_current(
+        &mut self,
+        router: &mut Router,
+        filter: impl FnOnce(&mut Transmission) -> bool,
+    ) -> Option<Transmission> {
+        let sent = self.current.take_if(filter)?;
+        if let Some(key) = &self.key {
+            router.unpin(key, self.id);
+        }
+        Some(sent)
     }
 
     /// Returns whether `tag` and `slot` match the current transmission.
@@ -205,7 +222,7 @@ impl Exchange {
         let matches = |sent: &Transmission| sent.tag == tag && sent.connection.slot == slot;
         let sent = match self.superseded.iter().position(matches) {
             Some(index) => self.superseded.remove(index),
-            None => self.current.take_if(|sent| matches(sent))?,
+            None => self.take_current(router, |sent| matches(sent))?,
         };
         self.unregister(&sent, router);
         Some(sent)
@@ -216,14 +233,12 @@ impl Exchange {
         for sent in self.unanswered() {
             self.unregister(sent, router);
         }
-        self.current = None;
+        self.take_current(router, |_| true);
+        self.last_slot = None;
         self.superseded.clear();
         self.lost_transmission = false;
         if let Some(tag) = self.reserved_tag.take() {
             router.unregister_tag(tag);
-        }
-        if let Some(pin) = self.pin.take() {
-            router.unpin(&pin);
         }
     }
 
@@ -245,7 +260,11 @@ impl Exchange {
         match transition {
             Transition::Established(slot) => match self.state {
                 RouteState::AwaitingAny => Some(Trigger::Connected(slot)),
-                RouteState::AwaitingActive(target) if target == slot => Some(Trigger::Ready),
+                RouteState::AwaitingActive(target)
+                    if target == slot || router.pool.is_active(slot) =>
+                {
+                    Some(Trigger::Ready)
+                }
                 _ => None,
             },
             Transition::ConnectFailed(slot) => match self.state {
@@ -263,13 +282,13 @@ impl Exchange {
             } => {
                 let is_lost = |sent: &mut Transmission| sent.connection == connection;
                 let superseded: Vec<_> = self.superseded.extract_if(.., is_lost).collect();
-                let current = self.current.take_if(is_lost);
+                let current = self.take_current(router, is_lost);
                 for sent in superseded.iter().chain(&current) {
                     self.lost_transmission = true;
                     self.unregister(sent, router);
                 }
                 current.map(|sent| Trigger::Disconnected {
-                    slot: connection.slot,
+                    connection,
                     accepted: served_sequence > sent.sequence,
                 })
             }
@@ -310,16 +329,16 @@ impl Exchange {
     }
 
     /// Resends the request after a failover, unless it is answered or at the new active node.
-    pub(super) fn handle_failover(&mut self, pool: &Pool) -> Option<Trigger> {
+    pub(super) fn handle_failover(&mut self, router: &mut Router) -> Option<Trigger> {
+        self.redirects = 0;
         if self.state == RouteState::Sent
             && self
                 .current
-                .is_none_or(|sent| pool.is_active(sent.connection.slot))
+                .is_none_or(|sent| router.pool.is_active(sent.connection.slot))
         {
             return None;
         }
-        self.redirects = 0;
-        let Some(sent) = self.current.take() else {
+        let Some(sent) = self.take_current(router, |_| true) else {
             return Some(Trigger::Ready);
         };
         self.superseded.push(sent);

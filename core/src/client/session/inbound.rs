@@ -190,6 +190,9 @@ impl Inbound<'_> {
         let accepted = pool[slot].stream.served_sequence > request.sequence;
         let served = !matches!(reply, Reply::Redirect { .. } | Reply::Error { .. });
         pool.record_reply(request, served);
+        if served && exchange.opcode() != Opcode::Status {
+            pool.set_suspect(slot, false);
+        }
         // A request that was queued in between has not been redirected consecutively.
         if accepted && matches!(reply, Reply::Redirect { .. }) {
             exchange.redirects = 0;
@@ -204,6 +207,7 @@ impl Inbound<'_> {
                 if code == ErrorCode::Unavailable.as_str()
                     && exchange.opcode() != Opcode::Status =>
             {
+                pool.suspect(slot, now);
                 let failure = Failure::Unavailable(text.to_owned());
                 Some(Input::Trigger(Trigger::Unavailable {
                     slot,

@@ -6,6 +6,8 @@ use super::time::{Micros, SECOND};
 const PING_INTERVAL: Micros = 5 * SECOND;
 /// Replaces [`PING_INTERVAL`] while an urgent request is in flight.
 const URGENT_PING_INTERVAL: Micros = SECOND;
+/// The server's default `idle_timeout`. Only a process that was paused sees a silence this long.
+const MAX_SILENCE: Micros = 15 * SECOND;
 
 /// Tracks the traffic on a socket.
 ///
@@ -54,8 +56,9 @@ impl Liveness {
         self.in_flight == 0
     }
 
-    pub(super) fn is_ping_pending(&self) -> bool {
-        self.pinged_at.is_some()
+    /// Returns whether to give up instead of pinging, now that the deadline has passed.
+    pub(super) fn has_failed(&self, now: Micros) -> bool {
+        self.pinged_at.is_some() || self.silent_for(now) >= MAX_SILENCE
     }
 
     pub(super) fn silent_for(&self, now: Micros) -> Micros {

@@ -37,6 +37,8 @@ pub(super) struct Lock {
     pub(super) cancel_tag: Option<Tag>,
     /// Renewals in flight.
     pub(super) renewals: BTreeSet<OperationId>,
+    /// The verification in flight.
+    pub(super) verification: Option<OperationId>,
     /// Whether the application still has a handle to the lock.
     pub(super) has_handle: bool,
     /// Whether the application has asked to release the lock.
@@ -67,6 +69,7 @@ impl Lock {
             acquired_at: now,
             cancel_tag,
             renewals: BTreeSet::new(),
+            verification: None,
             has_handle: true,
             release_called: false,
             renew_until: options.keep_alive.then_some(hold_until),

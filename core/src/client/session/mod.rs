@@ -18,7 +18,7 @@
 //! | `retry`, `retransmit` | The two delivery policies |
 //! | `lease`, `locks`, `replay` | Held locks and recently released ones |
 //! | `scheduler`, `operation` | Storing and running operations |
-//! | `ops` | The state machines: cancel, release, renew, acquire, query |
+//! | `ops` | The state machines: cancel, release, renew, verify, acquire, query |
 //! | `recovery`, `inbound` | Delivery of connection changes and replies to operations |
 
 mod connection;
@@ -177,6 +177,7 @@ impl Session {
         {
             self.fail_connection(connection, failure, now);
         }
+        recovery::verify_locks(&mut self.cx);
         self.finish_if_done();
     }
 
@@ -201,6 +202,9 @@ impl Session {
                 recovery::handle_transition(transition, cx);
             }
         }
+        if let Some(transition) = cx.router.pool.redial(now) {
+            recovery::handle_transition(transition, cx);
+        }
         while let Some(id) = cx.scheduler.pop_due(now) {
             cx.dispatch(id, Input::Trigger(Trigger::Timeout));
         }
@@ -220,6 +224,7 @@ impl Session {
         };
         earliest([
             self.cx.router.pool.next_deadline().map(|(at, _)| at),
+            self.cx.router.pool.redial_deadline(),
             self.cx.scheduler.next_deadline(),
             self.cx.locks.next_deadline(),
             close_deadline,

@@ -154,12 +154,14 @@ impl Context {
         }
     }
 
-    /// Fails the renewals in flight for a lock.
+    /// Fails the renewals and the verification in flight for a lock.
     pub(super) fn stop_renewals(&mut self, id: LockId, error: impl Fn() -> Error) {
-        let renewals = self
-            .locks
-            .update(id, |lock| std::mem::take(&mut lock.renewals));
-        for renewal in renewals.unwrap_or_default() {
+        let renewals = self.locks.update(id, |lock| {
+            std::mem::take(&mut lock.renewals)
+                .into_iter()
+                .chain(lock.verification.take())
+        });
+        for renewal in renewals.into_iter().flatten() {
             self.terminate(renewal, error());
         }
     }

@@ -48,6 +48,13 @@ struct ActiveNode {
     announced: bool,
 }
 
+/// The schedule for reopening seed connections until one leads to the active node.
+#[derive(Clone, Copy)]
+struct Redial {
+    next_at: Micros,
+    until: Micros,
+}
+
 pub(super) struct Pool {
     /// Seed connections first.
     connections: Vec<Connection>,
@@ -56,6 +63,12 @@ pub(super) struct Pool {
     discovery: bool,
     connect_timeout: Micros,
     active: Option<ActiveNode>,
+    /// The node last known to be active. Unlike `active`, this outlives its connections.
+    last_active: Option<Address>,
+    failovers: u64,
+    /// Whether grants may have been lost since the held locks were last verified.
+    needs_verification: bool,
+    redial: Option<Redial>,
     /// The cluster members according to the last hello.
     peers: Vec<Address>,
     last_generation: u64,
@@ -84,6 +97,10 @@ impl Pool {
             discovery: config.follow_redirects != FollowRedirects::Listed,
             connect_timeout: from_duration(config.connect_timeout),
             active: None,
+            last_active: None,
+            failovers: 0,
+            needs_verification: false,
+            redial: None,
             peers: Vec::new(),
             last_generation: 0,
             last_tag: 0,
@@ -128,6 +145,32 @@ impl Pool {
         self.seeds().iter().any(Connection::is_up)
     }
 
+    pub(super) fn is_seed_healthy(&self) -> bool {
+        self.seeds().iter().any(Connection::is_healthy)
+    }
+
+    pub(super) fn is_connected_to(&self, address: &Address) -> bool {
+        self.iter().any(|c| c.is_up() && c.leads_to(address))
+    }
+
+    /// Returns the generation of the latest connection attempt.
+    pub(super) fn generation(&self) -> u64 {
+        self.last_generation
+    }
+
+    /// Returns a counter that increases when a node takes over. Redirects, which can loop, do not
+    /// count.
+    pub(super) fn failovers(&self) -> u64 {
+        self.failovers
+    }
+
+    /// Returns true once after a reconnect, or when a new active node is connected.
+    pub(super) fn take_needs_verification(&mut self) -> bool {
+        self.needs_verification
+            && self.active().is_none_or(|node| self.is_connected_to(node))
+            && std::mem::take(&mut self.needs_verification)
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.closed
     }
@@ -155,6 +198,11 @@ impl Pool {
             Some(address) => self[slot].leads_to(address),
             None => self[slot].role == Some(Role::Active),
         }
+    }
+
+    /// Returns whether `slot` is a healthy connection to the active node.
+    pub(super) fn is_serving(&self, slot: Slot) -> bool {
+        self[slot].is_healthy() && self.is_active(slot)
     }
 
     /// Returns whether `slot` leads to the node announced by the last failover notification.
@@ -186,7 +234,7 @@ impl Pool {
         let message = match self[slot].state {
             State::Connecting => format!("connect timed out after {timeout}s"),
             State::Handshaking => format!("handshake timed out after {timeout}s"),
-            State::Established if liveness.is_ping_pending() => {
+            State::Established if liveness.has_failed(now) => {
                 format!("no response for {:.1}s", seconds(liveness.silent_for(now)))
             }
             State::Established => return self.ping_or_close(slot, now),
@@ -203,7 +251,7 @@ impl Pool {
     }
 
     fn ping_or_close(&mut self, slot: Slot, now: Micros) -> Option<Transition> {
-        if self[slot].stream.liveness.is_idle() && self.is_seed_up() && !self.is_needed(slot) {
+        if self[slot].stream.liveness.is_idle() && self.is_seed_healthy() && !self.is_needed(slot) {
             return Some(self.close(slot, false));
         }
         let tag = self.next_tag();
@@ -225,6 +273,7 @@ impl Pool {
                 &address,
                 "connection restored",
             );
+            self.needs_verification = true;
         } else {
             self.log(
                 LogLevel::Debug,
@@ -239,7 +288,79 @@ impl Pool {
         if !peers.is_empty() {
             self.peers = peers;
         }
+        if hello.role != Role::Active {
+            self[slot].stream.suspect = hello.active.is_none() && self.peers.len() > 1;
+        } else if let Some(address) = self[slot].node.clone()
+            && self.observe_active(&address)
+        {
+            self.log(LogLevel::Info, "failover", &address, "active node changed");
+            self.failovers += 1;
+        }
         Transition::Established(slot)
+    }
+
+    /// Records that `address` is active, and returns whether it replaces another node.
+    fn observe_active(&mut self, address: &Address) -> bool {
+        let previous = self.last_active.replace(address.clone());
+        let changed = previous.is_some_and(|previous| previous != *address);
+        self.needs_verification |= changed;
+        changed
+    }
+
+    /// Prefers other nodes to the one at `slot`, which may be cut off from its cluster. This lasts
+    /// until it serves a request or is reported to be active.
+    pub(super) fn suspect(&mut self, slot: Slot, now: Micros) {
+        if self.can_fail_over() {
+            self.set_suspect(slot, true);
+            self.connect_to_peers(now);
+            self.start_redial(now);
+        }
+    }
+
+    /// Marks all connections to the node at `slot`.
+    pub(super) fn set_suspect(&mut self, slot: Slot, suspect: bool) {
+        if self[slot].stream.suspect != suspect {
+            let node = self[slot].node.clone();
+            for connection in &mut self.connections {
+                if connection.is_up() && connection.node == node {
+                    connection.stream.suspect = suspect;
+                }
+            }
+        }
+    }
+
+    fn start_redial(&mut self, now: Micros) {
+        self.redial = Some(Redial {
+            next_at: self.redial_deadline().unwrap_or(now + REDIAL_DELAY),
+            until: now + self.connect_timeout,
+        });
+    }
+
+    pub(super) fn redial_deadline(&self) -> Option<Micros> {
+        self.redial.map(|redial| redial.next_at)
+    }
+
+    /// Reopens one seed connection, if that is due and the active node is still out of reach. A
+    /// load balancer may then choose another node.
+    pub(super) fn redial(&mut self, now: Micros) -> Option<Transition> {
+        let Redial { until, .. } = self.redial.take_if(|redial| redial.next_at <= now)?;
+        if now > until || self.iter().any(|c| self.is_serving(c.id.slot)) {
+            return None;
+        }
+        let next_at = now + REDIAL_DELAY;
+        self.redial = Some(Redial { next_at, until });
+        let seeds = self.seeds().iter().filter(|c| c.is_up() && c.is_indirect());
+        let (busy, _, slot) = seeds
+            .map(|c| (!c.stream.liveness.is_idle(), c.id.generation, c.id.slot))
+            .min()?;
+        if busy {
+            // Drain the connection first.
+            self[slot].stream.suspect = true;
+            return None;
+        }
+        let transition = self.close(slot, false);
+        self.connect(slot, now);
+        Some(transition)
     }
 
     pub(super) fn handle_pong(&mut self, slot: Slot, tag: Option<Tag>) {
@@ -268,7 +389,11 @@ impl Pool {
     ) -> Reachability {
         // The sender is not active, even if the redirect cannot be followed.
         self[from].role.take_if(|role| *role == Role::Active);
-        self.set_active(address, false, now)
+        let reachability = self.set_active(address, false, now);
+        if reachability == Reachability::Forbidden && self.is_active(from) {
+            self.active = None;
+        }
+        reachability
     }
 
     /// Handles a failover notification (`N`).
@@ -290,14 +415,26 @@ impl Pool {
         let Ok(address) = Address::parse(address) else {
             return Reachability::Forbidden;
         };
+        if !self.is_connected_to(&address) {
+            self.start_redial(now);
+        }
         if !self.discovery && !self.seeds().iter().any(|c| c.leads_to(&address)) {
             return Reachability::Forbidden;
         }
         let reachability = self.ensure_connection(&address, now);
         for connection in &mut self.connections {
+            if announced || connection.leads_to(&address) {
+                connection.stream.suspect = false;
+            }
             if !connection.leads_to(&address) {
                 connection.role.take_if(|role| *role == Role::Active);
             }
+        }
+        self.observe_active(&address);
+        let is_repeated = |active: &ActiveNode| active.announced && active.address == address;
+        if announced && !self.active.as_ref().is_some_and(is_repeated) {
+            self.failovers += 1;
+            self.needs_verification = true;
         }
         match &mut self.active {
             Some(active) if active.address == address => active.announced |= announced,
@@ -311,11 +448,14 @@ impl Pool {
 
     /// Connects to `address` unless a connection exists or has just failed.
     fn ensure_connection(&mut self, address: &Address, now: Micros) -> Reachability {
-        if let Some(open) = self.iter().find(|c| c.leads_to(address) && !c.is_down()) {
-            return match open.state {
-                State::Established => Reachability::Connected,
-                _ => Reachability::Connecting(open.id.slot),
-            };
+        if self.is_connected_to(address) {
+            return Reachability::Connected;
+        }
+        if let Some(slot) = self
+            .iter()
+            .position(|c| c.is_connecting() && c.leads_to(address))
+        {
+            return Reachability::Connecting(slot);
         }
         let known = self.iter().position(|c| c.leads_to(address));
         match known.or_else(|| self.add_discovered(address)) {
@@ -341,18 +481,18 @@ impl Pool {
         Some(slot)
     }
 
-    /// Connects to all peers while no seed is up, or to one if there is no standby connection.
+    /// Connects to all peers while no seed is healthy, or to one if there is no standby connection.
     pub(super) fn connect_to_peers(&mut self, now: Micros) {
-        let seed_up = self.is_seed_up();
-        if !self.discovery || (seed_up && self.has_standby_connection(None)) {
+        let seed_healthy = self.is_seed_healthy();
+        if !self.discovery || (seed_healthy && self.has_standby_connection(None)) {
             return;
         }
-        // An extended backoff is only acceptable while a seed is up.
+        // An extended backoff is only acceptable while a seed is healthy.
         let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
         let is_maintained = |c: &Connection| match c.state {
             State::Unused => false,
             State::Backoff { until } => {
-                seed_up || c.failed_at().is_none_or(|at| until <= at + normal_backoff)
+                seed_healthy || c.failed_at().is_none_or(|at| until <= at + normal_backoff)
             }
             _ => true,
         };
@@ -360,7 +500,7 @@ impl Pool {
             if self.iter().any(|c| c.leads_to(&peer) && is_maintained(c)) {
                 continue;
             }
-            if self.ensure_connection(&peer, now) != Reachability::Unreachable && seed_up {
+            if self.ensure_connection(&peer, now) != Reachability::Unreachable && seed_healthy {
                 return;
             }
         }
@@ -390,7 +530,7 @@ impl Pool {
         {
             return true;
         }
-        let redundant = self.is_seed_up() && self.has_standby_connection(Some(slot));
+        let redundant = self.is_seed_healthy() && self.has_standby_connection(Some(slot));
         self.discovery && !redundant && self.peers.iter().any(|peer| connection.leads_to(peer))
     }
 
@@ -404,6 +544,15 @@ impl Pool {
             {
                 self.connect(slot, now);
             }
+        }
+    }
+
+    /// Reconnects early if no connection is up and the backoff could last beyond `deadline`.
+    pub(super) fn reconnect_before(&mut self, deadline: Micros, now: Micros) {
+        if !self.is_any_up()
+            && deadline <= now + RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL)
+        {
+            self.reconnect_seeds(REDIAL_DELAY, now);
         }
     }
 
@@ -466,7 +615,7 @@ impl Pool {
     }
 
     fn backoff(&self, slot: Slot) -> Micros {
-        if self[slot].is_seed || !self.is_seed_up() || self.is_active(slot) {
+        if self[slot].is_seed || !self.is_seed_healthy() || self.is_active(slot) {
             return RECONNECT_INTERVAL;
         }
         (RECONNECT_INTERVAL << self[slot].consecutive_failures.min(4)).min(MAX_RECONNECT_INTERVAL)
@@ -497,6 +646,7 @@ impl Pool {
     /// Closes all connections permanently.
     pub(super) fn shut_down(&mut self) {
         self.closed = true;
+        self.redial = None;
         for slot in 0..self.connections.len() {
             if !self[slot].is_down() {
                 self.close(slot, false);

@@ -3,11 +3,17 @@
 use super::operation::{Context, Input};
 use super::ops::cancel::Cancel;
 use super::ops::release::Release;
+use super::ops::verify::Verify;
 use super::pool::{Reachability, Transition};
 use super::replay::Replay;
 
 /// Notifies the operations that a connection's change of state affects.
 pub(super) fn handle_transition(transition: Transition, cx: &mut Context) {
+    if let Transition::Established(slot) = transition
+        && cx.router.pool.is_failover_target(slot)
+    {
+        resend_to_active(cx);
+    }
     let affected = match transition {
         Transition::Established(_) | Transition::ConnectFailed(_) => {
             cx.scheduler.awaiting_connection()
@@ -22,12 +28,7 @@ pub(super) fn handle_transition(transition: Transition, cx: &mut Context) {
         });
     }
     match transition {
-        Transition::Established(slot) => {
-            if cx.router.pool.is_failover_target(slot) {
-                resend_to_active(cx);
-            }
-            replay(cx);
-        }
+        Transition::Established(_) => replay(cx),
         Transition::Lost { connection, .. } => {
             cx.replay.on_connection_lost(connection.slot, cx.now);
             replay(cx);
@@ -54,10 +55,19 @@ pub(super) fn handle_failover(address: &str, cx: &mut Context) {
     }
 }
 
+/// Verifies the held locks if the client has reconnected or the active node has changed.
+pub(super) fn verify_locks(cx: &mut Context) {
+    if cx.router.pool.take_needs_verification() {
+        for lock in cx.locks.ids() {
+            Verify::start(lock, cx);
+        }
+    }
+}
+
 fn resend_to_active(cx: &mut Context) {
-    for id in cx.scheduler.in_failover_order() {
+    for id in cx.scheduler.ids() {
         cx.dispatch_with(id, |exchange, router| {
-            exchange.handle_failover(&router.pool).map(Input::Trigger)
+            exchange.handle_failover(router).map(Input::Trigger)
         });
     }
 }

@@ -85,7 +85,7 @@ impl ReplayLog {
     /// Returns the next request to replay, provided that a connection is available.
     pub(super) fn pop_pending(&mut self, router: &mut Router) -> Option<Replay> {
         while !self.pending.is_empty()
-            && let Route::Ready(slot) = router.round_robin(None)
+            && let Route::Ready(slot) = router.round_robin()
         {
             let entry = self.pending.pop_front()?;
             if entry.node.is_none() || entry.node != router.pool[slot].node {

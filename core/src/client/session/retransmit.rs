@@ -19,7 +19,6 @@ pub(super) struct Retransmit {
     expires_at: Option<Micros>,
     fail_if_rejected: bool,
     send_count: u32,
-    last_slot: Option<Slot>,
     /// The number of redirects to an unreachable node in the current interval.
     unreachable_count: u32,
 }
@@ -42,7 +41,6 @@ impl Retransmit {
             expires_at: None,
             fail_if_rejected: false,
             send_count: 0,
-            last_slot: None,
             unreachable_count: 0,
         }
     }
@@ -112,7 +110,6 @@ impl Retransmit {
     /// Counts a transmission on `slot`.
     pub(super) fn send_on(&mut self, slot: Slot) -> Action {
         self.send_count = self.send_count.saturating_add(1);
-        self.last_slot = Some(slot);
         Action::Send(slot)
     }
 
@@ -129,6 +126,12 @@ impl Retransmit {
         }
         self.unreachable_count = 0;
         exchange.redirects = 0;
+        // A node that defers requests still answers pings, so its connection does not time out.
+        if let Some(sent) = exchange.current()
+            && now >= sent.sent_at + self.interval / 2
+        {
+            router.pool.suspect(sent.connection.slot, now);
+        }
         if exchange.state == RouteState::AwaitingAny {
             router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);
             return Action::Wait;
@@ -137,12 +140,7 @@ impl Retransmit {
     }
 
     fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Action {
-        let route = match self.last_slot {
-            None => router.route(exchange.key()),
-            // The previous connection may be dead, so prefer another.
-            previous => router.round_robin(previous),
-        };
-        match route {
+        match exchange.route(router) {
             Route::Ready(slot) => self.send_on(slot),
             Route::Connecting(slot) => {
                 exchange.state = RouteState::AwaitingActive(slot);

@@ -1,6 +1,8 @@
 //! The delivery policy for acquires and queries: send once, and retry when that attempt fails.
 //!
-//! A call gets one attempt per seed connection and then keeps retrying for `retry_for`.
+//! A call gets one attempt per seed connection and then keeps retrying for `retry_for`. A
+//! connection from before the call may have been dead all along, so its loss never uses up the last
+//! attempt. A failover resets the count.
 //!
 //! A server restart breaks all connections together and would use up the attempts at once. So
 //! before giving up, the policy checks whether the server is restarting. If it is, the call waits
@@ -36,6 +38,10 @@ pub(super) struct RetryConfig {
 #[derive(Default)]
 pub(super) struct Retry {
     config: RetryConfig,
+    /// The pool's generation when the call started.
+    generation: u64,
+    /// The pool's failover count when it was last checked.
+    failovers: u64,
     failed_attempts: usize,
     /// The last failure at each address, for the error message.
     failures: BTreeMap<Address, Failure>,
@@ -54,9 +60,11 @@ pub(super) struct Retry {
 }
 
 impl Retry {
-    pub(super) fn new(config: RetryConfig) -> Retry {
+    pub(super) fn new(config: RetryConfig, pool: &Pool) -> Retry {
         Retry {
             config,
+            generation: pool.generation(),
+            failovers: pool.failovers(),
             ..Retry::default()
         }
     }
@@ -93,6 +101,10 @@ impl Retry {
         router: &mut Router,
         now: Micros,
     ) -> Action {
+        if self.failovers != router.pool.failovers() {
+            self.failovers = router.pool.failovers();
+            self.forget_failures();
+        }
         match trigger {
             Trigger::Ready | Trigger::Superseded => self.route(exchange, router, now),
             Trigger::Timeout => match exchange.state {
@@ -107,13 +119,19 @@ impl Retry {
                 }
                 self.keep_waiting(&router.pool, now)
             }
-            Trigger::Disconnected { slot, accepted } => {
+            Trigger::Disconnected {
+                connection: ConnectionId { slot, generation },
+                accepted,
+            } => {
                 let connection = &router.pool[slot];
                 if let Some(failure) = connection.failure() {
                     self.failures
                         .insert(connection.address.clone(), failure.clone());
                 }
                 self.count_failure(accepted, exchange);
+                if generation <= self.generation {
+                    self.failed_attempts = self.failed_attempts.min(router.pool.seeds().len() - 1);
+                }
                 self.handle_disconnected(slot, exchange, router, now)
             }
             Trigger::Unavailable {
@@ -159,7 +177,7 @@ impl Retry {
     }
 
     fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Action {
-        match router.route(exchange.key()) {
+        match exchange.route(router) {
             Route::Ready(slot) => {
                 self.waiting_since = None;
                 self.awaiting_reconnect = false;
@@ -259,7 +277,9 @@ impl Retry {
         router: &mut Router,
         now: Micros,
     ) -> Action {
-        if self.has_attempts_left(&router.pool) {
+        // The seeds may all be on the minority side of a partition, so discovered nodes count too.
+        let established = router.pool.iter().filter(|c| c.is_up()).count();
+        if self.has_attempts_left(&router.pool) || self.failed_attempts < established {
             return self.route(exchange, router, now);
         }
         if self.config.retry_for > 0 || !self.tolerate_restart(now) {
@@ -304,13 +324,19 @@ impl Retry {
     /// long wait survive any number of unrelated disconnects.
     fn count_failure(&mut self, accepted: bool, exchange: &mut Exchange) {
         if accepted {
-            self.failed_attempts = 0;
-            self.retry_deadline = None;
-            self.restart_deadline = None;
+            self.forget_failures();
         }
         self.failed_attempts += 1;
         self.unreachable = None;
         exchange.redirects = 0;
+    }
+
+    fn forget_failures(&mut self) {
+        self.reset_attempts();
+        self.retry_deadline = None;
+        self.restart_deadline = None;
+        self.awaiting_shutdown = None;
+        self.unreachable = None;
     }
 
     fn has_attempts_left(&self, pool: &Pool) -> bool {

@@ -16,18 +16,13 @@ pub(super) enum Route {
     Unavailable,
 }
 
-/// Ties a key to a connection. Ordered by key, then by creation.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct KeyPin(Key, u64);
-
 pub(super) struct Router {
     pub(super) pool: Pool,
     /// The round-robin position.
     last_slot: Slot,
-    /// The connection last used by each pending release or cancel. New requests for the key use
-    /// the same connection, so that they cannot overtake it. The newest pin of a key wins.
-    pinned_keys: BTreeMap<KeyPin, Slot>,
-    last_pin: u64,
+    /// The connection of each unanswered request, by key and then in call order. Later requests
+    /// for the key use the same connection, so that they cannot overtake it.
+    pins: BTreeMap<(Key, OperationId), Slot>,
     /// The operation that each tag number belongs to.
     tags: BTreeMap<u64, OperationId>,
 }
@@ -37,34 +32,50 @@ impl Router {
         Router {
             pool,
             last_slot: 0,
-            pinned_keys: BTreeMap::new(),
-            last_pin: 0,
+            pins: BTreeMap::new(),
             tags: BTreeMap::new(),
         }
     }
 
-    /// Chooses the connection that `key` is pinned to, or else the next one in turn.
-    pub(super) fn route(&mut self, key: Option<&Key>) -> Route {
-        match key.and_then(|key| self.pinned_slot(key)) {
-            Some(slot) if self.pool[slot].is_up() => Route::Ready(slot),
-            _ => self.round_robin(None),
+    /// Chooses a connection for the operation `id`, which last used the slot `previous`.
+    pub(super) fn route(
+        &mut self,
+        key: Option<&Key>,
+        id: OperationId,
+        previous: Option<Slot>,
+    ) -> Route {
+        match key.and_then(|key| self.pinned_slot(key, id)) {
+            // A new request follows even to a standby, which redirects requests in order.
+            Some(slot) if previous.is_none() && self.pool[slot].is_healthy() => Route::Ready(slot),
+            pinned => self.choose(pinned, previous),
         }
     }
 
-    /// Chooses among the connections to the active node or, if there are none, among all.
-    /// Returns `avoid` only if it is the sole candidate.
-    pub(super) fn round_robin(&mut self, avoid: Option<Slot>) -> Route {
+    pub(super) fn round_robin(&mut self) -> Route {
+        self.choose(None, None)
+    }
+
+    /// Chooses among the connections that most likely lead to the active node: `prefer` if it is
+    /// one of them, or else the next in turn. Returns `avoid` only if it is the sole candidate.
+    fn choose(&mut self, prefer: Option<Slot>, avoid: Option<Slot>) -> Route {
         let pool = &self.pool;
         let next = |eligible: &dyn Fn(&Connection) -> bool| {
             pool.iter()
-                .filter(|c| c.is_up() && eligible(c))
+                .filter(|c| eligible(c))
                 .map(|c| c.id.slot)
-                .min_by_key(|slot| (Some(*slot) == avoid, *slot <= self.last_slot))
+                .min_by_key(|&slot| {
+                    (
+                        Some(slot) == avoid,
+                        Some(slot) != prefer,
+                        slot <= self.last_slot,
+                    )
+                })
         };
         let mut choice = None;
         if let Some(active) = pool.active() {
-            choice = next(&|c| c.leads_to(active));
+            choice = next(&|c| c.is_healthy() && c.leads_to(active));
             if choice.is_none()
+                && !pool.is_connected_to(active)
                 && let Some(slot) = pool
                     .iter()
                     .position(|c| c.is_connecting() && c.leads_to(active))
@@ -72,11 +83,12 @@ impl Router {
                 return Route::Connecting(slot);
             }
         }
-        let seed_up = pool.is_seed_up();
-        let usable = |c: &Connection| c.is_seed || !seed_up;
+        let seed_healthy = pool.is_seed_healthy();
+        let usable = |c: &Connection| c.is_healthy() && (c.is_seed || !seed_healthy);
         let choice = choice
             .or_else(|| next(&|c| usable(c) && c.role == Some(Role::Active)))
-            .or_else(|| next(&usable));
+            .or_else(|| next(&usable))
+            .or_else(|| next(&Connection::is_up));
         let Some(slot) = choice else {
             return Route::Unavailable;
         };
@@ -86,23 +98,31 @@ impl Router {
         Route::Ready(slot)
     }
 
-    fn pinned_slot(&self, key: &Key) -> Option<Slot> {
-        let end = KeyPin(key.clone(), u64::MAX);
-        let (KeyPin(pinned, _), slot) = self.pinned_keys.range(..end).next_back()?;
-        (pinned == key).then_some(*slot)
+    /// Returns the connection of the preceding request for `key` or, if there is none, of a later
+    /// one at the active node. An acquire that restarts thus follows the release of its own grant.
+    fn pinned_slot(&self, key: &Key, id: OperationId) -> Option<Slot> {
+        let (last, slot) = self.pin_before(key, OperationId(u64::MAX))?;
+        if last < id {
+            return Some(slot);
+        }
+        match self.pin_before(key, id) {
+            Some((_, slot)) => Some(slot),
+            None => self.pool.is_active(slot).then_some(slot),
+        }
     }
 
-    pub(super) fn new_pin(&mut self, key: &Key) -> KeyPin {
-        self.last_pin += 1;
-        KeyPin(key.clone(), self.last_pin)
+    /// Returns the last unanswered request for `key` that precedes `id`, and its connection.
+    pub(super) fn pin_before(&self, key: &Key, id: OperationId) -> Option<(OperationId, Slot)> {
+        let ((pinned, id), slot) = self.pins.range(..(key.clone(), id)).next_back()?;
+        (pinned == key).then_some((*id, *slot))
     }
 
-    pub(super) fn pin(&mut self, pin: &KeyPin, slot: Slot) {
-        self.pinned_keys.insert(pin.clone(), slot);
+    pub(super) fn pin(&mut self, key: &Key, id: OperationId, slot: Slot) {
+        self.pins.insert((key.clone(), id), slot);
     }
 
-    pub(super) fn unpin(&mut self, pin: &KeyPin) {
-        self.pinned_keys.remove(pin);
+    pub(super) fn unpin(&mut self, key: &Key, id: OperationId) {
+        self.pins.remove(&(key.clone(), id));
     }
 
     pub(super) fn tag_owner(&self, tag: Tag) -> Option<OperationId> {
@@ -119,6 +139,6 @@ impl Router {
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.tags.is_empty() && self.pinned_keys.is_empty()
+        self.tags.is_empty() && self.pins.is_empty()
     }
 }

@@ -3,13 +3,11 @@
 use super::exchange::{Exchange, RouteState};
 use super::time::{Micros, Timers};
 use super::types::{ConnectionId, OperationId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An operation's state machine together with its exchange.
 pub(super) struct Task<T: ?Sized> {
     pub(super) exchange: Exchange,
-    /// The position in the queue of operations that are waiting for a connection.
-    ticket: Option<u64>,
     pub(super) operation: T,
 }
 
@@ -17,7 +15,6 @@ impl<T> Task<T> {
     pub(super) fn new(exchange: Exchange, operation: T) -> Box<Task<T>> {
         Box::new(Task {
             exchange,
-            ticket: None,
             operation,
         })
     }
@@ -26,9 +23,8 @@ impl<T> Task<T> {
 pub(super) struct Scheduler<T: ?Sized> {
     tasks: BTreeMap<OperationId, Box<Task<T>>>,
     timers: Timers<OperationId>,
-    awaiting_connection: BTreeMap<u64, OperationId>,
+    awaiting_connection: BTreeSet<OperationId>,
     last_id: u64,
-    last_ticket: u64,
 }
 
 impl<T: ?Sized> Scheduler<T> {
@@ -36,9 +32,8 @@ impl<T: ?Sized> Scheduler<T> {
         Scheduler {
             tasks: BTreeMap::new(),
             timers: Timers::default(),
-            awaiting_connection: BTreeMap::new(),
+            awaiting_connection: BTreeSet::new(),
             last_id: 0,
-            last_ticket: 0,
         }
     }
 
@@ -61,18 +56,16 @@ impl<T: ?Sized> Scheduler<T> {
     }
 
     /// Stores a task until its next input or `deadline`, or drops it if it has finished.
-    pub(super) fn schedule(&mut self, mut task: Box<Task<T>>, deadline: Option<Micros>) {
+    pub(super) fn schedule(&mut self, task: Box<Task<T>>, deadline: Option<Micros>) {
         let Exchange { id, state, .. } = task.exchange;
         let waiting = matches!(
             state,
             RouteState::AwaitingAny | RouteState::AwaitingActive(_)
         );
-        if waiting && task.ticket.is_none() {
-            self.last_ticket += 1;
-            task.ticket = Some(self.last_ticket);
-            self.awaiting_connection.insert(self.last_ticket, id);
-        } else if !waiting && let Some(ticket) = task.ticket.take() {
-            self.awaiting_connection.remove(&ticket);
+        if waiting {
+            self.awaiting_connection.insert(id);
+        } else {
+            self.awaiting_connection.remove(&id);
         }
         if state != RouteState::Finished {
             self.timers.set(id, deadline);
@@ -91,42 +84,26 @@ impl<T: ?Sized> Scheduler<T> {
         self.timers.pop_expired(now)
     }
 
+    /// Returns all operations in call order.
     pub(super) fn ids(&self) -> Vec<OperationId> {
         self.tasks.keys().copied().collect()
     }
 
-    /// Returns the operations that are waiting for a connection, in FIFO order.
+    /// Returns the operations that are waiting for a connection, in call order.
     pub(super) fn awaiting_connection(&self) -> Vec<OperationId> {
-        self.awaiting_connection.values().copied().collect()
+        self.awaiting_connection.iter().copied().collect()
     }
 
-    /// Returns the operations with unanswered transmissions on `connection`, in request order.
+    /// Returns the operations with unanswered transmissions on `connection`, in call order.
     pub(super) fn in_flight_on(&self, connection: ConnectionId) -> Vec<OperationId> {
-        self.select(|exchange| {
-            let sent = exchange
+        let is_affected = |task: &Task<T>| {
+            task.exchange
                 .unanswered()
-                .filter(|sent| sent.connection == connection);
-            sent.map(|sent| sent.tag.number).min()
-        })
-    }
-
-    /// Returns all operations in the order in which to resend them after a failover.
-    ///
-    /// Releases and cancels go first, because they pin their keys to the old node until then.
-    pub(super) fn in_failover_order(&self) -> Vec<OperationId> {
-        self.select(|exchange| {
-            let tag = exchange.current().map_or(u64::MAX, |sent| sent.tag.number);
-            Some((!exchange.pins_key(), tag))
-        })
-    }
-
-    /// Returns the operations that have a `rank`, sorted by it.
-    fn select<K: Ord>(&self, rank: impl Fn(&Exchange) -> Option<K>) -> Vec<OperationId> {
-        let tasks = self.tasks.iter();
-        let mut ranked: Vec<_> = tasks
-            .filter_map(|(id, task)| Some((rank(&task.exchange)?, *id)))
-            .collect();
-        ranked.sort_unstable();
-        ranked.into_iter().map(|(_, id)| id).collect()
+                .any(|sent| sent.connection == connection)
+        };
+        self.tasks
+            .iter()
+            .filter_map(|(id, task)| is_affected(task).then_some(*id))
+            .collect()
     }
 }

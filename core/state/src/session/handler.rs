@@ -164,7 +164,9 @@ impl Handler {
         } = request
         {
             *wait = deferred.received.after(*wait).since(cx.now.time);
-            if *wait == Millis(0) {
+            // Without an active node, a timeout would wrongly suggest that the key is held.
+            let has_active = !cx.store.is_deferring() || cx.store.cluster.is_handing_off();
+            if *wait == Millis(0) && has_active {
                 return self.reply(cx, &Reply::TimedOut { key, tag });
             }
         }

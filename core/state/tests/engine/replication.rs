@@ -37,6 +37,17 @@ fn promotion_restarts_or_keeps_leases() {
 }
 
 #[test]
+fn verification_keeps_lease_duration() {
+    let (mut old, [a]) = setup();
+    let grant = old.hold(a, "k");
+    old.advance(LEASE - 2);
+    assert!(old.renew("k", grant, 1));
+    let mut new = old.standby();
+    new.promote(Leases::Restart);
+    assert_eq!(new.row("k").remaining, Millis(LEASE));
+}
+
+#[test]
 fn promotion_gives_waiters_a_grace() {
     let (mut f, [a, b]) = setup();
     f.hold(a, "k");

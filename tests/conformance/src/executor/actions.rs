@@ -78,6 +78,7 @@ impl Executor<'_> {
             listener,
             hello,
             pings: !is_manual("pings"),
+            verifications: !is_manual("verifications"),
             auto_replies: self.auto_replies(&setting("auto", ""))?,
         })
     }

@@ -37,6 +37,8 @@ pub(crate) struct Acquire {
     /// The tag of the current or next transmission.
     tag: Tag,
     last_sent_attempt: Option<u32>,
+    /// Whether an active node has received the request, as far as the client can tell.
+    reached_active: bool,
     unconfirmed: Option<UnconfirmedGrant>,
     /// Grants that this acquire has released. The server may repeat one to a later attempt.
     released: Vec<Token>,
@@ -60,10 +62,14 @@ impl Acquire {
             started_at: cx.now,
             tag,
             last_sent_attempt: None,
+            reached_active: false,
             unconfirmed: None,
             released: Vec::new(),
-            retry: Retry::new(retry),
+            retry: Retry::new(retry, &cx.router.pool),
         };
+        if let Some(deadline) = acquire.wait_deadline() {
+            cx.router.pool.reconnect_before(deadline, cx.now);
+        }
         cx.start(exchange, acquire);
     }
 
@@ -103,6 +109,10 @@ impl Acquire {
         if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
             self.tag.attempt = self.tag.attempt.saturating_add(1);
         }
+        // The node that was taken for the active one does not serve requests.
+        if matches!(trigger, Trigger::Unavailable { slot, .. } if cx.router.pool.is_active(slot)) {
+            self.reached_active = false;
+        }
         let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
         self.apply(action, exchange, cx);
     }
@@ -128,6 +138,7 @@ impl Acquire {
             Some(deadline) => Wait::For(Millis((deadline - cx.now).div_ceil(MILLISECOND))),
         };
         self.last_sent_attempt = Some(self.tag.attempt);
+        self.reached_active |= cx.router.pool.is_serving(slot);
         let request = Request::Acquire {
             key: self.key.as_ref(),
             lease: self.options.lease,
@@ -145,6 +156,7 @@ impl Acquire {
         exchange: &mut Exchange,
         cx: &mut Context,
     ) {
+        self.reached_active = true;
         if self.released.contains(&token) {
             return self.restart(exchange, cx);
         }
@@ -208,8 +220,10 @@ impl Acquire {
     /// Ends the wait without a reply from a server.
     fn time_out(&mut self, exchange: &mut Exchange, cx: &mut Context) {
         let pool = &cx.router.pool;
-        let never_connected = self.last_sent_attempt.is_none() && !pool.is_any_up();
-        let error = if never_connected || self.retry.is_awaiting_server(exchange) {
+        // The node may have become active after the request was sent.
+        let slot = exchange.current().map(|sent| sent.connection.slot);
+        self.reached_active |= slot.is_some_and(|slot| pool.is_serving(slot));
+        let error = if !self.reached_active || self.retry.is_awaiting_server(exchange) {
             self.retry.connection_failed(pool)
         } else {
             self.wait_timeout(cx.now)
@@ -222,7 +236,7 @@ impl Acquire {
             .wait_deadline()
             .unwrap_or(now)
             .saturating_sub(self.started_at);
-        errors::wait_timeout(&self.key, waited, self.last_sent_attempt.is_some())
+        errors::wait_timeout(&self.key, waited)
     }
 
     fn give_up(

@@ -54,7 +54,7 @@ impl Query {
         let exchange = cx.new_exchange(Some(call), opcode, key);
         let query = Query {
             kind,
-            retry: Retry::new(retry),
+            retry: Retry::new(retry, &cx.router.pool),
             waiters: Vec::new(),
             locks: Vec::new(),
         };

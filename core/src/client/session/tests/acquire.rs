@@ -48,7 +48,10 @@ fn disconnect_retries_on_next_connection() {
     assert_eq!(h.line(0), "A k 30 3.5 #1.2");
     h.disconnect(0);
     assert_eq!(h.result(call), None, "awaits the reconnect");
-    h.accept(1);
+    h.accept(2);
+    assert_eq!(h.line(2), "A k 30 3.5 #1.3", "one fresh connection");
+    h.disconnect(2);
+    h.accept(2);
     assert_eq!(
         h.error(call),
         ErrorKind::ConnectionFailed,
@@ -149,6 +152,8 @@ fn standby_pong_does_not_reset_attempts() {
         }
         h.disconnect(index);
     }
+    h.accept_as(0, "standby", "x:1", "-");
+    h.disconnect(0);
     h.accept_as(0, "standby", "x:1", "-");
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 }

@@ -110,8 +110,8 @@ fn round_robin_skips_down_connections() {
     h.accept(2);
     h.refuse(1);
     let mut sent = Vec::new();
-    for _ in 0..4 {
-        h.acquire("k", Wait::Forever);
+    for key in ["k", "l", "m", "n"] {
+        h.acquire(key, Wait::Forever);
         sent.extend(h.all_lines().into_iter().map(|(index, _)| index));
     }
     assert_eq!(sent, [2, 0, 2, 0]);

@@ -252,11 +252,11 @@ fn failover_resends_pending_requests() {
     h.reply(2, "N b:1");
     let lines = h.lines(1);
     assert_eq!(lines.len(), 2, "{lines:?}");
-    assert!(lines[0].starts_with("R h 100 #"), "{lines:?}");
-    assert_eq!(lines[1], "A k 30 0 #1.1");
+    assert_eq!(lines[0], "A k 30 0 #1.1");
+    assert!(lines[1].starts_with("R h 100 #"), "{lines:?}");
     h.reply(1, "A k 200 #1.1");
     assert_eq!(h.grant(waiting).token, token(200));
-    h.reply(1, &format!("R h stale {}", tag(&lines[0])));
+    h.reply(1, &format!("R h stale {}", tag(&lines[1])));
     assert_eq!(h.result(releasing), Some(Ok(Outcome::Confirmed)));
     // The old node resumes. Its grants are released unless the token is in use.
     h.reply(0, "A k 150 #1");
@@ -277,8 +277,7 @@ fn failover_moves_pinned_keys() {
     assert_eq!(h.lines(0).len(), 2);
     h.reply(2, "N b:1");
     let lines = h.lines(1);
-    assert!(lines[0].starts_with("R k 100 #"), "{lines:?}");
-    assert_eq!(lines[1..], ["A k 30 0 #1.1"]);
+    assert_eq!(lines, ["A k 30 0 #1.1", "R k 100 #4"]);
 }
 
 #[test]
@@ -382,7 +381,7 @@ fn peers_are_dialed_when_seeds_are_down() {
 }
 
 #[test]
-fn wait_expiring_in_failover_is_timeout() {
+fn unsent_request_is_connection_error() {
     for refuses in [false, true] {
         let mut h = cluster();
         h.disconnect(1);
@@ -393,7 +392,7 @@ fn wait_expiring_in_failover_is_timeout() {
             h.refuse(1);
         }
         h.advance(10 * MS);
-        assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+        assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     }
 }
 

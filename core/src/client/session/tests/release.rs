@@ -192,16 +192,19 @@ fn release_pins_key_to_connection() {
     let (position, line) = h.all_lines().pop().expect("a release");
     let release_tag = tag(&line).to_owned();
     for _ in 0..5 {
-        h.acquire("k", Wait::Forever);
-        assert_eq!(h.all_lines().pop().map(|(index, _)| index), Some(position));
+        h.acquire("k", Wait::No);
+        let line = h.line(position);
+        h.reply(position, &format!("T k {}", tag(&line)));
         h.acquire("other", Wait::Forever);
         h.all_lines();
     }
     h.reply(position, &format!("R k ok {release_tag}"));
     let mut slots = Vec::new();
     for _ in 0..3 {
-        h.acquire("k", Wait::Forever);
-        slots.extend(h.all_lines().pop().map(|(index, _)| index));
+        h.acquire("k", Wait::No);
+        let (slot, line) = h.all_lines().pop().expect("an acquire");
+        h.reply(slot, &format!("T k {}", tag(&line)));
+        slots.push(slot);
     }
     slots.sort_unstable();
     assert_eq!(slots, [0, 1, 2]);

@@ -130,14 +130,16 @@ fn slow_reconnect_counts_as_restart() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     h.disconnect_all();
+    h.accept(0);
+    h.disconnect(0);
     // The SYN was dropped, and TCP retransmits it after a second.
     h.advance(SECOND);
     assert_eq!(h.result(call), None);
     h.accept(0);
-    assert_eq!(h.line(0), "A k 30 0 #1.2");
+    assert_eq!(h.line(0), "A k 30 0 #1.3");
     h.accept(1);
     h.disconnect(0);
-    assert_eq!(h.line(1), "A k 30 0 #1.3", "attempt count was reset");
+    assert_eq!(h.line(1), "A k 30 0 #1.4", "attempt count was reset");
 }
 
 #[test]

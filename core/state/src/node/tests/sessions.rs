@@ -132,7 +132,11 @@ fn deferred_requests_are_bounded() {
     let client = server.connect();
     let reply = server.request(client, "A a 30 0\nA b 30 0.2\nA c 30 -\nI d");
     assert_prefix(&reply, "E I d busy ");
-    for expected in ["E A c unavailable ", "T b", "E A a unavailable "] {
+    for expected in [
+        "E A c unavailable ",
+        "E A b unavailable ",
+        "E A a unavailable ",
+    ] {
         server.advance(100);
         assert_prefix(&server.read(client), expected);
     }

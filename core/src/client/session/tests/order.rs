@@ -1,0 +1,70 @@
+//! Requests for one key reach the active node in call order.
+
+use super::*;
+
+/// Submits one call of each kind for the key `k`.
+fn submit_all(h: &mut Harness) {
+    let (key, token, lease) = (|| Key::encode(b"k").expect("a key"), token(7), Millis(1000));
+    h.acquire("k", Wait::Forever);
+    h.submit(Command::Renew {
+        key: key(),
+        token,
+        lease,
+    });
+    h.submit(Command::Inspect { key: key() });
+    h.submit(Command::Release { key: key(), token });
+    h.acquire("k", Wait::No);
+}
+
+fn opcodes(h: &mut Harness, slot: Slot) -> String {
+    h.lines(slot).iter().map(|line| &line[..1]).collect()
+}
+
+#[test]
+fn one_key_uses_one_connection() {
+    let mut h = Harness::connected(&["a:1"]);
+    submit_all(&mut h);
+    assert_eq!(opcodes(&mut h, 1), "AKIRA");
+    h.acquire("other", Wait::Forever);
+    assert_eq!(opcodes(&mut h, 0), "A");
+}
+
+#[test]
+fn retries_keep_call_order() {
+    let mut h = Harness::connected(&["a:1", "b:1", "c:1"]);
+    submit_all(&mut h);
+    h.disconnect(1);
+    assert_eq!(opcodes(&mut h, 2), "AKIRA");
+    h.disconnect(2);
+    assert_eq!(opcodes(&mut h, 0), "AKIRA");
+    h.reply(0, "N b:1");
+    h.accept(1);
+    assert_eq!(opcodes(&mut h, 1), "AKIRA");
+}
+
+#[test]
+fn new_call_does_not_overtake_redirect() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    h.acquire("k", Wait::Forever);
+    h.accept(0);
+    h.acquire("k", Wait::Forever);
+    h.reply(1, "M A k a:1 #1");
+    h.acquire("k", Wait::Forever);
+    h.reply(1, "M A k a:1 #2");
+    h.reply(1, "M A k a:1 #3");
+    h.acquire("k", Wait::Forever);
+    assert_eq!(h.lines(0), [1, 2, 3, 4].map(|n| format!("A k 30 0 #{n}")));
+}
+
+#[test]
+fn retransmission_does_not_move_key() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+    h.acquire("k", Wait::Forever);
+    h.submit(Command::ReleaseLock { lock });
+    h.advance(200 * MS);
+    h.acquire("k", Wait::Forever);
+    assert_eq!(opcodes(&mut h, 0), "ARA");
+    assert_eq!(opcodes(&mut h, 1), "R");
+}

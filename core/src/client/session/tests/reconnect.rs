@@ -1,0 +1,274 @@
+//! Dead connections, load balancers, partitions and the verification of held locks.
+
+use super::*;
+
+const NODES: [&str; 5] = ["a:1", "b:1", "c:1", "d:1", "e:1"];
+
+/// Returns one command of each kind.
+fn commands() -> [Command; 5] {
+    let (key, token, lease) = (|| Key::encode(b"k").expect("a key"), token(7), Millis(1000));
+    [
+        acquire("k", 30_000, Wait::No),
+        acquire("k", 30_000, wait_ms(900)),
+        Command::Inspect { key: key() },
+        Command::Renew {
+            key: key(),
+            token,
+            lease,
+        },
+        Command::Release { key: key(), token },
+    ]
+}
+
+/// Five nodes, and a round-robin load balancer at `lb:1`.
+#[derive(Default)]
+struct Cluster {
+    active: usize,
+    /// Nodes that know no active node. They defer requests, or reject them with `fail_fast`.
+    minority: Vec<usize>,
+    /// Nodes whose own addresses drop connection attempts, or refuse them with `fail_fast`.
+    blocked: Vec<usize>,
+    fail_fast: bool,
+    balanced: usize,
+    /// The node of each connection. Requests on other connections are dropped.
+    nodes: BTreeMap<ConnectionId, usize>,
+}
+
+impl Cluster {
+    fn client(&mut self, servers: &[&str]) -> Harness {
+        let mut h = Harness::new(servers);
+        self.run(&mut h, 50 * MS);
+        h
+    }
+
+    fn run(&mut self, h: &mut Harness, time: Micros) {
+        for _ in 0..time / (10 * MS) {
+            for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
+                if !h.sockets[&slot].connected {
+                    self.accept(h, slot);
+                }
+            }
+            for (slot, line) in h.all_lines() {
+                let node = self.nodes.get(&h.sockets[&slot].id);
+                if let Some(reply) = node.and_then(|node| self.reply(*node, &line)) {
+                    h.reply(slot, &reply);
+                }
+            }
+            h.advance(10 * MS);
+        }
+    }
+
+    fn accept(&mut self, h: &mut Harness, slot: Slot) {
+        let socket = &h.sockets[&slot];
+        let node = match NODES.iter().position(|node| *node == socket.address) {
+            Some(node) if !self.blocked.contains(&node) => node,
+            Some(_) if self.fail_fast => return h.refuse(slot),
+            Some(_) => return,
+            None => {
+                self.balanced += 1;
+                self.balanced % NODES.len()
+            }
+        };
+        self.nodes.insert(socket.id, node);
+        let (role, active) = match node {
+            _ if node == self.active => ("active", NODES[node]),
+            _ if self.minority.contains(&node) => ("standby", "-"),
+            _ => ("standby", NODES[self.active]),
+        };
+        let (node, peers) = (NODES[node], NODES.join(","));
+        h.connect(slot);
+        h.reply(
+            slot,
+            &format!("H 1 role={role} node={node} active={active} peers={peers} server=0"),
+        );
+    }
+
+    fn reply(&self, node: usize, line: &str) -> Option<String> {
+        let (opcode, tag) = (&line[..1], tag(line));
+        Some(match opcode {
+            "P" => line.to_owned(),
+            _ if self.minority.contains(&node) => self
+                .fail_fast
+                .then(|| format!("E {opcode} k unavailable {tag} none"))?,
+            _ if node != self.active => format!("M {opcode} k {} {tag}", NODES[self.active]),
+            "A" => format!("A k 100 {tag}"),
+            "I" => format!("I k free 0 {tag}"),
+            _ => format!("{opcode} k ok {tag}"),
+        })
+    }
+
+    #[track_caller]
+    fn assert_succeeds(&mut self, h: &mut Harness, call: CallId) {
+        self.run(h, SECOND);
+        let result = h.result(call);
+        assert!(matches!(result, Some(Ok(_))), "{result:?}");
+    }
+}
+
+#[test]
+fn call_survives_closed_connections() {
+    for command in commands() {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = h.submit(command);
+        h.disconnect(1);
+        h.disconnect(0);
+        Cluster::default().assert_succeeds(&mut h, call);
+    }
+}
+
+#[test]
+fn call_after_pause_replaces_connections() {
+    for command in commands() {
+        let mut h = Harness::connected(&["a:1"]);
+        h.now += 20 * SECOND;
+        let call = h.submit(command);
+        Cluster::default().assert_succeeds(&mut h, call);
+    }
+}
+
+#[test]
+fn short_wait_ends_backoff() {
+    let mut h = Harness::new(&["a:1"]);
+    h.refuse(0);
+    h.refuse(1);
+    h.advance(SECOND);
+    let call = h.acquire("k", wait_ms(500));
+    Cluster::default().assert_succeeds(&mut h, call);
+}
+
+#[test]
+fn redials_load_balancer() {
+    use FollowRedirects::{Any, Listed};
+    for (fail_fast, follow) in [(true, Any), (false, Any), (true, Listed)] {
+        for command in commands() {
+            let mut cluster = Cluster {
+                blocked: (0..5).collect(),
+                fail_fast,
+                ..Cluster::default()
+            };
+            let mut h = Harness::with(&["lb:1"], |config| config.follow_redirects = follow);
+            let call = h.submit(command);
+            cluster.assert_succeeds(&mut h, call);
+            assert_eq!(cluster.balanced, 5, "stops at the active node");
+        }
+    }
+}
+
+#[test]
+fn standbys_alone_are_connection_error() {
+    for fail_fast in [false, true] {
+        for wait in [wait_ms(2000), wait_ms(5000), Wait::Forever] {
+            let mut cluster = Cluster {
+                blocked: vec![0],
+                fail_fast,
+                ..Cluster::default()
+            };
+            let mut h = cluster.client(&NODES[..3]);
+            let call = h.acquire("k", wait);
+            cluster.run(&mut h, 30 * SECOND);
+            assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+            assert_eq!(cluster.nodes.len(), 2, "standbys are not redialed");
+        }
+    }
+}
+
+#[test]
+fn calls_leave_minority() {
+    for seeds in [1, 5] {
+        for command in commands() {
+            let mut cluster = Cluster::default();
+            let mut h = cluster.client(&NODES[..seeds]);
+            (cluster.active, cluster.minority, cluster.fail_fast) = (4, vec![0, 1], true);
+            let call = h.submit(command);
+            cluster.assert_succeeds(&mut h, call);
+        }
+    }
+}
+
+#[test]
+fn keep_alive_leaves_minority() {
+    for (seeds, fail_fast) in [(1, false), (1, true), (5, false), (5, true)] {
+        let mut cluster = Cluster::default();
+        let mut h = cluster.client(&NODES[..seeds]);
+        h.hold("k", 1000, true);
+        (cluster.active, cluster.minority, cluster.fail_fast) = (4, vec![0, 1], fail_fast);
+        cluster.run(&mut h, 20 * SECOND);
+        assert_eq!(h.lost, [], "{seeds} seeds, fail_fast: {fail_fast}");
+    }
+}
+
+#[test]
+fn waiter_survives_quick_failovers() {
+    for crash in [true, false] {
+        let mut h = Cluster::default().client(&NODES[..2]);
+        let call = h.acquire("k", Wait::Forever);
+        for round in 0..30 {
+            let (old, new) = (round % 2, 1 - round % 2);
+            let line = h.line(old);
+            h.advance(SECOND);
+            if crash {
+                h.disconnect(old);
+                h.accept_as(old, "standby", NODES[new], "a:1,b:1");
+            } else {
+                h.reply(old, &format!("M A k {} {}", NODES[new], tag(&line)));
+            }
+            h.reply(new, &format!("N {}", NODES[new]));
+            assert_eq!(h.result(call), None, "round {round}");
+        }
+    }
+}
+
+/// Reconnects, and returns the slot and the tag of the verification.
+fn reconnect(h: &mut Harness) -> (Slot, String) {
+    h.disconnect(0);
+    h.disconnect(1);
+    h.accept_all();
+    let [(slot, line)] = &h.all_lines()[..] else {
+        panic!("expected one request");
+    };
+    assert!(line.starts_with("K k 100 0.001 #"), "{line}");
+    (*slot, tag(line).to_owned())
+}
+
+#[test]
+fn only_stale_verification_loses_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+    h.advance(SECOND);
+    let before = h.status(lock);
+    for reply in ["K k ok #", "E K k denied # no permission"] {
+        let (slot, tag) = reconnect(&mut h);
+        h.reply(slot, &reply.replace('#', &tag));
+        assert_eq!(h.status(lock), before);
+    }
+    let (slot, tag) = reconnect(&mut h);
+    h.reply(slot, &format!("K k stale {tag}"));
+    assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+}
+
+#[test]
+fn new_active_node_verifies_locks() {
+    for notice in ["N c:1", "M A l c:1 #2"] {
+        let mut h = Cluster::default().client(&NODES[..2]);
+        h.hold("k", 30_000, false);
+        h.acquire("l", Wait::Forever);
+        h.reply(0, notice);
+        h.accept(2);
+        assert_eq!(h.lines(2)[1..], ["K k 100 0.001 #3"]);
+    }
+}
+
+#[test]
+fn verification_does_not_affect_timers() {
+    for (keep_alive, reason) in [
+        (false, LostReason::Expired),
+        (true, LostReason::Unconfirmed),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold("k", 1000, keep_alive).lock;
+        reconnect(&mut h);
+        h.advance(875 * MS);
+        assert_eq!(h.lost, [(lock, reason)]);
+        assert_eq!(h.session.in_flight(), 0);
+    }
+}
