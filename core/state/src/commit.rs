@@ -276,6 +276,8 @@ impl CommitGate {
         // Staged grants wait only after a pause (Clustering 15). In a handoff the successor
         // inherits them, and a redirect would orphan the lock of a client without an ID.
         let paused = store.cluster.is_frozen_after_pause();
+        let merging = store.cluster.delays_redirects();
+        let (frozen, paused) = (frozen || merging, paused || merging);
         let mut emit = |gated: GatedReply, delayed| match gated.body {
             Body::Encoded(line) => send(gated.socket, &line, None),
             Body::Lease(lease) => {

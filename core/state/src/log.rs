@@ -5,6 +5,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
+/// The number of earlier terms whose positions a log recognizes.
+const MAX_TERM_ENDS: usize = 64;
+
 /// Identifies an entry and, as in Raft, the whole history that precedes it.
 ///
 /// A greater position is a more recent state. The default is the position of an empty log.
@@ -41,6 +44,8 @@ pub struct Log {
     /// The position that precedes the first entry of the backlog.
     base: Position,
     backlog: VecDeque<(Time, Entry)>,
+    /// The last position of each earlier term.
+    term_ends: VecDeque<Position>,
     bytes: usize,
     max_bytes: usize,
 }
@@ -51,6 +56,7 @@ impl Log {
         Self {
             base: last,
             backlog: VecDeque::new(),
+            term_ends: VecDeque::new(),
             bytes: 0,
             max_bytes,
         }
@@ -71,6 +77,10 @@ impl Log {
     /// Appends the next entry, which the active node created at local time `created`.
     pub fn append(&mut self, created: Time, entry: Entry) {
         debug_assert_eq!(entry.position.index, self.last().index + 1);
+        if entry.position.term != self.last().term {
+            self.term_ends.push_front(self.last());
+            self.term_ends.truncate(MAX_TERM_ENDS);
+        }
         self.bytes += entry.memory_size();
         self.backlog.push_back((created, entry));
         while self.bytes > self.max_bytes
@@ -84,6 +94,14 @@ impl Log {
     /// Discards the backlog after a snapshot that ends at `last` was installed.
     pub fn reset(&mut self, last: Position) {
         *self = Self::new(last, self.max_bytes);
+    }
+
+    /// Returns whether `position` is known to be part of this log's history, even if it was evicted.
+    pub fn contains(&self, position: Position) -> bool {
+        let reaches = |end: &Position| {
+            (end.term, end.node) == (position.term, position.node) && end.index >= position.index
+        };
+        position.index == 0 || reaches(&self.last()) || self.term_ends.iter().any(reaches)
     }
 
     /// Returns the entries after `position` with their creation times, or `None` if `position` was
@@ -111,6 +129,19 @@ mod tests {
             node: 0,
             index,
         }
+    }
+
+    #[test]
+    fn contains_evicted_history() {
+        let mut log = Log::new(position(1, 5), 0);
+        let entry = Entry {
+            position: position(3, 6),
+            payload: Bytes::new(),
+        };
+        log.append(Time(0), entry);
+        let contains = |(term, index)| log.contains(position(term, index));
+        assert_eq!([(0, 0), (1, 2), (3, 6)].map(contains), [true; 3]);
+        assert_eq!([(1, 6), (2, 6), (3, 7)].map(contains), [false; 3]);
     }
 
     #[test]

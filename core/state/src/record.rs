@@ -4,7 +4,8 @@
 //! is therefore part of the journal format and the peer protocol. Records contain nothing that is
 //! local to a node: times are durations, relative to the creation of the record.
 
-use fairlock_protocol::{ClientId, Key, Millis, NameRef, Tag, Token, limits};
+use blake2::{Blake2s256, Digest};
+use fairlock_protocol::{ClientId, Key, KeyRef, Millis, NameRef, Tag, Token, limits};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::num::NonZeroU64;
@@ -38,7 +39,7 @@ pub enum Record {
         lease: Millis,
         remaining: Millis,
     },
-    /// A client released or cancelled a grant.
+    /// A client released or cancelled a grant. This leaves a tombstone.
     Released { key: Key, token: Token },
     /// The node ended a grant: it expired, was undeliverable, or was superseded in a merge.
     Expired { key: Key, token: Token },
@@ -78,6 +79,10 @@ pub enum Record {
         token: Token,
         reason: EndReason,
     },
+    /// The tombstones of consecutive tokens, from a snapshot or a merge.
+    TokensReleased { first: Token, last: Token },
+    /// A client released a token that did not hold the key here, but may hold it on another node.
+    ReleaseRemembered { token: Token, release: StaleRelease },
 }
 
 impl Record {
@@ -168,6 +173,36 @@ pub struct Waiter {
     pub age: Millis,
     /// The requested minimum hold time, or zero.
     pub min_hold: Millis,
+}
+
+/// The conditions under which a remembered release applies (Authorization 7).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct StaleRelease {
+    /// Replaces the key, so that the size is fixed.
+    key_digest: [u8; 16],
+    only_user: Option<UserId>,
+    pub(crate) force: bool,
+}
+
+impl StaleRelease {
+    /// Describes a release of `key`. Tokens are predictable, so `only_user` must name the sender
+    /// unless it is permitted to release other users' grants.
+    pub fn new(key: KeyRef<'_>, only_user: Option<UserId>, force: bool) -> Self {
+        Self {
+            key_digest: digest(key),
+            only_user,
+            force,
+        }
+    }
+
+    pub(crate) fn applies_to(&self, key: KeyRef<'_>, owner: &Owner) -> bool {
+        self.only_user.is_none_or(|user| owner.user == Some(user)) && self.key_digest == digest(key)
+    }
+}
+
+fn digest(key: KeyRef<'_>) -> [u8; 16] {
+    let digest = Blake2s256::digest(key.encoded());
+    std::array::from_fn(|i| digest[i])
 }
 
 /// Identifies a waiter on every node. IDs increase in order of arrival.

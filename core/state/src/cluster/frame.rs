@@ -2,9 +2,7 @@
 
 use super::membership::MAX_NODES;
 use super::message::Message;
-use crate::engine::ReleaseTombstone;
 use crate::log::{Entry, Position};
-use crate::record::Grant;
 use crate::time::Time;
 use bytes::{Buf, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -37,16 +35,17 @@ pub(super) enum Frame {
         round: u64,
         position: Position,
     },
-    /// Former active to active: the items of a merge, starting at `offset`.
-    Merge {
+    /// Active to standby: the standby has diverged, and must send its table from `offset` on.
+    MergeRequest {
         round: u64,
         offset: usize,
-        items: Vec<MergeItem>,
     },
-    /// Active to former active: the `Merge` frame with this offset was accepted.
-    MergeAck {
-        round: u64,
-        offset: usize,
+    /// Standby to active: part of its table. The answer is a `MergeRequest` for offset `next`, or
+    /// `SyncStart` after the last part.
+    Merge {
+        request: SyncRequest,
+        records: Bytes,
+        next: Option<usize>,
     },
 }
 
@@ -91,12 +90,6 @@ impl Append {
     pub(super) fn created(&self, now: Time) -> Time {
         Time(now.0.saturating_sub(self.age_micros))
     }
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum MergeItem {
-    Grant(Grant),
-    Release(ReleaseTombstone),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -70,6 +70,11 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
+    /// Returns whether the sender is a standby of an active node other than `node`.
+    pub(super) fn follows_other_than(&self, node: NodeId) -> bool {
+        self.state == NodeState::Standby && self.active.is_some_and(|(active, _)| active != node)
+    }
+
     /// Returns whether the sender's replica may have grants that only its promotion would preserve.
     /// That excludes a node that has stepped down, which merges its grants into any active node.
     pub(super) fn is_authoritative(&self) -> bool {

@@ -6,8 +6,7 @@
 //! | Modules | Purpose |
 //! |---|---|
 //! | `link`, `handshake`, `frame`, `outbox` | Peer connections |
-//! | `progress`, `replica` | Replication, on the active node and on a standby |
-//! | `reconcile`, `merge`, `tombstones` | Recovery from a split brain |
+//! | `progress`, `replica` | Replication and merges, on the active node and on a standby |
 //! | `terms` | Terms reported by clients, and counter exhaustion |
 //!
 //! Client requests do not pass through here. A single node is a cluster without peers.
@@ -19,42 +18,37 @@ pub mod handshake;
 mod io;
 mod link;
 pub mod membership;
-mod merge;
 pub mod message;
 mod outbox;
 mod progress;
-mod reconcile;
 mod replica;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod tombstones;
 
 pub use config::ClusterConfig;
 pub use election::{ServingMode, Timing};
 pub use io::{Context, DialError, Input, LinkId, NodeView, Output, Rejection};
 pub use membership::{MAX_NODES, Membership, MembershipError, NodeId};
 
-use crate::engine::{Engine, Leases, ReleaseTombstone, Term, TermError};
+use crate::engine::{Engine, Leases, Term, TermError};
 use crate::log::{Entry, Log, Position};
 use crate::log_rate_limited;
-use crate::record::UserId;
+use crate::record;
 use crate::time::Time;
 use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason};
-use fairlock_protocol::{KeyRef, Millis, Role, Token};
-use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, MergeItem};
+use fairlock_protocol::{Millis, Role};
+use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
 use link::{Incoming, Link};
-use merge::Merge;
 use message::{Message, NodeState, ReplicaStatus};
 use progress::Progress;
-use reconcile::Reconciler;
 use replica::{Applied, Replica};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use terms::{ClientTerms, Reservation, node_of, term_of};
 
-/// Batches acknowledgements that no reply is waiting for. Each costs the active node a read.
-const ACK_INTERVAL: Millis = Millis(5);
+/// Bounds the work of completing a merge. The standby repeats its last frame if more are left.
+const MERGE_RELEASES_PER_STEP: usize = 65_536;
 
 /// This node's part in the cluster.
 ///
@@ -67,16 +61,13 @@ pub struct Cluster {
     /// Empty unless this node is active.
     standbys: BTreeMap<NodeId, Progress>,
     replica: Replica,
-    reconciler: Reconciler,
-    /// Set from stepping down until the replica has caught up.
-    merge: Option<Merge>,
     client_terms: ClientTerms,
     reservation: Reservation,
-    promotion_term: u32,
     /// The highest term in the table that the election knows of.
     table_term: u32,
-    /// The last client has left, and the exit is waiting for the merge.
-    drained: bool,
+    journal_failed: bool,
+    /// The last [`Output::Mode`].
+    announced_mode: ServingMode,
     logged_role: Role,
     /// The process was paused, and this node has not served since.
     was_paused: bool,
@@ -104,11 +95,6 @@ impl Cluster {
             has_journal,
             replica: replica_status(cx.log, false),
         };
-        let ack_interval = if config.sync_standbys > 0 {
-            Millis(0)
-        } else {
-            ACK_INTERVAL
-        };
         let mut cluster = Self {
             election: Election::new(
                 cx.now,
@@ -122,14 +108,12 @@ impl Cluster {
                 .map(|peer| (peer, Link::new(&config, peer)))
                 .collect(),
             standbys: BTreeMap::new(),
-            replica: Replica::new(cx, incarnation, ack_interval),
-            reconciler: Reconciler::new(members.peers()),
-            merge: None,
+            replica: Replica::new(cx, incarnation, &config),
             client_terms: ClientTerms::new(disk_term.max(cx.now.wall)),
             reservation: Reservation::default(),
-            promotion_term: 0,
             table_term: 0,
-            drained: false,
+            journal_failed: false,
+            announced_mode: ServingMode::Defer,
             logged_role: Role::Starting,
             was_paused: false,
             last_tick: cx.now.time,
@@ -201,7 +185,7 @@ impl Cluster {
                     .report(cx.now, term_of(token), cx.engine.term())
             }
             Input::Shutdown => self.dispatch(cx, Event::Shutdown),
-            Input::Drained => self.drained = true,
+            Input::Drained => self.dispatch(cx, Event::Drained),
         }
         self.run_election(cx);
     }
@@ -238,7 +222,6 @@ impl Cluster {
             index: cx.log.last().index + 1,
         };
         let entry = Entry { position, payload };
-        self.reconciler.append(&entry);
         cx.log.append(cx.now.time, entry.clone());
         self.outputs.push_back(Output::Append(entry));
     }
@@ -253,10 +236,7 @@ impl Cluster {
         } else if let Some(source) = self.replica.source()
             && let Some(outbox) = self.links.get_mut(&source).and_then(Link::outbox)
         {
-            self.next_flush = match &mut self.merge {
-                Some(merge) if !merge.is_acknowledged() => merge.send(cx.now.time, outbox),
-                _ => self.replica.send(cx, outbox).unwrap_or(Time::NEVER),
-            };
+            self.next_flush = self.replica.send(cx, outbox).unwrap_or(Time::NEVER);
         }
     }
 
@@ -300,32 +280,27 @@ impl Cluster {
         }
     }
 
-    /// Remembers a stale release in case its grant arrives from another node. With `only_user`, it
-    /// applies only if that user owns the grant.
-    pub fn remember_release(
-        &mut self,
-        now: Time,
-        key: KeyRef<'_>,
-        token: Token,
-        only_user: Option<UserId>,
-    ) {
-        let issued_here =
-            term_of(token) >= self.promotion_term && node_of(token) == self.own_id().0;
-        if self.has_peers() && !issued_here {
-            self.reconciler.remember(
-                now,
-                ReleaseTombstone {
-                    token,
-                    key: key.to_key(),
-                    only_user,
-                },
-            );
-        }
+    /// Reports whether the journal rejects grants, so that another node can take over.
+    pub fn set_journal_failed(&mut self, failed: bool) {
+        self.journal_failed = failed && self.has_peers();
     }
 
     /// Returns how to treat lock requests.
     pub fn mode(&self) -> ServingMode {
-        self.election.mode()
+        match self.election.mode() {
+            ServingMode::Redirect(_) | ServingMode::Leave(Some(_))
+                if !self.replica.allows_redirects(self.last_tick) =>
+            {
+                ServingMode::Defer
+            }
+            mode => mode,
+        }
+    }
+
+    /// Returns whether to hold the replies to requests from this node's time as the active node.
+    /// They become redirects once its successor has its grants (Clustering 18).
+    pub fn delays_redirects(&self) -> bool {
+        self.replica.awaits_confirmation(self.last_tick)
     }
 
     /// Returns the role to report to clients.
@@ -357,9 +332,11 @@ impl Cluster {
         self.config.membership.own_id()
     }
 
-    /// Returns the active node, if it is known.
+    /// Returns the active node, if it is known and clients may be sent to it.
     pub fn active(&self) -> Option<NodeId> {
-        self.election.active()
+        self.election
+            .active()
+            .filter(|_| self.mode() != ServingMode::Defer)
     }
 
     /// Returns the address that `node` advertises to clients, or `-` if it is not a member.
@@ -440,9 +417,6 @@ impl Cluster {
 
     fn flush_active(&mut self, cx: &mut Context<'_>) {
         let serving = self.mode() == ServingMode::Serve;
-        if serving && self.reconciler.has_deferred() {
-            self.next_flush = cx.now.time;
-        }
         if cx.engine.needs_next_term() {
             match self.election.next_term(cx.now) {
                 Some(term) if self.reservation.start(cx.now.time, term) => {
@@ -455,10 +429,7 @@ impl Cluster {
         let urgent = self.config.sync_standbys > 0 || !serving;
         for (peer, progress) in &mut self.standbys {
             if let Some(outbox) = self.links.get_mut(peer).and_then(Link::outbox) {
-                if progress.send(cx, outbox, urgent, self.config.snapshot_chunk_bytes) {
-                    self.reconciler
-                        .sent(*peer, cx.engine.table().highest_token());
-                }
+                progress.send(cx, outbox, urgent, self.config.snapshot_chunk_bytes);
                 self.next_flush = self
                     .next_flush
                     .min(progress.poll_timeout().unwrap_or(Time::NEVER));
@@ -506,27 +477,19 @@ impl Cluster {
         let mut applied = Ok(None);
         match frame {
             Frame::Election(message) => {
-                if let Message::Heartbeat(heartbeat) = message {
-                    self.reconciler
-                        .observe_incarnation(peer, heartbeat.incarnation);
-                }
                 // Report the entries that preceded the message first.
                 self.run_election(cx);
                 self.dispatch(cx, Event::Received(peer, message));
             }
+            Frame::SyncRequest(request) | Frame::Merge { request, .. }
+                if self.standbys.get(&peer).map(Progress::round) == Some(request.round) => {}
             Frame::SyncRequest(request) if cx.engine.is_active() => {
-                if self.standbys.get(&peer).map(Progress::round) != Some(request.round)
-                    && let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox)
-                {
-                    self.standbys
-                        .insert(peer, Progress::start(request, cx.log, outbox));
-                }
+                let diverged = !cx.log.contains(request.position);
+                self.answer_standby(cx, peer, request, diverged.then_some(0));
             }
             Frame::Ack { round, position } => {
-                if let Some(progress) = self.standbys.get_mut(&peer)
-                    && progress.acknowledge(round, position)
-                {
-                    self.reconciler.acknowledge(peer, position);
+                if let Some(progress) = self.standbys.get_mut(&peer) {
+                    progress.acknowledge(round, position);
                 }
             }
             Frame::SyncStart(start) if from_source => {
@@ -537,22 +500,23 @@ impl Cluster {
                 applied = self.replica.load_chunk(cx, &chunk)
             }
             Frame::Append(append) if from_source => applied = self.replica.append(cx, append),
-            Frame::CatchUp(append) if self.active().is_none() && !cx.engine.is_active() => {
+            Frame::CatchUp(append)
+                if self.election.active().is_none() && !cx.engine.is_active() =>
+            {
                 applied = self.replica.catch_up(cx, append)
             }
             // A suspended node must not extend its log, because its successor would miss the entry.
             Frame::Merge {
-                round,
-                offset,
-                items,
+                request,
+                records,
+                next,
             } if self.election.node_state() == NodeState::Active => {
-                self.import(cx, items);
-                self.send(peer, &Frame::MergeAck { round, offset });
-            }
-            Frame::MergeAck { round, offset } if from_source => {
-                if let Some(merge) = &mut self.merge {
-                    merge.acknowledge(cx.now.time, round, offset);
+                if self.merge(cx, &records, next.is_none()) {
+                    self.answer_standby(cx, peer, request, next);
                 }
+            }
+            Frame::MergeRequest { round, offset } if from_source => {
+                self.replica.merge_from(cx.now.time, round, offset)
             }
             // The frame was meant for a role that this node no longer has.
             _ => {}
@@ -568,27 +532,43 @@ impl Cluster {
                 self.resync(peer);
             }
         }
-        if self.replica.is_synced() {
-            self.merge = None;
+    }
+
+    /// Requests the standby's table from `merge_offset` on, or else starts replicating to it.
+    fn answer_standby(
+        &mut self,
+        cx: &Context<'_>,
+        peer: NodeId,
+        request: SyncRequest,
+        merge_offset: Option<usize>,
+    ) {
+        self.standbys.remove(&peer);
+        if let Some(offset) = merge_offset {
+            let round = request.round;
+            self.send(peer, &Frame::MergeRequest { round, offset });
+        } else if let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox) {
+            self.standbys
+                .insert(peer, Progress::start(request, cx.log, outbox));
         }
     }
 
-    fn import(&mut self, cx: &mut Context<'_>, items: Vec<MergeItem>) {
+    /// Merges part of a standby's table, and returns whether to acknowledge it.
+    fn merge(&mut self, cx: &mut Context<'_>, records: &[u8], last: bool) -> bool {
+        let now = cx.now.time;
+        let valid = record::decode(records)
+            .try_for_each(|record| record.map(|record| cx.engine.merge(now, record)))
+            .inspect_err(|error| log_rate_limited!(now, warn, %error, "merge failed"))
+            .is_ok();
+        let done = valid && (!last || cx.engine.finish_merge(now, MERGE_RELEASES_PER_STEP));
+        self.seal(cx);
         // If both nodes issued tokens in the current term, only a higher one exceeds them all.
-        let shared_term = items.iter().any(|item| match item {
-            MergeItem::Grant(grant) => {
-                term_of(grant.token) == cx.engine.term() && node_of(grant.token) != self.own_id().0
-            }
-            MergeItem::Release(_) => false,
-        });
-        self.seal(cx);
-        self.reconciler.import(cx, items);
-        self.seal(cx);
-        let term = cx
-            .engine
-            .highest_term()
-            .max(cx.engine.term() + u32::from(shared_term));
-        self.dispatch(cx, Event::TermSeen(term));
+        if let Some(token) = cx.engine.table().highest_token()
+            && term_of(token) == cx.engine.term()
+            && node_of(token) != self.own_id().0
+        {
+            self.dispatch(cx, Event::TermSeen(term_of(token) + 1));
+        }
+        done && cx.engine.is_active()
     }
 
     fn send(&mut self, peer: NodeId, frame: &Frame) {
@@ -599,14 +579,7 @@ impl Cluster {
 
     fn resync(&mut self, peer: NodeId) {
         if self.replica.source() == Some(peer) {
-            self.follow(peer);
-        }
-    }
-
-    fn follow(&mut self, active: NodeId) {
-        self.replica.follow(active);
-        if let Some(merge) = &mut self.merge {
-            merge.restart();
+            self.replica.restart();
         }
     }
 
@@ -626,9 +599,9 @@ impl Cluster {
                 break;
             }
         }
-        if self.reconciler.has_deferred() && self.mode() == ServingMode::Serve {
-            self.reconciler.apply_deferred(cx);
-            self.seal(cx);
+        let mode = self.mode();
+        if std::mem::replace(&mut self.announced_mode, mode) != mode {
+            self.outputs.push_back(Output::Mode(mode));
         }
         let dials = self.links.values().filter_map(Link::poll_timeout);
         let deadlines = dials
@@ -652,9 +625,8 @@ impl Cluster {
                 Some(_) => Event::TermSeen(term),
                 None => Event::TermReported(term),
             })
-        } else if self.drained && self.merge.as_ref().is_none_or(Merge::is_acknowledged) {
-            self.drained = false;
-            Some(Event::Drained)
+        } else if self.journal_failed != self.election.is_journal_failed() {
+            Some(Event::JournalFailed(self.journal_failed))
         } else {
             None
         }
@@ -695,18 +667,11 @@ impl Cluster {
                 log_term_error(now, cx.engine.advance_term(now, self.token_term(term)));
                 self.seal(cx);
             }
-            Effect::Follow(active) => self.follow(active),
-            Effect::StepDown {
-                to,
-                unacknowledged_only,
-            } => {
+            Effect::Follow(active) => self.replica.follow(now, active),
+            Effect::StepDown { to } => {
                 self.demote(cx);
                 self.replica.step_down();
-                self.merge = Some(Merge::new(
-                    now,
-                    self.reconciler.export(cx, to, unacknowledged_only),
-                ));
-                self.follow(to);
+                self.replica.follow(now, to);
             }
             Effect::Retire => self.demote(cx),
             Effect::Freeze => {
@@ -716,7 +681,6 @@ impl Cluster {
             Effect::Mode(mode) => {
                 cx.engine.set_paused(mode == ServingMode::Freeze);
                 self.seal(cx);
-                self.outputs.push_back(Output::Mode(mode));
             }
             Effect::Exit => self.outputs.push_back(Output::Exit),
             Effect::Notice(notice) => self.log_notice(cx, notice),
@@ -737,18 +701,13 @@ impl Cluster {
             cx.engine.promote(now, self.token_term(term), leases, grace),
         );
         self.seal(cx);
-        self.promotion_term = term;
-        // A merge is pending only while the table still has its grants.
-        self.merge = None;
         self.replica.promote();
-        self.reconciler.promote(cx);
     }
 
     fn demote(&mut self, cx: &mut Context<'_>) {
         self.seal(cx);
         cx.engine.demote();
         self.standbys.clear();
-        self.reconciler.demote(cx.now.time);
     }
 
     fn token_term(&self, number: u32) -> Term {
@@ -766,7 +725,7 @@ impl Cluster {
             Notice::StateChanged(state, reason) => {
                 let to = role_of(state);
                 let from = std::mem::replace(&mut self.logged_role, to);
-                let active = self.active().filter(|node| *node != self.own_id());
+                let active = self.election.active().filter(|node| *node != self.own_id());
                 let active = active.map(|node| self.address(node));
                 let term = (to == Role::Active).then_some(cx.engine.term());
                 match reason {

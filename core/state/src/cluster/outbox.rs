@@ -5,7 +5,7 @@ use crate::log::{Log, Position};
 use crate::time::Time;
 use bytes::Bytes;
 
-/// Entries and merge items are queued only while fewer bytes than this are unsent.
+/// Entries and merges are queued only while fewer bytes than this are unsent.
 const WINDOW: usize = 4 << 20;
 /// Control frames are queued even if the window is full, up to this many in a row.
 const MAX_OVERFLOW: usize = 1000;

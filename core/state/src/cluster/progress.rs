@@ -37,8 +37,8 @@ impl Progress {
     /// Answers a standby's request.
     pub(super) fn start(request: SyncRequest, log: &Log, outbox: &mut Outbox) -> Self {
         let (round, last) = (request.round, log.last());
-        let in_history = log.entries_after(request.position).is_some();
-        let snapshot = request.snapshot || !in_history;
+        let in_history = log.contains(request.position);
+        let snapshot = request.snapshot || log.entries_after(request.position).is_none();
         outbox.push(&Frame::SyncStart(SyncStart {
             round,
             last,

@@ -2,19 +2,28 @@
 //!
 //! A snapshot is loaded into a second table. Until it is complete, the node keeps its previous
 //! table and position, and can take over with them.
+//!
+//! A table that is not part of the active node's history is merged into that node first, so the
+//! snapshot that replaces it has its grants and tombstones (Clustering 13). Every round starts the
+//! merge again, which covers lost frames and a change of active node.
 
+use super::config::ClusterConfig;
 use super::frame::{Append, Frame, SyncRequest, SyncStart};
 use super::io::{Context, Output};
 use super::membership::NodeId;
 use super::outbox::Outbox;
 use crate::engine::SnapshotLoader;
 use crate::log::Position;
-use crate::record::RecordError;
+use crate::record::{Record, RecordError};
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
 /// How often an unanswered request is repeated. The active node ignores duplicates.
 const RETRY_INTERVAL: Millis = Millis(250);
+/// Batches acknowledgements that no reply is waiting for. Each costs the active node a read.
+pub(super) const ACK_INTERVAL: Millis = Millis(5);
+/// Small enough to cross a slow link before it is repeated.
+const MAX_MERGE_BYTES: usize = 32 << 10;
 
 /// How far the local table can be trusted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +33,8 @@ enum Condition {
     /// It matches the log, but may be outdated or on the losing side of a split brain.
     Stale,
     /// It has locks from the journal. Their deadlines restarted at recovery, so it must be replaced
-    /// before this node accepts a handoff, which promises exact deadlines.
+    /// before this node accepts a handoff, which promises exact deadlines. They may have expired
+    /// long ago, so they are not merged (Durability 7).
     Recovered,
     /// An entry was only partly applied.
     Inconsistent,
@@ -32,6 +42,9 @@ enum Condition {
 
 enum State {
     Requesting,
+    Merging {
+        offset: usize,
+    },
     Loading {
         loader: Box<SnapshotLoader>,
         position: Position,
@@ -51,6 +64,12 @@ pub(super) struct Replica {
     condition: Condition,
     round: u64,
     ack_interval: Millis,
+    merge_bytes: usize,
+    failure_timeout: Millis,
+    /// Until when clients wait for a new source to confirm that it has this node's grants.
+    confirm_by: Option<Time>,
+    /// This node has stepped down, and no source has confirmed that yet.
+    stepped_down: bool,
     /// The earliest time for the next request or acknowledgement.
     next_send: Time,
 }
@@ -59,7 +78,7 @@ pub(super) struct Replica {
 pub(super) type Applied = Result<Option<Output>, RecordError>;
 
 impl Replica {
-    pub(super) fn new(cx: &Context<'_>, first_round: u64, ack_interval: Millis) -> Self {
+    pub(super) fn new(cx: &Context<'_>, first_round: u64, config: &ClusterConfig) -> Self {
         let recovered = cx.engine.table().held() > 0;
         Self {
             source: None,
@@ -70,7 +89,14 @@ impl Replica {
                 Condition::Stale
             },
             round: first_round,
-            ack_interval,
+            ack_interval: match config.sync_standbys {
+                0 => ACK_INTERVAL,
+                _ => Millis(0),
+            },
+            merge_bytes: config.snapshot_chunk_bytes.clamp(1, MAX_MERGE_BYTES),
+            failure_timeout: config.timing.failure_timeout,
+            confirm_by: None,
+            stepped_down: false,
             next_send: Time(0),
         }
     }
@@ -83,9 +109,25 @@ impl Replica {
         self.condition == Condition::Synced
     }
 
-    /// Starts a new round with `source`, abandoning any partial snapshot.
-    pub(super) fn follow(&mut self, source: NodeId) {
-        self.source = Some(source);
+    /// Returns whether the source is expected to confirm shortly that it has this node's grants.
+    pub(super) fn awaits_confirmation(&self, now: Time) -> bool {
+        self.confirm_by.is_some_and(|deadline| now < deadline)
+    }
+
+    /// Returns whether clients may be sent to the source (Clustering 18).
+    pub(super) fn allows_redirects(&self, now: Time) -> bool {
+        !self.stepped_down && !self.awaits_confirmation(now)
+    }
+
+    pub(super) fn follow(&mut self, now: Time, source: NodeId) {
+        if self.source.replace(source) != Some(source) && (self.is_synced() || self.stepped_down) {
+            self.confirm_by = Some(now.after(self.failure_timeout));
+        }
+        self.restart();
+    }
+
+    /// Starts a new round, abandoning any partial merge or snapshot.
+    pub(super) fn restart(&mut self) {
         self.state = State::Requesting;
         self.round = self.round.wrapping_add(1);
         self.next_send = Time(0);
@@ -93,12 +135,28 @@ impl Replica {
 
     pub(super) fn promote(&mut self) {
         self.source = None;
+        (self.confirm_by, self.stepped_down) = (None, false);
         self.state = State::Requesting;
         self.condition = Condition::Synced;
     }
 
     pub(super) fn step_down(&mut self) {
         self.condition = Condition::Stale;
+        self.stepped_down = true;
+    }
+
+    /// Handles the source's request for the next part of the table.
+    pub(super) fn merge_from(&mut self, now: Time, round: u64, offset: usize) {
+        let advances = match self.state {
+            State::Requesting => true,
+            State::Merging { offset: current } => offset > current,
+            _ => false,
+        };
+        if round == self.round && advances {
+            self.state = State::Merging { offset };
+            self.confirm_by = self.confirm_by.and(Some(now.after(self.failure_timeout)));
+            self.next_send = Time(0);
+        }
     }
 
     /// Handles the answer to a request. `active` is the sender's address.
@@ -106,6 +164,7 @@ impl Replica {
         if start.round != self.round {
             return;
         }
+        (self.confirm_by, self.stepped_down) = (None, false);
         if self.condition == Condition::Recovered && !start.in_history {
             let held = cx.engine.table().held();
             tracing::warn!(
@@ -146,7 +205,7 @@ impl Replica {
     pub(super) fn append(&mut self, cx: &mut Context<'_>, append: Append) -> Applied {
         match &mut self.state {
             // Left over from an earlier round.
-            State::Requesting => Ok(None),
+            State::Requesting | State::Merging { .. } => Ok(None),
             State::Loading { loader, position } if append.previous == *position => {
                 *position = append.entry.position;
                 loader.apply(
@@ -167,6 +226,10 @@ impl Replica {
         if append.previous != cx.log.last() || self.condition == Condition::Inconsistent {
             return Ok(None);
         }
+        if matches!(self.state, State::Merging { .. } | State::Loading { .. }) {
+            // The source may not have this entry.
+            self.restart();
+        }
         let created = append.created(cx.now.time);
         if let Err(error) = cx.engine.apply(created, &append.entry.payload) {
             self.condition = Condition::Inconsistent;
@@ -185,16 +248,8 @@ impl Replica {
             State::Streaming { acknowledged } if *acknowledged == Some(position) => None,
             _ if !outbox.has_room() => None,
             _ if now < self.next_send => Some(self.next_send),
-            State::Requesting => {
-                let snapshot = matches!(
-                    self.condition,
-                    Condition::Recovered | Condition::Inconsistent
-                );
-                outbox.push(&Frame::SyncRequest(SyncRequest {
-                    round,
-                    position,
-                    snapshot,
-                }));
+            State::Requesting | State::Merging { .. } => {
+                outbox.push(&self.request(cx));
                 self.next_send = now.after(RETRY_INTERVAL);
                 Some(self.next_send)
             }
@@ -204,6 +259,35 @@ impl Replica {
                 self.next_send = now.after(self.ack_interval);
                 None
             }
+        }
+    }
+
+    /// Returns the request to replicate, with the part of the table that the source asked for.
+    fn request(&self, cx: &Context<'_>) -> Frame {
+        let recovered = self.condition == Condition::Recovered;
+        let request = SyncRequest {
+            round: self.round,
+            position: cx.log.last(),
+            snapshot: recovered || self.condition == Condition::Inconsistent,
+        };
+        let State::Merging { offset } = self.state else {
+            return Frame::SyncRequest(request);
+        };
+        let all = cx.engine.table().merge_records(cx.now.time, offset);
+        let mut rest = all.filter(|(_, record)| match record {
+            Record::Granted(grant) => !recovered || grant.retained.is_some(),
+            _ => true,
+        });
+        let mut records = Vec::new();
+        while records.len() < self.merge_bytes
+            && let Some((_, record)) = rest.next()
+        {
+            record.encode(&mut records);
+        }
+        Frame::Merge {
+            request,
+            records: records.into(),
+            next: rest.next().map(|(offset, _)| offset),
         }
     }
 

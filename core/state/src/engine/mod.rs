@@ -32,7 +32,6 @@ mod snapshot;
 mod stats;
 mod table;
 mod tokens;
-mod tombstone;
 mod top_keys;
 mod wheel;
 
@@ -44,11 +43,10 @@ pub use snapshot::{SnapshotCursor, SnapshotLoader};
 pub use stats::{Histogram, Stats};
 pub use table::{GrantId, LockRow, LockTable, QueueCursor, WaiterRow};
 pub use tokens::{Term, TermError, node_of, term_of};
-pub use tombstone::ReleaseTombstone;
 pub use top_keys::TopKeysScan;
 
 use crate::record::{
-    self, EndReason, Grant, Owner, Record, RecordError, RequestId, UserId, Waiter,
+    self, EndReason, Grant, Owner, Record, RecordError, RequestId, StaleRelease, UserId, Waiter,
 };
 use crate::time::Time;
 use bytes::Bytes;
@@ -99,6 +97,15 @@ enum EndedBy {
     Node,
 }
 
+impl From<EndReason> for EndedBy {
+    fn from(reason: EndReason) -> Self {
+        match reason {
+            EndReason::Released => Self::Client,
+            EndReason::Expired => Self::Node,
+        }
+    }
+}
+
 /// The arguments of an acquire.
 struct Acquire<'a> {
     connection: ConnectionId,
@@ -121,7 +128,7 @@ pub struct Engine {
     timers: TimingWheel,
     /// The undelivered grants and when to revoke them.
     revocations: BTreeMap<Slot, Time>,
-    /// Keys with more waiters to reject because the tokens ran out.
+    /// Keys whose queues are served later, because a merge freed them or the tokens ran out.
     stalled: BTreeSet<Key>,
     paused: bool,
     records: Vec<u8>,
@@ -205,8 +212,8 @@ impl Engine {
                 return Ok(AcquireResult::StaleRetry);
             }
             if let Some(slot) = existing {
-                if self.table.request(slot).retained.is_some() {
-                    // The grant expired before the client received it (Minimum hold time 4).
+                if self.table.request(slot).retained.is_some() || self.is_contested(slot) {
+                    // It is too late to deliver this grant (Minimum hold time 4, Clustering 17).
                     self.finish(now, slot, EndedBy::Node);
                     return self.execute_acquire(now, acquire);
                 }
@@ -225,6 +232,12 @@ impl Engine {
                 .enqueue(now, acquire, lock)
                 .map(|()| AcquireResult::Queued),
         }
+    }
+
+    /// Returns whether a request holds its key together with a grant from another node.
+    fn is_contested(&self, slot: Slot) -> bool {
+        let request = self.table.request(slot);
+        request.token().is_some() && self.table.locks()[request.lock].holders.len() > 1
     }
 
     fn grant_free_key(&mut self, now: Time, acquire: Acquire<'_>) -> Result<GrantId, RejectReason> {
@@ -632,20 +645,21 @@ impl Engine {
     }
 
     /// Removes a grant, or retains it until its `min_hold` has elapsed (Minimum hold time 2).
-    fn end_grant(&mut self, now: Time, GrantId { token, slot }: GrantId, reason: EndReason) {
-        let by = match reason {
-            EndReason::Released => EndedBy::Client,
-            EndReason::Expired => EndedBy::Node,
-        };
-        if self.table.min_hold_end(slot) <= now {
-            return self.finish(now, slot, by);
+    fn end_grant(&mut self, now: Time, grant: GrantId, reason: EndReason) {
+        if self.table.min_hold_end(grant.slot) <= now {
+            self.finish(now, grant.slot, reason.into());
+        } else {
+            self.retain_grant(now, grant, reason);
         }
+    }
+
+    fn retain_grant(&mut self, now: Time, GrantId { token, slot }: GrantId, reason: EndReason) {
         let (id, attempt) = (
             self.table.request_id(slot),
             self.table.request(slot).attempt,
         );
         let key = self.table.key(slot).clone();
-        self.settle_grant(now, slot, by);
+        self.settle_grant(now, slot, reason.into());
         self.commit(now, Record::Retained { key, token, reason });
         self.set_timer(now, slot, Time::NEVER);
         self.remember_attempt(now, id, attempt);
@@ -964,66 +978,133 @@ impl Engine {
         self.table = table;
     }
 
-    /// Adds a grant from the other side of a split brain (Clustering 13).
+    // Merges.
+
+    /// Adds one of another table's [`merge_records`](LockTable::merge_records) (Clustering 13).
     ///
-    /// A key that both sides granted gets two holders. If they granted the same request, only the
-    /// higher token remains. Start a term above [`Self::highest_term`] before granting again.
-    pub fn merge_grant(&mut self, now: Time, foreign: &Grant) {
-        if !self.is_active() {
-            return;
+    /// Merging is idempotent and frees no key before [`Self::finish_merge`]. Start a term above
+    /// [`Self::highest_term`] before granting again.
+    pub fn merge(&mut self, now: Time, record: Record) {
+        match record {
+            _ if !self.is_active() => {}
+            Record::Granted(grant) => self.merge_grant(now, grant),
+            Record::TokensReleased { first, last }
+                if first <= last && !self.table.tombstones().has_run(first, last) =>
+            {
+                self.commit(now, record);
+            }
+            Record::ReleaseRemembered { token, release } => {
+                self.remember_release(now, token, release)
+            }
+            _ => {}
         }
+    }
+
+    fn merge_grant(&mut self, now: Time, foreign: Grant) {
         let (key, token) = (foreign.key.as_ref(), foreign.token);
+        let id = foreign.owner.request_id(foreign.tag);
+        let attempt = foreign.tag.map_or(0, |tag| tag.attempt);
+        let tombstone = self.table.tombstones().find(key, token, &foreign.owner);
+        if tombstone.is_some_and(|tombstone| tombstone.frees_key(foreign.min_hold)) {
+            return self.remember_attempt(now, id, attempt);
+        }
         if let Some(own) = self.table.grant_id(key, token) {
             return self.merge_same_grant(now, own, foreign);
         }
-        let existing = foreign
-            .owner
-            .request_id(foreign.tag)
-            .and_then(|id| self.table.find_request(self.table.find_lock(key)?, id));
-        if existing.is_some() && foreign.retained.is_some() {
-            // The request was retried here (Minimum hold time 4).
-            return;
-        }
-        if let Some(own) = existing.and_then(|slot| self.table.grant_at(slot))
-            && own.token >= token
+        // A client accepts a grant only for its latest attempt (Clustering 17).
+        if let Some((lock, id)) = self.table.find_lock(key).zip(id)
+            && let Some(slot) = self.table.find_request(lock, id)
         {
-            let lease = self.table.request(own.slot).lease;
-            self.extend_lease(now, own, lease, foreign.remaining);
-            return;
+            let own = self.table.request(slot);
+            let awaits_reply = self.connections.of_waiter(slot).is_some();
+            if own.attempt > attempt || (own.attempt == attempt && awaits_reply) {
+                return;
+            }
+            if own.attempt < attempt || own.token().is_none() {
+                self.remove_request(now, slot, EndedBy::Node);
+            }
         }
-        let slot = self.add_request(now, Record::Granted(foreign.clone()));
-        if let Some(superseded) = existing {
-            // If the request is waiting here, its client has not received the foreign grant.
-            self.complete(superseded, Outcome::Granted(GrantId { token, slot }));
-            self.remove_request(now, superseded, EndedBy::Node);
-        }
+        self.add_request(now, Record::Granted(foreign));
     }
 
     /// Combines two copies of a grant. A release on either side ends it, but an expiry does not,
     /// because the client may have renewed the other copy.
-    fn merge_same_grant(&mut self, now: Time, own: GrantId, foreign: &Grant) {
+    fn merge_same_grant(&mut self, now: Time, own: GrantId, foreign: Grant) {
         let request = self.table.request(own.slot);
         match (request.retained, foreign.retained) {
             (Some(EndReason::Released), _) | (_, Some(EndReason::Expired)) => {}
-            (_, Some(EndReason::Released)) => self.end_grant(now, own, EndReason::Released),
+            (_, Some(EndReason::Released)) => self.retain_grant(now, own, EndReason::Released),
+            (None, None) if foreign.tag.is_none_or(|tag| tag.attempt <= request.attempt) => {
+                self.extend_lease(now, own, foreign.lease, foreign.remaining)
+            }
+            (None, None) => {
+                // The other node delivered it to a retry.
+                self.revocations.remove(&own.slot);
+                self.extend_lease(now, own, foreign.lease, foreign.remaining);
+                let Grant {
+                    key,
+                    token,
+                    owner,
+                    tag,
+                    ..
+                } = foreign;
+                if let Some((id, Tag { attempt, .. })) = self.table.request_id(own.slot).zip(tag)
+                    && owner.client == Some(id.client)
+                {
+                    self.commit(
+                        now,
+                        Record::GrantRetried {
+                            key,
+                            token,
+                            owner,
+                            attempt,
+                        },
+                    );
+                }
+            }
             (Some(EndReason::Expired), None) => {
                 self.remove_request(now, own.slot, EndedBy::Node);
-                self.add_request(now, Record::Granted(foreign.clone()));
+                self.add_request(now, Record::Granted(foreign));
             }
-            (None, None) => self.extend_lease(now, own, request.lease, foreign.remaining),
         }
     }
 
-    /// Applies a remembered release if its sender was permitted to make it. Returns whether the
-    /// token held the key; if not, the grant may still arrive.
-    pub fn merge_release(&mut self, now: Time, release: &ReleaseTombstone) -> bool {
-        let Some(grant) = self.active_grant(release.key.as_ref(), release.token) else {
-            return false;
-        };
-        if release.permits(self.table.owner(grant.slot)) {
-            self.end_grant(now, grant, EndReason::Released);
+    /// Ends up to `limit` grants that have tombstones, and returns whether those were all. Takes
+    /// time linear in the size of the table.
+    ///
+    /// Their waiters are served by [`Self::handle_timeout`], so a paused engine issues no token.
+    pub fn finish_merge(&mut self, now: Time, limit: usize) -> bool {
+        let table = &self.table;
+        let released = table.requests().iter().filter_map(|(slot, request)| {
+            let grant = table.grant_at(slot).filter(|_| self.is_active())?;
+            let (key, owner) = (table.key(slot).as_ref(), table.owner(slot));
+            let tombstone = table.tombstones().find(key, grant.token, owner)?;
+            let frees_key = tombstone.frees_key(table.min_hold_end(slot).since(now));
+            (frees_key || request.retained != Some(EndReason::Released))
+                .then_some((grant, frees_key))
+        });
+        let released: Vec<_> = released.take(limit).collect();
+        for &(grant, frees_key) in &released {
+            let lock = self.table.request(grant.slot).lock;
+            if frees_key {
+                self.remove_request(now, grant.slot, EndedBy::Client);
+            } else {
+                self.retain_grant(now, grant, EndReason::Released);
+            }
+            if let Some(waiter) = self.table.next_in_line(lock) {
+                self.stalled.insert(self.table.key(waiter).clone());
+            }
         }
-        true
+        released.len() < limit
+    }
+
+    /// Remembers a stale release, in case another node has the grant (Clustering 14).
+    pub fn remember_release(&mut self, now: Time, token: Token, release: StaleRelease) {
+        let tombstones = self.table.tombstones();
+        let known = tombstones.has_run(token, token) || tombstones.has_stale(token, release);
+        if self.is_active() && !known && !self.tokens.is_unissued(token) {
+            self.commit(now, Record::ReleaseRemembered { token, release });
+        }
     }
 
     // Diagnostics.

@@ -73,6 +73,12 @@ impl TokenAllocator {
         Ok(())
     }
 
+    /// Returns whether `token` is one that this node has yet to issue.
+    pub(super) fn is_unissued(&self, token: Token) -> bool {
+        let counter = token.get() as u32 & MAX_COUNTER;
+        node_of(token) == self.node && (term_of(token), counter) > (self.term, self.counter)
+    }
+
     pub(super) fn needs_next_term(&self) -> bool {
         self.counter > MAX_COUNTER / 2 && self.reserved.is_none()
     }

@@ -247,6 +247,8 @@ impl Node {
         if self.is_running() {
             // The process may have been paused since the last input.
             self.store.with_cluster(now, Cluster::tick);
+            let failed = self.store.journal.rejects_grants();
+            self.store.cluster.set_journal_failed(failed);
             self.store.with_cluster(now, Cluster::flush);
             self.poll_cluster(now);
         }

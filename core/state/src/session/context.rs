@@ -35,7 +35,9 @@ impl Context<'_> {
 
     /// Replies to the queued acquires that the engine has completed. Must follow every change.
     pub(crate) fn reply_to_waiters(&mut self) {
-        while let Some(done) = self.store.engine.poll_completion() {
+        while !self.store.cluster.delays_redirects()
+            && let Some(done) = self.store.engine.poll_completion()
+        {
             if let Some(&socket) = self.sockets.get(&done.connection) {
                 let now = Some(self.now.time);
                 self.reply_to_acquire(socket, done.key.as_ref(), done.tag, done.outcome, now);

@@ -7,7 +7,7 @@ use crate::acl::{Permission, User};
 use crate::cluster;
 use crate::commit::LeaseReply;
 use crate::engine::{AcquireResult, ConnectionId, LeaseTerms, Outcome, RejectReason};
-use crate::record::Owner;
+use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
 use fairlock_protocol::{
@@ -328,11 +328,11 @@ impl Handler {
         } else {
             cx.store.engine.release(cx.now.time, key, token)
         };
-        if !ok {
-            // The grant may still arrive from another node (Clustering 14, Authorization 7).
+        if !ok && cx.store.cluster.has_peers() {
+            let release = StaleRelease::new(key, only_user, force);
             cx.store
-                .cluster
-                .remember_release(cx.now.time, key, token, only_user);
+                .engine
+                .remember_release(cx.now.time, token, release);
         }
         cx.reply_to_waiters();
         self.reply(cx, &Reply::Released { key, ok, tag });

@@ -157,6 +157,12 @@ impl Fixture {
         self.checked(found)
     }
 
+    pub(crate) fn merge(&mut self, grant: &Grant) {
+        self.engine.merge(self.now, Record::Granted(grant.clone()));
+        assert!(self.engine.finish_merge(self.now, usize::MAX));
+        self.engine.check_invariants();
+    }
+
     /// Advances the clock from one deadline to the next, as a driver would.
     pub(crate) fn advance(&mut self, duration: u64) {
         let end = self.now.after(Millis(duration));

@@ -7,7 +7,7 @@ fn key_stays_held_until_both_grants_end() {
     let (mut f, [a, b]) = setup();
     let (own, theirs) = (f.hold(a, "k"), foreign(3, "k", 5));
     f.queue(b, "k", None);
-    f.engine.merge_grant(f.now, &theirs);
+    f.merge(&theirs);
     assert_eq!(f.row("k").token, theirs.token);
     assert_eq!(f.standby().contents(), f.contents());
     f.engine.advance_term(f.now, term(2)).unwrap();
@@ -16,14 +16,15 @@ fn key_stays_held_until_both_grants_end() {
 }
 
 #[test]
-fn same_request_keeps_higher_token() {
-    let (mut f, [a]) = setup();
-    granted(f.request(a, "k", tag(1, 0)));
-    for counter in [9, 3, 9] {
-        f.engine.merge_grant(f.now, &foreign(1, "k", counter));
-        f.engine.check_invariants();
-        let grants: Vec<_> = f.engine.table().grants(f.now).collect();
-        assert_eq!(grants, [foreign(1, "k", 9)]);
+fn same_request_keeps_latest_attempt() {
+    for (attempt, expected) in [(0, [true, false]), (1, [true, true]), (2, [false, true])] {
+        let (mut f, [a]) = setup();
+        let own = granted(f.request(a, "k", tag(1, 1)));
+        let mut theirs = foreign(1, "k", 5);
+        theirs.tag = tag(1, attempt);
+        f.merge(&theirs);
+        let holds = |token| f.engine.table().grant_id(key("k"), token).is_some();
+        assert_eq!([own.token, theirs.token].map(holds), expected);
     }
 }
 
@@ -34,41 +35,97 @@ fn same_token_keeps_later_deadline() {
     let mut grant = f.engine.table().grant(f.now, key("k"), token).unwrap();
     for (remaining, expected) in [(1, LEASE), (2 * LEASE, 2 * LEASE)] {
         grant.remaining = Millis(remaining);
-        f.engine.merge_grant(f.now, &grant);
+        f.merge(&grant);
         assert_eq!(f.row("k").remaining, Millis(expected));
     }
 }
 
 #[test]
-fn waiter_receives_its_foreign_grant() {
+fn retry_waits_for_other_holder() {
+    for merge_first in [false, true] {
+        let (mut f, [a, b]) = setup();
+        let (own, theirs) = (f.hold(a, "k"), foreign(2, "k", 5));
+        if merge_first {
+            f.merge(&theirs);
+        }
+        f.queue(b, "k", tag(1, 1));
+        f.merge(&theirs);
+        assert_eq!(f.completions(), []);
+        assert!(f.release("k", own));
+        assert_ne!(f.expect_grant(b).token, theirs.token);
+    }
+}
+
+#[test]
+fn grant_replaces_abandoned_waiter() {
     let (mut f, [a, b]) = setup();
     f.hold(a, "k");
     f.queue(b, "k", tag(1, 0));
-    let theirs = foreign(2, "k", 5);
-    f.engine.merge_grant(f.now, &theirs);
-    assert_eq!(f.expect_grant(b).token, theirs.token);
-    assert_eq!(f.standby().row("k").waiters, 0);
+    let mut theirs = foreign(2, "k", 5);
+    theirs.tag = tag(1, 1);
+    f.merge(&theirs);
+    assert_eq!(f.completions(), []);
+    assert_eq!((f.row("k").token, f.row("k").waiters), (theirs.token, 0));
+}
+
+#[test]
+fn only_release_leaves_tombstone() {
+    let (mut f, [a]) = setup();
+    let [released, expired] = ["released", "expired"].map(|name| f.hold(a, name));
+    let copies: Vec<_> = f.engine.table().grants(f.now).collect();
+    f.release("released", released);
+    f.advance(LEASE);
+    copies.iter().for_each(|grant| f.merge(grant));
+    assert_eq!(f.engine.stats().held, 1);
+    assert_eq!(f.row("expired").token, expired.token);
+}
+
+#[test]
+fn merged_release_waits_while_paused() {
+    let (mut f, [a, b]) = setup();
+    let [first, last] = ["k", "other"].map(|name| f.hold(a, name).token);
+    f.queue(b, "k", None);
+    f.engine.set_paused(true);
+    f.engine
+        .merge(f.now, Record::TokensReleased { first, last });
+    assert!(!f.engine.finish_merge(f.now, 1));
+    assert!(f.engine.finish_merge(f.now, 2));
+    f.advance(1);
+    assert_eq!(f.engine.stats().held, 0);
+    f.engine.set_paused(false);
+    f.advance(0);
+    f.expect_grant(b);
 }
 
 #[test]
 fn release_must_match_key_and_user() {
-    for (name, only_user, known, ends) in [
-        ("k", None, true, true),
-        ("k", user(1), true, true),
-        ("k", user(2), true, false),
-        ("other", None, false, false),
+    for (name, only_user, ends) in [
+        ("k", None, true),
+        ("k", user(1), true),
+        ("k", user(2), false),
+        ("other", None, false),
     ] {
-        let (mut f, []) = setup();
-        let grant = foreign(1, "k", 5);
-        let release = ReleaseTombstone {
-            token: grant.token,
-            key: key(name).to_key(),
-            only_user,
-        };
-        assert!(!f.engine.merge_release(f.now, &release));
-        f.engine.merge_grant(f.now, &grant);
-        assert_eq!(release.matches(&grant), ends);
-        assert_eq!(f.engine.merge_release(f.now, &release), known);
-        assert_eq!(f.engine.stats().held == 0, ends);
+        for grant_first in [false, true] {
+            let (mut f, []) = setup();
+            let grant = foreign(1, "k", 5);
+            if grant_first {
+                f.merge(&grant);
+            }
+            let release = StaleRelease::new(key(name), only_user, false);
+            f.engine.remember_release(f.now, grant.token, release);
+            f.merge(&grant);
+            assert_eq!(f.engine.stats().held == 0, ends);
+        }
     }
+}
+
+#[test]
+fn release_of_unissued_token_is_ignored() {
+    let (mut f, [a]) = setup();
+    let next = Token::new(f.hold(a, "first").token.get() + 1).unwrap();
+    let release = StaleRelease::new(key("k"), None, false);
+    f.engine.remember_release(f.now, next, release);
+    f.hold(a, "k");
+    f.merge(&foreign(2, "other", 1));
+    assert_eq!(f.row("k").token, next);
 }

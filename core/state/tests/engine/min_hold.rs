@@ -171,11 +171,25 @@ fn merge_prefers_release_then_lease() {
         for order in [[winner, loser], [loser, winner]] {
             let (mut f, []) = setup();
             for retained in order {
-                f.engine.merge_grant(f.now, &copy(retained));
+                f.merge(&copy(retained));
             }
             f.engine.check_invariants();
             let grants: Vec<_> = f.standby().engine.table().grants(f.now).collect();
             assert_eq!(grants, [copy(winner)], "{order:?}");
         }
+    }
+}
+
+#[test]
+fn remembered_release_retains_unless_forced() {
+    for (force, expected) in [(false, Some(Some(EndReason::Released))), (true, None)] {
+        let (mut f, []) = setup();
+        let mut grant = foreign(1, "k", 5);
+        grant.min_hold = Millis(MIN_HOLD);
+        let release = StaleRelease::new(key("k"), None, force);
+        f.engine.remember_release(f.now, grant.token, release);
+        f.merge(&grant);
+        let merged = f.engine.table().grants(f.now).next();
+        assert_eq!(merged.map(|grant| grant.retained), expected);
     }
 }

@@ -11,7 +11,7 @@ fn standby_is_passive() {
     assert!(matches!(s.try_acquire(a, "other"), Rejected(_)));
     assert!(!s.release("k", grant) && !s.renew("k", grant, LEASE));
     assert!(!s.cancel(a, "k", tag(1, 1)));
-    s.engine.merge_grant(s.now, &foreign(2, "other", 1));
+    s.merge(&foreign(2, "other", 1));
     s.disconnect(a, &[grant]);
     s.advance(2 * LEASE);
     assert!(!s.engine.has_records());

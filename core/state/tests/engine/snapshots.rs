@@ -29,9 +29,7 @@ fn mutate(f: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
             f.disconnect(from, &[]);
             clients[index] = f.connect(client);
         }
-        (2, _) => f
-            .engine
-            .merge_grant(f.now, &foreign(client, name, rng.u64(1..5))),
+        (2, _) => f.merge(&foreign(client, name, rng.u64(1..5))),
         (3..=5, _) => _ = f.cancel(from, name, tag),
         (6..=9, Some(_)) => f.release_holder(name),
         (10..=12, Some(token)) => assert!(f.engine.renew(f.now, key(name), token, Millis(lease))),

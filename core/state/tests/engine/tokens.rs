@@ -33,13 +33,10 @@ fn layout() {
 fn terms_only_increase() {
     let (mut f, []) = setup();
     let token = Token::new(9 << 32).unwrap();
-    f.engine.merge_grant(
-        f.now,
-        &Grant {
-            token,
-            ..foreign(1, "k", 1)
-        },
-    );
+    f.merge(&Grant {
+        token,
+        ..foreign(1, "k", 1)
+    });
     f.release_holder("k");
     let mut standby = f.standby().engine;
     for number in [1, 9, 1 << 31] {

@@ -43,7 +43,7 @@ struct Probe {
 /// Why a node stops being active.
 pub(super) enum Demotion {
     HandedOff(NodeId),
-    SteppedDown { to: NodeId, after_pause: bool },
+    SteppedDown(NodeId),
     ShutdownWithoutSuccessor,
 }
 
@@ -74,10 +74,7 @@ impl Active {
         if self.leadership_check.is_some()
             && let Some(to) = newer_replica_source(cx)
         {
-            return Some(Demotion::SteppedDown {
-                to,
-                after_pause: true,
-            });
+            return Some(Demotion::SteppedDown(to));
         }
         if let Some(rival) = self.rival(cx) {
             return self.resolve_split_brain(cx, rival);
@@ -140,10 +137,8 @@ impl Active {
         let detector = &cx.peers.get(rival)?.detector;
         let confirmed = detector.is_connected() && !self.unanswered.contains(rival);
         let timed_out = cx.now >= probe.deadline && !detector.is_stale();
-        (confirmed || timed_out || !detector.is_alive(cx.now)).then_some(Demotion::SteppedDown {
-            to: rival,
-            after_pause: self.leadership_check.is_some(),
-        })
+        (confirmed || timed_out || !detector.is_alive(cx.now))
+            .then_some(Demotion::SteppedDown(rival))
     }
 
     /// Starts persisting a new term if a higher one is in use elsewhere.
@@ -269,7 +264,7 @@ impl Active {
     pub(super) fn handle_term_written(&mut self, cx: &mut Context, term: u32) {
         let expected = self.advancing_to.take_if(|next| *next == term).is_some();
         // Discard a term that was overtaken during the write, or that a successor may also use.
-        if expected && term > cx.terms.used() && !self.is_handing_off() {
+        if expected && term > cx.terms.used_anywhere() && !self.is_handing_off() {
             self.term = term;
             self.advanced_at = Some(cx.now);
             cx.terms.record_used(term);

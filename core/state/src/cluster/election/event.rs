@@ -17,6 +17,8 @@ pub enum Event {
     TermWritten(u32),
     /// The term could not be written.
     TermFailed(u32),
+    /// The journal started or stopped rejecting grants.
+    JournalFailed(bool),
     /// The token counter was exhausted, and this active node moved on to this persisted term.
     TermOpened(u32),
     /// A token of this term exists. An active node in a lower term freezes until it has advanced.
@@ -114,8 +116,6 @@ pub enum Effect {
     StepDown {
         /// The node that stays active, or that replaced this one and may have failed since.
         to: NodeId,
-        /// Set after a pause: the other node took over with the acknowledged grants.
-        unacknowledged_only: bool,
     },
     /// Stop being active, because the handoff is complete.
     Retire,

@@ -160,6 +160,7 @@ impl Election {
                 self.cx.disk.finish_write();
                 self.handle_disk_failure(term);
             }
+            Event::JournalFailed(failed) => self.cx.disk.journal_failed = failed,
             Event::TermOpened(term) => {
                 self.cx.terms.record_persisted(term);
                 self.cx.terms.record_used(term);
@@ -276,6 +277,11 @@ impl Election {
         self.cx.terms.next(now.wall)
     }
 
+    /// Returns the value of the last [`Event::JournalFailed`].
+    pub fn is_journal_failed(&self) -> bool {
+        self.cx.disk.journal_failed
+    }
+
     /// Returns the replica status that this node reports to its peers.
     pub fn replica(&self) -> ReplicaStatus {
         self.cx.replica
@@ -290,6 +296,7 @@ impl Election {
     }
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
+        let own_active = self.active();
         let cx = &mut self.cx;
         let Some(peer) = cx.peers.get_mut(from) else {
             return;
@@ -304,7 +311,8 @@ impl Election {
         match (message, &mut self.state) {
             (Message::Heartbeat(heartbeat), state) => {
                 peer.record_heartbeat(cx.now, heartbeat, &cx.timing);
-                cx.terms.record_used(heartbeat.term);
+                let foreign = own_active.is_some_and(|active| heartbeat.follows_other_than(active));
+                cx.terms.record_peer(heartbeat.term, foreign);
                 cx.terms.record_reported(heartbeat.client_reported_term);
                 if let State::Active(active) = state {
                     active.handle_heartbeat(cx, from, &heartbeat);
@@ -528,12 +536,9 @@ impl Election {
                 self.cx.emit(Effect::Retire);
                 (to, "handed off to a higher-priority node")
             }
-            Demotion::SteppedDown { to, after_pause } => {
+            Demotion::SteppedDown(to) => {
                 self.cx.replica.synced = false;
-                self.cx.emit(Effect::StepDown {
-                    to,
-                    unacknowledged_only: after_pause,
-                });
+                self.cx.emit(Effect::StepDown { to });
                 (to, Notice::SPLIT_BRAIN)
             }
             Demotion::ShutdownWithoutSuccessor => return self.leave(None),

@@ -17,6 +17,9 @@ const DISK_RETRY_INTERVAL: Millis = Millis(1000);
 pub(super) struct Terms {
     /// The highest term in which tokens may have been issued.
     used: u32,
+    /// Also covers the standbys of another active node. Their terms bound the next term, but cause
+    /// no advance and are not passed on. Otherwise, the two sides would outbid each other forever.
+    used_anywhere: u32,
     /// The highest term that clients have reported to nodes that were not active.
     reported: u32,
     persisted: u32,
@@ -26,6 +29,7 @@ impl Terms {
     pub(super) fn new(persisted: u32, log_term: u32) -> Self {
         Self {
             used: persisted.max(log_term),
+            used_anywhere: persisted.max(log_term),
             reported: 0,
             persisted,
         }
@@ -33,6 +37,10 @@ impl Terms {
 
     pub(super) fn used(&self) -> u32 {
         self.used
+    }
+
+    pub(super) fn used_anywhere(&self) -> u32 {
+        self.used_anywhere
     }
 
     pub(super) fn reported(&self) -> u32 {
@@ -44,12 +52,12 @@ impl Terms {
     }
 
     pub(super) fn highest(&self) -> u32 {
-        self.used.max(self.reported).max(self.persisted)
+        self.used_anywhere.max(self.reported).max(self.persisted)
     }
 
     /// Returns whether a promotion may use `term`.
     pub(super) fn is_fresh(&self, term: u32) -> bool {
-        term > self.used.max(self.reported)
+        term > self.used_anywhere.max(self.reported)
     }
 
     /// Returns the next term, or `None` if terms are exhausted. Using the wall clock as a lower
@@ -61,6 +69,15 @@ impl Terms {
 
     pub(super) fn record_used(&mut self, term: u32) {
         self.used = self.used.max(term);
+        self.used_anywhere = self.used_anywhere.max(term);
+    }
+
+    /// Records the term of a peer. It is `foreign` if the peer follows another active node.
+    pub(super) fn record_peer(&mut self, term: u32, foreign: bool) {
+        self.used_anywhere = self.used_anywhere.max(term);
+        if !foreign {
+            self.record_used(term);
+        }
     }
 
     pub(super) fn record_reported(&mut self, term: u32) {
@@ -77,13 +94,15 @@ impl Terms {
 pub(super) struct DiskHealth {
     /// The term and the deadline of the oldest write in flight.
     writing: Option<(u32, Time)>,
-    /// Set while the disk is unhealthy.
+    /// Set while term writes fail.
     retry_at: Option<Time>,
+    /// The journal rejects grants, which also makes the disk unhealthy (Durability 6).
+    pub(super) journal_failed: bool,
 }
 
 impl DiskHealth {
     pub(super) fn is_healthy(&self) -> bool {
-        self.retry_at.is_none()
+        self.retry_at.is_none() && !self.journal_failed
     }
 
     pub(super) fn start_write(&mut self, term: u32, deadline: Time) {

@@ -2,7 +2,7 @@ use super::*;
 use frame::FrameError;
 
 const NOW: Time = Time(0);
-const FRAME: Frame = Frame::MergeAck {
+const FRAME: Frame = Frame::MergeRequest {
     round: 1,
     offset: 2,
 };

@@ -1,7 +1,6 @@
 //! Component tests. Scenarios with several nodes are in `tests/simulation`.
 
 mod links;
-mod reconciliation;
 mod replication;
 mod single_node;
 
@@ -10,7 +9,7 @@ use super::*;
 use crate::engine::{AcquireResult, EngineConfig};
 use crate::time::Now;
 use bytes::BytesMut;
-use fairlock_protocol::{Key, Wait};
+use fairlock_protocol::{Key, Token, Wait};
 
 const LEASE: Millis = Millis(60_000);
 
@@ -94,11 +93,6 @@ impl Host {
         };
         self.seal();
         grant.token
-    }
-
-    fn release(&mut self, name: &str, token: Token) -> Entry {
-        assert!(self.engine.release(self.now, key(name).as_ref(), token));
-        self.seal()
     }
 
     fn tokens(&self) -> Vec<Token> {

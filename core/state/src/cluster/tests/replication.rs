@@ -13,13 +13,13 @@ struct Pair {
 
 impl Pair {
     fn new(active: Host, mut standby: Host) -> Self {
-        let replica = Replica::new(&standby.cx(), 0, ACK_INTERVAL);
+        let replica = Replica::new(&standby.cx(), 0, &ClusterConfig::default());
         Self::connect(active, standby, replica)
     }
 
     fn connect(active: Host, mut standby: Host, mut replica: Replica) -> Self {
         let mut outbox = Outbox::default();
-        replica.follow(NodeId(active.id));
+        replica.follow(standby.now, NodeId(active.id));
         replica.send(&standby.cx(), &mut outbox);
         let [Frame::SyncRequest(request)] = drain(&mut outbox)[..] else {
             panic!("no request")
@@ -165,7 +165,7 @@ fn lagging_standby_counts_after_catching_up() {
     let index = pair.active.log.last().index;
     pair.progress.mark_lagging(index, &pair.active.log);
     assert_eq!(pair.progress.acknowledged_index(), None);
-    pair.step(ACK_INTERVAL.0);
+    pair.step(replica::ACK_INTERVAL.0);
     assert_eq!(pair.progress.acknowledged_index(), Some(index));
 }
 

@@ -6,6 +6,7 @@ mod lock;
 mod min_hold;
 mod owners;
 mod rows;
+mod tombstones;
 
 pub(super) use lock::{Lock, LockRequest, State};
 pub use rows::{GrantId, LockRow, QueueCursor, WaiterRow};
@@ -23,6 +24,10 @@ use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
+use tombstones::Tombstones;
+
+/// A snapshot captures the tombstones last, so they include the releases in every other shard.
+const TOMBSTONE_SHARD: usize = SHARDS - 1;
 
 /// The state that belongs to no shard. The seed is set once, and the other fields only increase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -33,7 +38,7 @@ pub(super) struct Metadata {
     last_waiter: WaiterId,
 }
 
-/// The holders and waiters of every key, and the deduplication cache.
+/// The holders and waiters of every key, the tombstones, and the deduplication cache.
 ///
 /// The table makes no decisions and has no timers or limits. It changes only by applying records,
 /// so tables that applied the same log are equal, apart from the clock of their deadlines.
@@ -45,6 +50,7 @@ pub struct LockTable {
     owners: Owners,
     min_holds: MinHolds,
     dedup: DedupCache,
+    tombstones: Tombstones,
     locks_by_key: HashIndex,
     waiters_by_id: HashIndex,
     waiters_by_request: HashIndex,
@@ -94,13 +100,22 @@ impl LockTable {
                 self.requests[slot].lease = lease;
                 self.requests[slot].deadline = now.after(remaining);
             }
-            Record::Released { key, token } | Record::Expired { key, token } => {
+            Record::Released { key, token } => {
                 self.remove(&key, State::Holding(token))?;
+                self.tombstones.insert_run(token, token);
             }
             Record::Retained { key, token, reason } => {
                 let slot = self.resolve(&key, State::Holding(token))?;
                 self.requests[slot].retain(reason, self.min_holds.end(slot));
             }
+            Record::TokensReleased { first, last } => {
+                ensure(first <= last)?;
+                self.tombstones.insert_run(first, last);
+            }
+            Record::ReleaseRemembered { token, release } => {
+                self.tombstones.insert_stale(token, release)
+            }
+            Record::Expired { key, token } => self.remove(&key, State::Holding(token))?,
             Record::Dequeued { key, waiter } => self.remove(&key, State::Waiting(waiter))?,
             Record::GrantRetried {
                 key,
@@ -157,8 +172,13 @@ impl LockTable {
             self.restart_leases(now, |table, slot| {
                 selected(table.shard_of_key(table.key(slot).as_ref()))
             });
-        } else if self.shard_of_record(&record).is_none_or(selected) {
-            self.apply(now, record)?;
+        } else if self.shard_of_record(&record).is_none_or(&selected) {
+            match record {
+                Record::Released { key, token } if !selected(TOMBSTONE_SHARD) => {
+                    self.remove(&key, State::Holding(token))?
+                }
+                record => _ = self.apply(now, record)?,
+            }
         }
         Ok(())
     }
@@ -367,6 +387,24 @@ impl LockTable {
         grants.map(move |grant| self.to_grant(now, grant))
     }
 
+    /// Returns the records that merge this table into another, from `offset` on, each with its own
+    /// offset. Offsets are valid until the table changes.
+    pub fn merge_records(&self, now: Time, offset: usize) -> impl Iterator<Item = (usize, Record)> {
+        let slots = self.requests.end() as usize;
+        let grants = (offset..slots).filter_map(move |offset| {
+            let slot = offset as Slot;
+            let request = self.requests.get(slot)?;
+            let unexpired = request.deadline.max(self.min_holds.end(slot)) > now;
+            // A retained grant has no tombstone yet.
+            let grant = self
+                .grant_at(slot)
+                .filter(|_| unexpired || request.retained.is_some())?;
+            Some((offset, Record::Granted(self.to_grant(now, grant))))
+        });
+        let tombstones = (slots..).zip(self.tombstones.records());
+        grants.chain(tombstones.skip(offset.saturating_sub(slots)))
+    }
+
     /// Describes the holder with the highest token, or returns `None` if the key is free.
     pub fn inspect(&self, now: Time, key: KeyRef<'_>) -> Option<LockRow<'_>> {
         let grant = self
@@ -549,6 +587,10 @@ impl LockTable {
         })
     }
 
+    pub(super) fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
+    }
+
     pub(super) fn dedup_len(&self) -> usize {
         self.dedup.len()
     }
@@ -582,6 +624,9 @@ impl LockTable {
     pub(super) fn shard_of_record(&self, record: &Record) -> Option<usize> {
         match record {
             Record::Seeded { .. } | Record::TermStarted { .. } | Record::LeasesRestarted => None,
+            Record::TokensReleased { .. } | Record::ReleaseRemembered { .. } => {
+                Some(TOMBSTONE_SHARD)
+            }
             Record::Granted(Grant { key, .. })
             | Record::Enqueued(Waiter { key, .. })
             | Record::WaiterGranted { key, .. }
@@ -608,6 +653,7 @@ impl LockTable {
     /// Returns the records that rebuild a shard.
     pub(super) fn shard_records(&self, now: Time, shard: usize) -> impl Iterator<Item = Record> {
         let dedup = self.dedup.shard(shard).into_iter();
+        let tombstones = (shard == TOMBSTONE_SHARD).then(|| self.tombstones.records());
         self.shard_locks(shard)
             .flat_map(|lock| [lock.holders, lock.queue])
             .flat_map(|list| list.iter(&self.requests))
@@ -617,6 +663,7 @@ impl LockTable {
                 attempt: entry.attempt,
                 age: now.since(entry.inserted),
             }))
+            .chain(tombstones.into_iter().flatten())
     }
 
     fn to_record(&self, now: Time, slot: Slot) -> Record {

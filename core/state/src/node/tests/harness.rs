@@ -30,7 +30,7 @@ pub(super) struct Harness {
     pub(super) sockets: BTreeMap<SocketId, Socket>,
     pub(super) checks: Vec<PasswordCheck>,
     pub(super) exit: Option<Result<(), String>>,
-    dials: Vec<SocketId>,
+    dials: Vec<(SocketId, String)>,
 }
 
 impl Harness {
@@ -164,7 +164,9 @@ impl Harness {
                 self.socket(socket).closed = true;
                 self.node.handle(self.now, Input::Closed(socket));
             }
-            Output::Dial { socket, .. } => self.dials.push(socket),
+            Output::Dial {
+                socket, address, ..
+            } => self.dials.push((socket, address)),
             Output::Disk(job) => {
                 if let Some(completion) = self.disk.submit(job) {
                     self.journal_writes += 1;
@@ -191,47 +193,72 @@ impl Harness {
     }
 }
 
-/// Two nodes, `a:1` and `b:1`, that exchange bytes only during [`Self::run`].
-pub(super) struct Pair {
-    pub(super) nodes: [Harness; 2],
-    links: Vec<[SocketId; 2]>,
+const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
+
+/// The nodes `a:1`, `b:1` and so on, which exchange bytes only during [`Self::run`].
+pub(super) struct Group<const N: usize> {
+    pub(super) nodes: [Harness; N],
+    /// Pairs of sender and receiver whose bytes are held back.
+    pub(super) blocked: Vec<(usize, usize)>,
+    /// The sending and the receiving end of each direction of each connection.
+    links: Vec<[(usize, SocketId); 2]>,
 }
 
-impl Pair {
+pub(super) type Pair = Group<2>;
+
+impl<const N: usize> Group<N> {
     pub(super) fn new(configure: impl Fn(&mut Config)) -> Self {
-        let nodes = ["a:1", "b:1"].map(|own| {
-            Harness::start(|config| {
-                config.cluster.membership =
-                    Membership::new(["a:1", "b:1"], own).expect("membership");
-                config.advertise = Some(own.to_owned());
-                configure(config);
-            })
+        Self::with_durability(Durability::Write, configure)
+    }
+
+    pub(super) fn with_durability(durability: Durability, configure: impl Fn(&mut Config)) -> Self {
+        let addresses: [_; N] = std::array::from_fn(|node| ADDRESSES[node]);
+        let nodes = addresses.map(|own| {
+            let mut config = Config::default();
+            config.cluster.membership = Membership::new(addresses, own).expect("membership");
+            config.advertise = Some(own.to_owned());
+            configure(&mut config);
+            let mut harness = Harness::new(config, durability);
+            harness.advance(0);
+            harness
         });
         Self {
             nodes,
+            blocked: Vec::new(),
             links: Vec::new(),
         }
     }
 
+    /// Disconnects `node` from the others, and connects those with each other.
+    pub(super) fn isolate(&mut self, node: usize) {
+        self.blocked = (0..N).flat_map(|n| [(node, n), (n, node)]).collect();
+    }
+
     pub(super) fn run(&mut self, millis: u64) {
-        for _ in 0..millis {
-            for (from, to) in [(0, 1), (1, 0)] {
-                while let Some(socket) = self.nodes[from].dials.pop() {
-                    if self.nodes[to].exit.is_none() {
-                        let mut link = [socket; 2];
-                        link[to] = self.nodes[to].connect();
-                        self.links.push(link);
-                        self.nodes[from].input(Input::Connected(socket));
-                    }
+        for from in (0..millis).flat_map(|_| 0..N) {
+            while let Some((socket, address)) = self.nodes[from].dials.pop() {
+                let to = ADDRESSES.iter().position(|a| *a == address).expect("peer");
+                if self.nodes[to].exit.is_none() {
+                    let (near, far) = ((from, socket), (to, self.nodes[to].connect()));
+                    self.links.extend([[near, far], [far, near]]);
+                    self.nodes[from].input(Input::Connected(socket));
                 }
-                for link in &self.links {
-                    let (socket, data) = (link[to], &self.nodes[from].take_sent(link[from]));
-                    if !data.is_empty() {
-                        self.nodes[to].input(Input::Received { socket, data });
-                    }
-                }
-                self.nodes[from].advance(1);
             }
+            for &[(sender, near), (to, socket)] in &self.links {
+                if sender != from
+                    || self.blocked.contains(&(from, to))
+                    || self.nodes[to].socket(socket).closed
+                {
+                    continue;
+                }
+                let data = &self.nodes[from].take_sent(near);
+                if !data.is_empty() {
+                    self.nodes[to].input(Input::Received { socket, data });
+                } else if self.nodes[from].socket(near).closed {
+                    self.nodes[to].input(Input::Eof(socket));
+                }
+            }
+            self.nodes[from].advance(1);
         }
     }
 }

@@ -3,4 +3,5 @@
 mod acl;
 mod gate;
 mod harness;
+mod merge;
 mod sessions;

@@ -26,12 +26,15 @@ fn winner_freezes_until_term_is_persisted() {
 }
 
 #[test]
-fn term_race_is_rate_limited() {
+fn indirect_rivals_stop_advancing() {
     let mut s = Scenario::split(3);
     s.step(Step::Heal);
     s.link(Partition, 0, 1);
-    s.run(10_000);
-    assert!((1..100).contains(&s.term_advances()));
+    s.run(2000);
+    let terms = (s.term(0), s.term(1));
+    assert!(terms.0 > terms.1);
+    s.always(5000, |s| s.world.serving() == [0, 1]);
+    assert_eq!((s.term(0), s.term(1)), terms);
 }
 
 #[test]

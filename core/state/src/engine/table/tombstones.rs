@@ -1,0 +1,140 @@
+//! The releases that a merge must not undo (Clustering 14).
+//!
+//! Both sets only grow, so merging them is a union. Each has two generations: when the newer one is
+//! full, it replaces the older one. That depends only on the records, so all replicas agree.
+
+use crate::record::{Owner, Record, StaleRelease};
+use fairlock_protocol::{KeyRef, Millis, Token};
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+/// The number of entries in a full generation.
+const GENERATION: usize = 100_000;
+
+/// The effect of a tombstone on its grant.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Tombstone {
+    force: bool,
+}
+
+impl Tombstone {
+    /// Returns whether a grant with this much `min_hold` left is removed rather than retained.
+    pub(crate) fn frees_key(self, min_hold: Millis) -> bool {
+        self.force || min_hold == Millis(0)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Tombstones {
+    /// The first and last token of each run of released grants. Tokens are consecutive, so only a
+    /// new term or a grant that is held or has expired ends a run.
+    released: [BTreeMap<Token, Token>; 2],
+    /// Any user can add these, so they have their own limit.
+    stale: [BTreeSet<(Token, StaleRelease)>; 2],
+}
+
+impl Tombstones {
+    pub(super) fn insert_run(&mut self, first: Token, mut last: Token) {
+        let [older, newer] = &mut self.released;
+        loop {
+            // Visits the runs that overlap or adjoin the new one, from right to left.
+            let after = Token::new(last.get() + 1).unwrap_or(last);
+            match newer.range_mut(..=after).next_back() {
+                Some((&start, &mut end)) if start > first => {
+                    last = last.max(end);
+                    newer.remove(&start);
+                }
+                Some((_, end)) if end.get() + 1 >= first.get() => {
+                    *end = last.max(*end);
+                    return;
+                }
+                _ => break,
+            }
+        }
+        newer.insert(first, last);
+        if newer.len() == GENERATION {
+            *older = take(newer);
+        }
+    }
+
+    pub(super) fn insert_stale(&mut self, token: Token, release: StaleRelease) {
+        let [older, newer] = &mut self.stale;
+        newer.insert((token, release));
+        if newer.len() == GENERATION {
+            *older = take(newer);
+        }
+    }
+
+    pub(crate) fn has_run(&self, first: Token, last: Token) -> bool {
+        self.released
+            .iter()
+            .filter_map(|runs| runs.range(..=first).next_back())
+            .any(|(_, &end)| end >= last)
+    }
+
+    pub(crate) fn has_stale(&self, token: Token, release: StaleRelease) -> bool {
+        self.stale.iter().any(|set| set.contains(&(token, release)))
+    }
+
+    /// Returns the strongest release of a grant by a client that was permitted to release it.
+    pub(crate) fn find(&self, key: KeyRef<'_>, token: Token, owner: &Owner) -> Option<Tombstone> {
+        if self.has_run(token, token) {
+            return Some(Tombstone { force: true });
+        }
+        let stale = self.stale.iter().flat_map(|set| {
+            set.range((token, StaleRelease::default())..)
+                .take_while(|entry| entry.0 == token)
+        });
+        stale
+            .filter(|(_, release)| release.applies_to(key, owner))
+            .map(|&(_, StaleRelease { force, .. })| Tombstone { force })
+            .max()
+    }
+
+    /// Returns the records that rebuild both generations.
+    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
+        let runs = self.released.iter().flatten();
+        let stale = self.stale.iter().flatten();
+        runs.map(|(&first, &last)| Record::TokensReleased { first, last })
+            .chain(stale.map(|&(token, release)| Record::ReleaseRemembered { token, release }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(number: usize) -> Token {
+        Token::new(number as u64).unwrap()
+    }
+
+    #[test]
+    fn runs_coalesce() {
+        for seed in 0..100 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (mut set, mut model) = (Tombstones::default(), [false; 64]);
+            for _ in 0..20 {
+                let first = rng.usize(1..58);
+                let last = first + rng.usize(..5);
+                set.insert_run(token(first), token(last));
+                model[first..=last].fill(true);
+                assert!((1..64).all(|n| set.has_run(token(n), token(n)) == model[n]));
+                let starts = model.windows(2).filter(|pair| pair == &[false, true]);
+                assert_eq!(set.records().count(), starts.count());
+            }
+        }
+    }
+
+    #[test]
+    fn evicts_by_age() {
+        let (mut set, release) = (Tombstones::default(), StaleRelease::default());
+        for n in (1..=2 * GENERATION).rev() {
+            set.insert_run(token(2 * n), token(2 * n));
+            set.insert_stale(token(2 * n), release);
+        }
+        for (n, kept) in [(1, true), (GENERATION, true), (GENERATION + 1, false)] {
+            assert_eq!(set.has_run(token(2 * n), token(2 * n)), kept);
+            assert_eq!(set.has_stale(token(2 * n), release), kept);
+        }
+    }
+}
