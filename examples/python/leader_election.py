@@ -18,9 +18,7 @@ async def campaign(name: str, steps: int, elected: asyncio.Event) -> None:
         print(f"{name} is the leader")
         elected.set()
         for _ in range(steps):
-            if not lock.held:
-                print(f"{name} lost the lock")
-                return
+            lock.check()  # Raises LockLost.
             await asyncio.sleep(0.05)  # One step of the leader's work.
         print(f"{name} steps down")
 

@@ -14,7 +14,7 @@ runs = 0
 
 def worker() -> None:
     global runs
-    with fairlock.Client() as client, client.lock("nightly-report", lease=10, keep_alive=True):
+    with fairlock.Client() as client, client.lock("nightly-report"):
         if runs == 0:
             print("running the report")
             runs += 1

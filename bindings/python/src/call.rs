@@ -9,6 +9,8 @@ use fairlock::CancelHandle;
 use pyo3::prelude::*;
 use std::sync::{Mutex, OnceLock};
 
+type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
+
 /// An operation that sends nothing until `block` or `submit` starts it.
 #[pyclass(frozen, generic, module = "fairlock._native")]
 pub(crate) struct Call {
@@ -22,8 +24,17 @@ impl Call {
         call: fairlock::Call<T>,
         map: fn(T) -> V,
     ) -> Self {
+        Self::recovering(call, map, Err)
+    }
+
+    /// Like `new`, but `recover` can replace an error with a result.
+    pub(crate) fn recovering<T: Send + 'static, V: Value>(
+        call: fairlock::Call<T>,
+        map: fn(T) -> V,
+        recover: Recover<T>,
+    ) -> Self {
         Self {
-            operation: Mutex::new(Some(Box::new(Mapped { call, map }))),
+            operation: Mutex::new(Some(Box::new(Mapped { call, map, recover }))),
             cancel_handle: OnceLock::new(),
         }
     }
@@ -53,6 +64,14 @@ impl Call {
         Ok(())
     }
 
+    /// Starts the call, unless it has been started, and discards its result.
+    pub(crate) fn spawn(&self) {
+        let operation = self.operation.lock().ok().and_then(|mut slot| slot.take());
+        if let Some(operation) = operation {
+            operation.spawn();
+        }
+    }
+
     /// Cancels a submitted call unless it has completed. A release continues in the background.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
         match self.cancel_handle.get() {
@@ -66,22 +85,30 @@ impl Call {
 trait Operation: Send {
     fn block(self: Box<Self>, should_continue: ShouldContinue<'_>) -> Outcome;
     fn submit(self: Box<Self>, completer: Completer) -> CancelHandle;
+    fn spawn(self: Box<Self>);
 }
 
 struct Mapped<T, V> {
     call: fairlock::Call<T>,
     map: fn(T) -> V,
+    recover: Recover<T>,
 }
 
 impl<T: Send + 'static, V: Value> Operation for Mapped<T, V> {
     fn block(self: Box<Self>, should_continue: ShouldContinue<'_>) -> Outcome {
-        let Self { call, map } = *self;
+        let Self { call, map, recover } = *self;
         let result = call.block_interruptible(SIGNAL_INTERVAL, should_continue);
-        convert::outcome(result.map(map))
+        convert::outcome(result.or_else(recover).map(map))
+    }
+
+    fn spawn(self: Box<Self>) {
+        self.call.submit(drop);
     }
 
     fn submit(self: Box<Self>, completer: Completer) -> CancelHandle {
-        let Self { call, map } = *self;
-        call.submit(move |result| completer.complete(convert::outcome(result.map(map))))
+        let Self { call, map, recover } = *self;
+        call.submit(move |result| {
+            completer.complete(convert::outcome(result.or_else(recover).map(map)))
+        })
     }
 }

@@ -2,13 +2,14 @@
 
 use crate::call::Call;
 use crate::convert::{self, duration};
-use crate::error;
 use crate::lock::Lock;
+use crate::{error, log};
 use fairlock::{Acquire, ClientBuilder, FollowRedirects};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use std::convert::identity;
 use std::path::PathBuf;
+use std::time::Instant;
 
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct Client(fairlock::Client);
@@ -23,21 +24,49 @@ impl Client {
             .map_err(|error| error::from_client(py, &error))
     }
 
+    #[getter]
+    fn servers(&self) -> Vec<String> {
+        self.0.servers()
+    }
+
+    #[getter]
+    fn namespace(&self) -> &[u8] {
+        self.0.namespace()
+    }
+
     fn connect(&self) -> Call {
         Call::new(self.0.connected(), identity)
     }
 
-    fn acquire(&self, key: &[u8], options: LeaseOptions, wait: Option<f64>) -> PyResult<Call> {
+    fn acquire(&self, key: &[u8], options: AcquireOptions) -> PyResult<Call> {
+        let AcquireOptions(_, wait, blocking, ..) = options;
         let mut acquire = options.apply(self.0.acquire(key))?;
-        if let Some(wait) = wait {
+        if !blocking {
+            acquire = acquire.deadline(Instant::now());
+        } else if let Some(wait) = wait {
             acquire = acquire.wait(duration(wait)?);
         }
-        Ok(Call::new(acquire.into(), Lock))
+        Ok(Call::new(acquire.into(), Lock::acquired))
     }
 
-    fn try_acquire(&self, key: &[u8], options: LeaseOptions) -> PyResult<Call> {
+    fn try_acquire(&self, key: &[u8], options: AcquireOptions) -> PyResult<Call> {
         let acquire = options.apply(self.0.try_acquire(key))?;
-        Ok(Call::new(acquire.into(), |lock: Option<_>| lock.map(Lock)))
+        Ok(Call::new(acquire.into(), |lock: Option<_>| {
+            lock.map(Lock::acquired)
+        }))
+    }
+
+    fn attach(&self, key: &[u8], token: u64, options: AcquireOptions) -> PyResult<Call> {
+        let attach = options.apply(self.0.attach(key, convert::token(token)?))?;
+        Ok(Call::new(attach.into(), Lock::attached))
+    }
+
+    fn locked(&self, key: &[u8]) -> Call {
+        Call::new(self.0.locked(key), identity)
+    }
+
+    fn force_release(&self, key: &[u8]) -> Call {
+        Call::new(self.0.force_release(key), identity)
     }
 
     fn release(&self, key: &[u8], token: u64) -> PyResult<Call> {
@@ -69,24 +98,34 @@ impl Client {
     fn close(&self) -> Call {
         Call::new(self.0.close(), identity)
     }
-
-    fn __repr__(&self) -> String {
-        format!("{:?}", self.0)
-    }
 }
 
-/// The tuple `(lease, keep_alive, max_hold)`.
+/// The tuple `(lease, wait, blocking, keep_alive, min_hold, max_hold)`. A `keep_alive` of `None`
+/// selects the default for scopes.
 #[derive(FromPyObject)]
-struct LeaseOptions(Option<f64>, bool, Option<f64>);
+struct AcquireOptions(
+    Option<f64>,
+    Option<f64>,
+    bool,
+    Option<bool>,
+    Option<f64>,
+    Option<f64>,
+);
 
-impl LeaseOptions {
+impl AcquireOptions {
+    /// Applies all options except `wait` and `blocking`.
     fn apply<T: Send + 'static>(self, mut acquire: Acquire<T>) -> PyResult<Acquire<T>> {
-        let Self(lease, keep_alive, max_hold) = self;
+        let Self(lease, _, _, keep_alive, min_hold, max_hold) = self;
         if let Some(lease) = lease {
             acquire = acquire.lease(duration(lease)?);
         }
-        if keep_alive {
-            acquire = acquire.keep_alive();
+        acquire = match keep_alive {
+            None => acquire.scoped(),
+            Some(true) => acquire.keep_alive(),
+            Some(false) => acquire,
+        };
+        if let Some(min_hold) = min_hold {
+            acquire = acquire.min_hold(duration(min_hold)?);
         }
         if let Some(max_hold) = max_hold {
             acquire = acquire.max_hold(duration(max_hold)?);
@@ -100,6 +139,7 @@ impl LeaseOptions {
 #[pyo3(from_item_all)]
 struct ClientOptions {
     servers: Option<Vec<String>>,
+    namespace: Option<Vec<u8>>,
     name: Option<String>,
     secret: Option<Vec<u8>>,
     secret_file: Option<PathBuf>,
@@ -115,9 +155,12 @@ struct ClientOptions {
 
 impl ClientOptions {
     fn into_builder(self) -> PyResult<ClientBuilder> {
-        let mut builder = fairlock::Client::builder();
+        let mut builder = fairlock::Client::builder().on_log(log::push);
         if let Some(servers) = self.servers {
             builder = builder.servers(servers);
+        }
+        if let Some(namespace) = self.namespace {
+            builder = builder.namespace(namespace);
         }
         if let Some(name) = self.name {
             builder = builder.name(name);

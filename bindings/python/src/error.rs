@@ -26,6 +26,12 @@ pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
     };
     new_exception(py, class, &message, |exception| {
         exception.setattr("is_retryable", error.is_retryable())?;
+        if let Some(key) = error.key() {
+            match std::str::from_utf8(key) {
+                Ok(text) => exception.setattr("key", text)?,
+                Err(_) => exception.setattr("key", key)?,
+            }
+        }
         attribute.map_or(Ok(()), |(name, value)| exception.setattr(name, value))
     })
 }

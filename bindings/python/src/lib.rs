@@ -7,13 +7,17 @@
 //! AsyncClient -> Call.submit() -> Rust client -> CompletionQueue -> event loop
 //! ```
 //!
+//! Under gevent and eventlet, `Client` takes the second path, with the hub as the event loop.
+//!
 //! This crate must not call Python functions. Python code can release the GIL at any point, and
 //! before 3.14 CPython kills a thread that reacquires it during shutdown by unwinding its stack.
 //! That aborts the process if the stack has Rust frames. The package therefore converts arguments
 //! to built-in types and dispatches callbacks itself. Signal handlers are exempt, because they run
-//! only on the main thread.
+//! only on the main thread. The one exception is `Scope.__exit__`, which has to yield in a thread
+//! that has a hub.
 //!
-//! No class here refers to a Python object, so none needs to support garbage collection.
+//! Only a `with` block in progress refers to Python objects, so no class supports garbage
+//! collection.
 
 #![forbid(unsafe_code)]
 
@@ -24,6 +28,7 @@ mod convert;
 mod error;
 mod fence;
 mod lock;
+mod log;
 mod queue;
 mod scope;
 mod server;
@@ -36,8 +41,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::{
-        call::Call, client::Client, fence::Fence, lock::Lock, queue::CompletionQueue,
-        scope::ReleaseOnExit, server::Server,
+        call::Call, client::Client, fence::Fence, lock::Lock, lock::release_all_except,
+        log::drain_log, log::notify_log, queue::CompletionQueue, scope::Entry, scope::Scope,
+        server::Server,
     };
 
     #[pymodule_export]

@@ -3,64 +3,140 @@
 use crate::call::Call;
 use crate::queue::CompletionQueue;
 use crate::{blocking, convert, error};
+use fairlock::__internal::LockRegistry;
 use fairlock::LostReason;
 use pyo3::prelude::*;
+use std::collections::HashSet;
 use std::convert::identity;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A granted lock. Dropping it releases the lock in the background.
+/// Keeps locks held after their Python objects are garbage collected.
+static REGISTRY: LockRegistry = LockRegistry::new();
+
+/// Releases the retained locks of all other owners, waiting at most 1 s.
+#[pyfunction]
+pub(crate) fn release_all_except(py: Python<'_>, owners: HashSet<u64>) -> PyResult<()> {
+    error::catch_panic(py, || {
+        py.detach(|| REGISTRY.release_all(|owner| !owners.contains(&owner)));
+    })
+}
+
+/// A granted lock. Until `retain` is called, dropping it has the effect of `abandon`.
 #[pyclass(frozen, module = "fairlock._native")]
-pub(crate) struct Lock(pub(crate) fairlock::Lock);
+pub(crate) struct Lock {
+    pub(crate) inner: fairlock::Lock,
+    /// True for an attached lock that the application has not received yet.
+    attaching: AtomicBool,
+    /// The number of `with` blocks that are using the lock.
+    scopes: AtomicUsize,
+}
+
+impl Lock {
+    pub(crate) fn acquired(inner: fairlock::Lock) -> Self {
+        Self {
+            inner,
+            attaching: AtomicBool::new(false),
+            scopes: AtomicUsize::new(0),
+        }
+    }
+
+    pub(crate) fn attached(inner: fairlock::Lock) -> Self {
+        let lock = Self::acquired(inner);
+        lock.attaching.store(true, Relaxed);
+        lock
+    }
+
+    pub(crate) fn enter_scope(&self, owner: u64) {
+        if self.scopes.fetch_add(1, Relaxed) == 0 {
+            self.retain(owner);
+        }
+    }
+
+    /// Returns whether the last block has ended.
+    pub(crate) fn leave_scope(&self) -> bool {
+        self.scopes.fetch_sub(1, Relaxed) == 1
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if self.attaching.load(Relaxed) {
+            self.detach();
+        }
+    }
+}
 
 #[pymethods]
 impl Lock {
     #[getter]
     fn token(&self) -> u64 {
-        self.0.token().get()
+        self.inner.token().get()
     }
 
     #[getter]
     fn lease(&self) -> f64 {
-        self.0.lease().as_secs_f64()
+        self.inner.lease().as_secs_f64()
     }
 
     #[getter]
     fn remaining(&self) -> f64 {
-        self.0.remaining().as_secs_f64()
+        self.inner.remaining().as_secs_f64()
     }
 
     #[getter]
     fn held(&self) -> bool {
-        self.0.is_held()
+        self.inner.is_held()
     }
 
     #[getter]
     fn lost_reason(&self) -> Option<&'static str> {
-        self.0.lost_reason().map(LostReason::as_str)
+        self.inner.lost_reason().map(LostReason::as_str)
     }
 
     fn renew(&self, lease: Option<f64>) -> PyResult<Call> {
         let call = match lease {
-            Some(lease) => self.0.renew_for(convert::duration(lease)?),
-            None => self.0.renew(),
+            Some(lease) => self.inner.renew_for(convert::duration(lease)?),
+            None => self.inner.renew(),
         };
         Ok(Call::new(call, identity))
     }
 
-    pub(crate) fn release(&self) -> Call {
-        Call::new(self.0.release(), identity)
+    fn release(&self) -> Call {
+        Call::new(self.inner.release(), identity)
     }
 
-    fn release_in_background(&self, py: Python<'_>) -> PyResult<()> {
+    fn check(&self, py: Python<'_>) -> PyResult<()> {
+        self.inner
+            .check()
+            .map_err(|error| error::from_client(py, &error))
+    }
+
+    fn detach(&self) -> u64 {
+        self.inner.detach().get()
+    }
+
+    /// Keeps the lock held for the thread or greenlet `owner`, even if this object is dropped.
+    fn retain(&self, owner: u64) {
+        self.attaching.store(false, Relaxed);
+        REGISTRY.insert(&self.inner, owner);
+    }
+
+    /// Undoes an acquire or attach whose caller was cancelled.
+    fn abandon(&self, py: Python<'_>) -> PyResult<()> {
         error::catch_panic(py, || {
-            self.0.release().submit(drop);
+            if self.attaching.load(Relaxed) {
+                self.detach();
+            } else {
+                self.inner.finish().submit(drop);
+            }
         })
     }
 
     /// Blocks until the lock is lost. Returns `None` on release or timeout.
     fn wait_lost(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Option<&'static str>> {
         let timeout = timeout.map_or(Ok(Duration::MAX), convert::duration)?;
-        let reason = blocking::run_future(py, self.0.lost(), timeout)?;
+        let reason = blocking::run_future(py, self.inner.lost(), timeout)?;
         Ok(reason.flatten().map(LostReason::as_str))
     }
 
@@ -68,6 +144,6 @@ impl Lock {
     fn notify_lost(&self, py: Python<'_>, queue: &CompletionQueue, id: u64) -> PyResult<()> {
         let completer = queue.completer(id, Box::new(|py| Ok(py.None())));
         let notify = |reason: LostReason| completer.complete(convert::outcome(Ok(reason.as_str())));
-        error::catch_panic(py, || self.0.on_lost(notify))
+        error::catch_panic(py, || self.inner.on_lost(notify))
     }
 }

@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import math
 from collections.abc import Awaitable, Callable, Iterator
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -49,7 +50,15 @@ INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"wait": math.nan}, ValueError),
     ({"wait": -0.001}, ValueError),
     ({"wait": -math.inf}, ValueError),
-    ({"wait": math.inf}, ValueError),
+    ({"wait": True}, TypeError),
+    ({"wait": False}, TypeError),
+    ({"wait": 5, "blocking": False}, ValueError),
+    ({"blocking": 0}, TypeError),
+    ({"lease": True}, TypeError),
+    ({"lease": timedelta(seconds=-1)}, ValueError),
+    ({"min_hold": -1}, ValueError),
+    ({"reentrant": 1}, TypeError),
+    ({"raise_on_lost": 0}, TypeError),
     ({"wait": 1e300}, ValueError),
     ({"wait": 1e-12}, ValueError),
     ({"wait": 0.0001}, ValueError),
@@ -57,7 +66,7 @@ INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"max_hold": math.nan}, ValueError),
     ({"max_hold": -1}, ValueError),
     ({"max_hold": 0, "keep_alive": True}, ValueError),
-    ({"max_hold": 10}, ValueError),
+    ({"max_hold": 10, "lease": 5}, ValueError),
     ({"keep_alive": True, "lease": 0.5}, ValueError),
     ({"keep_alive": "yes"}, TypeError),
     ({"on_lost": 1}, TypeError),
@@ -216,12 +225,12 @@ INVALID_ARGUMENTS: list[tuple[Callable[[fairlock.Client], object], type[Exceptio
     (
         lambda client: fairlock.Client(name=5),  # type: ignore[arg-type]
         TypeError,
-        "name must be str, not int",
+        "name must be str, not int (5)",
     ),
     (
         lambda client: fairlock.Client(tls=1),  # type: ignore[arg-type]
         TypeError,
-        "tls must be bool, not int",
+        "tls must be bool, not int (1)",
     ),
     (
         lambda client: fairlock.Client(connect_timeout=0),
@@ -231,12 +240,12 @@ INVALID_ARGUMENTS: list[tuple[Callable[[fairlock.Client], object], type[Exceptio
     (
         lambda client: client.acquire("key", lease="30"),  # type: ignore[arg-type]
         TypeError,
-        "lease must be a number of seconds, not str",
+        "lease must be a number of seconds or a timedelta, not str ('30')",
     ),
     (
         lambda client: client.acquire("key", keep_alive=1),  # type: ignore[arg-type]
         TypeError,
-        "keep_alive must be bool, not int",
+        "keep_alive must be bool, not int (1)",
     ),
     (
         lambda client: client.acquire("key", lease=-1),
@@ -266,7 +275,7 @@ INVALID_ARGUMENTS: list[tuple[Callable[[fairlock.Client], object], type[Exceptio
     (
         lambda client: client.release("key", "5"),  # type: ignore[arg-type]
         TypeError,
-        "token must be int, not str",
+        "token must be int, not str ('5')",
     ),
     (
         lambda client: client.release("key", -1),
@@ -321,7 +330,7 @@ def test_invalid_environment_is_rejected(
 
 
 @pytest.mark.parametrize(
-    "url", ["fairlock://user:hunter2@host:7420", "user:hunter2@host", "user:hunter2,x@host:7420"]
+    "url", ["fairlock://user:hunter2@host:port", "user:hunter2@host", "user:hunter2,x@host:7420"]
 )
 def test_password_in_address_is_redacted(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FAIRLOCK_SERVERS", url)
@@ -332,7 +341,10 @@ def test_password_in_address_is_redacted(url: str, monkeypatch: pytest.MonkeyPat
             assert "hunter2" not in str(caught.value)
 
 
-def test_integer_durations(client: fairlock.Client) -> None:
+def test_duration_types(client: fairlock.Client) -> None:
+    for wait in (None, math.inf, timedelta(seconds=5)):
+        with client.lock("key", wait=wait, lease=timedelta(minutes=5)) as lock:
+            assert lock.lease == 300
     with client.lock("key", wait=0, lease=30):
         pass
     with client.lock("key", wait=5, lease=86400, keep_alive=True, max_hold=3):
@@ -352,6 +364,9 @@ def test_client_signatures_match() -> None:
         "acquire",
         "try_acquire",
         "lock",
+        "attach",
+        "locked",
+        "force_release",
         "release",
         "renew",
         "inspect",

@@ -129,7 +129,7 @@ def test_scope_releases_on_exception(run_loop: Any, address: str) -> None:
             scope = client.lock("key")
             for _ in range(2):
                 async with scope:
-                    with pytest.raises(RuntimeError, match="already in use"):
+                    with pytest.raises(fairlock.WouldDeadlock):
                         await scope.__aenter__()
             with pytest.raises(RuntimeError, match="not been entered"):
                 await scope.__aexit__(None, None, None)
@@ -528,14 +528,36 @@ def test_keep_alive_after_first_loop_stops(address: str) -> None:
     first.close()
 
 
-def test_dropped_lock_is_released(run_loop: Any, address: str) -> None:
+def test_discarded_lock_stays_held(address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
-            lock = await client.acquire("key")
-            del lock
-            await eventually(lambda: has_state(client, "key", held=False))
+            with pytest.warns(RuntimeWarning, match="discarded"):
+                await client.try_acquire("key")
+            with pytest.raises(fairlock.WaitTimeout):
+                await client.acquire("key", wait=0.1)
+            assert await client.force_release("key")
 
-    run_loop(main())
+    asyncio.run(main())
+
+
+def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as async_client:
+            token = (await async_client.acquire("key")).detach()
+            for steps in range(5):
+                task = asyncio.create_task(async_client.attach("key", token))
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+                    client.status()  # Blocks the loop while the reply arrives.
+                task.cancel()
+                await asyncio.wait([task])
+                if not task.cancelled():
+                    task.result().detach()
+            async with await async_client.attach("key", token):
+                assert await async_client.locked("key")
+            assert not await async_client.locked("key")
+
+    asyncio.run(main())
 
 
 def test_waiters_are_fifo(run_loop: Any, address: str) -> None:

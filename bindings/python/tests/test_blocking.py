@@ -1,7 +1,6 @@
 """The blocking client."""
 
 import asyncio
-import gc
 import signal
 import sys
 import threading
@@ -52,11 +51,6 @@ def test_release_result(client: fairlock.Client, other: fairlock.Client) -> None
     assert lock.release() is False
 
 
-def test_scope_exit_ignores_loss(client: fairlock.Client, other: fairlock.Client) -> None:
-    with client.lock("key") as lock:
-        assert other.release("key", lock.token)
-
-
 def test_waiters_are_fifo(client: fairlock.Client, other: fairlock.Client) -> None:
     order: list[int] = []
     first = client.acquire("key")
@@ -103,18 +97,60 @@ def test_scope_is_reusable_but_not_reentrant(client: fairlock.Client) -> None:
     scope = client.lock("key")
     for _ in range(2):
         with scope:
-            with pytest.raises(RuntimeError, match="already in use"):
+            with pytest.raises(fairlock.WouldDeadlock):
                 scope.__enter__()
     with pytest.raises(RuntimeError, match="not been entered"):
         scope.__exit__(None, None, None)
 
 
-def test_dropped_lock_is_released(client: fairlock.Client, other: fairlock.Client) -> None:
-    lock = client.acquire("key")
-    reference = weakref.ref(lock)
-    del lock
-    assert reference() is None
-    until(lambda: not other.inspect("key").held)
+def test_discarded_lock_stays_held(address: str, other: fairlock.Client) -> None:
+    reasons: list[str] = []
+    with pytest.warns(RuntimeWarning, match="lock 'key' was discarded") as caught:
+        fairlock.Client(address).acquire("key", lease=1, keep_alive=True, on_lost=reasons.append)
+    assert caught[0].filename == __file__
+    with pytest.raises(fairlock.WaitTimeout):
+        other.acquire("key", wait=1.2)
+    assert other.force_release("key")
+    until(lambda: reasons == ["taken"])
+
+
+def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> None:
+    token = client.acquire("key").detach()
+    client.close()
+    with other.attach("key", token, lease=60) as lock:
+        lock.check()
+        assert lock.token == token and lock.remaining > 40
+    assert not other.locked("key") and not other.force_release("key")
+    with pytest.raises(ValueError):
+        lock.check()
+    with pytest.raises(fairlock.LockLost):
+        other.attach("key", token)
+
+
+def test_namespace(address: str, other: fairlock.Client) -> None:
+    with fairlock.Client(address, namespace="app:") as client, client.lock("key") as lock:
+        assert other.locked("app:key") and not other.locked("key")
+        assert [held.key for held in client.locks().locks] == [lock.key] == ["key"]
+        assert repr(client) == f"<fairlock.Client {address} namespace 'app:'>"
+
+
+def test_url() -> None:
+    with (
+        fairlock.Server(secret="hunter2") as server,
+        fairlock.Client(f"fairlock://hunter2@{server.address}") as client,
+        client.lock("key"),
+    ):
+        assert repr(client) == f"<fairlock.Client {server.address}>"
+
+
+def test_loss_is_logged(client: fairlock.Client, caplog: pytest.LogCaptureFixture) -> None:
+    def logged() -> set[tuple[str, str, str]]:
+        return {(r.name, r.levelname, vars(r)["fairlock_key"]) for r in caplog.records}
+
+    client.acquire("expired %s", lease=0.2)
+    with client.lock("taken", raise_on_lost=False):
+        client.force_release("taken")
+    until(lambda: logged() >= {("fairlock", "WARNING", key) for key in ("expired %s", "taken")})
 
 
 def test_renew(client: fairlock.Client) -> None:
@@ -182,7 +218,7 @@ def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client)
         taken.renew()
     assert error.value.reason == "taken"
     until(lambda: len(reasons) == 2)
-    client.acquire("key", on_lost=reasons.append)
+    client.acquire("key", on_lost=reasons.append).release()
     client.close()
     time.sleep(0.05)
     assert reasons == ["expired", "taken"]
@@ -237,7 +273,7 @@ def test_on_lost_exception_is_reported(
 
 def test_callbacks_share_one_thread(address: str) -> None:
     def callback_threads() -> int:
-        return [thread.name for thread in threading.enumerate()].count("fairlock-on-lost")
+        return [thread.name for thread in threading.enumerate()].count("fairlock-callbacks")
 
     reasons: list[str] = []
     first, resume = threading.Event(), threading.Event()
@@ -332,7 +368,7 @@ def test_wait_lost_ends_on_release(client: fairlock.Client) -> None:
 
 def test_on_lost_in_scope_without_variable(client: fairlock.Client) -> None:
     reasons: list[str] = []
-    with client.lock("key", lease=0.2, on_lost=reasons.append):
+    with client.lock("key", lease=0.2, on_lost=reasons.append, raise_on_lost=False):
         until(lambda: reasons == ["expired"])
 
 
@@ -364,26 +400,25 @@ def test_max_hold_stops_renewal(client: fairlock.Client) -> None:
     assert not lock.held
 
 
-def test_on_lost_cycle_is_collected(client: fairlock.Client, other: fairlock.Client) -> None:
+def test_on_lost_is_collected_after_loss(client: fairlock.Client) -> None:
     class Work:
         def __init__(self) -> None:
-            self.lock = client.acquire("key", on_lost=self.stop)
+            self.lock = client.acquire("key", lease=0.2, on_lost=self.stop)
 
         def stop(self, reason: str) -> None: ...
 
     reference = weakref.ref(Work())
-    gc.collect()
-    assert reference() is None
-    until(lambda: not other.inspect("key").held)
+    until(lambda: reference() is None)
 
 
 def test_threads_share_client(client: fairlock.Client) -> None:
     counter = 0
+    scope = client.lock("counter")
 
     def work() -> None:
         nonlocal counter
         for _ in range(50):
-            with client.lock("counter"):
+            with scope:
                 before = counter
                 time.sleep(0)
                 counter = before + 1

@@ -3,7 +3,6 @@
 import asyncio
 import pickle
 import socket
-import sys
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -11,7 +10,7 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import FakeServer
+from conftest import FakeServer, until
 
 Responder = Callable[[list[str]], "str | None"]
 MakeServer = Callable[[Responder], FakeServer]
@@ -130,6 +129,7 @@ def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str
         lock.renew()
     assert error.value.reason == "taken"
     restored = pickle.loads(pickle.dumps(error.value))
+    assert restored.key == "key"
     assert (restored.reason, str(restored)) == ("taken", str(error.value))
 
     async def main() -> None:
@@ -156,11 +156,8 @@ def test_release_unconfirmed(fake_server: MakeServer) -> None:
         lock = await client.acquire("key")
         with pytest.raises(fairlock.ReleaseUnconfirmed):
             await lock.release()
-        with pytest.raises(ZeroDivisionError) as error:
-            async with client.lock("other"):
-                1 / 0  # noqa: B018
-        if sys.version_info >= (3, 11):
-            assert "releasing the lock also failed" in error.value.__notes__[0]
+        async with client.lock("other"):
+            pass
 
     start_time = time.monotonic()
     asyncio.run(main())
@@ -169,12 +166,13 @@ def test_release_unconfirmed(fake_server: MakeServer) -> None:
     assert 20 <= len(releases) <= 30
 
 
-def test_failed_release_keeps_body_exception(fake_server: MakeServer) -> None:
-    server = fake_server(lambda fields: f"A key 77 {fields[-1]}" if fields[0] == "A" else None)
-    with pytest.raises(ArithmeticError) as error, fairlock.Client(server.address).lock("key"):
-        raise ArithmeticError
-    if sys.version_info >= (3, 11):
-        assert "releasing the lock also failed" in error.value.__notes__[0]
+def test_failed_release_at_exit_is_logged(
+    fake_server: MakeServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    server = fake_server(lambda fields: f"A silent 77 {fields[-1]}" if fields[0] == "A" else None)
+    with fairlock.Client(server.address).lock("silent"):
+        pass
+    until(lambda: any("release" in text and "silent" in text for text in caplog.messages))
 
 
 def test_stale_token() -> None:
@@ -229,6 +227,7 @@ def test_server_failed(fairlock_server: fairlock.Server) -> None:
     [
         ("WaitTimeout", (TimeoutError,)),
         ("ConnectionFailed", (ConnectionError,)),
+        ("WouldDeadlock", (RuntimeError,)),
         ("Refused", ()),
         ("LockLost", ()),
         ("ReleaseUnconfirmed", ()),

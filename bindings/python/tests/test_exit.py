@@ -131,6 +131,10 @@ started.wait()
 }
 
 
+def without_losses(stderr: str) -> list[str]:
+    return [line for line in stderr.splitlines() if not ("lost" in line and "expired" in line)]
+
+
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenario: str) -> None:
     count = int(os.environ.get("FAIRLOCK_TEST_EXITS", "60")) // len(SCENARIOS) + 1
@@ -140,7 +144,7 @@ def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenari
         for result in pool.map(
             lambda number: run(script, address, f"key:{number}", strict=not number), range(count)
         ):
-            assert (result.returncode, result.stderr) == (0, "")
+            assert (result.returncode, without_losses(result.stderr)) == (0, [])
             durations.append(float(result.stdout))
     # The median tolerates outliers on a busy machine.
     assert sorted(durations)[len(durations) // 2] < 1 and max(durations) < 5, durations
@@ -175,7 +179,7 @@ def test_exit_during_endless_callback(address: str) -> None:
     """
     for _ in range(5):
         result = run(source, address)
-        assert (result.returncode, result.stderr) == (0, "")
+        assert (result.returncode, without_losses(result.stderr)) == (0, [])
 
 
 @pytest.mark.parametrize("on_lost", ["None", "lambda reason: None"])
@@ -185,6 +189,31 @@ def test_exit_releases_locks(address: str, client: fairlock.Client, on_lost: str
     assert (result.returncode, result.stderr) == (0, "")
     with client.lock("key", wait=10):
         pass
+
+
+def test_exit_keeps_locks_in_use(address: str, client: fairlock.Client) -> None:
+    source = """
+client = fairlock.Client()
+client.acquire("discarded", keep_alive=True)
+client.acquire("detached").detach()
+finished = threading.Thread(target=client.acquire, args=["finished"])
+finished.start(); finished.join()
+entered = threading.Event()
+def work():
+    with client.lock("running"):
+        entered.set()
+        time.sleep(60)
+threading.Thread(target=work, daemon=True).start()
+entered.wait()
+"""
+    result = run(PREAMBLE + source, address, strict=False)
+    assert "RuntimeWarning: lock 'discarded' was discarded" in result.stderr
+    assert {lock.key for lock in client.locks().locks} == {"detached", "running"}
+
+
+def test_exit_flushes_log(address: str) -> None:
+    source = "lock = fairlock.Client().acquire('key', lease=0.2); lock.wait_lost()"
+    assert "expired" in run(PREAMBLE + source, address).stderr
 
 
 def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> None:

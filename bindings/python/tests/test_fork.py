@@ -136,7 +136,7 @@ def work():
     assert (lock.key, lock.token) == ("parent", tokens[0])
     raises(fairlock.ForkedClient, lock.release)
     raises(fairlock.ForkedClient, lock.renew)
-    raises(fairlock.ForkedClient, lambda: scope.__exit__(None, None, None))
+    scope.__exit__(None, None, None)
     del lock
     locks.clear()
     gc.collect()
@@ -397,6 +397,7 @@ join(fork(work))
 join(fork(lambda: None))
 assert client.inspect("key").held
 assert lock.release() is True
+client.close()
 server.stop()
 """,
         "",

@@ -107,6 +107,7 @@ def test_clients_close_their_sockets(address: str) -> None:
 
 
 def test_clients_share_one_thread(address: str) -> None:
+    fairlock.Client(address).close()  # Starts the callback thread.
     before = threading.active_count()
     clients = [fairlock.Client(address) for _ in range(20)]
     for client in clients:

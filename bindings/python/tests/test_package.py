@@ -118,13 +118,16 @@ def test_all_examples_are_tested() -> None:
 
 
 def test_readme_snippets(address: str) -> None:
-    blocking, asynchronous, fencing, _ = SNIPPETS
+    blocking, asynchronous, decorator, handover, fencing, _ = SNIPPETS
     blocking = blocking.replace("127.0.0.1:7420", address)
     asynchronous = asynchronous.replace("127.0.0.1:7420", address)
     script = f"""
 import asyncio
 def write_order(token): print("written")
 {blocking}
+{decorator}
+ship(42)
+{handover}
 {fencing}
 assert balances["alice"] == 110
 async def write_order(token): print("written")
@@ -133,7 +136,7 @@ async def main():
 asyncio.run(main())
 """
     result = run(script, address)
-    assert (result.returncode, result.stdout, result.stderr) == (0, "written\nwritten\n", "")
+    assert (result.returncode, result.stdout, result.stderr) == (0, "written\n" * 4, "")
 
 
 @pytest.mark.parametrize("while_blocking", [False, True])

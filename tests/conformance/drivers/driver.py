@@ -4,11 +4,13 @@
 """
 
 import asyncio
+import logging
 import os
 import queue
 import signal
 import sys
 import threading
+import warnings
 from collections.abc import Callable, Coroutine
 from typing import Any
 from urllib.parse import unquote_to_bytes
@@ -17,6 +19,9 @@ import fairlock
 
 # A background process may inherit SIG_IGN for SIGINT.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+# Scenarios lose locks and connections on purpose, and may end with locks held.
+logging.getLogger("fairlock").addHandler(logging.NullHandler())
+warnings.filterwarnings("ignore", "lock .* was discarded", RuntimeWarning)
 
 
 class ScopeError(Exception):
@@ -48,6 +53,7 @@ class Command:
     def client_options(self) -> dict[str, Any]:
         options: dict[str, Any] = {
             "name": text(self.option("name")),
+            "namespace": text(self.option("namespace")),
             "secret": text(self.option("secret")),
             "connect_timeout": self.seconds("connect_timeout"),
             "retry_for": self.seconds("retry_for"),
@@ -56,7 +62,7 @@ class Command:
         return {name: value for name, value in options.items() if value is not None}
 
     def lock_options(self) -> dict[str, Any]:
-        options = {name: self.seconds(name) for name in ("lease", "wait", "max_hold")}
+        options = {name: self.seconds(name) for name in ("lease", "wait", "min_hold", "max_hold")}
         given: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
         if "keep_alive" in self.arguments:
             given["keep_alive"] = True

@@ -1,11 +1,11 @@
 """Fair distributed locks with leases and fencing tokens.
 
     client = fairlock.Client("127.0.0.1:7420")
-    with client.lock("order:42", lease=30, wait=5) as lock:
+    with client.lock("order:42", wait=5) as lock:
         write_order(lock.token)
 
 `AsyncClient` is the asyncio equivalent, and `Server` is an embedded server for tests. All durations
-are in seconds.
+are seconds or `timedelta` objects.
 """
 
 from typing import TYPE_CHECKING
@@ -23,9 +23,11 @@ from ._errors import (
     ServerFailed,
     StaleToken,
     WaitTimeout,
+    WouldDeadlock,
 )
 from ._fence import Fence
 from ._native import VERSION as __version__
+from ._scope import current_lock
 from ._server import Server
 from ._types import HeldLock, KeyState, LockPage, Status, Waiter, Waiters
 
@@ -58,7 +60,9 @@ __all__ = [
     "WaitTimeout",
     "Waiter",
     "Waiters",
+    "WouldDeadlock",
     "__version__",
+    "current_lock",
 ]
 
 

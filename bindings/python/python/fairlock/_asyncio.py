@@ -2,30 +2,47 @@
 
 from __future__ import annotations
 
-from asyncio import Future, get_running_loop, shield
-from collections.abc import Awaitable, Callable
+from asyncio import Future, current_task, get_running_loop, shield
 from types import TracebackType
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
-from . import _convert, _native
+from . import _convert, _native, _owner
 from ._base import BaseClient, BaseLock
 from ._dispatcher import Dispatcher
 from ._event_loop import get_dispatcher, lost_future, run
-from ._types import Key, KeyState, LockPage, OnLost, Status, Waiters
+from ._scope import BaseLockScope, Scope
+from ._types import Duration, Key, KeyFunction, KeyState, LockPage, OnLost, Status, Waiters
 
 
-class AsyncLock(BaseLock):
+class _AsyncScope(Scope):
+    __slots__ = ()
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if release := self._leave(exc_type is not None):
+            try:
+                await run(release)
+            except BaseException:
+                release.spawn()  # There may be no running loop if the coroutine is being closed.
+                raise
+
+
+class AsyncLock(BaseLock, _AsyncScope):
     """A lock granted by `AsyncClient.acquire`. Any task on any event loop may use it.
 
-    The lock is released by `release()`, at the end of `async with lock:`, or when this object is
-    garbage collected. Keep a reference for as long as you need the lock.
+    Call `release()` or use `async with lock:`, which raises `LockLost` on exit after a loss.
+    Garbage collection never releases the lock; it issues a `RuntimeWarning`.
     """
 
     # Keyed by id(loop). The loop's dispatcher keeps a future alive until it is resolved.
     _lost_futures: WeakValueDictionary[int, Future[str | None]] | None = None
 
-    async def renew(self, lease: float | None = None) -> None:
+    async def renew(self, lease: Duration | None = None) -> None:
         """Extend the lease, or raise `LockLost`. See `Lock.renew`."""
         await run(self._handle.renew(_convert.optional_seconds(lease, "lease")))
 
@@ -51,63 +68,29 @@ class AsyncLock(BaseLock):
         return await shield(future)
 
     async def __aenter__(self) -> AsyncLock:
+        entry = _native.Entry(self, self._handle, True, None)
+        self._enter(entry, _owner.current(), id(current_task()))
         return self
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        try:
-            await self.release()
-        except Exception as error:
-            # A failed release must not replace the body's exception.
-            if exc is None:
-                raise
-            if hasattr(exc, "add_note"):  # Python 3.11 and later
-                exc.add_note(f"releasing the lock also failed: {error}")
 
     def _get_dispatcher(self) -> Dispatcher:
         return get_dispatcher(get_running_loop())
 
 
-class AsyncLockScope:
-    """The context manager from `AsyncClient.lock`. Reusable, but not reentrant or shareable."""
-
-    def __init__(self, acquire: Callable[[], Awaitable[AsyncLock]]) -> None:
-        self._acquire = acquire
-        self._acquiring = False
-        self._lock: AsyncLock | None = None
+class AsyncLockScope(BaseLockScope, _AsyncScope):
+    """The context manager and decorator from `AsyncClient.lock`. Tasks can reuse and share it."""
 
     async def __aenter__(self) -> AsyncLock:
-        if self._acquiring or self._lock is not None:
-            raise RuntimeError("scope is already in use; call client.lock() for each use")
-        try:
-            self._acquiring = True
-            self._lock = await self._acquire()
-            return self._lock
-        finally:
-            self._acquiring = False
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        lock, self._lock = self._lock, None
+        owner, task = _owner.current(), id(current_task())
+        lock: AsyncLock | None = self._outer_lock(owner, task)
         if lock is None:
-            raise RuntimeError("scope has not been entered")
-        await lock.__aexit__(exc_type, exc, traceback)
+            lock = AsyncLock(self._client, await run(self._acquire()), self._key, self._on_lost)
+        self._enter(_native.Entry(lock, lock._handle, self._raise_on_lost, None), owner, task)
+        return lock
 
     if not TYPE_CHECKING:  # Type checkers would otherwise accept `with` and any attribute.
 
         def __enter__(self):
             raise TypeError("use `async with client.lock(...)` with an AsyncClient, not `with`")
-
-        def __exit__(self, *exc_info):
-            """Never called, but `with` looks it up before it calls `__enter__`."""
 
         def __getattr__(self, name):
             raise AttributeError(
@@ -135,34 +118,34 @@ class AsyncClient(BaseClient):
 
     def lock(
         self,
-        key: Key,
+        key: Key | KeyFunction,
         *,
-        lease: float | None = None,
-        wait: float | None = None,
-        keep_alive: bool = False,
-        max_hold: float | None = None,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        keep_alive: bool | None = None,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
         on_lost: OnLost | None = None,
+        reentrant: bool = False,
+        raise_on_lost: bool = True,
     ) -> AsyncLockScope:
-        """Return an `async with` context manager that holds the lock. See `Client.lock`."""
-        return AsyncLockScope(
-            lambda: self.acquire(
-                key,
-                lease=lease,
-                wait=wait,
-                keep_alive=keep_alive,
-                max_hold=max_hold,
-                on_lost=on_lost,
-            )
+        """Return an `async with` context manager or a decorator. See `Client.lock`."""
+        options = _convert.acquire_options(
+            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking
         )
+        return AsyncLockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
 
     async def acquire(
         self,
         key: Key,
         *,
-        lease: float | None = None,
-        wait: float | None = None,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
         keep_alive: bool = False,
-        max_hold: float | None = None,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
         on_lost: OnLost | None = None,
     ) -> AsyncLock:
         """Wait in the key's FIFO queue and return the lock. See `Client.acquire`.
@@ -171,36 +154,55 @@ class AsyncClient(BaseClient):
         `on_lost` must be a regular function. It runs on the current event loop, and its exceptions
         are passed to the loop's exception handler.
         """
-        if on_lost is not None:
-            _convert.check_on_lost(on_lost)
-        call = self._handle.acquire(
-            _convert.encode(key),
-            _convert.lease_options(lease, keep_alive, max_hold),
-            _convert.optional_seconds(wait, "wait"),
+        options = _convert.acquire_options(
+            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking
         )
-        return AsyncLock(await run(call), key, on_lost)
+        handle = await run(self._handle.acquire(_convert.encode(key), options))
+        return AsyncLock(self._handle, handle, key, on_lost)._retain()
 
     async def try_acquire(
         self,
         key: Key,
         *,
-        lease: float | None = None,
+        lease: Duration | None = None,
         keep_alive: bool = False,
-        max_hold: float | None = None,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
         on_lost: OnLost | None = None,
     ) -> AsyncLock | None:
-        """Return the lock, or `None` if the key is not free. See `Client.try_acquire`."""
-        if on_lost is not None:
-            _convert.check_on_lost(on_lost)
-        options = _convert.lease_options(lease, keep_alive, max_hold)
+        """Like `acquire`, but return `None` instead of waiting if the key is not free."""
+        options = _convert.acquire_options(lease, keep_alive or False, max_hold, on_lost, min_hold)
         handle = await run(self._handle.try_acquire(_convert.encode(key), options))
-        return None if handle is None else AsyncLock(handle, key, on_lost)
+        return None if handle is None else AsyncLock(self._handle, handle, key, on_lost)._retain()
+
+    async def attach(
+        self,
+        key: Key,
+        token: int,
+        *,
+        lease: Duration | None = None,
+        keep_alive: bool = False,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+    ) -> AsyncLock:
+        """Take over a detached lock, or raise `LockLost`. See `Client.attach`."""
+        options = _convert.acquire_options(lease, keep_alive or False, max_hold, on_lost)
+        call = self._handle.attach(_convert.encode(key), _convert.token(token), options)
+        return AsyncLock(self._handle, await run(call), key, on_lost)._retain()
+
+    async def locked(self, key: Key) -> bool:
+        """Return whether any client holds the key. The answer can be outdated when it arrives."""
+        return await run(self._handle.locked(_convert.encode(key)))
+
+    async def force_release(self, key: Key) -> bool:
+        """Release the key's current grant. See `Client.force_release`."""
+        return await run(self._handle.force_release(_convert.encode(key)))
 
     async def release(self, key: Key, token: int) -> bool:
         """Release a lock by token. See `Client.release`."""
         return await run(self._handle.release(_convert.encode(key), _convert.token(token)))
 
-    async def renew(self, key: Key, token: int, lease: float) -> bool:
+    async def renew(self, key: Key, token: int, lease: Duration) -> bool:
         """Extend a lease by token. See `Client.renew`."""
         call = self._handle.renew(
             _convert.encode(key), _convert.token(token), _convert.seconds(lease, "lease")

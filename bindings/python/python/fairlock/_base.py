@@ -1,12 +1,16 @@
 """The parts that the blocking and asyncio APIs share."""
 
-import weakref
-from collections.abc import Sequence
-from typing import Literal
+import sys
+import warnings
+from collections.abc import Callable, Sequence
+from typing import Literal, TypeVar
 
-from . import _convert, _native
+from . import _callbacks, _convert, _native, _owner
 from ._dispatcher import Dispatcher
-from ._types import Key, OnLost, StrPath
+from ._scope import Scope
+from ._types import Duration, Key, OnLost, StrPath
+
+L = TypeVar("L", bound="BaseLock")
 
 
 class BaseClient:
@@ -16,11 +20,12 @@ class BaseClient:
         self,
         servers: str | Sequence[str] | None = None,
         *,
+        namespace: Key | None = None,
         name: str | None = None,
         secret: str | bytes | None = None,
         secret_file: StrPath | None = None,
-        connect_timeout: float | None = None,
-        retry_for: float | None = None,
+        connect_timeout: Duration | None = None,
+        retry_for: Duration | None = None,
         follow_redirects: Literal["any", "listed"] | None = None,
         tls: bool | None = None,
         ca_file: StrPath | None = None,
@@ -31,8 +36,11 @@ class BaseClient:
         """Create a client. It connects in the background. See "Clients" in docs/semantics.md.
 
         Args:
-            servers: One or more `host[:port]` addresses in any order. The default port is 7420.
-                Default: `FAIRLOCK_SERVERS`, or `127.0.0.1:7420`.
+            servers: One or more `host[:port]` addresses in any order, or a URL such as
+                `fairlock://user:password@a:7420,b:7420` (`fairlocks://` for TLS). The default port
+                is 7420. Default: `FAIRLOCK_SERVERS`, or `127.0.0.1:7420`.
+            namespace: A literal prefix for every key, such as `"billing:"`. Keys in results and
+                errors omit it. Default: `FAIRLOCK_NAMESPACE`.
             name: Identifies the client to operators; 1 to 128 bytes. Default: the host name and
                 process id.
             secret: Shared secret, or `user:password`. Default: `FAIRLOCK_SECRET`.
@@ -57,6 +65,7 @@ class BaseClient:
         self._handle = _native.Client(
             {
                 "servers": None if servers is None else _convert.addresses(servers, "servers"),
+                "namespace": None if namespace is None else _convert.encode(namespace, "namespace"),
                 "name": _convert.optional_str(name, "name"),
                 "secret": None if secret is None else _convert.encode(secret, "secret"),
                 "secret_file": _convert.optional_path(secret_file),
@@ -70,15 +79,47 @@ class BaseClient:
                 "server_name": _convert.optional_str(server_name, "server_name"),
             }
         )
+        _callbacks.start_logging()
 
     def __repr__(self) -> str:
-        return f"<fairlock.{type(self).__name__}{repr(self._handle).removeprefix('Client')}>"
+        namespace = _convert.decode_key(self._handle.namespace)
+        suffix = f" namespace {namespace!r}" if namespace else ""
+        return f"<fairlock.{type(self).__name__} {','.join(self._handle.servers)}{suffix}>"
 
 
-class BaseLock:
-    def __init__(self, handle: _native.Lock, key: Key, on_lost: OnLost | None) -> None:
+class _DiscardWarning:
+    """Warns if its lock is garbage collected while held.
+
+    This is not `BaseLock.__del__` because native code drops the locks of scopes, and must not run
+    Python code.
+    """
+
+    def __init__(self, handle: _native.Lock, key: Key) -> None:
         self._handle = handle
         self._key = key
+
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if not is_finalizing() and self._handle.held:
+            # ResourceWarning is hidden by default.
+            warnings.warn(
+                f"lock {self._key!r} was discarded without release() or detach(), and stays held "
+                "until it expires, its client is closed or the process exits",
+                RuntimeWarning,
+                stacklevel=2,
+            )
+
+
+class BaseLock(Scope):
+    __slots__ = ("_client", "_handle", "_key", "_warning")
+
+    def __init__(
+        self, client: _native.Client, handle: _native.Lock, key: Key, on_lost: OnLost | None
+    ) -> None:
+        self._client = client
+        self._handle = handle
+        self._key = key
+        # The process may have been forked or monkey-patched since the client was created.
+        _callbacks.start_logging()
         if on_lost is not None:
             self._listen(on_lost)
 
@@ -86,17 +127,38 @@ class BaseLock:
         raise NotImplementedError
 
     def _listen(self, on_lost: OnLost) -> None:
-        # The callback often refers to the lock. The dispatcher reaches both through a weak
-        # reference so that they can be garbage collected.
-        self._on_lost = on_lost
-        weak_self = weakref.ref(self)
-
         def handler(reason: str | None) -> None:
-            if reason is not None and (lock := weak_self()) is not None:
-                lock._on_lost(reason)
+            if reason is not None:
+                on_lost(reason)
 
         dispatcher = self._get_dispatcher()
-        self._handle.notify_lost(dispatcher.queue, dispatcher.register(handler))
+        self._handle.notify_lost(dispatcher.queue, dispatcher.register_callback(handler))
+
+    def _retain(self: L) -> L:
+        """Make the application responsible for releasing the lock."""
+        self._warning = _DiscardWarning(self._handle, self._key)
+        self._handle.retain(_owner.current())
+        return self
+
+    def check(self) -> None:
+        """Raise an exception unless the lock is held. Does not contact the server.
+
+        Call it between the steps of a long job. See "Leases" in docs/semantics.md.
+
+        Raises:
+            LockLost: The lock was lost.
+            ValueError: The lock was released or detached.
+            ForkedClient: The lock belongs to the parent process.
+        """
+        self._handle.check()
+
+    def detach(self) -> int:
+        """Stop managing the lock without releasing it, and return its token.
+
+        Renewal stops, and neither scope exit, `close()` nor process exit releases the lock. Pass
+        the token to `Client.attach`, in any process, before the lease expires.
+        """
+        return self._handle.detach()
 
     @property
     def key(self) -> Key:

@@ -3,18 +3,26 @@
 The Rust client enforces limits such as the key length and the minimum lease.
 """
 
+import math
 import operator
 import os
+import reprlib
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any
 
-from ._types import HeldLock, Key, LockPage, OnLost, StrPath, Waiter, Waiters
+from ._types import Duration, HeldLock, Key, LockPage, OnLost, StrPath, Waiter, Waiters
+
+# (lease, wait, blocking, keep_alive, min_hold, max_hold), as in `src/client.rs`
+AcquireOptions = tuple[float | None, float | None, bool, bool | None, float | None, float | None]
 
 _CO_COROUTINE = 0x80  # inspect.CO_COROUTINE, without the cost of importing inspect
 
 
 def _type_error(name: str, expected: str, value: object) -> TypeError:
-    return TypeError(f"{name} must be {expected}, not {type(value).__name__}")
+    # Addresses can be URLs that contain a secret.
+    shown = "" if name.endswith(("secret", "servers")) else f" ({reprlib.repr(value)})"
+    return TypeError(f"{name} must be {expected}, not {type(value).__name__}{shown}")
 
 
 def encode(value: str | bytes, name: str = "key") -> bytes:
@@ -25,9 +33,13 @@ def encode(value: str | bytes, name: str = "key") -> bytes:
     raise _type_error(name, "str or bytes", value)
 
 
-def seconds(value: float, name: str) -> float:
-    if not hasattr(value, "__float__"):
-        raise _type_error(name, "a number of seconds", value)
+def seconds(value: Duration, name: str) -> float:
+    if (type(value) is int or type(value) is float) and 0.001 <= value < 1e9:
+        return value
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
+    elif isinstance(value, bool) or not hasattr(value, "__float__"):
+        raise _type_error(name, "a number of seconds or a timedelta", value)
     try:
         number = float(value)
     except OverflowError:
@@ -40,8 +52,12 @@ def seconds(value: float, name: str) -> float:
     return 1e-9 if 0 < number < 1e-9 else number
 
 
-def optional_seconds(value: float | None, name: str) -> float | None:
+def optional_seconds(value: Duration | None, name: str) -> float | None:
     return None if value is None else seconds(value, name)
+
+
+def time_limit(value: Duration | None, name: str) -> float | None:
+    return None if value is None or value == math.inf else seconds(value, name)
 
 
 def optional_str(value: str | None, name: str) -> str | None:
@@ -89,12 +105,27 @@ def addresses(value: str | Sequence[str], name: str) -> list[str]:
     return list(value)
 
 
-def lease_options(
-    lease: float | None, keep_alive: bool, max_hold: float | None
-) -> tuple[float | None, bool, float | None]:
+def acquire_options(
+    lease: Duration | None,
+    keep_alive: bool | None,
+    max_hold: Duration | None,
+    on_lost: OnLost | None,
+    min_hold: Duration | None = None,
+    wait: Duration | None = None,
+    blocking: bool = True,
+) -> AcquireOptions:
+    if on_lost is not None:
+        _check_on_lost(on_lost)
+    if blocking is not True and not flag(blocking, "blocking") and wait is not None:
+        raise ValueError(f"wait cannot be combined with blocking=False, got {wait}")
+    if isinstance(wait, bool):
+        raise TypeError(f"wait must be a duration, got {wait}; did you mean blocking={wait}?")
     return (
         None if lease is None else seconds(lease, "lease"),
-        flag(keep_alive, "keep_alive"),
+        None if wait is None else time_limit(wait, "wait"),
+        blocking,
+        None if keep_alive is None else flag(keep_alive, "keep_alive"),
+        None if min_hold is None else seconds(min_hold, "min_hold"),
         None if max_hold is None else seconds(max_hold, "max_hold"),
     )
 
@@ -109,7 +140,7 @@ def page_options(
     )
 
 
-def check_on_lost(callback: OnLost) -> None:
+def _check_on_lost(callback: OnLost) -> None:
     if not callable(callback):
         raise _type_error("on_lost", "callable", callback)
     code = getattr(callback, "__code__", None)
@@ -117,7 +148,7 @@ def check_on_lost(callback: OnLost) -> None:
         raise TypeError("on_lost must not be a coroutine function, because it is never awaited")
 
 
-def _decode_key(key: bytes) -> Key:
+def decode_key(key: bytes) -> Key:
     try:
         return key.decode()
     except UnicodeDecodeError:
@@ -129,5 +160,5 @@ def waiters(total: int, rows: list[tuple[Any, ...]]) -> Waiters:
 
 
 def lock_page(rows: list[tuple[Any, ...]], next_key: bytes | None) -> LockPage:
-    locks = [HeldLock(_decode_key(key), *fields) for key, *fields in rows]
-    return LockPage(locks, None if next_key is None else _decode_key(next_key))
+    locks = [HeldLock(decode_key(key), *fields) for key, *fields in rows]
+    return LockPage(locks, None if next_key is None else decode_key(next_key))

@@ -1,11 +1,11 @@
 """Routes results from a native completion queue to Python handlers.
 
 A consumer waits until it has read from `wakeup_rx`, then calls `collect` and `dispatch`. Anything
-that can wait on a socket can be a consumer: see `_event_loop` and `_callback_thread`.
+that can wait on a socket can be a consumer: see `_event_loop`, `_green` and `_callbacks`.
 """
 
+import _socket
 import itertools
-import socket
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -15,7 +15,9 @@ from . import _native
 WAKEUP_READ_SIZE = 64
 
 
-class _WakeupSocket(socket.socket):
+class _WakeupSocket(_socket.socket):
+    """A socket that is unaffected by monkey-patching."""
+
     def __del__(self) -> None:
         # Event loops have no close hook, so closing on collection is not worth a ResourceWarning.
         self.close()
@@ -24,9 +26,9 @@ class _WakeupSocket(socket.socket):
 class Dispatcher:
     """A completion queue and the handlers that are waiting for its results."""
 
-    def __init__(self) -> None:
+    def __init__(self, socket_type: Callable[..., Any] = _WakeupSocket) -> None:
         self.queue, fileno = _native.CompletionQueue.open()
-        self.wakeup_rx = _WakeupSocket(fileno=fileno)
+        self.wakeup_rx = socket_type(fileno=fileno)
         self._ids = itertools.count()
         self._handlers: dict[int, Callable[[Any], None]] = {}
         self._ready: deque[tuple[int, object]] = deque()
@@ -36,6 +38,14 @@ class Dispatcher:
         completion_id = next(self._ids)
         self._handlers[completion_id] = handler
         return completion_id
+
+    def register_callback(self, callback: Callable[[Any], None]) -> int:
+        """Like `register`, for a handler that runs application code."""
+        return self.register(callback)
+
+    def ignore(self, completion_id: int) -> None:
+        """Discard the result for `completion_id` when it arrives."""
+        self._handlers.pop(completion_id, None)
 
     def collect(self) -> int:
         """Drain the queue and return the number of results that are ready to dispatch."""
@@ -47,4 +57,5 @@ class Dispatcher:
         # A handler that forks also returns in the child, which must not run the parent's handlers.
         while self._ready and not self.queue.inherited:
             completion_id, result = self._ready.popleft()
-            self._handlers.pop(completion_id)(result)
+            if handler := self._handlers.pop(completion_id, None):
+                handler(result)

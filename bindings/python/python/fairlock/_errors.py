@@ -7,9 +7,16 @@ class Error(Exception):
     is_retryable: bool = False
     """Whether the same call may succeed later."""
 
+    key: str | bytes | None = None
+    """The key concerned, if any, without the namespace. A `str` if it is valid UTF-8."""
+
 
 class WaitTimeout(Error, TimeoutError):
-    """The lock was not granted within `wait`. The request has left the queue."""
+    """The lock was not granted within `wait`, or at once with `blocking=False`."""
+
+
+class WouldDeadlock(Error, RuntimeError):
+    """A thread, greenlet or task nested two scopes for one key without `reentrant=True`."""
 
 
 class ConnectionFailed(Error, ConnectionError):

@@ -5,6 +5,7 @@ completion queue, which releases any lock that is later granted to one of its ta
 reason a coroutine must not keep a dispatcher in a variable across an `await`.
 """
 
+import socket
 import weakref
 from asyncio import AbstractEventLoop, Future, get_running_loop
 from collections.abc import Coroutine
@@ -18,9 +19,16 @@ from ._dispatcher import WAKEUP_READ_SIZE, Dispatcher
 T = TypeVar("T")
 
 
+class _LoopSocket(socket.socket):
+    """The proactor loop treats anything but a `socket.socket` as a file."""
+
+    def __del__(self) -> None:
+        self.close()  # Without a ResourceWarning, because event loops have no close hook.
+
+
 class _LoopDispatcher(Dispatcher):
     def __init__(self, loop: AbstractEventLoop) -> None:
-        super().__init__()
+        super().__init__(_LoopSocket)
         self._loop = loop
         self.wakeup_rx.setblocking(False)
         try:
@@ -91,7 +99,7 @@ async def run(call: _native.Call[T]) -> T:
             # alive, so a lock in it must be released explicitly.
             result = future.result()
             if isinstance(result, _native.Lock):
-                result.release_in_background()
+                result.abandon()
         raise
 
 

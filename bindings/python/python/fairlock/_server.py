@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
 
 from . import _convert, _native
 from ._types import StrPath
@@ -35,7 +36,7 @@ class Server:
         peers: Sequence[str] | None = None,
         node: str | None = None,
         data_dir: StrPath | None = None,
-        **settings: StrPath | bytes | float | bool | None,
+        **settings: StrPath | bytes | float | timedelta | bool | None,
     ) -> None:
         for name in settings:
             _check_name(name)
@@ -94,4 +95,6 @@ def _check_name(name: str) -> None:
 def _format(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():.3f}"
     return value.decode() if isinstance(value, bytes) else str(value)

@@ -2,9 +2,12 @@
 
 import os
 from collections.abc import Callable
+from datetime import timedelta
 from typing import NamedTuple
 
+Duration = float | timedelta
 Key = str | bytes
+KeyFunction = Callable[..., Key]
 OnLost = Callable[[str], object]
 StrPath = str | os.PathLike[str]
 

@@ -1,0 +1,165 @@
+"""Lets blocking calls yield to other greenlets under gevent and eventlet.
+
+A call yields if its thread has a hub, the event loop of these libraries. That is checked on every
+call, so the order of imports and monkey-patching does not matter. Neither library is imported here
+unless the application has imported it.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from sys import modules
+from typing import Any, TypeVar
+
+from . import _native
+from ._dispatcher import WAKEUP_READ_SIZE, Dispatcher
+
+T = TypeVar("T")
+
+
+class HubDispatcher(Dispatcher, ABC):
+    """Dispatches results on one hub."""
+
+    # The timeout of each step of an unlimited wait.
+    wait_step: float | None = None
+
+    def __init__(self, hub: Any) -> None:
+        super().__init__()
+        self.wakeup_rx.setblocking(False)
+        self._watch(hub)
+
+    @classmethod
+    def of(cls, hub: Any) -> HubDispatcher:
+        dispatcher: HubDispatcher | None = getattr(hub, "_fairlock_dispatcher", None)
+        if dispatcher is None or dispatcher.queue.inherited:
+            dispatcher = hub._fairlock_dispatcher = cls(hub)
+        return dispatcher
+
+    @abstractmethod
+    def _watch(self, hub: Any) -> None:
+        """Call `_on_readable` whenever the socket is readable, until it returns false."""
+
+    @abstractmethod
+    def new_future(self) -> tuple[Any, int]:
+        """Return an object with `ready()` and `wait(timeout)`, and the id that resolves it."""
+
+    def _on_readable(self) -> bool:
+        # A hub survives a fork, and the child must not consume the parent's wake-ups.
+        if self.queue.inherited:
+            return False
+        with suppress(BlockingIOError):
+            self.wakeup_rx.recv(WAKEUP_READ_SIZE)
+        self.collect()
+        self.dispatch()
+        return True
+
+
+class _Gevent(HubDispatcher):
+    # Without a timer, gevent raises `LoopExit`, because the socket does not keep the hub running.
+    wait_step = 3600.0
+
+    def _watch(self, hub: Any) -> None:
+        # An unreferenced watcher does not keep `gevent.wait()` from returning.
+        watcher = hub.loop.io(self.wakeup_rx.fileno(), 1, ref=False)  # 1 selects reading.
+
+        def on_readable() -> None:
+            if not self._on_readable():
+                watcher.stop()
+
+        watcher.start(on_readable)
+
+    def new_future(self) -> tuple[Any, int]:
+        from gevent.event import AsyncResult  # type: ignore[import, unused-ignore]
+
+        future: Any = AsyncResult()
+        return future, self.register(future.set)
+
+    def register_callback(self, callback: Callable[[Any], None]) -> int:
+        return self.register(partial(modules["gevent"].spawn, callback))
+
+
+class _Eventlet(HubDispatcher):
+    def _watch(self, hub: Any) -> None:
+        def watch() -> None:
+            while self._on_readable():
+                modules["eventlet.hubs"].trampoline(self.wakeup_rx.fileno(), read=True)
+
+        modules["eventlet"].spawn_n(watch)
+
+    def new_future(self) -> tuple[Any, int]:
+        future = modules["eventlet"].Event()
+        return future, self.register(future.send)
+
+    def register_callback(self, callback: Callable[[Any], None]) -> int:
+        return self.register(partial(modules["eventlet"].spawn_n, callback))
+
+
+def _lookup(module: str, name: str) -> Any:
+    """Return `None` if the module is not imported, or if another thread is still importing it."""
+    return getattr(modules.get(module), name, None)
+
+
+def current_greenlet() -> Any:
+    """Return the running greenlet, or `None` in the main greenlet of a thread."""
+    if "greenlet" in modules and (getcurrent := _lookup("greenlet", "getcurrent")):
+        if (current := getcurrent()).parent is not None:
+            return current
+    return None
+
+
+def current_dispatcher() -> HubDispatcher | None:
+    """Return the dispatcher of this thread's hub, or `None` if the caller cannot yield to one."""
+    if "greenlet" not in modules:
+        return None
+    # The public `get_hub()` functions would create a hub.
+    get_hub = _lookup("gevent._hub_local", "get_hub_if_exists")
+    if get_hub and (hub := get_hub()) is not None:
+        return None if current_greenlet() is hub else _Gevent.of(hub)
+    if (hub := getattr(_lookup("eventlet.hubs", "_threadlocal"), "hub", None)) is not None:
+        return None if current_greenlet() is hub.greenlet else _Eventlet.of(hub)
+    return None
+
+
+def _gevent_dispatcher() -> HubDispatcher:
+    return _Gevent.of(modules["gevent"].get_hub())
+
+
+def _eventlet_dispatcher() -> HubDispatcher:
+    return _Eventlet.of(modules["eventlet.hubs"].get_hub())
+
+
+def patched_dispatcher() -> Callable[[], Dispatcher] | None:
+    """If `threading` is monkey-patched, return a function that returns the hub's dispatcher."""
+    if "greenlet" not in modules:
+        return None
+    if (patched := _lookup("gevent.monkey", "is_module_patched")) and patched("threading"):
+        return _gevent_dispatcher
+    if (patched := _lookup("eventlet.patcher", "is_monkey_patched")) and patched("thread"):
+        return _eventlet_dispatcher
+    return None
+
+
+def run(call: _native.Call[T]) -> T:
+    """Run `call`, blocking only the current greenlet or thread. An exception cancels the call."""
+    if "greenlet" not in modules or (dispatcher := current_dispatcher()) is None:
+        return call.block()
+    future, completion_id = dispatcher.new_future()
+    try:
+        call.submit(dispatcher.queue, completion_id)
+        while not future.ready():
+            future.wait(dispatcher.wait_step)
+        result: T | BaseException = future.wait()
+    except BaseException:
+        call.cancel()
+        if future.ready() and isinstance(lock := future.wait(), _native.Lock):
+            lock.abandon()
+        else:
+            # The traceback keeps the future alive, so a late grant must not be stored in it.
+            dispatcher.ignore(completion_id)
+        raise
+    if isinstance(result, BaseException):
+        raise result
+    return result

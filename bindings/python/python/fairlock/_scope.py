@@ -1,0 +1,152 @@
+"""Scope entry, nesting and decorators. `src/scope.rs` implements exit."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from . import _convert, _native
+from ._errors import WouldDeadlock
+from ._types import Key, KeyFunction, OnLost
+
+if TYPE_CHECKING:
+    from ._asyncio import AsyncLock
+    from ._blocking import Lock
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+# The caller's blocks, outermost first, as (entry, thread or greenlet id, task id or 0). The ids are
+# needed because tasks and threads can inherit a context. The context is needed because a pool
+# thread can enter a block on behalf of one request and then serve another.
+Frame = tuple[_native.Entry, int, int]
+_frames: ContextVar[tuple[Frame, ...]] = ContextVar("fairlock.frames", default=())
+
+
+def current_lock() -> Lock | AsyncLock:
+    """Return the lock of the innermost `with` block or decorated function.
+
+        @client.lock("report")
+        def report():
+            write_report(fairlock.current_lock().token)
+
+    Like a context variable, it is inherited by tasks that the block starts.
+
+    Raises:
+        RuntimeError: The caller is not inside such a block.
+    """
+    for entry, _, _ in reversed(_frames.get()):
+        if (lock := entry.lock) is not None:
+            return cast("Lock | AsyncLock", lock)
+    raise RuntimeError("current_lock() was called outside a lock's scope")
+
+
+class Scope(_native.Scope):
+    __slots__ = ()
+
+    _frames = _frames  # Read by `src/scope.rs`.
+
+    def _enter(self, entry: _native.Entry, owner: int, task: int) -> None:
+        # Exit may run in another context, so ended blocks are removed here.
+        frames = [frame for frame in _frames.get() if frame[0].lock is not None]
+        _frames.set((*frames, (entry, owner, task)))
+        self._push(entry, owner)
+
+
+class BaseLockScope(Scope):
+    __slots__ = (
+        "_client",
+        "_encoded",
+        "_key",
+        "_on_lost",
+        "_options",
+        "_raise_on_lost",
+        "_reentrant",
+    )
+
+    def __init__(
+        self,
+        client: _native.Client,
+        key: Key | KeyFunction,
+        options: _convert.AcquireOptions,
+        on_lost: OnLost | None,
+        reentrant: bool,
+        raise_on_lost: bool,
+    ) -> None:
+        self._client = client
+        self._key: Any = key
+        self._encoded = None if callable(key) else _convert.encode(key)
+        self._options = options
+        self._on_lost = on_lost
+        self._reentrant = reentrant is not False and _convert.flag(reentrant, "reentrant")
+        self._raise_on_lost = raise_on_lost is True or _convert.flag(raise_on_lost, "raise_on_lost")
+
+    def _acquire(self) -> _native.Call[_native.Lock]:
+        if self._encoded is None:
+            raise TypeError("key can be a function only when client.lock() is used as a decorator")
+        return self._client.acquire(self._encoded, self._options)
+
+    def _outer_lock(self, owner: int, task: int) -> Any:
+        """Return the lock to reenter, or `None` if the caller has to acquire the key."""
+        for entry, outer_owner, outer_task in _frames.get():
+            lock = entry.lock
+            if lock is None or lock._client is not self._client or outer_owner != owner:
+                continue
+            if task and outer_task and task != outer_task:
+                continue
+            if _convert.encode(lock.key) != self._encoded or not (lock.held or lock.lost_reason):
+                continue
+            if self._reentrant and task == outer_task:
+                lock.check()
+                return lock
+            if task == outer_task:
+                hint = "pass reentrant=True to share it"
+            else:
+                hint = "blocking and asyncio scopes cannot share it"
+            error = WouldDeadlock(f"an enclosing scope already has lock {self._key!r}; {hint}")
+            error.key = _convert.decode_key(self._encoded)
+            raise error
+        return None
+
+    def __call__(self, function: F) -> F:
+        """Decorate a regular or `async` function, so that each call holds the lock."""
+        import inspect
+
+        if not callable(function):
+            raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"cannot decorate generator {function!r}; use `with` in its body")
+        settings = (self._options, self._on_lost, self._reentrant, self._raise_on_lost)
+
+        def key(*args: Any, **kwargs: Any) -> Any:
+            return self._key(*args, **kwargs) if callable(self._key) else self._key
+
+        if inspect.iscoroutinefunction(function):
+            from ._asyncio import AsyncLockScope
+
+            @functools.wraps(function)
+            async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
+                async with AsyncLockScope(self._client, key(*args, **kwargs), *settings):
+                    return await function(*args, **kwargs)
+
+            return cast(F, async_wrapper)
+
+        from ._blocking import LockScope
+
+        @functools.wraps(function)
+        def wrapper(*args: Any, **kwargs: Any) -> Any:
+            with LockScope(self._client, key(*args, **kwargs), *settings):
+                result = function(*args, **kwargs)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError(
+                    f"{function!r} returned a coroutine, which would run without the lock; "
+                    "decorate the `async def` function directly"
+                )
+            return result
+
+        return cast(F, wrapper)
+
+    def __repr__(self) -> str:
+        return f"<fairlock.{type(self).__name__} {self._key!r}>"

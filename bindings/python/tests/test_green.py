@@ -1,0 +1,84 @@
+"""gevent and eventlet. Each test runs in a subprocess, because monkey-patching is permanent."""
+
+import pytest
+
+from conftest import run
+
+PATCH = {
+    "gevent": "import gevent as green, gevent.monkey; gevent.monkey.patch_all()\n",
+    "eventlet": "import eventlet as green; green.monkey_patch()\n",
+}
+CLIENT = "import fairlock; client = fairlock.Client(); client.acquire('warm-up').release()\n"
+
+SCENARIO = """
+import logging, os, queue, time
+
+def until(condition):
+    while not condition(): green.sleep(0.002)
+
+# Greenlets wait for each other, and do not count as nested.
+scope, order = client.lock("key", reentrant=True), []
+def work(number):
+    with scope, scope:
+        order.append(number)
+        green.sleep(0.001)
+        order.append(number)
+for number in range(5): green.spawn(work, number)
+until(lambda: len(order) == 10)
+assert order[::2] == order[1::2], order
+
+# Scope exit yields.
+with scope:
+    green.spawn(order.clear)
+assert not order
+
+# Timeouts and kills leave the queue.
+with scope:
+    waiter = green.spawn(client.acquire, "key")
+    until(lambda: client.inspect("key").waiters == 1)
+    waiter.kill()
+    with green.Timeout(0.05, False):
+        client.acquire("key")
+    until(lambda: client.inspect("key").waiters == 0)
+for number in range(50):
+    with green.Timeout(number / 50000, False), scope: pass
+client.acquire("key", wait=10).release()
+
+# wait_lost() yields.
+lock = client.acquire("key")
+assert lock.wait_lost(0.01) is None
+green.spawn(lock.release)
+assert lock.wait_lost() is None and not lock.held
+
+# Callbacks can use the client, and losses are logged, also after a fork.
+logged = []
+logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
+def lose(key):
+    seen = []
+    lock = client.acquire(key, lease=0.2, on_lost=lambda _: seen.append(client.status()))
+    assert lock.wait_lost() == "expired"
+    until(lambda: seen and key in logged)
+if (pid := os.fork()) == 0:
+    if green.__name__ == "eventlet": green.hubs.use_hub()  # As gunicorn does.
+    lose("child")
+    os._exit(0)
+lose("parent")
+assert os.waitpid(pid, 0)[1] == 0
+
+# An idle client does not keep the hub running.
+if green.__name__ == "gevent": assert green.wait(timeout=10)
+print("done")
+"""
+
+
+@pytest.mark.parametrize("library", PATCH)
+@pytest.mark.parametrize("patched", ["before", "after", "never"])
+def test_waits_yield(address: str, library: str, patched: str) -> None:
+    setup = {
+        "before": PATCH[library] + CLIENT,
+        "after": CLIENT + PATCH[library],
+        "never": f"import {library} as green\n" + CLIENT,
+    }
+    result = run(setup[patched] + SCENARIO, address, strict=False)
+    assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
+    assert "Traceback" not in result.stderr, result.stderr

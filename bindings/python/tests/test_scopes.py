@@ -1,0 +1,235 @@
+"""Scopes: renewal, loss at exit, nesting, sharing and decorators."""
+
+import asyncio
+import contextlib
+import contextvars
+import inspect
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+import fairlock
+from conftest import until
+
+
+def both(test: Callable[[Any, fairlock.Client], Coroutine[Any, Any, None]]) -> Any:
+    """Run `test(scope, other)` with each client. `scope` is an async version of `client.lock`."""
+
+    @pytest.mark.parametrize("api", ["blocking", "asyncio"])
+    def run_test(api: str, address: str, client: fairlock.Client, other: fairlock.Client) -> None:
+        @contextlib.asynccontextmanager
+        async def blocking(key: str, **options: Any) -> AsyncIterator[fairlock.Lock]:
+            with client.lock(key, **options) as lock:
+                yield lock
+
+        async def main() -> None:
+            async with fairlock.AsyncClient(address) as async_client:
+                await test(blocking if api == "blocking" else async_client.lock, other)
+
+        asyncio.run(main())
+
+    return run_test
+
+
+async def resolve(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result
+
+
+def test_renews_without_lease(client: fairlock.Client) -> None:
+    with (
+        client.lock("explicit", lease=30) as explicit,
+        client.lock("disabled", keep_alive=False) as disabled,
+        client.acquire("unscoped") as unscoped,
+        client.lock("default") as default,
+    ):
+        until(lambda: default.remaining > explicit.remaining + 5)
+        assert max(explicit.remaining, disabled.remaining, unscoped.remaining) < 21
+
+
+@both
+async def test_max_hold_needs_renewal(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key", max_hold=60):
+        pass
+    with pytest.raises(ValueError, match="max_hold"):
+        async with scope("key", max_hold=60, keep_alive=False):
+            pass
+
+
+@both
+async def test_exit_raises_after_expiry(scope: Any, other: fairlock.Client) -> None:
+    with pytest.raises(fairlock.LockLost) as error:
+        async with scope("key", lease=0.2) as lock:
+            await resolve(lock.wait_lost())
+            with pytest.raises(fairlock.LockLost):
+                lock.check()
+    assert (error.value.key, error.value.reason) == ("key", "expired")
+
+
+@both
+async def test_exit_raises_after_forced_release(scope: Any, other: fairlock.Client) -> None:
+    with pytest.raises(fairlock.LockLost) as error:
+        async with scope("key"):
+            assert other.force_release("key")
+    assert error.value.reason == "taken"
+
+
+@both
+async def test_exit_can_ignore_loss(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key", raise_on_lost=False):
+        assert other.force_release("key")
+    with pytest.raises(ArithmeticError):
+        async with scope("key"):
+            assert other.force_release("key")
+            raise ArithmeticError
+    async with scope("key") as lock:
+        assert other.force_release("key")
+        assert await resolve(lock.release()) is False
+    async with scope("key", lease=0.2) as lock:
+        await resolve(lock.wait_lost())
+        assert await resolve(lock.release()) is False
+
+
+@both
+async def test_exit_after_detach(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key") as lock:
+        token = lock.detach()
+    assert other.inspect("key").token == token
+
+
+@both
+async def test_non_blocking(scope: Any, other: fairlock.Client) -> None:
+    with other.lock("key", blocking=False), pytest.raises(fairlock.WaitTimeout) as error:
+        async with scope("key", blocking=False):
+            pass
+    assert error.value.key == "key"
+
+
+@both
+async def test_min_hold(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key", min_hold=600):
+        pass
+    assert other.locked("key")
+    assert other.force_release("key")
+    assert not other.locked("key")
+
+
+@both
+async def test_nesting_raises(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key") as outer, scope("another"):
+        with pytest.raises(fairlock.WouldDeadlock) as error:
+            async with scope(b"key"):
+                pass
+        assert error.value.key == "key" and outer.held
+        await resolve(outer.release())
+        async with scope("key") as inner:
+            assert inner.token > outer.token
+
+
+@both
+async def test_reentrant(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key") as outer:
+        async with scope("key", reentrant=True) as inner:
+            assert inner is outer
+        assert other.inspect("key").token == outer.token
+    assert not other.locked("key")
+
+
+@both
+async def test_reentrant_loss(scope: Any, other: fairlock.Client) -> None:
+    async with scope("key", raise_on_lost=False) as lock:
+        with pytest.raises(fairlock.LockLost):
+            async with scope("key", reentrant=True):
+                other.force_release("key")
+                with contextlib.suppress(fairlock.LockLost):
+                    await resolve(lock.renew())
+        with pytest.raises(fairlock.LockLost):
+            async with scope("key", reentrant=True):
+                pytest.fail("reentered a lost lock")
+
+
+def test_child_task_or_thread_does_not_reenter(client: fairlock.Client) -> None:
+    scope = client.lock("key", reentrant=True, blocking=False)
+
+    @scope
+    async def child() -> None: ...
+
+    @scope
+    async def parent() -> None:
+        await child()
+        with pytest.raises(fairlock.WaitTimeout):
+            await asyncio.create_task(child())
+        with pytest.raises(fairlock.WaitTimeout):
+            await asyncio.to_thread(scope.__enter__)
+        with pytest.raises(fairlock.WouldDeadlock), scope:
+            pass
+
+    asyncio.run(parent())
+
+
+@pytest.mark.parametrize("loser_exits_first", [True, False])
+def test_shared_scope_exits_own_lock(client: fairlock.Client, loser_exits_first: bool) -> None:
+    scope = client.lock("key")
+    with ThreadPoolExecutor(1) as thread:
+        with pytest.raises(fairlock.LockLost), scope:
+            client.force_release("key")
+            second = thread.submit(scope.__enter__).result()
+            if not loser_exits_first:
+                assert thread.submit(scope.__exit__, None, None, None).exception() is None
+        assert second.held == client.locked("key") == loser_exits_first
+
+
+def test_scope_moves_between_threads(client: fairlock.Client) -> None:
+    """Web frameworks run each half of a generator on any pool thread, in a copy of the context."""
+    scope = client.lock("key")
+    with ThreadPoolExecutor(1) as thread:
+        contextvars.copy_context().run(scope.__enter__)
+        with pytest.raises(fairlock.WaitTimeout):
+            client.lock("key", blocking=False, reentrant=True).__enter__()
+        thread.submit(scope.__exit__, None, None, None).result()
+    assert not client.locked("key")
+
+
+@pytest.mark.parametrize("client_type", [fairlock.Client, fairlock.AsyncClient])
+def test_decorator(
+    client_type: type[fairlock.Client], address: str, other: fairlock.Client
+) -> None:
+    scope = client_type(address).lock(lambda order: f"order:{order}")
+
+    def holds(order: int) -> bool:
+        return other.inspect(f"order:{order}").token == fairlock.current_lock().token
+
+    @scope
+    async def ship(order: int) -> bool:
+        await asyncio.sleep(0)
+        return holds(order)
+
+    async def main() -> None:
+        assert all(await asyncio.gather(ship(1), ship(order=1), ship(2)))
+
+    assert scope(holds)(order=1)
+    asyncio.run(main())
+    assert ship.__name__ == "ship" and other.locks().locks == []
+
+
+def test_decorator_misuse(client: fairlock.Client) -> None:
+    def generator() -> Iterator[None]:
+        yield
+
+    with pytest.raises(TypeError, match="generator"):
+        client.lock("key")(generator)
+    with pytest.raises(TypeError, match="coroutine"):
+        client.lock("key")(lambda: asyncio.sleep(0))().close()
+    with pytest.raises(TypeError, match="decorator"), client.lock(lambda: "key"):
+        pass
+
+
+@both
+async def test_current_lock(scope: Any, other: fairlock.Client) -> None:
+    async with scope("outer") as outer:
+        async with scope("inner") as inner:
+            assert fairlock.current_lock() is inner
+        assert fairlock.current_lock() is outer
+    with pytest.raises(RuntimeError, match="outside"):
+        fairlock.current_lock()
