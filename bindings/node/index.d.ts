@@ -6,14 +6,20 @@
 /** A lock key of 1 to 512 bytes. A string and its UTF-8 encoding are the same key. */
 export type Key = string | Uint8Array
 
+/** A fencing token, or its decimal string. `toJSON()` methods return tokens as strings. */
+export type Token = bigint | string
+
 export interface ClientOptions {
   /**
-   * Server addresses as `host[:port]`, in any order. The port defaults to 7420.
+   * Server addresses as `host[:port]`, in any order. The port defaults to 7420. Alternatively, one
+   * URL: `fairlock://[user:password@]a:7420,b:7420`, or `fairlocks://` for TLS.
    * Default: `FAIRLOCK_SERVERS`, or `127.0.0.1:7420`.
    */
   servers?: string | readonly string[]
   /** Identifies this client in lock listings; 1 to 128 bytes. Default: host name and process id. */
   name?: string
+  /** A literal prefix for all keys. Results and errors omit it. Default: `FAIRLOCK_NAMESPACE`. */
+  namespace?: string
   /** Shared secret, or `user:password`, for authentication. Default: `FAIRLOCK_SECRET`. */
   secret?: string | Uint8Array
   /** File with the secret; a trailing newline is ignored. Default: `FAIRLOCK_SECRET_FILE`. */
@@ -48,12 +54,13 @@ export interface CallOptions {
   signal?: AbortSignal
 }
 
-export interface TryAcquireOptions extends CallOptions {
+export interface AttachOptions extends CallOptions {
   /** Time until the lock expires unless it is renewed. Default: 30,000. */
   leaseMs?: number
   /**
    * Renews the lock every `leaseMs / 3`. Renewal runs on a background thread, even while the event
-   * loop is blocked. Requires a lease of at least one second. Default: false.
+   * loop is blocked. Requires a lease of at least one second. Default: false, except in
+   * {@link Client.withLock} without `leaseMs`.
    */
   keepAlive?: boolean
   /** Stops renewing after this time, so that a hung task loses the lock. Requires `keepAlive`. */
@@ -62,9 +69,19 @@ export interface TryAcquireOptions extends CallOptions {
   onLost?: (error: LockLost) => void
 }
 
+export interface TryAcquireOptions extends AttachOptions {
+  /**
+   * Keeps the key locked for at least this long after the grant, even if the lock is released or
+   * expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: 0.
+   */
+  minHoldMs?: number
+}
+
 export interface AcquireOptions extends TryAcquireOptions {
-  /** Maximum time to wait in the queue. Default: 0, which means no limit. */
+  /** Maximum time to wait in the queue. Both 0, the default, and `Infinity` mean no limit. */
   waitMs?: number
+  /** If false, rejects with {@link WaitTimeout} instead of waiting. Excludes `waitMs`. */
+  blocking?: boolean
 }
 
 /**
@@ -121,12 +138,14 @@ export class Client implements AsyncDisposable {
   tryAcquire(key: Key, options?: TryAcquireOptions): Promise<Lock | null>
 
   /**
-   * Acquires `key`, runs `body`, releases the lock and resolves to the result of `body`. An error
-   * from `body` takes precedence over one from the release.
+   * Acquires `key`, runs `body`, releases the lock and resolves to the result of `body`.
    *
-   * `signal` cancels only the acquire. Losing the lock neither interrupts `body` nor rejects the
-   * call; use {@link Lock.lostSignal} to detect it.
+   * The lock is renewed automatically, unless `leaseMs` is given without `keepAlive`. `signal`
+   * cancels only the acquire. Losing the lock does not interrupt `body`; use {@link Lock.lostSignal}
+   * for that. An unconfirmed release is only logged. See docs/semantics.md, "Clients".
    *
+   * @throws The error of `body`, or else {@link LockLost} if the lock was lost before `body` ended.
+   * To ignore a loss, call {@link Lock.release} in `body`.
    * @example
    * await client.withLock('order:42', { waitMs: 5_000 }, (lock) => updateOrder(lock.token))
    */
@@ -136,6 +155,25 @@ export class Client implements AsyncDisposable {
     options: AcquireOptions | undefined,
     body: (lock: Lock) => T | PromiseLike<T>,
   ): Promise<T>
+
+  /**
+   * Takes over a lock that was detached, usually by another process, and renews it for `leaseMs`.
+   * If the call is aborted, the lock is either released or left to expire.
+   *
+   * @throws {@link LockLost} if `token` no longer holds `key`.
+   * @example
+   * await using lock = await client.attach('export', job.data.token, { keepAlive: true })
+   */
+  attach(key: Key, token: Token, options?: AttachOptions): Promise<Lock>
+
+  /** Returns whether any client holds `key`. The answer can be out of date when it arrives. */
+  locked(key: Key, options?: CallOptions): Promise<boolean>
+
+  /**
+   * Releases the current grant of `key`, ignoring its `minHoldMs`. Resolves to `false` if there is
+   * none. The holder keeps running until its next renewal or release. Cannot be aborted.
+   */
+  forceRelease(key: Key): Promise<boolean>
 
   /** Returns the holder of `key` and the number of waiters. */
   inspect(key: Key, options?: CallOptions): Promise<KeyState>
@@ -159,13 +197,13 @@ export class Client implements AsyncDisposable {
    * Releases a lock by its token, even if another client acquired it. Resolves to `false` if
    * `token` does not hold `key`. Cannot be aborted. See docs/semantics.md, "Authorization".
    */
-  release(key: Key, token: bigint): Promise<boolean>
+  release(key: Key, token: Token): Promise<boolean>
 
   /**
    * Renews a lock by its token, so that it expires no earlier than `leaseMs` (default: 30,000) from
    * now. Resolves to `false` if `token` does not hold `key`.
    */
-  renew(key: Key, token: bigint, options?: CallOptions & { leaseMs?: number }): Promise<boolean>
+  renew(key: Key, token: Token, options?: CallOptions & { leaseMs?: number }): Promise<boolean>
 
   /**
    * Closes the client. Pending calls reject with {@link ClientClosed}. Held locks are reported as
@@ -173,13 +211,16 @@ export class Client implements AsyncDisposable {
    */
   close(): Promise<void>
 
+  /** Describes the client, without its secret. */
+  toJSON(): { servers: string[]; name?: string; namespace?: string; closed: boolean }
+
   /** Calls {@link Client.close}. */
   [Symbol.asyncDispose](): Promise<void>
 }
 
 /**
- * An acquired lock. Keep a reference until you release it: garbage collection releases the lock
- * without notifying `onLost` or `lostSignal`. See docs/semantics.md, "Leases".
+ * An acquired lock. It is held until it is released or lost, or the process exits. Garbage
+ * collection only logs a warning. See docs/semantics.md, "Leases".
  */
 export class Lock implements AsyncDisposable {
   private constructor()
@@ -222,8 +263,48 @@ export class Lock implements AsyncDisposable {
    */
   release(): Promise<boolean>
 
-  /** Calls {@link Lock.release} and discards its result. */
+  /**
+   * Asserts that the lock is held, without contacting the server.
+   *
+   * @throws {@link LockLost} if the lock was lost, or `RangeError` if it was released or detached.
+   */
+  check(): void
+
+  /**
+   * Stops renewing the lock and returns its token for {@link Client.attach}. The key stays locked
+   * until the lease expires, even if this process exits. This handle no longer affects the lock.
+   *
+   * @example
+   * await queue.add('export', { token: String(lock.detach()) })
+   */
+  detach(): bigint
+
+  toJSON(): { key: string | number[]; token: string; held: boolean }
+
+  /**
+   * Releases the lock, unless it was already released or detached. An unconfirmed release is only
+   * logged.
+   *
+   * @throws {@link LockLost} if the lock was lost.
+   */
   [Symbol.asyncDispose](): Promise<void>
+}
+
+/**
+ * A message on the `fairlock` diagnostics channel. While the channel has no subscriber, warnings
+ * that concern a lock are passed to `process.emitWarning`.
+ *
+ * @example
+ * diagnostics_channel.subscribe('fairlock', (record) => logger[record.level](record.message))
+ */
+export interface LogRecord {
+  level: 'debug' | 'info' | 'warn'
+  event: 'connected' | 'connect_failed' | 'disconnected' | 'reconnected' | 'failover' | 'lock_lost' | 'lock_discarded' | 'release_failed'
+  /** The key concerned, as a string if it is valid UTF-8. */
+  key?: Key
+  /** The server concerned, as `host:port`. */
+  server?: string
+  message: string
 }
 
 /** The result of {@link Client.inspect}. The fields are those of {@link HeldLock}. */
@@ -416,7 +497,7 @@ export class Fence {
    *
    * @throws {@link StaleToken} if a higher token is already recorded.
    */
-  check(key: Key, token: bigint): void
+  check(key: Key, token: Token): void
   /** Returns the highest token recorded for `key`, or `null`. */
   highest(key: Key): bigint | null
   /** Removes the entry for `key`, after which any token is accepted. */
@@ -428,6 +509,10 @@ export class FairlockError extends Error {
   readonly code: string
   /** Whether the same call may succeed later. */
   readonly isRetryable: boolean
+  /** The key of the failed operation, as a string if it is valid UTF-8. */
+  readonly key?: Key
+  /** Returns `name`, `message` and the properties of the error. */
+  toJSON(): Record<string, unknown>
 }
 
 /** The lock was not acquired within `waitMs`. The request has left the queue. */

@@ -1,16 +1,17 @@
 'use strict'
 
 const { throwIfAborted } = require('./abort')
-const { convertErrors, typeError } = require('./errors')
+const { convertErrors, rangeError, typeError } = require('./errors')
 const { Lock, RENEW_OPTIONS } = require('./lock')
 const native = require('./native')
 const { call, getQueue } = require('./queue')
-const { asyncDispose, customInspect, formatObject, internal } = require('./util')
+const { asyncDispose, customInspect, formatObject, internal, serializable } = require('./util')
 const validate = require('./validate')
 
 const CLIENT_OPTIONS = {
   servers: validate.addresses,
   name: validate.string,
+  namespace: validate.string,
   secret: validate.bytes,
   secretFile: validate.string,
   connectTimeoutMs: validate.number,
@@ -23,21 +24,22 @@ const CLIENT_OPTIONS = {
   serverName: validate.string,
 }
 const CALL_OPTIONS = { signal: validate.signal }
-const TRY_ACQUIRE_OPTIONS = {
+const ATTACH_OPTIONS = {
   ...CALL_OPTIONS,
   leaseMs: validate.number,
   keepAlive: validate.boolean,
   maxHoldMs: validate.number,
   onLost: validate.callback,
 }
-const ACQUIRE_OPTIONS = { ...TRY_ACQUIRE_OPTIONS, waitMs: validate.number }
+const TRY_ACQUIRE_OPTIONS = { ...ATTACH_OPTIONS, minHoldMs: validate.number }
+const ACQUIRE_OPTIONS = { ...TRY_ACQUIRE_OPTIONS, waitMs: validate.number, blocking: validate.boolean }
 const WAITERS_OPTIONS = { ...CALL_OPTIONS, limit: validate.number }
 const LOCKS_OPTIONS = { ...WAITERS_OPTIONS, prefix: validate.bytes, after: validate.bytes }
 
 /** Documented in index.d.ts. */
 class Client {
   #native
-  /** The options that `util.inspect` shows. Never add a secret. */
+  /** The options that `toJSON` and `util.inspect` show. Never add a secret. */
   #summary
   #closed = false
 
@@ -49,8 +51,10 @@ class Client {
     const options = validate.options(config, CLIENT_OPTIONS)
     const queue = getQueue()
     this.#native = convertErrors(() => new (native().Client)(queue, options))
-    const { servers = process.env.FAIRLOCK_SERVERS || '127.0.0.1:7420', name } = options
-    this.#summary = name === undefined ? { servers } : { servers, name }
+    this.#summary = { servers: this.#native.servers() }
+    for (const name of ['name', 'namespace']) {
+      if (options[name] !== undefined) this.#summary[name] = options[name]
+    }
   }
 
   static async connect(config, options) {
@@ -71,21 +75,33 @@ class Client {
     return client
   }
 
-  async acquire(key, options) {
-    key = ownedKey(key)
-    options = validate.options(options, ACQUIRE_OPTIONS)
-    const { leaseMs, keepAlive, maxHoldMs, waitMs, onLost, signal } = options
-    const start = (id) => this.#native.acquire(id, key, leaseMs, keepAlive, maxHoldMs, waitMs)
-    return new Lock(internal, await call(start, signal), key, onLost)
+  acquire(key, options) {
+    return this.#acquire(key, options, false)
   }
 
-  async tryAcquire(key, options) {
+  async #acquire(key, options, scoped) {
     key = ownedKey(key)
-    options = validate.options(options, TRY_ACQUIRE_OPTIONS)
-    const { leaseMs, keepAlive, maxHoldMs, onLost, signal } = options
-    const start = (id) => this.#native.tryAcquire(id, key, leaseMs, keepAlive, maxHoldMs)
-    const nativeLock = await call(start, signal)
+    const { blocking, waitMs, onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
+    if (blocking === false && waitMs !== undefined) {
+      throw rangeError(`waitMs cannot be combined with blocking: false, got ${waitMs}`)
+    }
+    const nativeLock = await call((id) => this.#native.acquire(id, key, options, scoped), signal)
+    return new Lock(internal, nativeLock, key, onLost)
+  }
+
+  async tryAcquire(key, options = {}) {
+    key = ownedKey(key)
+    const { onLost, signal } = validate.options(options, TRY_ACQUIRE_OPTIONS)
+    const nativeLock = await call((id) => this.#native.tryAcquire(id, key, options), signal)
     return nativeLock === null ? null : new Lock(internal, nativeLock, key, onLost)
+  }
+
+  async attach(key, token, options = {}) {
+    key = ownedKey(key)
+    token = validate.token(token)
+    const { onLost, signal } = validate.options(options, ATTACH_OPTIONS)
+    const nativeLock = await call((id) => this.#native.attach(id, key, token, options), signal)
+    return new Lock(internal, nativeLock, key, onLost)
   }
 
   async withLock(key, options, body) {
@@ -94,23 +110,29 @@ class Client {
       throw typeError('options must come before the function: withLock(key, options, body)')
     }
     validate.callback(body, 'body')
-    const lock = await this.acquire(key, options)
+    const lock = await this.#acquire(key, options, true)
     let result
     try {
       result = await body(lock)
     } catch (error) {
-      // A failed release must not mask the body's error.
-      await lock.release().catch(() => {})
+      // A lost lock must not mask the body's error.
+      await lock[asyncDispose]().catch(() => {})
       throw error
     }
-    await lock.release()
+    await lock[asyncDispose]()
     return result
   }
 
   async inspect(key, options) {
     validate.bytes(key, 'key')
     const { signal } = validate.options(options, CALL_OPTIONS)
-    return await call((id) => this.#native.inspect(id, key), signal)
+    return serializable(await call((id) => this.#native.inspect(id, key), signal))
+  }
+
+  async locked(key, options) {
+    validate.bytes(key, 'key')
+    const { signal } = validate.options(options, CALL_OPTIONS)
+    return await call((id) => this.#native.locked(id, key), signal)
   }
 
   async waiters(key, options) {
@@ -121,7 +143,9 @@ class Client {
 
   async locks(options) {
     const { prefix = '', after, limit, signal } = validate.options(options, LOCKS_OPTIONS)
-    return await call((id) => this.#native.locks(id, prefix, after, limit), signal)
+    const page = await call((id) => this.#native.locks(id, prefix, after, limit), signal)
+    page.locks.forEach(serializable)
+    return serializable(page)
   }
 
   async status(options) {
@@ -132,13 +156,18 @@ class Client {
   async release(key, token, unexpected) {
     if (unexpected !== undefined) throw typeError('release takes no options and cannot be aborted')
     validate.bytes(key, 'key')
-    validate.bigint(token, 'token')
+    token = validate.token(token)
     return await call((id) => this.#native.release(id, key, token))
+  }
+
+  async forceRelease(key) {
+    validate.bytes(key, 'key')
+    return await call((id) => this.#native.forceRelease(id, key))
   }
 
   async renew(key, token, options) {
     validate.bytes(key, 'key')
-    validate.bigint(token, 'token')
+    token = validate.token(token)
     const { leaseMs, signal } = validate.options(options, RENEW_OPTIONS)
     return await call((id) => this.#native.renew(id, key, token, leaseMs), signal)
   }
@@ -152,8 +181,12 @@ class Client {
     return this.close()
   }
 
+  toJSON() {
+    return { ...this.#summary, closed: this.#closed }
+  }
+
   [customInspect](...args) {
-    return formatObject('Client', { ...this.#summary, closed: this.#closed }, ...args)
+    return formatObject('Client', this.toJSON(), ...args)
   }
 }
 

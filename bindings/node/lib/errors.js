@@ -2,10 +2,16 @@
 
 // The error classes. src/error.rs maps each Rust error to one of these codes.
 
+const { toJSON } = require('./util')
+
 class FairlockError extends Error {
   static code = 'ERR_INTERNAL'
   code = this.constructor.code
   isRetryable = false
+
+  toJSON() {
+    return toJSON({ name: this.name, message: this.message, ...this })
+  }
 }
 
 class WaitTimeout extends FairlockError {
@@ -77,7 +83,7 @@ function toOptionName(name) {
 }
 
 /** Converts an error that the addon threw or queued to its public class. */
-function fromNative({ code, message, reason, isRetryable = false }) {
+function fromNative({ code, message, reason, key, isRetryable = false }) {
   message = message.replace(RUST_OPTION, toOptionName)
   if (code === 'ERR_INVALID_ARG_TYPE') return typeError(message)
   if (code === 'ERR_OUT_OF_RANGE') return rangeError(message)
@@ -85,15 +91,16 @@ function fromNative({ code, message, reason, isRetryable = false }) {
   const error = new Class(message)
   error.isRetryable = isRetryable
   if (reason !== undefined) error.reason = reason
+  if (key !== undefined) error.key = key
   return error
 }
 
 /** Runs a synchronous addon call and converts the error it throws. */
-function convertErrors(fn) {
+function convertErrors(fn, key) {
   try {
     return fn()
   } catch (error) {
-    throw fromNative(error)
+    throw fromNative({ code: error.code, message: error.message, key })
   }
 }
 

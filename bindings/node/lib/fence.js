@@ -10,8 +10,8 @@ class Fence {
 
   check(key, token) {
     validate.bytes(key, 'key')
-    validate.bigint(token, 'token')
-    convertErrors(() => this.#native.check(key, token))
+    token = validate.token(token)
+    convertErrors(() => this.#native.check(key, token), key)
   }
 
   highest(key) {

@@ -2,7 +2,7 @@
 
 const { fromNative, typeError } = require('./errors')
 const { call, submit } = require('./queue')
-const { asyncDispose, customInspect, formatObject, internal } = require('./util')
+const { asyncDispose, customInspect, formatObject, internal, toJSON } = require('./util')
 const validate = require('./validate')
 
 const RENEW_OPTIONS = { leaseMs: validate.number, signal: validate.signal }
@@ -55,6 +55,15 @@ class Lock {
     return this.#lostController.signal
   }
 
+  check() {
+    const error = this.#native.check()
+    if (error !== null) throw fromNative(error)
+  }
+
+  detach() {
+    return this.#native.detach()
+  }
+
   async renew(options) {
     const { leaseMs, signal } = validate.options(options, RENEW_OPTIONS)
     await call((id) => this.#native.renew(id, leaseMs), signal)
@@ -65,7 +74,12 @@ class Lock {
   }
 
   async [asyncDispose]() {
-    await this.release()
+    await call((id) => this.#native.finish(id))
+  }
+
+  toJSON() {
+    const { key, token, held } = this
+    return toJSON({ key, token, held })
   }
 
   [customInspect](...args) {
@@ -74,14 +88,10 @@ class Lock {
   }
 }
 
-/**
- * Returns a completion callback that holds `controller` weakly. Abort listeners often refer to
- * their lock, and a strong reference would prevent its garbage collection.
- */
+/** Defined outside the class so that the callback does not keep a discarded `Lock` reachable. */
 function abortOnError(controller) {
-  const weak = new WeakRef(controller)
   return (error) => {
-    if (error !== null) weak.deref()?.abort(fromNative(error))
+    if (error !== null) controller.abort(fromNative(error))
   }
 }
 

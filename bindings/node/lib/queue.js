@@ -7,15 +7,19 @@ const { nextTick } = require('node:process')
 const { setImmediate } = require('node:timers')
 const { onAbort, throwIfAborted } = require('./abort')
 const { convertErrors, fromNative } = require('./errors')
+const { log } = require('./log')
 const native = require('./native')
 
 const WAKEUPS_PER_YIELD = 8
+/** The id under which the addon delivers log records. */
+const LOG_ID = -1
 
 /** The `(error, value)` callbacks of pending operations, by call id. */
 const callbacks = new Map()
 let nextId = 0
 let queue
 let wakeups = 0
+let exiting = false
 
 /** The number of pending calls and running servers that keep the event loop alive. */
 let refCount = 0
@@ -24,8 +28,18 @@ let referenced = false
 let inBatch = false
 
 function getQueue() {
-  queue ??= new (native().CompletionQueue)(onReady)
+  if (queue === undefined) {
+    queue = new (native().CompletionQueue)(onReady)
+    process.once('exit', onExit)
+  }
   return queue
+}
+
+/** Releases held locks and delivers the remaining log records. */
+function onExit() {
+  exiting = true
+  queue.releaseAll()
+  queue.drain(complete)
 }
 
 function refLoop() {
@@ -62,6 +76,7 @@ function drain() {
 }
 
 function complete(id, error, value) {
+  if (id === LOG_ID) return log(value, exiting)
   const callback = callbacks.get(id)
   callbacks.delete(id)
   callback(error, value)

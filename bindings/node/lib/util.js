@@ -14,4 +14,16 @@ function formatObject(name, fields, depth, options, inspect) {
   return `${name} ${inspect(fields, { ...options, depth: innerDepth })}`
 }
 
-module.exports = { asyncDispose, customInspect, formatObject, internal }
+/** Copies `fields` with tokens as decimal strings and bytes as arrays of numbers. */
+function toJSON(fields) {
+  const convert = (value) =>
+    typeof value === 'bigint' ? String(value) : ArrayBuffer.isView(value) ? [...value] : value
+  return Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, convert(value)]))
+}
+
+/** Adds a non-enumerable `toJSON` to a result, because `JSON.stringify` rejects a bigint. */
+function serializable(result) {
+  return Object.defineProperty(result, 'toJSON', { value: () => toJSON(result) })
+}
+
+module.exports = { asyncDispose, customInspect, formatObject, internal, serializable, toJSON }

@@ -42,6 +42,21 @@ function signal(value, name) {
   if (!isSignal) throw invalidType(value, name, 'an AbortSignal')
 }
 
+/** Returns a token as a bigint. Numbers are rejected, because they cannot hold 63 bits. */
+function token(value) {
+  if (typeof value === 'string' && !/^\d+$/.test(value)) {
+    throw rangeError(`token must be a decimal integer, got ${JSON.stringify(value)}`)
+  }
+  if (typeof value !== 'string' && typeof value !== 'bigint') {
+    throw invalidType(value, 'token', 'a bigint or a decimal string')
+  }
+  const number = BigInt(value)
+  if (number < 1n || number >= 2n ** 63n) {
+    throw rangeError(`token must be between 1 and 2^63 - 1, got ${number}`)
+  }
+  return number
+}
+
 function scalar(value, name) {
   if (!['string', 'number', 'boolean'].includes(typeof value)) {
     throw invalidType(value, name, 'a string, a number or a boolean')
@@ -75,7 +90,6 @@ function options(value, schema) {
 
 module.exports = {
   addresses,
-  bigint: ofType('bigint'),
   boolean: ofType('boolean'),
   bytes,
   callback: ofType('function'),
@@ -84,4 +98,5 @@ module.exports = {
   scalar,
   signal,
   string,
+  token,
 }

@@ -9,12 +9,14 @@ use fairlock::{Acquire, DEFAULT_LEASE, FollowRedirects};
 use napi::bindgen_prelude::{BigInt, Either, Uint8Array};
 use napi_derive::napi;
 use std::convert::identity;
+use std::time::Instant;
 
 /// Documented in `index.d.ts`. The core supplies the defaults.
 #[napi(object, object_to_js = false)]
 pub(crate) struct ClientOptions {
     pub servers: Option<Either<String, Vec<String>>>,
     pub name: Option<String>,
+    pub namespace: Option<String>,
     pub secret: Option<Either<String, Uint8Array>>,
     pub secret_file: Option<String>,
     pub connect_timeout_ms: Option<f64>,
@@ -38,7 +40,7 @@ impl Client {
     #[napi(constructor, catch_unwind)]
     pub fn new(queue: &CompletionQueue, options: ClientOptions) -> Result<Self> {
         Ok(Self {
-            inner: build_client(options)?,
+            inner: build_client(options, queue.clone())?,
             queue: queue.clone(),
         })
     }
@@ -48,43 +50,66 @@ impl Client {
         self.queue.submit(id, self.inner.connected(), identity);
     }
 
-    /// The options are positional to avoid a property lookup through Node-API for each one.
+    #[napi(catch_unwind)]
+    pub fn servers(&self) -> Vec<String> {
+        self.inner.servers()
+    }
+
     #[napi(catch_unwind)]
     pub fn acquire(
         &self,
         id: CallId,
         key: Key<'_>,
-        lease_ms: Option<f64>,
-        keep_alive: Option<bool>,
-        max_hold_ms: Option<f64>,
-        wait_ms: Option<f64>,
+        options: Option<AcquireOptions>,
+        scoped: bool,
     ) -> Result<()> {
-        let acquire = self.inner.acquire(key_bytes(&key));
-        let mut acquire = with_lease_options(acquire, lease_ms, keep_alive, max_hold_ms)?;
-        if let Some(millis) = wait_ms {
+        let options = options.unwrap_or_default();
+        let mut acquire = options.apply(self.inner.acquire(key_bytes(&key)))?;
+        if let Some(millis) = options.wait_ms.filter(|millis| *millis != f64::INFINITY) {
             acquire = acquire.wait(to_duration("waitMs", millis)?);
         }
-        let queue = self.queue.clone();
-        let wrap = |lock| Lock::new(lock, queue);
-        self.queue.submit(id, acquire.into(), wrap);
+        if options.blocking == Some(false) {
+            acquire = acquire.deadline(Instant::now());
+        }
+        if scoped && options.keep_alive.is_none() {
+            acquire = acquire.scoped();
+        }
+        self.queue.submit(id, acquire.into(), self.wrap_lock());
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn try_acquire(
+    pub fn try_acquire(&self, id: CallId, key: Key<'_>, options: AcquireOptions) -> Result<()> {
+        let acquire = options.apply(self.inner.try_acquire(key_bytes(&key)))?;
+        let wrap = self.wrap_lock();
+        self.queue
+            .submit(id, acquire.into(), |lock: Option<_>| lock.map(wrap));
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn attach(
         &self,
         id: CallId,
         key: Key<'_>,
-        lease_ms: Option<f64>,
-        keep_alive: Option<bool>,
-        max_hold_ms: Option<f64>,
+        token: BigInt,
+        options: AcquireOptions,
     ) -> Result<()> {
-        let acquire = self.inner.try_acquire(key_bytes(&key));
-        let acquire = with_lease_options(acquire, lease_ms, keep_alive, max_hold_ms)?;
-        let queue = self.queue.clone();
-        let wrap = |lock: Option<_>| lock.map(|lock| Lock::new(lock, queue));
-        self.queue.submit(id, acquire.into(), wrap);
+        let attach = options.apply(self.inner.attach(key_bytes(&key), to_token(&token)?))?;
+        self.queue.submit(id, attach.into(), self.wrap_lock());
         Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn locked(&self, id: CallId, key: Key<'_>) {
+        self.queue
+            .submit(id, self.inner.locked(key_bytes(&key)), identity);
+    }
+
+    #[napi(catch_unwind)]
+    pub fn force_release(&self, id: CallId, key: Key<'_>) {
+        self.queue
+            .submit(id, self.inner.force_release(key_bytes(&key)), identity);
     }
 
     #[napi(catch_unwind)]
@@ -148,26 +173,46 @@ impl Client {
     }
 }
 
-fn with_lease_options<T: Send + 'static>(
-    mut acquire: Acquire<T>,
-    lease_ms: Option<f64>,
-    keep_alive: Option<bool>,
-    max_hold_ms: Option<f64>,
-) -> Result<Acquire<T>> {
-    if let Some(millis) = lease_ms {
-        acquire = acquire.lease(to_duration("leaseMs", millis)?);
+impl Client {
+    fn wrap_lock(&self) -> impl FnOnce(fairlock::Lock) -> Lock + use<> {
+        let queue = self.queue.clone();
+        |lock| Lock::new(lock, queue)
     }
-    if keep_alive == Some(true) {
-        acquire = acquire.keep_alive();
-    }
-    if let Some(millis) = max_hold_ms {
-        acquire = acquire.max_hold(to_duration("maxHoldMs", millis)?);
-    }
-    Ok(acquire)
 }
 
-fn build_client(options: ClientOptions) -> Result<fairlock::Client> {
-    let mut builder = fairlock::Client::builder();
+/// Documented in `index.d.ts`.
+#[napi(object, object_to_js = false)]
+#[derive(Default)]
+pub(crate) struct AcquireOptions {
+    pub lease_ms: Option<f64>,
+    pub keep_alive: Option<bool>,
+    pub min_hold_ms: Option<f64>,
+    pub max_hold_ms: Option<f64>,
+    pub wait_ms: Option<f64>,
+    pub blocking: Option<bool>,
+}
+
+impl AcquireOptions {
+    /// Applies the options that do not concern waiting.
+    fn apply<T: Send + 'static>(&self, mut acquire: Acquire<T>) -> Result<Acquire<T>> {
+        if let Some(millis) = self.lease_ms {
+            acquire = acquire.lease(to_duration("leaseMs", millis)?);
+        }
+        if self.keep_alive == Some(true) {
+            acquire = acquire.keep_alive();
+        }
+        if let Some(millis) = self.min_hold_ms {
+            acquire = acquire.min_hold(to_duration("minHoldMs", millis)?);
+        }
+        if let Some(millis) = self.max_hold_ms {
+            acquire = acquire.max_hold(to_duration("maxHoldMs", millis)?);
+        }
+        Ok(acquire)
+    }
+}
+
+fn build_client(options: ClientOptions, queue: CompletionQueue) -> Result<fairlock::Client> {
+    let mut builder = fairlock::Client::builder().on_log(move |record| queue.log(record.into()));
     builder = match options.servers {
         None => builder,
         Some(Either::A(server)) => builder.servers(server),
@@ -175,6 +220,9 @@ fn build_client(options: ClientOptions) -> Result<fairlock::Client> {
     };
     if let Some(name) = options.name {
         builder = builder.name(name);
+    }
+    if let Some(namespace) = options.namespace {
+        builder = builder.namespace(namespace);
     }
     builder = match options.secret {
         None => builder,

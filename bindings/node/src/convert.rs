@@ -3,7 +3,7 @@
 use crate::error::{ErrorInfo, Result};
 use fairlock::__internal::DEFAULT_ROWS;
 use fairlock::Token;
-use napi::bindgen_prelude::{BigInt, Either, Uint8ArraySlice};
+use napi::bindgen_prelude::{BigInt, Either, Uint8Array, Uint8ArraySlice};
 use std::time::Duration;
 
 /// A string or bytes. `lib/validate.js` has already rejected strings with lone surrogates.
@@ -14,6 +14,16 @@ pub(crate) fn key_bytes<'a>(key: &'a Key<'_>) -> &'a [u8] {
         Either::A(text) => text.as_bytes(),
         Either::B(bytes) => bytes,
     }
+}
+
+/// A key in an error or log record: a string if it is valid UTF-8, and bytes otherwise.
+pub(crate) type OwnedKey = Either<String, Uint8Array>;
+
+pub(crate) fn to_owned_key(key: &[u8]) -> OwnedKey {
+    String::from_utf8(key.to_vec()).map_or_else(
+        |error| Either::B(Uint8Array::new(error.into_bytes())),
+        Either::A,
+    )
 }
 
 /// Converts the option `name`. A value that would round to zero is rejected, because a zero wait

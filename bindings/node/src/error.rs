@@ -1,5 +1,6 @@
 //! Maps Rust errors to the codes from which `lib/errors.js` selects an error class.
 
+use crate::convert::{OwnedKey, to_owned_key};
 use fairlock::{Error, ErrorKind, ServerError};
 use napi::JsError;
 use napi_derive::napi;
@@ -13,6 +14,7 @@ pub(crate) struct ErrorInfo {
     pub message: String,
     /// The server's error code for `Refused`, or the cause of `LockLost`.
     pub reason: Option<String>,
+    pub key: Option<OwnedKey>,
     pub is_retryable: bool,
 }
 
@@ -22,6 +24,7 @@ impl ErrorInfo {
             code,
             message,
             reason: None,
+            key: None,
             is_retryable: false,
         }
     }
@@ -65,6 +68,7 @@ impl From<Error> for ErrorInfo {
             code,
             message,
             reason: reason.map(str::to_owned),
+            key: error.key().map(to_owned_key),
             is_retryable: error.is_retryable(),
         }
     }

@@ -10,6 +10,10 @@
 // napi does not register exports in test builds, which makes them look unused.
 #![cfg_attr(test, allow(dead_code, unused_imports))]
 #![allow(unreachable_pub, reason = "napi exports only `pub` methods")]
+#![allow(
+    clippy::result_large_err,
+    reason = "errors are converted to JavaScript at once"
+)]
 
 mod client;
 mod convert;

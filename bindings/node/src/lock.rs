@@ -1,14 +1,15 @@
 //! The native half of `lib/lock.js`.
 
-use crate::convert::{to_duration, to_millis};
+use crate::convert::{to_duration, to_millis, to_owned_key};
 use crate::error::{ErrorInfo, Result};
 use crate::queue::{CallId, Completer, CompletionQueue};
+use crate::types::LogRecord;
 use fairlock::{Error, LostReason};
 use napi::bindgen_prelude::BigInt;
 use napi_derive::napi;
 use std::convert::identity;
 
-/// An acquired lock. Its finalizer releases it on garbage collection or when the environment exits.
+/// An acquired lock. It stays held if it is garbage collected.
 #[napi]
 pub(crate) struct Lock {
     inner: fairlock::Lock,
@@ -18,6 +19,7 @@ pub(crate) struct Lock {
 #[napi]
 impl Lock {
     pub(crate) fn new(inner: fairlock::Lock, queue: CompletionQueue) -> Self {
+        queue.retain(&inner);
         Self { inner, queue }
     }
 
@@ -44,15 +46,33 @@ impl Lock {
     /// Returns a `LockLost` error if the lock has been lost.
     #[napi(catch_unwind)]
     pub fn lost_error(&self) -> Option<ErrorInfo> {
-        self.inner.lost_reason().map(lost_error)
+        let reason = self.inner.lost_reason()?;
+        Some(lost_error(reason, self.inner.key()))
     }
 
-    /// Fails with `LockLost` when the lock is lost, or succeeds when it is released or dropped.
+    /// Returns an error unless the lock is held.
+    #[napi(catch_unwind)]
+    pub fn check(&self) -> Option<ErrorInfo> {
+        self.inner.check().err().map(ErrorInfo::from)
+    }
+
+    #[napi(catch_unwind)]
+    pub fn detach(&self) -> BigInt {
+        self.inner.detach().get().into()
+    }
+
+    #[napi(catch_unwind)]
+    pub fn finish(&self, id: CallId) {
+        self.queue.submit(id, self.inner.finish(), identity);
+    }
+
+    /// Fails with `LockLost` when the lock is lost, or succeeds when it is released or detached.
     #[napi(catch_unwind)]
     pub fn watch(&self, id: CallId) {
+        let key = self.inner.key().to_vec();
         let mut guard = WatchGuard(Some(self.queue.register(id)));
         self.inner
-            .on_lost(move |reason| guard.complete(Err(lost_error(reason))));
+            .on_lost(move |reason| guard.complete(Err(lost_error(reason, &key))));
     }
 
     #[napi(catch_unwind)]
@@ -71,8 +91,25 @@ impl Lock {
     }
 }
 
-fn lost_error(reason: LostReason) -> ErrorInfo {
-    Error::lost(reason).into()
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if self.inner.is_held() {
+            let key = String::from_utf8_lossy(self.inner.key());
+            self.queue.log(LogRecord {
+                level: "warn",
+                event: "lock_discarded",
+                key: Some(to_owned_key(self.inner.key())),
+                server: None,
+                message: format!(
+                    "lock {key:?} was garbage collected without release() or detach(); it stays held"
+                ),
+            });
+        }
+    }
+}
+
+fn lost_error(reason: LostReason, key: &[u8]) -> ErrorInfo {
+    Error::lost(reason).with_key(key).into()
 }
 
 /// Completes a watch even if the core drops the callback uncalled, so that JavaScript can free it.

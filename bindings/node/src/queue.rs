@@ -5,6 +5,8 @@
 //! waits for JavaScript, so a blocked event loop delays neither renewals nor other environments.
 
 use crate::error::{ErrorInfo, Result};
+use crate::types::LogRecord;
+use fairlock::__internal::LockRegistry;
 use fairlock::{Call, CancelHandle};
 use napi::bindgen_prelude::{FnArgs, Function, ToNapiValue, Unknown};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
@@ -16,6 +18,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Assigned by `lib/queue.js` and never reused.
 pub(crate) type CallId = i64;
+
+/// The id under which log records are delivered.
+const LOG_ID: CallId = -1;
+/// Further records are dropped while the event loop is blocked.
+const MAX_QUEUED_LOGS: usize = 1024;
 
 /// A weak function: it keeps the event loop alive only while it is referenced.
 type Waker = ThreadsafeFunction<(), (), (), Status, false, true>;
@@ -37,14 +44,17 @@ struct Shared {
     /// Never cancel a call or drop a [`Value`] under this mutex: both can push a completion.
     state: Mutex<State>,
     waker: Mutex<Waker>,
+    /// The locks that have been delivered to this environment and are still held.
+    locks: LockRegistry,
 }
 
 #[derive(Default)]
 struct State {
     /// The calls that JavaScript is waiting for. Other results are discarded.
     pending: HashMap<CallId, Option<CancelHandle>>,
-    /// At most one entry per call.
+    /// At most one entry per call, and the log records.
     completed: Vec<(CallId, Result<Value>)>,
+    queued_logs: usize,
     /// Set when the environment exits.
     closed: bool,
 }
@@ -62,6 +72,7 @@ impl CompletionQueue {
             shared: Arc::new(Shared {
                 state: Mutex::default(),
                 waker: Mutex::new(waker),
+                locks: LockRegistry::new(),
             }),
         };
         env.add_env_cleanup_hook(queue.clone(), |queue| queue.close())?;
@@ -74,14 +85,18 @@ impl CompletionQueue {
     /// are written together. Returns whether the caller must call [`uncork`](Self::uncork).
     #[napi(catch_unwind)]
     pub fn drain<'a>(&self, env: &'a Env, on_complete: OnComplete<'a>) -> napi::Result<bool> {
-        let batch = mem::take(&mut self.state().completed);
+        let batch = {
+            let mut state = self.state();
+            state.queued_logs = 0;
+            mem::take(&mut state.completed)
+        };
         let corked = batch.len() > 1;
         if corked {
             fairlock::__internal::cork();
         }
         for (id, result) in batch {
             let pending = self.state().pending.remove(&id);
-            if pending.is_none() {
+            if pending.is_none() && id != LOG_ID {
                 // The call was cancelled. If it acquired a lock, dropping the result releases it.
                 continue;
             }
@@ -109,6 +124,16 @@ impl CompletionQueue {
         }
     }
 
+    /// Cancels pending calls and releases the environment's locks, blocking for at most 1 s.
+    #[napi(catch_unwind)]
+    pub fn release_all(&self) {
+        let pending = mem::take(&mut self.state().pending);
+        for handle in pending.into_values().flatten() {
+            handle.cancel();
+        }
+        self.shared.locks.release_all(|_| true);
+    }
+
     /// Sets whether the queue keeps the event loop alive.
     #[napi(catch_unwind)]
     pub fn set_referenced(&self, env: &Env, referenced: bool) -> napi::Result<()> {
@@ -123,19 +148,17 @@ impl CompletionQueue {
 }
 
 impl CompletionQueue {
-    /// Starts a client call. `convert` maps its result to a JavaScript type.
-    pub(crate) fn submit<T: Send + 'static, V: ToNapiValue + Send + 'static>(
+    /// Starts a client call. `convert` maps its result to a JavaScript type on delivery.
+    pub(crate) fn submit<T: Send + 'static, V: ToNapiValue>(
         &self,
         id: CallId,
         call: Call<T>,
         convert: impl FnOnce(T) -> V + Send + 'static,
     ) {
-        let completer = Completer {
-            queue: self.clone(),
-            id,
-        };
+        let queue = self.clone();
+        let defer = |value| -> Value { Box::new(|env| convert(value).into_unknown(env)) };
         let handle =
-            call.submit(|result| completer.complete(result.map(convert).map_err(Into::into)));
+            call.submit(move |result| queue.push(id, result.map(defer).map_err(Into::into)));
         // The call may have completed already, but only this thread drains the queue.
         self.state().pending.insert(id, Some(handle));
     }
@@ -146,6 +169,20 @@ impl CompletionQueue {
         Completer {
             queue: self.clone(),
             id,
+        }
+    }
+
+    /// Keeps `lock` held until it is released, detached or lost, or the environment exits.
+    pub(crate) fn retain(&self, lock: &fairlock::Lock) {
+        self.shared.locks.insert(lock, 0);
+    }
+
+    pub(crate) fn log(&self, record: LogRecord) {
+        let mut state = self.state();
+        if state.queued_logs < MAX_QUEUED_LOGS {
+            state.queued_logs += 1;
+            drop(state);
+            self.push(LOG_ID, Ok(Box::new(|env| record.into_unknown(env))));
         }
     }
 
@@ -164,17 +201,12 @@ impl CompletionQueue {
         }
     }
 
-    /// Cancels pending calls and drops undelivered results. Locks that JavaScript already owns
-    /// are released by their finalizers.
+    /// Runs when the environment is destroyed. A terminated worker emits no `exit` event.
     fn close(&self) {
-        let closed = State {
-            closed: true,
-            ..State::default()
-        };
-        let state = mem::replace(&mut *self.state(), closed);
-        for handle in state.pending.into_values().flatten() {
-            handle.cancel();
-        }
+        self.state().closed = true;
+        self.release_all();
+        let undelivered = mem::take(&mut self.state().completed);
+        drop(undelivered);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -1,6 +1,7 @@
 //! Plain result objects, documented under the same names in `index.d.ts`.
 
-use crate::convert::to_millis;
+use crate::convert::{OwnedKey, to_millis, to_owned_key};
+use fairlock::LogLevel;
 use napi::bindgen_prelude::{BigInt, Uint8Array};
 use napi_derive::napi;
 
@@ -57,6 +58,15 @@ pub(crate) struct Status {
     pub connections: f64,
     pub standbys: Vec<String>,
     pub peers: Vec<String>,
+}
+
+#[napi(object, object_from_js = false)]
+pub(crate) struct LogRecord {
+    pub level: &'static str,
+    pub event: &'static str,
+    pub key: Option<OwnedKey>,
+    pub server: Option<String>,
+    pub message: String,
 }
 
 /// Decodes a key or name, replacing invalid UTF-8.
@@ -140,6 +150,22 @@ impl From<fairlock::Status> for Status {
             connections: status.connections as f64,
             standbys: status.standbys,
             peers: status.peers,
+        }
+    }
+}
+
+impl From<&fairlock::LogRecord> for LogRecord {
+    fn from(record: &fairlock::LogRecord) -> Self {
+        Self {
+            level: match record.level {
+                LogLevel::Debug => "debug",
+                LogLevel::Info => "info",
+                LogLevel::Warn => "warn",
+            },
+            event: record.event,
+            key: record.key.as_deref().map(to_owned_key),
+            server: record.server.clone(),
+            message: record.message.clone(),
         }
     }
 }

@@ -1,19 +1,18 @@
 // Acquiring, renewing, releasing and losing locks.
 
 import assert from 'node:assert/strict'
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import test from 'node:test'
 import { inspect } from 'node:util'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { Worker } from 'node:worker_threads'
 import { Client, Lock, LockLost } from '../index.mjs'
 import {
   eventually,
   mockServer,
   newClient,
   newKey,
-  packageDir,
   rejection,
   sleep,
   startServer,
@@ -432,65 +431,22 @@ test('a rejected renewal is reported once', async (t) => {
   assert.equal(lock.lostSignal.reason.reason, 'taken')
 })
 
-test('GC releases a lock with listeners', async (t) => {
-  const client = newClient(t, server)
-  const keys = [newKey(), newKey()]
-  await (async () => {
-    await client.acquire(keys[0])
-    const lock = await client.acquire(keys[1], { onLost: () => lock.release() })
-    lock.lostSignal.addEventListener('abort', () => lock.key)
-  })()
-  for (const key of keys) {
-    await eventually(async () => {
-      collectGarbage()
-      await sleep(1)
-      return !(await client.inspect(key)).held
-    })
-  }
-})
-
-test('GC releases locks granted in a batch', async (t) => {
-  const client = newClient(t, server)
-  const prefix = newKey()
-  const abandon = async (index) => {
-    await client.acquire(`${prefix}/${index}`)
-  }
-  const use = async (index) => {
-    for (let round = 0; round < 3; round++)
-      await (await client.acquire(`${prefix}/used/${index}`)).release()
-  }
-  // Mix abandoned and released locks, then block the event loop to force one large batch.
-  await Promise.all(
-    Array.from({ length: 20 }, (_, index) => Promise.all([abandon(index), use(index)])),
-  )
-  const late = Promise.all(Array.from({ length: 20 }, (_, index) => abandon(20 + index)))
-  await Promise.resolve()
-  const deadline = performance.now() + 100
-  while (performance.now() < deadline);
-  await late
-  await eventually(async () => {
-    collectGarbage()
-    await sleep(1)
-    return (await client.locks({ prefix: `${prefix}/` })).locks.length === 0
-  })
-})
-
-test('GC releases a lock in an idle worker', async (t) => {
-  const client = newClient(t, server)
+test('GC keeps a lock and its listeners, and warns', async (t) => {
   const key = newKey()
-  const worker = new Worker(
-    `
-    const { parentPort } = require('node:worker_threads')
-    const { Client } = require(${JSON.stringify(packageDir)})
-    const collectGarbage = require('node:vm').runInNewContext('gc')
-    const client = new Client(${JSON.stringify(server.address)})
-    const abandon = async () => { await client.acquire(${JSON.stringify(key)}) }
-    abandon().then(() => { parentPort.postMessage('holding'); setInterval(collectGarbage, 5) })`,
-    { eval: true },
-  )
-  t.after(() => worker.terminate())
-  await once(worker, 'message')
-  await eventually(async () => !(await client.inspect(key)).held)
+  const events = []
+  const onLog = (record) => record.key === key && events.push(record.event)
+  subscribe('fairlock', onLog)
+  t.after(() => unsubscribe('fairlock', onLog))
+  let lost
+  const options = { leaseMs: 3_000, keepAlive: true, onLost: (error) => (lost = error) }
+  await new Client(server.address).acquire(key, options).then(() => {})
+  await eventually(() => (collectGarbage(), events.length > 0))
+
+  // Only a renewal can detect the forced release.
+  assert.equal(await newClient(t, server).forceRelease(key), true)
+  await eventually(() => lost)
+  assert.deepEqual([lost.reason, lost.key], ['taken', key])
+  assert.deepEqual(events, ['lock_discarded', 'lock_lost'])
 })
 
 test('GC of a released lock affects no other lock', async (t) => {

@@ -53,6 +53,21 @@ test('a held lock is released at exit', async (t) => {
   await eventually(async () => !(await client.inspect(key)).held)
 })
 
+test('process.exit releases all but detached locks', async (t) => {
+  const client = newClient(t, server)
+  const [held, detached] = [newKey(), newKey()]
+  await assertCleanExit(`${prelude} globalThis.lock = await client.acquire('${held}')
+    ;(await client.acquire('${detached}')).detach()
+    process.exit()`)
+  assert.deepEqual([await client.locked(held), await client.locked(detached)], [false, true])
+})
+
+test('a loss that is found at exit causes a warning', async () => {
+  const { errors } = await runScript(`${prelude} globalThis.lock = await client.acquire('${newKey()}')
+    await client.forceRelease(lock.key)`)
+  assert.match(errors, /FairlockWarning: lock lost/)
+})
+
 test('a pending acquire prevents exit', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
@@ -104,12 +119,14 @@ test('an uncaught error is reported normally', async () => {
   assert.match(result.errors, /application error/)
 })
 
-test('a lost lock causes no unhandled rejection', async () => {
-  await assertCleanExit(`${prelude}
+test('a lost lock causes a warning, but no unhandled rejection', async () => {
+  const result = await runScript(`${prelude}
     const lock = await client.acquire('${newKey()}', { leaseMs: 50 })
     lock.lostSignal
     await new Promise((resolve) => setTimeout(resolve, 100))
     await client.close()`)
+  assert.equal(result.code, 0)
+  assert.match(result.errors, /FairlockWarning: lock lost: the lease expired/)
 })
 
 test('a server prevents exit until stop or unref', async () => {

@@ -1,0 +1,65 @@
+// Scopes, detached locks and JSON.
+
+import assert from 'node:assert/strict'
+import test from 'node:test'
+import { inspect } from 'node:util'
+import { Fence } from '../index.mjs'
+import { newClient, newKey, rejection, startServer } from './helpers.mjs'
+
+const server = await startServer()
+const roundTrip = (value) => JSON.parse(JSON.stringify(value))
+
+test('a scope reports a loss unless the body threw or released', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const lose = (then) => client.withLock(key, (lock) => client.forceRelease(key).then(() => then(lock)))
+  await assert.rejects(lose(() => {}), { name: 'LockLost', reason: 'taken', key })
+  await assert.rejects(lose(() => assert.fail('body')), { message: 'body' })
+  assert.equal(await lose((lock) => lock.release()), false)
+
+  const lock = await client.acquire(key)
+  lock.check()
+  await client.close()
+  assert.throws(() => lock.check(), { name: 'LockLost', reason: 'closed', key })
+  await assert.rejects(lock[Symbol.asyncDispose](), { name: 'LockLost' })
+})
+
+test('a scope renews by default', async (t) => {
+  const client = newClient(t, server)
+  const run = (options) => client.withLock(newKey(), { maxHoldMs: 60_000, ...options }, () => {})
+  await run({})
+  await assert.rejects(run({ leaseMs: 5_000 }), /maxHoldMs requires keepAlive/)
+  await assert.rejects(run({ keepAlive: false }), /maxHoldMs requires keepAlive/)
+})
+
+test('blocking: false fails during a minimum hold', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const run = (options) => client.withLock(key, options, () => {})
+  await run({ minHoldMs: 60_000, waitMs: Infinity })
+  await assert.rejects(run({ blocking: false }), { name: 'WaitTimeout', key })
+  await assert.rejects(run({ blocking: false, waitMs: 5 }), RangeError)
+})
+
+test('a lock can be passed as JSON', async (t) => {
+  const client = newClient(t, server)
+  const { key, token } = await client.withLock(newKey(), (lock) => (lock.detach(), roundTrip(lock)))
+  assert.equal(roundTrip(await client.inspect(key)).token, token)
+  assert.equal(roundTrip(await client.locks({ prefix: key })).locks[0].token, token)
+  const fence = new Fence()
+  fence.check(key, token)
+  assert.throws(() => fence.check(key, '1'), { name: 'StaleToken', key })
+
+  assert.equal(await (await client.attach(key, token)).release(), true)
+  const error = roundTrip(await rejection(client.attach(key, token)))
+  assert.deepEqual([error.name, error.reason, error.key], ['LockLost', 'taken', key])
+  await assert.rejects(client.attach(key, '0x1'), /token must be a decimal integer, got "0x1"/)
+})
+
+test('a URL authenticates and its secret is not shown', async (t) => {
+  const { address } = await startServer({ secret: 'hunter2/hunter2/hunter2' })
+  const client = newClient(t, `fairlock://:hunter2%2Fhunter2%2Fhunter2@${address}`, { namespace: 'app:' })
+  assert.equal(await client.locked('k'), false)
+  assert.deepEqual(roundTrip(client), { servers: [address], namespace: 'app:', closed: false })
+  assert.doesNotMatch(inspect(client), /hunter2/)
+})
