@@ -1,9 +1,9 @@
 //! Acquiring locks, blocking or with a callback, and cancellation.
 
-use crate::args::{bytes, output, required};
+use crate::args::{self, bytes, output, required};
 use crate::callback::{CallbackGuard, LossListener, UserData, WaitGroup, block_on};
 use crate::client::fairlock_client;
-use crate::error::{Result, catch};
+use crate::error::{Error, Result, catch};
 use crate::lock::fairlock_lock;
 use crate::options::{acquire_options, fairlock_options};
 use crate::types::fairlock_status;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Receives the result of an asynchronous acquire, and takes ownership of `lock`.
 ///
-/// `lock` is NULL on failure, and if fairlock_try_acquire_async() found the key held.
+/// `lock` is NULL unless `status` is FAIRLOCK_OK.
 pub type fairlock_acquire_callback = Option<
     unsafe extern "C" fn(data: *mut c_void, status: fairlock_status, lock: *mut fairlock_lock),
 >;
@@ -49,7 +49,8 @@ pub unsafe extern "C" fn fairlock_acquire(
 
 /// Like fairlock_acquire(), but does not queue and ignores `wait_ms`.
 ///
-/// If the key is held, returns FAIRLOCK_OK and sets `*lock` to NULL, so check both.
+/// Errors: FAIRLOCK_WOULD_BLOCK if the key is held, and the "Request errors" at the top of this
+/// header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_try_acquire(
     client: *const fairlock_client,
@@ -63,6 +64,30 @@ pub unsafe extern "C" fn fairlock_try_acquire(
     catch(|| unsafe {
         let request = Request::new(client, key, key_length, options, immediate);
         acquire_blocking(request, output(lock))
+    })
+}
+
+/// Takes over a lock that was detached with fairlock_lock_detach(), usually by another process, and
+/// renews it for `lease_ms`. `options` may be NULL; `wait_ms` and `min_hold_ms` must be 0.
+///
+/// Errors: FAIRLOCK_LOCK_LOST if `token` no longer holds `key`, and the "Request errors" at the top
+/// of this header.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_attach(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    token: u64,
+    options: *const fairlock_options,
+    lock: *mut *mut fairlock_lock,
+) -> fairlock_status {
+    // SAFETY: as in `fairlock_acquire`.
+    catch(|| unsafe {
+        let (lock, token) = (output(lock), args::token(token)?);
+        let request = Request::new(client, key, key_length, options, |client, key, wait| {
+            client.attach(key, token).wait(wait)
+        });
+        acquire_blocking(request, lock)
     })
 }
 
@@ -148,7 +173,7 @@ impl<T: Send + 'static> Request<T> {
         key: *const c_void,
         key_length: usize,
         options: *const fairlock_options,
-        build: fn(&Client, &[u8], Duration) -> Acquire<T>,
+        build: impl FnOnce(&Client, &[u8], Duration) -> Acquire<T>,
     ) -> Result<Self> {
         // SAFETY: guaranteed by the caller.
         let (client, key, options) = unsafe {
@@ -164,6 +189,7 @@ impl<T: Send + 'static> Request<T> {
 
         let mut acquire = build(&client.inner, key, Duration::from_millis(options.wait_ms))
             .lease(Duration::from_millis(options.lease_ms))
+            .min_hold(Duration::from_millis(options.min_hold_ms))
             .on_lost(move |reason| notifier.notify(reason));
         if options.keep_alive != 0 {
             acquire = acquire.keep_alive();
@@ -187,18 +213,27 @@ fn immediate(client: &Client, key: &[u8], _wait: Duration) -> TryAcquire {
     client.try_acquire(key)
 }
 
+fn granted(lock: impl Into<Option<Lock>>) -> Result<Lock> {
+    let would_block = || {
+        Error::new(
+            fairlock_status::FAIRLOCK_WOULD_BLOCK,
+            "lock is already held",
+        )
+    };
+    lock.into().ok_or_else(would_block)
+}
+
 fn acquire_blocking<T: Into<Option<Lock>> + Send + 'static>(
     request: Result<Request<T>>,
     out: Option<&mut *mut fairlock_lock>,
 ) -> Result<()> {
     let (request, out) = (request?, required(out, "lock")?);
-    if let Some(lock) = block_on(request.acquire)?.into() {
-        *out = Box::into_raw(fairlock_lock::new(
-            lock,
-            request.listener,
-            request.callbacks,
-        ));
-    }
+    let lock = granted(block_on(request.acquire)?)?;
+    *out = Box::into_raw(fairlock_lock::new(
+        lock,
+        request.listener,
+        request.callbacks,
+    ));
     Ok(())
 }
 
@@ -225,7 +260,13 @@ unsafe fn acquire_async<T: Into<Option<Lock>> + Send + 'static>(
     });
     cancellation.attach(request.acquire.submit(move |result| {
         let wrap = |lock| fairlock_lock::new(lock, request.listener, request.callbacks);
-        guard.complete(result.map(|lock| lock.into().map(wrap)).map_err(Into::into));
+        guard.complete(
+            result
+                .map_err(Into::into)
+                .and_then(granted)
+                .map(wrap)
+                .map(Some),
+        );
     }));
     Ok(())
 }

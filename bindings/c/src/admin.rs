@@ -6,7 +6,7 @@ use crate::client::fairlock_client;
 use crate::error::{Result, catch, catch_or_default};
 use crate::types::{fairlock_status, millis, nul_terminated};
 use fairlock::{HeldLock, KeyState, LostReason, Status, Waiter};
-use std::ffi::{c_char, c_void};
+use std::ffi::{c_char, c_int, c_void};
 use std::ptr;
 use std::time::Duration;
 
@@ -319,6 +319,63 @@ pub unsafe extern "C" fn fairlock_result_next(
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_result_free(result: Option<Box<fairlock_result>>) {
     drop(result);
+}
+
+/// Sets `*locked` to 1 if any client holds `key`, and to 0 otherwise. The answer can be out of date
+/// when it arrives.
+///
+/// Errors: the "Request errors" at the top of this header.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_locked(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    locked: *mut c_int,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: `locked` is NULL or writable, `client` is NULL or a live handle, and `key` is
+        // NULL or readable for `key_length` bytes.
+        let (locked, client, key) = unsafe {
+            (
+                output(locked),
+                client.as_ref(),
+                bytes(key, key_length, "key")?,
+            )
+        };
+        let (client, locked) = (required(client, "client")?, required(locked, "locked")?);
+        *locked = block_on(client.inner.locked(key))?.into();
+        Ok(())
+    })
+}
+
+/// Releases the current grant of `key`, ignoring its `min_hold_ms`. Unless `released` is NULL, it
+/// receives 1, or 0 if there was no grant. The holder keeps running until its next renewal or
+/// release.
+///
+/// Errors: FAIRLOCK_RELEASE_UNCONFIRMED and the "Request errors" at the top of this header.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_force_release(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    released: *mut c_int,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: `released` is NULL or writable, `client` is NULL or a live handle, and `key` is
+        // NULL or readable for `key_length` bytes.
+        let (released, client, key) = unsafe {
+            (
+                output(released),
+                client.as_ref(),
+                bytes(key, key_length, "key")?,
+            )
+        };
+        let was_held = block_on(required(client, "client")?.inner.force_release(key))?;
+        if let Some(released) = released {
+            *released = was_held.into();
+        }
+        Ok(())
+    })
 }
 
 /// Releases a lock by its token, and blocks until a server confirms it. The lock may belong to

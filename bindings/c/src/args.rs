@@ -6,6 +6,9 @@ use std::ffi::{CStr, c_char, c_void};
 use std::ptr::NonNull;
 use std::slice;
 
+/// `FAIRLOCK_NUL_TERMINATED` in `cbindgen.toml`.
+const NUL_TERMINATED: usize = usize::MAX;
+
 pub(crate) fn required<T>(value: Option<T>, name: &str) -> Result<T> {
     value.ok_or_else(|| Error::invalid_argument(format!("{name} must not be NULL")))
 }
@@ -26,13 +29,18 @@ pub(crate) unsafe fn output<'a, T: Default>(pointer: *mut T) -> Option<&'a mut T
 
 /// # Safety
 ///
-/// `pointer` must be NULL or point to `length` bytes that are readable for `'a`.
+/// `pointer` must be NULL or point to `length` bytes that are readable for `'a`. If `length` is
+/// [`NUL_TERMINATED`], they end at a NUL.
 pub(crate) unsafe fn bytes<'a>(
     pointer: *const c_void,
     length: usize,
     name: &str,
 ) -> Result<&'a [u8]> {
     required(NonNull::new(pointer.cast_mut()), name)?;
+    if length == NUL_TERMINATED {
+        // SAFETY: guaranteed by the caller.
+        return Ok(unsafe { CStr::from_ptr(pointer.cast()) }.to_bytes());
+    }
     if isize::try_from(length).is_err() {
         return Err(Error::invalid_argument(format!(
             "invalid {name}_length {length}"

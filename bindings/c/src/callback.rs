@@ -43,6 +43,8 @@ pub(crate) struct UserData(pub(crate) *mut c_void);
 
 // SAFETY: the pointer is only passed back to C, whose callbacks must accept it on any thread.
 unsafe impl Send for UserData {}
+// SAFETY: as above.
+unsafe impl Sync for UserData {}
 
 impl UserData {
     /// Closures use this method because capturing only the field would not be `Send`.

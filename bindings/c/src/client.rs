@@ -3,6 +3,7 @@
 use crate::args::{output, required};
 use crate::callback::{WaitGroup, block_on, in_callback};
 use crate::error::{catch, catch_or_default};
+use crate::log::Logger;
 use crate::options::{client_builder, fairlock_client_options};
 use crate::types::fairlock_status;
 use fairlock::__internal::join_background_thread;
@@ -22,12 +23,14 @@ static OPEN_CLIENTS: AtomicUsize = AtomicUsize::new(0);
 pub struct fairlock_client {
     pub(crate) inner: Client,
     pub(crate) callbacks: WaitGroup,
+    logger: Logger,
 }
 
 /// Creates a client that connects in the background. Free it with fairlock_client_close().
 ///
 /// `servers` is a comma-separated list of "host" or "host:port", in any order. The default port is
-/// 7420. NULL selects $FAIRLOCK_SERVERS, or else "127.0.0.1:7420". `options` may be NULL.
+/// 7420. It can also be a URL: "fairlock://[user:password@]a,b", or "fairlocks://" for TLS.
+/// NULL selects $FAIRLOCK_SERVERS, or else "127.0.0.1:7420". `options` may be NULL.
 ///
 /// Errors: FAIRLOCK_INVALID_ARGUMENT if an address, option or environment variable is invalid or
 /// a file cannot be loaded, or FAIRLOCK_CONNECTION_FAILED if the background thread cannot start.
@@ -38,13 +41,21 @@ pub unsafe extern "C" fn fairlock_client_open(
     client: *mut *mut fairlock_client,
 ) -> fairlock_status {
     catch(|| {
+        let callbacks = WaitGroup::default();
+        let logger = Logger::new(callbacks.clone());
         // SAFETY: `client` is NULL or writable, `servers` is NULL or NUL-terminated, and `options`
         // is NULL or initialized.
-        let (client, builder) = unsafe { (output(client), client_builder(servers, options)?) };
+        let (client, builder) = unsafe {
+            (
+                output(client),
+                client_builder(servers, options, logger.clone())?,
+            )
+        };
         let client = required(client, "client")?;
         *client = Box::into_raw(Box::new(fairlock_client {
             inner: builder.build()?,
-            callbacks: WaitGroup::default(),
+            callbacks,
+            logger,
         }));
         OPEN_CLIENTS.fetch_add(1, SeqCst);
         Ok(())
@@ -85,8 +96,10 @@ pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
         let mut result = Ok(());
         if in_callback() {
             borrowed.inner.close().submit(drop);
+            borrowed.logger.stop();
         } else {
             result = block_on(borrowed.inner.close());
+            borrowed.logger.stop();
             borrowed.callbacks.wait();
         }
         // SAFETY: the caller has passed ownership.

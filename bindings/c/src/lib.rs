@@ -29,6 +29,7 @@ mod client;
 
 mod acquire;
 mod lock;
+mod log;
 
 mod admin;
 mod fence;

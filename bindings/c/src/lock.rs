@@ -117,6 +117,14 @@ pub extern "C" fn fairlock_lock_held(lock: Option<&fairlock_lock>) -> c_int {
     catch_or_default(|| Ok(required(lock, "lock")?.inner.is_held().into()))
 }
 
+/// Like fairlock_lock_held(), but returns a status and sets the last error.
+///
+/// Errors: FAIRLOCK_LOCK_LOST and FAIRLOCK_FORKED.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_lock_check(lock: Option<&fairlock_lock>) -> fairlock_status {
+    catch(|| Ok(required(lock, "lock")?.inner.check()?))
+}
+
 /// Renews the lock so that it expires no earlier than `lease_ms` from now. Pass 0 to use
 /// fairlock_lock_lease_ms(). Blocks until the renewal is confirmed or the lock is lost. See
 /// "Leases" in docs/semantics.md.
@@ -224,7 +232,8 @@ pub unsafe extern "C" fn fairlock_release_async(
 
 /// Stops renewing a lock, frees the handle and returns the token, without releasing the lock.
 ///
-/// The key stays locked until the lease expires or the token is passed to fairlock_release_token().
+/// The key stays locked until the lease expires. Until then, any process can pass the token to
+/// fairlock_attach() or fairlock_release_token().
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_detach(lock: *mut fairlock_lock) -> u64 {
     catch_or_default(|| {

@@ -4,7 +4,9 @@
 //! in `cbindgen.toml`.
 
 use crate::args;
+use crate::callback::UserData;
 use crate::error::{Error, Result};
+use crate::log::{Logger, fairlock_log_callback};
 use crate::types::fairlock_lost_callback;
 use fairlock::{Client, ClientBuilder, FollowRedirects};
 use std::ffi::{c_char, c_int, c_void};
@@ -67,6 +69,13 @@ pub struct fairlock_client_options {
     /// The name that server certificates must match.
     /// Default: $FAIRLOCK_SERVER_NAME, or else the host of each address.
     pub server_name: *const c_char,
+    /// A literal prefix for all keys. Returned keys omit it. Default: $FAIRLOCK_NAMESPACE.
+    pub key_namespace: *const c_char,
+    /// Receives reconnects, failovers, lost locks and failed releases, until
+    /// fairlock_client_close() returns. It also runs in forked children. Default: NULL.
+    pub on_log: fairlock_log_callback,
+    /// The `data` argument of `on_log`.
+    pub on_log_data: *mut c_void,
 }
 
 /// Options for acquiring a lock. Initialize them with FAIRLOCK_OPTIONS_INIT.
@@ -92,6 +101,9 @@ pub struct fairlock_options {
     pub on_lost: fairlock_lost_callback,
     /// The `data` argument of `on_lost`.
     pub on_lost_data: *mut c_void,
+    /// Keeps the key locked for at least this long after the grant, even if the lock is released or
+    /// expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: 0.
+    pub min_hold_ms: u64,
 }
 
 /// # Safety
@@ -112,6 +124,7 @@ pub(crate) unsafe fn acquire_options(options: *const fairlock_options) -> Result
 pub(crate) unsafe fn client_builder(
     servers: *const c_char,
     options: *const fairlock_client_options,
+    logger: Logger,
 ) -> Result<ClientBuilder> {
     let defaults = fairlock_client_options {
         connect_timeout_ms: FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS,
@@ -121,7 +134,12 @@ pub(crate) unsafe fn client_builder(
     let options = unsafe { read_versioned(options, defaults) }?;
     let invalid = |name, value| Error::invalid_argument(format!("invalid {name} value {value}"));
 
-    let mut builder = Client::builder()
+    let mut builder = logger
+        .install(
+            Client::builder(),
+            options.on_log,
+            UserData(options.on_log_data),
+        )
         .connect_timeout(Duration::from_millis(options.connect_timeout_ms))
         .retry_for(Duration::from_millis(options.retry_for_ms))
         .follow_redirects(match options.follow_redirects {
@@ -129,9 +147,14 @@ pub(crate) unsafe fn client_builder(
             FAIRLOCK_FOLLOW_LISTED => FollowRedirects::Listed,
             other => return Err(invalid("follow_redirects", other)),
         });
-    let strings: [(_, _, fn(_, _) -> _); 8] = [
+    let strings: [(_, _, fn(_, _) -> _); 9] = [
         ("servers", servers, ClientBuilder::servers),
         ("name", options.name, ClientBuilder::name),
+        (
+            "key_namespace",
+            options.key_namespace,
+            ClientBuilder::namespace,
+        ),
         ("secret", options.secret, ClientBuilder::secret),
         (
             "secret_file",

@@ -32,6 +32,8 @@ pub enum fairlock_status {
     FAIRLOCK_FORKED = 9,
     /// The call was cancelled with fairlock_cancel().
     FAIRLOCK_CANCELLED = 10,
+    /// fairlock_try_acquire() found the key held.
+    FAIRLOCK_WOULD_BLOCK = 11,
     /// An embedded server could not start, or stopped with an error.
     FAIRLOCK_SERVER_FAILED = 100,
     /// A blocking function was called from a callback.
@@ -92,6 +94,7 @@ pub extern "C" fn fairlock_status_string(status: c_int) -> *const c_char {
         (FAIRLOCK_CLOSED, c"FAIRLOCK_CLOSED"),
         (FAIRLOCK_FORKED, c"FAIRLOCK_FORKED"),
         (FAIRLOCK_CANCELLED, c"FAIRLOCK_CANCELLED"),
+        (FAIRLOCK_WOULD_BLOCK, c"FAIRLOCK_WOULD_BLOCK"),
         (FAIRLOCK_SERVER_FAILED, c"FAIRLOCK_SERVER_FAILED"),
         (FAIRLOCK_WOULD_DEADLOCK, c"FAIRLOCK_WOULD_DEADLOCK"),
         (FAIRLOCK_INTERNAL, c"FAIRLOCK_INTERNAL"),

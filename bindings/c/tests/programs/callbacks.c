@@ -51,7 +51,7 @@ static void async_success(void)
 
     OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, on_acquire, &second, NULL));
     event_wait(&second.event, 1);
-    CHECK(second.status == FAIRLOCK_OK && second.lock == NULL);
+    CHECK(second.status == FAIRLOCK_WOULD_BLOCK && second.lock == NULL);
 
     OK(fairlock_lock_renew_async(outcome.lock, 40000, on_done, &renewal));
     event_wait(&renewal.event, 1);

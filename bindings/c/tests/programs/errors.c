@@ -354,7 +354,7 @@ static void invalid_options(void)
 
     INVALID(fairlock_acquire(client, "", 0, NULL, &lock));
     INVALID(fairlock_acquire(client, too_long, sizeof too_long, NULL, &lock));
-    INVALID(fairlock_acquire(client, "k", SIZE_MAX, NULL, &lock));
+    INVALID(fairlock_acquire(client, "k", SIZE_MAX - 1, NULL, &lock));
 
     static const struct {
         uint64_t lease_ms, wait_ms, max_hold_ms;

@@ -54,7 +54,7 @@ static void use_new_client(void *data)
     fairlock_client *client = open_client_at(fixture->address);
     fairlock_lock *lock, *none;
     OK(fairlock_acquire(client, KEY("child"), NULL, &lock));
-    OK(fairlock_try_acquire(client, KEY("parent"), NULL, &none));
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("parent"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release(lock));
     fairlock_client_close(client);
@@ -73,7 +73,7 @@ static void use_inherited_client(void *data)
     struct fixture *fixture = data;
     fairlock_lock *lock, *none;
     OK(fairlock_acquire(fixture->client, KEY("child"), NULL, &lock));
-    OK(fairlock_try_acquire(fixture->client, KEY("parent"), NULL, &none));
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(fixture->client, KEY("parent"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release(lock));
     OK(fairlock_acquire_async(fixture->client, KEY("child"), NULL, count_completion, fixture,

@@ -83,7 +83,7 @@ static void try_acquire(void)
 
     OK(fairlock_try_acquire(client, KEY("k"), NULL, &lock));
     CHECK(lock != NULL);
-    OK(fairlock_try_acquire(client, KEY("k"), NULL, &second));
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &second));
     CHECK(second == NULL);
     OK(fairlock_release(second));
     OK(fairlock_release(lock));
@@ -133,7 +133,7 @@ static void keep_alive_renews(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     sleep_ms(1600);
     CHECK(fairlock_lock_held(lock));
-    OK(fairlock_try_acquire(other, KEY("k"), NULL, &none));
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(other, KEY("k"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release(lock));
 
@@ -286,7 +286,7 @@ static void detach(void)
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     uint64_t token = fairlock_lock_token(lock);
     CHECK(fairlock_lock_detach(lock) == token);
-    OK(fairlock_try_acquire(client, KEY("k"), NULL, &none));
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release_token(client, KEY("k"), token));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release_token(client, KEY("k"), token));
@@ -380,6 +380,65 @@ static void queries(void)
     OK(fairlock_server_stop(server));
 }
 
+static void count_lost_locks(void *data, fairlock_log_level level, const char *event,
+                             const char *message)
+{
+    if (strcmp(event, "lock_lost") == 0) {
+        CHECK(level == FAIRLOCK_LOG_WARN && strstr(message, "app:k") != NULL);
+        event_signal(data);
+    }
+}
+
+static void attach_in_namespace(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *plain = open_client(server), *client;
+    struct event logged = EVENT_INIT;
+    fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    options.key_namespace = "app:";
+    options.on_log = count_lost_locks;
+    options.on_log_data = &logged;
+    OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
+
+    fairlock_lock *lock;
+    OK(fairlock_acquire(plain, "app:k", FAIRLOCK_NUL_TERMINATED, NULL, &lock));
+    uint64_t token = fairlock_lock_detach(lock);
+    OK(fairlock_attach(client, KEY("k"), token, NULL, &lock));
+    CHECK_STR("k", fairlock_lock_key(lock, NULL));
+    OK(fairlock_lock_check(lock));
+
+    OK(fairlock_force_release(plain, KEY("app:k"), NULL));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_check(lock));
+    event_wait(&logged, 1);
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_attach(client, KEY("k"), token, NULL, &lock));
+
+    fairlock_client_close(client);
+    fairlock_client_close(plain);
+    OK(fairlock_server_stop(server));
+}
+
+static void min_hold(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    options.min_hold_ms = TIMEOUT_SECONDS * 1000;
+    fairlock_lock *lock;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    OK(fairlock_release(lock));
+
+    for (int expected = 1; expected >= 0; expected--) {
+        int locked, released;
+        OK(fairlock_locked(client, KEY("k"), &locked));
+        OK(fairlock_force_release(client, KEY("k"), &released));
+        CHECK(locked == expected && released == expected);
+    }
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
 static void fence_rejects_stale_tokens(void)
 {
     fairlock_fence *fence = fairlock_fence_new();
@@ -409,6 +468,8 @@ int main(int argc, char **argv)
         TEST(on_lost_is_replaceable),
         TEST(close_reports_loss),
         TEST(detach),
+        TEST(attach_in_namespace),
+        TEST(min_hold),
         TEST(queries),
         TEST(fence_rejects_stale_tokens),
         {NULL, NULL},
