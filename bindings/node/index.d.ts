@@ -299,7 +299,15 @@ export class Lock implements AsyncDisposable {
  */
 export interface LogRecord {
   level: 'debug' | 'info' | 'warn'
-  event: 'connected' | 'connect_failed' | 'disconnected' | 'reconnected' | 'failover' | 'lock_lost' | 'lock_discarded' | 'release_failed'
+  event:
+    | 'connected'
+    | 'connect_failed'
+    | 'disconnected'
+    | 'reconnected'
+    | 'failover'
+    | 'lock_lost'
+    | 'lock_discarded'
+    | 'release_failed'
   /** The key concerned, as a string if it is valid UTF-8. */
   key?: Key
   /** The server concerned, as `host:port`. */

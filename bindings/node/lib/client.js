@@ -32,7 +32,11 @@ const ATTACH_OPTIONS = {
   onLost: validate.callback,
 }
 const TRY_ACQUIRE_OPTIONS = { ...ATTACH_OPTIONS, minHoldMs: validate.number }
-const ACQUIRE_OPTIONS = { ...TRY_ACQUIRE_OPTIONS, waitMs: validate.number, blocking: validate.boolean }
+const ACQUIRE_OPTIONS = {
+  ...TRY_ACQUIRE_OPTIONS,
+  waitMs: validate.number,
+  blocking: validate.boolean,
+}
 const WAITERS_OPTIONS = { ...CALL_OPTIONS, limit: validate.number }
 const LOCKS_OPTIONS = { ...WAITERS_OPTIONS, prefix: validate.bytes, after: validate.bytes }
 

@@ -70,8 +70,10 @@ function* invalidAcquires(client) {
     yield [
       'RangeError',
       `${name} maxHoldMs without keepAlive`,
-      () => method('k', { maxHoldMs: 1_000 }),
+      () => method('k', { leaseMs: 5_000, maxHoldMs: 1_000 }),
     ]
+    for (const minHoldMs of [...invalidDurations, 0.5])
+      yield ['RangeError', `${name} minHoldMs ${minHoldMs}`, () => method('k', { minHoldMs })]
     for (const keepAlive of [1, 'yes', null])
       yield ['TypeError', `${name} keepAlive`, () => method('k', { keepAlive })]
     for (const onLost of [1, 'f', null, {}])
@@ -94,7 +96,12 @@ function* invalidAcquires(client) {
     if (name === 'tryAcquire')
       yield ['TypeError', 'tryAcquire waitMs', () => method('k', { waitMs: 1 })]
     else {
-      for (const waitMs of [...invalidDurations, 0.5, 1e-9, 366 * 86_400_000])
+      for (const waitMs of [
+        ...invalidDurations.filter((ms) => ms !== Infinity),
+        0.5,
+        1e-9,
+        366 * 86_400_000,
+      ])
         yield ['RangeError', `${name} waitMs ${waitMs}`, () => method('k', { waitMs })]
       for (const value of nonNumbers)
         yield ['TypeError', `${name} waitMs ${String(value)}`, () => method('k', { waitMs: value })]
@@ -106,8 +113,8 @@ function* invalidAcquires(client) {
 
 function* invalidAdminCalls(client) {
   const tokens = {
-    RangeError: [0n, -1n, 2n ** 63n, 2n ** 64n + 1n, -(2n ** 64n)],
-    TypeError: [1, '1', null, undefined, {}],
+    RangeError: [0n, -1n, 2n ** 63n, 2n ** 64n + 1n, -(2n ** 64n), '', '0', '1.0'],
+    TypeError: [1, null, undefined, {}],
   }
   for (const [kind, keys] of Object.entries(badKeys)) {
     for (const key of keys) {
@@ -122,6 +129,7 @@ function* invalidAdminCalls(client) {
   for (const [kind, values] of Object.entries(tokens)) {
     for (const token of values) {
       yield [kind, 'release token', () => client.release('k', token)]
+      yield [kind, 'attach token', () => client.attach('k', token)]
       yield [kind, 'renew token', () => client.renew('k', token)]
     }
   }

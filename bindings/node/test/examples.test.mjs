@@ -41,7 +41,7 @@ test('every example has expected output', () => {
 test('README snippets run and exit', async () => {
   const readme = fs.readFileSync(path.join(packageDir, 'README.md'), 'utf8')
   const samples = [...readme.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code)
-  assert.equal(samples.length, 4)
+  assert.equal(samples.length, 6)
   const env = { ...process.env, FAIRLOCK_SERVERS: server.address }
   for (const sample of samples) {
     fs.writeFileSync(path.join(dir, 'sample.mjs'), sample)
@@ -61,6 +61,7 @@ for (const [name, expected] of Object.entries(outputs)) {
       { cwd: dir, env: { ...process.env, FAIRLOCK_SERVERS: server.address }, timeout: 20_000 },
     )
     assert.equal(stdout.replace(/token \d+/g, 'token N'), expected)
-    assert.equal(stderr, '')
+    // This example loses a lock on purpose.
+    assert.match(stderr, name === 'protected_resource.mjs' ? /FairlockWarning: lock lost/ : /^$/)
   })
 }

@@ -110,7 +110,7 @@ test('util.inspect omits secrets', async (t) => {
   assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: false }`)
   assert.equal(
     inspect(client),
-    `Client { servers: '${server.address}', name: 'me', closed: false }`,
+    `Client { servers: [ '${server.address}' ], name: 'me', closed: false }`,
   )
   await client.close()
   assert.equal(inspect(client), `Client { servers: '${server.address}', name: 'me', closed: true }`)

@@ -63,7 +63,8 @@ test('process.exit releases all but detached locks', async (t) => {
 })
 
 test('a loss that is found at exit causes a warning', async () => {
-  const { errors } = await runScript(`${prelude} globalThis.lock = await client.acquire('${newKey()}')
+  const { errors } =
+    await runScript(`${prelude} globalThis.lock = await client.acquire('${newKey()}')
     await client.forceRelease(lock.key)`)
   assert.match(errors, /FairlockWarning: lock lost/)
 })

@@ -12,9 +12,16 @@ const roundTrip = (value) => JSON.parse(JSON.stringify(value))
 test('a scope reports a loss unless the body threw or released', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
-  const lose = (then) => client.withLock(key, (lock) => client.forceRelease(key).then(() => then(lock)))
-  await assert.rejects(lose(() => {}), { name: 'LockLost', reason: 'taken', key })
-  await assert.rejects(lose(() => assert.fail('body')), { message: 'body' })
+  const lose = (then) =>
+    client.withLock(key, (lock) => client.forceRelease(key).then(() => then(lock)))
+  await assert.rejects(
+    lose(() => {}),
+    { name: 'LockLost', reason: 'taken', key },
+  )
+  await assert.rejects(
+    lose(() => assert.fail('body')),
+    { message: 'body' },
+  )
   assert.equal(await lose((lock) => lock.release()), false)
 
   const lock = await client.acquire(key)
@@ -58,7 +65,9 @@ test('a lock can be passed as JSON', async (t) => {
 
 test('a URL authenticates and its secret is not shown', async (t) => {
   const { address } = await startServer({ secret: 'hunter2/hunter2/hunter2' })
-  const client = newClient(t, `fairlock://:hunter2%2Fhunter2%2Fhunter2@${address}`, { namespace: 'app:' })
+  const client = newClient(t, `fairlock://:hunter2%2Fhunter2%2Fhunter2@${address}`, {
+    namespace: 'app:',
+  })
   assert.equal(await client.locked('k'), false)
   assert.deepEqual(roundTrip(client), { servers: [address], namespace: 'app:', closed: false })
   assert.doesNotMatch(inspect(client), /hunter2/)
