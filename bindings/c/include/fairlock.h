@@ -6,7 +6,7 @@
  *   fairlock_options options = FAIRLOCK_OPTIONS_INIT;
  *   options.wait_ms = 5000;
  *   fairlock_lock *lock;
- *   if (fairlock_acquire(client, "order:42", 8, &options, &lock) == FAIRLOCK_OK) {
+ *   if (fairlock_acquire(client, key, FAIRLOCK_NUL_TERMINATED, &options, &lock) == FAIRLOCK_OK) {
  *       update_order(fairlock_lock_token(lock));
  *       fairlock_release(lock);
  *   }
@@ -19,7 +19,8 @@
  *
  * Arguments
  *   Pointers must be valid or NULL. Strings are NUL-terminated UTF-8. Keys are 1 to 512 arbitrary
- *   bytes with an explicit length. Durations are in milliseconds, up to one year.
+ *   bytes with an explicit length, or FAIRLOCK_NUL_TERMINATED. Durations are in milliseconds, up to
+ *   one year.
  *
  * Ownership
  *   The library copies keys, strings and options before it returns. The caller owns each handle
@@ -73,14 +74,17 @@
 /** The version of this header. See also fairlock_version(). */
 #define FAIRLOCK_VERSION "0.1.0"
 
+/** Pass this as the length of a key or prefix that is a NUL-terminated string. */
+#define FAIRLOCK_NUL_TERMINATED ((size_t)-1)
+
 /** Initializes a fairlock_client_options with the defaults. */
 #define FAIRLOCK_CLIENT_OPTIONS_INIT \
   { sizeof(fairlock_client_options), NULL, NULL, NULL, FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS, 0, \
-    FAIRLOCK_FOLLOW_ANY, FAIRLOCK_TLS_AUTO, NULL, NULL, NULL, NULL }
+    FAIRLOCK_FOLLOW_ANY, FAIRLOCK_TLS_AUTO, NULL, NULL, NULL, NULL, NULL, NULL, NULL }
 
 /** Initializes a fairlock_options with the defaults. */
 #define FAIRLOCK_OPTIONS_INIT \
-  { sizeof(fairlock_options), FAIRLOCK_DEFAULT_LEASE_MS, 0, 0, 0, NULL, NULL }
+  { sizeof(fairlock_options), FAIRLOCK_DEFAULT_LEASE_MS, 0, 0, 0, NULL, NULL, 0 }
 
 /**
  * The default of `lease_ms`.
@@ -171,6 +175,10 @@ typedef enum fairlock_status {
    */
   FAIRLOCK_CANCELLED = 10,
   /**
+   * fairlock_try_acquire() found the key held.
+   */
+  FAIRLOCK_WOULD_BLOCK = 11,
+  /**
    * An embedded server could not start, or stopped with an error.
    */
   FAIRLOCK_SERVER_FAILED = 100,
@@ -183,6 +191,24 @@ typedef enum fairlock_status {
    */
   FAIRLOCK_INTERNAL = 102,
 } fairlock_status;
+
+/**
+ * The severity of a log message.
+ */
+typedef enum fairlock_log_level {
+  /**
+   * Routine activity, such as a connection attempt.
+   */
+  FAIRLOCK_LOG_DEBUG = 1,
+  /**
+   * A reconnect or a change of active node.
+   */
+  FAIRLOCK_LOG_INFO = 2,
+  /**
+   * A lost connection, a lost lock or a failed release.
+   */
+  FAIRLOCK_LOG_WARN = 3,
+} fairlock_log_level;
 
 /**
  * Why a lock was lost.
@@ -251,6 +277,18 @@ typedef struct fairlock_result fairlock_result;
 typedef struct fairlock_server fairlock_server;
 
 /**
+ * Receives a log message, possibly on several threads at once. The strings are valid until it
+ * returns.
+ *
+ * `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "lock_lost"
+ * or "release_failed".
+ */
+typedef void (*fairlock_log_callback)(void *data,
+                                      enum fairlock_log_level level,
+                                      const char *event,
+                                      const char *message);
+
+/**
  * Options for fairlock_client_open(). Initialize them with FAIRLOCK_CLIENT_OPTIONS_INIT.
  *
  * A NULL string selects the default. Changed TLS files are read again for new connections.
@@ -310,6 +348,19 @@ typedef struct fairlock_client_options {
    * Default: $FAIRLOCK_SERVER_NAME, or else the host of each address.
    */
   const char *server_name;
+  /**
+   * A literal prefix for all keys. Returned keys omit it. Default: $FAIRLOCK_NAMESPACE.
+   */
+  const char *key_namespace;
+  /**
+   * Receives reconnects, failovers, lost locks and failed releases, until
+   * fairlock_client_close() returns. It also runs in forked children. Default: NULL.
+   */
+  fairlock_log_callback on_log;
+  /**
+   * The `data` argument of `on_log`.
+   */
+  void *on_log_data;
 } fairlock_client_options;
 
 /**
@@ -354,12 +405,17 @@ typedef struct fairlock_options {
    * The `data` argument of `on_lost`.
    */
   void *on_lost_data;
+  /**
+   * Keeps the key locked for at least this long after the grant, even if the lock is released or
+   * expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: 0.
+   */
+  uint64_t min_hold_ms;
 } fairlock_options;
 
 /**
  * Receives the result of an asynchronous acquire, and takes ownership of `lock`.
  *
- * `lock` is NULL on failure, and if fairlock_try_acquire_async() found the key held.
+ * `lock` is NULL unless `status` is FAIRLOCK_OK.
  */
 typedef void (*fairlock_acquire_callback)(void *data,
                                           enum fairlock_status status,
@@ -524,7 +580,8 @@ const char *fairlock_lost_reason_string(int reason);
  * Creates a client that connects in the background. Free it with fairlock_client_close().
  *
  * `servers` is a comma-separated list of "host" or "host:port", in any order. The default port is
- * 7420. NULL selects $FAIRLOCK_SERVERS, or else "127.0.0.1:7420". `options` may be NULL.
+ * 7420. It can also be a URL: "fairlock://[user:password@]a,b", or "fairlocks://" for TLS.
+ * NULL selects $FAIRLOCK_SERVERS, or else "127.0.0.1:7420". `options` may be NULL.
  *
  * Errors: FAIRLOCK_INVALID_ARGUMENT if an address, option or environment variable is invalid or
  * a file cannot be loaded, or FAIRLOCK_CONNECTION_FAILED if the background thread cannot start.
@@ -571,13 +628,28 @@ enum fairlock_status fairlock_acquire(const struct fairlock_client *client,
 /**
  * Like fairlock_acquire(), but does not queue and ignores `wait_ms`.
  *
- * If the key is held, returns FAIRLOCK_OK and sets `*lock` to NULL, so check both.
+ * Errors: FAIRLOCK_WOULD_BLOCK if the key is held, and the "Request errors" at the top of this
+ * header.
  */
 enum fairlock_status fairlock_try_acquire(const struct fairlock_client *client,
                                           const void *key,
                                           size_t key_length,
                                           const struct fairlock_options *options,
                                           struct fairlock_lock **lock);
+
+/**
+ * Takes over a lock that was detached with fairlock_lock_detach(), usually by another process, and
+ * renews it for `lease_ms`. `options` may be NULL; `wait_ms` and `min_hold_ms` must be 0.
+ *
+ * Errors: FAIRLOCK_LOCK_LOST if `token` no longer holds `key`, and the "Request errors" at the top
+ * of this header.
+ */
+enum fairlock_status fairlock_attach(const struct fairlock_client *client,
+                                     const void *key,
+                                     size_t key_length,
+                                     uint64_t token,
+                                     const struct fairlock_options *options,
+                                     struct fairlock_lock **lock);
 
 /**
  * The asynchronous form of fairlock_acquire().
@@ -650,6 +722,13 @@ uint64_t fairlock_lock_remaining_ms(const struct fairlock_lock *lock);
 int fairlock_lock_held(const struct fairlock_lock *lock);
 
 /**
+ * Like fairlock_lock_held(), but returns a status and sets the last error.
+ *
+ * Errors: FAIRLOCK_LOCK_LOST and FAIRLOCK_FORKED.
+ */
+enum fairlock_status fairlock_lock_check(const struct fairlock_lock *lock);
+
+/**
  * Renews the lock so that it expires no earlier than `lease_ms` from now. Pass 0 to use
  * fairlock_lock_lease_ms(). Blocks until the renewal is confirmed or the lock is lost. See
  * "Leases" in docs/semantics.md.
@@ -705,7 +784,8 @@ enum fairlock_status fairlock_release_async(struct fairlock_lock *lock,
 /**
  * Stops renewing a lock, frees the handle and returns the token, without releasing the lock.
  *
- * The key stays locked until the lease expires or the token is passed to fairlock_release_token().
+ * The key stays locked until the lease expires. Until then, any process can pass the token to
+ * fairlock_attach() or fairlock_release_token().
  */
 uint64_t fairlock_lock_detach(struct fairlock_lock *lock);
 
@@ -789,6 +869,29 @@ const void *fairlock_result_next(const struct fairlock_result *result, size_t *l
  * Frees a result and everything obtained from it. NULL is ignored.
  */
 void fairlock_result_free(struct fairlock_result *result);
+
+/**
+ * Sets `*locked` to 1 if any client holds `key`, and to 0 otherwise. The answer can be out of date
+ * when it arrives.
+ *
+ * Errors: the "Request errors" at the top of this header.
+ */
+enum fairlock_status fairlock_locked(const struct fairlock_client *client,
+                                     const void *key,
+                                     size_t key_length,
+                                     int *locked);
+
+/**
+ * Releases the current grant of `key`, ignoring its `min_hold_ms`. Unless `released` is NULL, it
+ * receives 1, or 0 if there was no grant. The holder keeps running until its next renewal or
+ * release.
+ *
+ * Errors: FAIRLOCK_RELEASE_UNCONFIRMED and the "Request errors" at the top of this header.
+ */
+enum fairlock_status fairlock_force_release(const struct fairlock_client *client,
+                                            const void *key,
+                                            size_t key_length,
+                                            int *released);
 
 /**
  * Releases a lock by its token, and blocks until a server confirms it. The lock may belong to

@@ -153,10 +153,10 @@ static void on_lost(void *data, fairlock_lost_reason reason) {
 
 static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
     struct operation *operation = data;
-    if (status != FAIRLOCK_OK) {
-        report_status(operation, status, fairlock_last_reason());
-    } else if (lock == NULL) {
+    if (status == FAIRLOCK_WOULD_BLOCK) {
         report(operation, "none");
+    } else if (status != FAIRLOCK_OK) {
+        report_status(operation, status, fairlock_last_reason());
     } else {
         size_t length;
         const char *key = fairlock_lock_key(lock, &length);
