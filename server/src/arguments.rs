@@ -114,7 +114,8 @@ same lock.";
 const STATUS_HELP: &str = "\
 Queries the given servers and all their peers. STANDBYS lists the synchronized replicas. \
 A node that cannot be queried is shown as `down`, with the error.\n\n\
-Exits with 69 if no node is reachable, and with 1 if more than one node is active (split brain).";
+Exits with 69 if no node is reachable, and with 1 if more than one node is active (split brain) \
+or a node is misconfigured.";
 
 const RUN_HELP: &str = "\
 COMMAND runs in its own process group, with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \

@@ -23,6 +23,26 @@ pub enum EscapeError {
     UnnecessaryEscape,
 }
 
+/// A human-readable message in its wire form.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EscapedText<'a>(pub &'a [u8]);
+
+impl EscapedText<'_> {
+    /// Returns the wire form of `text`.
+    #[must_use]
+    pub fn encode(text: &str) -> Vec<u8> {
+        let mut field = Vec::new();
+        encode(text.as_bytes(), |chunk| field.extend_from_slice(chunk));
+        field
+    }
+
+    /// Returns the message, with invalid UTF-8 replaced.
+    #[must_use]
+    pub fn decode(self) -> String {
+        String::from_utf8_lossy(&decode(self.0)).into_owned()
+    }
+}
+
 const fn needs_escape(byte: u8) -> bool {
     byte <= 0x20 || byte == 0x7F || byte == b'%'
 }

@@ -45,7 +45,7 @@ mod token;
 
 pub use codec::{LineTooLong, split_line, take_line};
 pub use error_code::ErrorCode;
-pub use escape::EscapeError;
+pub use escape::{EscapeError, EscapedText};
 pub use id::{ClientId, Tag};
 pub use key::{Key, KeyRef, NameRef, Prefix, SecretRef};
 pub use opcode::Opcode;

@@ -1,6 +1,7 @@
 //! Messages from server to client.
 
 use crate::codec::{Fields, LineWriter, Named, parse_u64};
+use crate::escape::{self, EscapedText};
 use crate::{
     ErrorCode, KeyRef, Millis, NameRef, Opcode, ParseError, Prefix, Role, Tag, Token, limits,
 };
@@ -199,6 +200,8 @@ pub struct StatusReply<'a> {
     pub connections: u64,
     /// The standbys that have a replica of the state.
     pub standbys: AddressList<'a>,
+    /// The misconfiguration that keeps the node from serving.
+    pub config_error: Option<EscapedText<'a>>,
 }
 
 /// Comma-separated addresses. `-` denotes an empty list or a vacant position.
@@ -408,7 +411,12 @@ impl<'a> Reply<'a> {
                 .field(Named("held", status.held))
                 .field(Named("waiting", status.waiting))
                 .field(Named("connections", status.connections))
-                .field(Named("standbys", or_dash(status.standbys.0))),
+                .field(Named("standbys", or_dash(status.standbys.0)))
+                .optional(
+                    status
+                        .config_error
+                        .map(|text| Named("config_error", text.0)),
+                ),
             Reply::Redirect {
                 opcode,
                 key,
@@ -534,6 +542,10 @@ fn parse_status<'a>(fields: &mut Fields<'a>) -> Option<StatusReply<'a>> {
         waiting: count("waiting=")?,
         connections: count("connections=")?,
         standbys: AddressList(named(fields, "standbys=")?),
+        config_error: fields
+            .find_map(|field| field.strip_prefix(b"config_error="))
+            .filter(|text| escape::validate(text, limits::LINE_BYTES).is_ok())
+            .map(EscapedText),
     })
 }
 

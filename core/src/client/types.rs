@@ -102,4 +102,7 @@ pub struct Status {
     pub standbys: Vec<String>,
     /// The addresses of all nodes in the cluster, highest priority first.
     pub peers: Vec<String>,
+    /// The misconfiguration that keeps the node from serving, and what to change
+    /// ("Misconfiguration" in `docs/semantics.md`).
+    pub config_error: Option<String>,
 }

@@ -6,14 +6,19 @@ use super::resolver::Resolver;
 #[cfg(feature = "tls")]
 use super::tls::Connector;
 use crate::sys::socket::Socket;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 #[cfg(feature = "tls")]
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
+
+/// How long to wait for one IP address before also trying the next, as in RFC 8305.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// An established connection, with or without TLS.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
@@ -64,6 +69,9 @@ impl Dialer {
 
     /// Starts another TCP attempt every `interval` until one completes. This detects the end of a
     /// partition sooner than the kernel's SYN retransmissions.
+    ///
+    /// A slow lookup or an unresponsive IP address then delays a dial by at most half as long, so
+    /// that reconnecting to a healthy peer does not outlast the failure timeout.
     #[cfg(feature = "server")]
     pub(crate) fn with_redial(mut self, interval: Duration) -> Self {
         self.redial = Some(interval);
@@ -79,6 +87,18 @@ impl Dialer {
         }
     }
 
+    /// Resolves `address` without a time limit. Later dials can fall back to the result.
+    pub(crate) async fn resolve(&self, address: &Address) -> io::Result<Vec<SocketAddr>> {
+        match address.as_str().parse() {
+            Ok(ip) => Ok(vec![ip]),
+            Err(_) => self.resolver.resolve(address, self.fallback_delay()).await,
+        }
+    }
+
+    fn fallback_delay(&self) -> Duration {
+        self.redial.unwrap_or(self.timeout) / 2
+    }
+
     /// Connects to the first IP address of `address` that accepts the connection.
     ///
     /// `rotation` selects the IP address to try first. Callers vary it between attempts, because
@@ -92,23 +112,21 @@ impl Dialer {
         if let Ok(ip) = address.as_str().parse() {
             return self.connect(address, ip, deadline).await;
         }
-        let mut ips = until(deadline, self.resolver.resolve(address, self.timeout / 2))
+        let mut ips = until(deadline, self.resolve(address))
             .await
             .map_err(ConnectionError::unresolved)?;
         rotate(&mut ips, rotation);
-
-        let mut errors = Vec::new();
-        for (index, &ip) in ips.iter().enumerate() {
-            // Share the remaining time, so that an unresponsive address cannot use all of it.
-            let now = Instant::now();
-            let share = (deadline - now) / (ips.len() - index) as u32;
-            match self.connect(address, ip, now + share).await {
-                Ok(transport) => return Ok(transport),
-                Err(error) => errors.push(error.map_message(|text| format!("{ip}: {text}"))),
-            }
-        }
-        let error = errors.into_iter().reduce(ConnectionError::merge);
-        Err(error.unwrap_or_else(|| io::Error::other("host has no IP addresses").into()))
+        let connect = |ip| async move {
+            let result = self.connect(address, ip, deadline).await;
+            result.map_err(|error| error.map_message(|text| format!("{ip}: {text}")))
+        };
+        let share = (deadline - Instant::now()) / ips.len().max(1) as u32;
+        let delay = ATTEMPT_DELAY.min(share).min(self.fallback_delay());
+        let attempts = ips.into_iter().map(connect).collect();
+        first_success(attempts, delay).await.map_err(|errors| {
+            let error = errors.into_iter().reduce(ConnectionError::merge);
+            error.unwrap_or_else(|| io::Error::other("host has no IP addresses").into())
+        })
     }
 
     async fn connect(
@@ -145,6 +163,37 @@ impl Dialer {
     }
 }
 
+/// Races `attempts`, starting the next whenever one fails or `delay` passes.
+async fn first_success<T, E>(
+    attempts: Vec<impl Future<Output = Result<T, E>>>,
+    delay: Duration,
+) -> Result<T, Vec<E>> {
+    let mut waiting = attempts.into_iter();
+    let (mut running, mut errors) = (Vec::new(), Vec::new());
+    loop {
+        running.extend(waiting.next().map(Box::pin));
+        if running.is_empty() {
+            return Err(errors);
+        }
+        let finished = poll_fn(|cx| {
+            for (index, attempt) in running.iter_mut().enumerate() {
+                if let Poll::Ready(result) = attempt.as_mut().poll(cx) {
+                    return Poll::Ready((index, result));
+                }
+            }
+            Poll::Pending
+        });
+        match timeout(delay, finished).await {
+            Ok((_, Ok(value))) => return Ok(value),
+            Ok((index, Err(error))) => {
+                drop(running.remove(index));
+                errors.push(error);
+            }
+            Err(_) => {}
+        }
+    }
+}
+
 async fn until<T>(deadline: Instant, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout_at(deadline, future).await?
 }
@@ -171,6 +220,23 @@ fn handshake_error(error: io::Error) -> ConnectionError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn skips_silent_and_failed_addresses() {
+        let attempt = |result: Option<Result<u8, u8>>| async move {
+            match result {
+                Some(result) => result,
+                None => std::future::pending().await,
+            }
+        };
+        let attempts = [None, Some(Err(1)), Some(Ok(2)), Some(Ok(3))].map(attempt);
+        assert_eq!(first_success(attempts.into(), Duration::ZERO).await, Ok(2));
+        let attempts = [Some(Err(1)), Some(Err(2))].map(attempt);
+        assert_eq!(
+            first_success(attempts.into(), Duration::MAX).await,
+            Err(vec![1, 2])
+        );
+    }
 
     #[test]
     fn rotation_keeps_preferred_family_first() {

@@ -1,24 +1,41 @@
-//! Name resolution that tolerates slow name servers.
+//! Name resolution that tolerates slow and failing name servers.
 
 use super::address::Address;
 use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
 /// Servers can redirect to arbitrary names, so the cache needs a bound.
 const MAX_CACHED_NAMES: usize = 1024;
+/// How long callers share a running lookup before they start another. Each occupies a thread.
+const LOOKUP_RETRY: Duration = Duration::from_secs(2);
 
-/// Resolves a name on every call, and falls back to an earlier result if the lookup is slow.
+#[derive(Debug, Default)]
+struct Entry {
+    /// The latest successful result, or the latest error if there has been no success.
+    result: Option<Result<Vec<SocketAddr>, Arc<io::Error>>>,
+    /// When the latest lookup started, unless one has finished since.
+    pending_since: Option<Instant>,
+}
+
+impl Entry {
+    fn is_resolved(&self) -> bool {
+        matches!(self.result, Some(Ok(_)))
+    }
+}
+
+/// Resolves a name on every call, and uses an earlier result if the lookup is slow or fails.
 ///
 /// A lookup keeps running after its caller has timed out. A later connection attempt can therefore
 /// succeed even if every lookup takes longer than the connect timeout.
 #[derive(Debug)]
 pub(super) struct Resolver {
     lookup: fn(&str) -> io::Result<Vec<SocketAddr>>,
-    /// The latest successful result for each name.
-    cache: watch::Sender<HashMap<Address, Vec<SocketAddr>>>,
+    cache: watch::Sender<HashMap<Address, Entry>>,
 }
 
 impl Resolver {
@@ -35,28 +52,51 @@ impl Resolver {
         address: &Address,
         fallback_delay: Duration,
     ) -> io::Result<Vec<SocketAddr>> {
-        let (lookup, cache, name) = (self.lookup, self.cache.clone(), address.clone());
-        let fresh = tokio::task::spawn_blocking(move || {
-            let resolved = lookup(name.as_str())?;
-            cache.send_modify(|cache| {
-                if cache.len() >= MAX_CACHED_NAMES {
-                    cache.clear();
-                }
-                cache.insert(name, resolved.clone());
-            });
-            Ok(resolved)
-        });
-        let cached = async {
-            tokio::time::sleep(fallback_delay).await;
-            let mut cache = self.cache.subscribe();
-            let cache = cache.wait_for(|cache| cache.contains_key(address)).await;
-            cache.expect("the resolver owns a sender")[address].clone()
+        self.start_lookup(address);
+        let mut cache = self.cache.subscribe();
+        let finished = |cache: &HashMap<Address, Entry>| {
+            cache
+                .get(address)
+                .is_none_or(|entry| entry.pending_since.is_none())
         };
-        tokio::select! {
-            biased;
-            result = fresh => result?,
-            resolved = cached => Ok(resolved),
+        drop(timeout(fallback_delay, cache.wait_for(finished)).await);
+        let cache = cache
+            .wait_for(|cache| finished(cache) || cache[address].is_resolved())
+            .await
+            .expect("the resolver owns a sender");
+        match cache.get(address).and_then(|entry| entry.result.clone()) {
+            Some(result) => result.map_err(|error| io::Error::new(error.kind(), error)),
+            None => Err(io::Error::other("too many host names")),
         }
+    }
+
+    fn start_lookup(&self, address: &Address) {
+        let due = self.cache.send_if_modified(|cache| {
+            if cache.len() >= MAX_CACHED_NAMES && !cache.contains_key(address) {
+                cache.clear();
+            }
+            let since = &mut cache.entry(address.clone()).or_default().pending_since;
+            let due = since.is_none_or(|since| since.elapsed() >= LOOKUP_RETRY);
+            if due {
+                *since = Some(Instant::now());
+            }
+            due
+        });
+        if !due {
+            return;
+        }
+        let (lookup, cache, name) = (self.lookup, self.cache.clone(), address.clone());
+        tokio::task::spawn_blocking(move || {
+            let result = lookup(name.as_str()).map_err(Arc::new);
+            cache.send_modify(|cache| {
+                if let Some(entry) = cache.get_mut(&name) {
+                    entry.pending_since = None;
+                    if result.is_ok() || !entry.is_resolved() {
+                        entry.result = Some(result);
+                    }
+                }
+            });
+        });
     }
 }
 
@@ -65,7 +105,6 @@ mod tests {
     use super::*;
     use std::sync::Barrier;
     use std::sync::atomic::{AtomicU16, Ordering};
-    use tokio::time::timeout;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -90,6 +129,38 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn failed_lookup_uses_last_result() {
+        let name = Address::parse("name").unwrap();
+        let mut resolver = Resolver::new();
+        resolver.lookup = |_| Ok(localhost(1));
+        resolver.resolve(&name, TIMEOUT).await.unwrap();
+        resolver.lookup = |_| Err(io::Error::other("server failure"));
+        assert_eq!(
+            resolver.resolve(&name, TIMEOUT).await.unwrap(),
+            localhost(1)
+        );
+        let other = Address::parse("other").unwrap();
+        let error = resolver.resolve(&other, TIMEOUT).await.unwrap_err();
+        assert_eq!(error.to_string(), "server failure");
+    }
+
+    #[tokio::test]
+    async fn callers_share_running_lookup() {
+        static GATE: Barrier = Barrier::new(2);
+        let name = Address::parse("name").unwrap();
+        let mut resolver = Resolver::new();
+        resolver.lookup = |_| {
+            GATE.wait();
+            Ok(localhost(1))
+        };
+        resolver.start_lookup(&name);
+        resolver.lookup = |_| Ok(localhost(2));
+        let second = timeout(LOOKUP_RETRY / 40, resolver.resolve(&name, TIMEOUT)).await;
+        GATE.wait();
+        assert!(second.is_err());
+    }
+
+    #[tokio::test]
     async fn uses_result_of_timed_out_lookup() {
         static FIRST: Barrier = Barrier::new(2);
         static SECOND: Barrier = Barrier::new(2);
@@ -103,6 +174,8 @@ mod tests {
         let first = timeout(Duration::ZERO, resolver.resolve(&name, Duration::ZERO)).await;
         FIRST.wait();
         assert!(first.is_err());
+        let mut cache = resolver.cache.subscribe();
+        drop(cache.wait_for(|cache| cache[&name].is_resolved()).await);
 
         resolver.lookup = |_| {
             SECOND.wait();

@@ -3,17 +3,60 @@
 use super::connection::{Connecting, Outcome};
 use crate::net::{Address, ConnectionError, Dialer};
 use crate::sys;
-use fairlock_state::cluster::DialError;
+use fairlock_protocol::{Reply, limits};
+use fairlock_state::cluster::{DialError, Membership};
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::task::JoinSet;
 
-pub(super) fn dial(dialer: Arc<Dialer>, address: String) -> Connecting {
+/// Allows for two unresponsive name servers, at the usual 5 s each.
+const STARTUP_LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Resolves all peers at startup, so that slow lookups do not use up `discovery_timeout`. Peers
+/// that do not resolve are omitted: with many orchestrators, that only means that they are down.
+pub(super) async fn resolve_peers(
+    dialer: &Arc<Dialer>,
+    members: &Membership,
+) -> Vec<(Address, Vec<SocketAddr>)> {
+    let mut lookups = JoinSet::new();
+    for address in members
+        .peers()
+        .filter_map(|peer| Address::parse(members.address(peer)?).ok())
+    {
+        let dialer = dialer.clone();
+        lookups.spawn(async move {
+            let ips = tokio::time::timeout(STARTUP_LOOKUP_TIMEOUT, dialer.resolve(&address)).await;
+            Some((address, ips.ok()?.ok()?))
+        });
+    }
+    lookups.join_all().await.into_iter().flatten().collect()
+}
+
+/// Returns whether a fairlock server answers at `address`. A connection alone proves nothing,
+/// because a proxy accepts one even if its backend is down.
+pub(super) async fn is_running(dialer: &Dialer, address: &str, timeout: Duration) -> bool {
+    let ping = async {
+        let mut transport = dialer.dial(&Address::parse(address).ok()?, 0).await.ok()?;
+        transport.write_all(b"P\n").await.ok()?;
+        transport.flush().await.ok()?;
+        let mut reader = BufReader::new(transport.take(limits::LINE_BYTES as u64));
+        let mut line = Vec::new();
+        reader.read_until(b'\n', &mut line).await.ok()?;
+        Some(Reply::parse(line.trim_ascii_end()).is_some())
+    };
+    tokio::time::timeout(timeout, ping).await == Ok(Some(true))
+}
+
+pub(super) fn dial(dialer: Arc<Dialer>, address: String, rotation: usize) -> Connecting {
     Box::pin(async move {
         let address = match Address::parse(&address) {
             Ok(address) => address,
             Err(error) => return Outcome::DialFailed(DialError::Unresolved(error.to_string())),
         };
-        match dialer.dial(&address, 0).await {
+        match dialer.dial(&address, rotation).await {
             Ok(transport) => {
                 sys::server::configure_socket(transport.socket().stream());
                 Outcome::Connected(Box::pin(transport))
@@ -43,11 +86,10 @@ fn classify(error: &ConnectionError) -> DialError {
 mod tests {
     use super::*;
     use std::io;
-    use std::time::Duration;
 
     async fn failure(address: String) -> DialError {
         let dialer = Dialer::new(Duration::from_secs(60)).with_redial(Duration::from_secs(1));
-        match dial(Arc::new(dialer), address).await {
+        match dial(Arc::new(dialer), address, 0).await {
             Outcome::DialFailed(error) => error,
             _ => panic!("the dial did not fail"),
         }

@@ -61,6 +61,8 @@ pub(super) struct Driver {
     /// The incoming TLS handshakes in `connecting`. The lowest ID is the oldest.
     handshakes: BTreeSet<SocketId>,
     ready_handshakes: VecDeque<SocketId>,
+    /// The number of dials to each peer, which selects the IP address to try first.
+    dials: BTreeMap<String, usize>,
     disk: Disk,
     node: Node,
     settings: Settings,
@@ -82,6 +84,7 @@ impl Driver {
             connecting: BTreeMap::new(),
             handshakes: BTreeSet::new(),
             ready_handshakes: VecDeque::new(),
+            dials: BTreeMap::new(),
             disk,
             node,
             settings,
@@ -339,7 +342,9 @@ impl Driver {
                     }
                 }
                 Output::Dial { socket, address } => {
-                    let dial = dial::dial(self.resources.dialer.clone(), address);
+                    let count = self.dials.entry(address.clone()).or_default();
+                    let dial = dial::dial(self.resources.dialer.clone(), address, *count);
+                    *count = count.wrapping_add(1);
                     let registration = self.ready.register(Source::Socket(socket));
                     self.connecting.insert(socket, (dial, registration));
                 }

@@ -3,13 +3,13 @@
 use super::command::{Command, CommandSender};
 use super::disk::Disk;
 use super::driver::{Driver, Resources};
-use super::error::ServerError;
+use super::error::{ServerError, SettingError};
 use super::listener::{self, Listener};
 use super::password::PasswordWorkers;
 use super::secret_file::read_secret;
 use super::settings::{JournalSync, Settings};
 use super::view::ServerView;
-use super::{clock, reload, tls, users};
+use super::{clock, dial, reload, tls, users};
 use crate::net::Dialer;
 use crate::sys::fs::FileFingerprints;
 use crate::sys::timer::Timer;
@@ -49,7 +49,7 @@ pub(super) fn run(
         .max_io_events_per_tick(MAX_EVENTS_PER_POLL)
         .build()?;
     let result = runtime.block_on(runtime.spawn(async {
-        let (driver, view) = open(settings, channels)?;
+        let (driver, view) = open(settings, channels).await?;
         driver.run(|| on_started(view)).await
     }));
     runtime.shutdown_timeout(BLOCKING_POOL_TIMEOUT);
@@ -58,7 +58,10 @@ pub(super) fn run(
 }
 
 /// Opens the data directory last, so that a misconfigured server leaves it untouched.
-fn open(mut settings: Settings, channels: Channels) -> Result<(Driver, ServerView), ServerError> {
+async fn open(
+    mut settings: Settings,
+    channels: Channels,
+) -> Result<(Driver, ServerView), ServerError> {
     settings.check()?;
     if let Some(path) = &settings.secret_file {
         settings.secret = Some(read_secret(path)?);
@@ -76,7 +79,8 @@ fn open(mut settings: Settings, channels: Channels) -> Result<(Driver, ServerVie
     if let Some(connector) = tls::connector(&settings)? {
         dialer = dialer.with_tls(connector);
     }
-    let listener = Listener::bind(&settings.addresses()?)?;
+    let dialer = Arc::new(dialer);
+    let listener = listen(&settings, &dialer).await?;
     let address = listener.address()?;
     let (disk, recovered) = open_disk(&settings)?;
     tracing::info!(version = %env!("CARGO_PKG_VERSION"), %address, "starting fairlock");
@@ -86,7 +90,7 @@ fn open(mut settings: Settings, channels: Channels) -> Result<(Driver, ServerVie
     let resources = Resources {
         listener: Some(listener),
         acceptor,
-        dialer: Arc::new(dialer),
+        dialer,
         timer: Timer::new()?,
         passwords: PasswordWorkers::new(channels.sender),
         commands: channels.commands,
@@ -96,6 +100,27 @@ fn open(mut settings: Settings, channels: Channels) -> Result<(Driver, ServerVie
     let config = node_config(&settings, address, users)?;
     let node = Node::new(config, clock::now(), recovered, entropy);
     Ok((Driver::new(node, disk, resources, settings), view))
+}
+
+/// Binds the listener, unless the peers could not reach it at this node's address.
+async fn listen(settings: &Settings, dialer: &Arc<Dialer>) -> Result<Listener, ServerError> {
+    let addresses = settings.addresses()?;
+    let members = settings.cluster_config()?.membership;
+    let node = members.own_address();
+    let peers = dial::resolve_peers(dialer, &members).await;
+    // Until this process listens, only another one can answer.
+    let taken = members.peers().next().is_some()
+        && dial::is_running(dialer, node, settings.failure_timeout).await;
+    let listener = Listener::bind(&addresses)?;
+    if taken {
+        let expected =
+            "another server is running at this address; use this host's entry in `peers`";
+        return Err(SettingError::new("node", node, expected).into());
+    }
+    for (peer, ips) in &peers {
+        settings.check_reachable(listener.address()?, peer.as_str(), ips)?;
+    }
+    Ok(listener)
 }
 
 fn load_and_watch_users(

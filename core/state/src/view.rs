@@ -19,7 +19,7 @@ pub struct Status {
     /// The highest known fencing token term.
     pub term: u32,
     /// The reason the node is not ready. `None` if it is active or a synced standby.
-    pub not_ready: Option<&'static str>,
+    pub not_ready: Option<String>,
     /// Whether the journal is enabled and writable.
     pub journal_healthy: bool,
     /// Set if the journal is enabled but failing.

@@ -343,15 +343,19 @@ fn incompatible_peers_are_rejected() {
     for (line, expected) in [
         ("J 9 node=x", "E ? - version"),
         (
-            &*format!("J 4 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1"),
+            &*format!(
+                "J 4 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1 to={first} incarnation=1"
+            ),
             "E ? - syntax",
         ),
         (
-            &*format!("J 4 node={second} list={second},{first} public=a:1"),
+            &*format!(
+                "J 4 node={second} list={second},{first} public=a:1 to={first} incarnation=1"
+            ),
             "E ? - syntax",
         ),
         (
-            &*format!("J 4 node={first} list={list} public=a:1"),
+            &*format!("J 4 node={first} list={list} public=a:1 to={first} incarnation=1"),
             "E ? - syntax",
         ),
         ("J", "E ? - syntax"),
@@ -361,18 +365,63 @@ fn incompatible_peers_are_rejected() {
         let reply = peer.request(line);
         assert!(reply.starts_with(expected), "{line}: {reply}");
     }
+    let line = format!("J 4 node={second} list={list} public={second} to={first}");
+    let duplicate = format!("{line} incarnation=1");
+    let reply = RawClient::connect(first).request(&duplicate);
+    assert!(reply.contains("another process is running as"), "{reply}");
+    // The real peer's rejection reveals its incarnation.
+    let reply = RawClient::connect(second).request(&duplicate);
+    let incarnation = reply.split(' ').nth(4).expect("an incarnation");
     let mut impostor = RawClient::connect(first);
-    let answer = impostor.request(&format!("J 4 node={second} list={list} public={second}"));
-    assert_eq!(answer, "J 4 ok");
+    let answer = impostor.request(&format!("{line} {incarnation}"));
+    assert!(answer.starts_with("J 4 ok "), "{answer}");
     impostor.send(&u32::MAX.to_le_bytes());
     impostor.expect_eof();
     let single = Server::builder().listen("127.0.0.1:0").start_blocking();
     let single = single.expect("start the server");
-    let reply = RawClient::connect(single.address())
-        .request(&format!("J 4 node={second} list={list} public=a:1"));
-    assert_eq!(reply, "E ? - syntax this node has no peers");
+    let reply = RawClient::connect(single.address()).request(&duplicate);
+    assert!(reply.contains("has no peers"), "{reply}");
     cluster.settle(0);
     token(&RawClient::connect(first).request("A k 30 5"));
+}
+
+#[test]
+fn name_of_running_node_fails_startup() {
+    let mut cluster = Cluster::planned(2);
+    cluster.start_node(0, |_| {});
+    let mut settings = Settings::default();
+    settings.ephemeral = true;
+    settings.listen = Some("127.0.0.1:0".into());
+    settings.node = Some(cluster.addresses[0].to_string());
+    settings.peers = Some(cluster.list());
+    let error = Server::builder()
+        .settings(settings)
+        .start_blocking()
+        .expect_err("duplicate name");
+    assert!(
+        error.to_string().contains("another server is running"),
+        "{error}"
+    );
+}
+
+#[test]
+fn loopback_listener_with_remote_peer_fails() {
+    let mut settings = Settings::default();
+    settings.ephemeral = true;
+    settings.listen = Some("localhost:0".into());
+    settings.node = Some("localhost:1".into());
+    // TCP sends nothing to a multicast address, even if the server were to start.
+    settings.peers = Some("localhost:1,224.0.0.1:1".into());
+    let error = Server::builder()
+        .settings(settings)
+        .start_blocking()
+        .expect_err("unreachable node");
+    assert!(
+        error
+            .to_string()
+            .contains("cannot reach the loopback address"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -387,12 +436,12 @@ fn connection_flood_does_not_block_peers() {
         let started = Instant::now();
         let mut peer = RawClient::connect(address);
         let handshake = format!(
-            "J 4 node={} list={} public={}",
+            "J 4 node={} list={} public={} to={address} incarnation=1",
             cluster.addresses[1],
             cluster.list(),
             cluster.addresses[1]
         );
-        assert_eq!(peer.request(&handshake), "J 4 ok");
+        assert!(peer.request(&handshake).starts_with("J 4 ok "));
         println!("accepted after {:?}", started.elapsed());
         drop(silent);
     }
@@ -426,7 +475,7 @@ fn only_authenticated_peers_exceed_the_limit() {
     }
     assert!(admitted[0].request("S").contains(" connections=2 "));
     let handshake = format!(
-        "J 4 node={} list={} public=a:1 secret=",
+        "J 4 node={} list={} public=a:1 to={address} incarnation=1 secret=",
         cluster.addresses[1],
         cluster.list()
     );
@@ -434,7 +483,7 @@ fn only_authenticated_peers_exceed_the_limit() {
     let eventually = |rest: &str, expected: &str| {
         (0..20).any(|_| {
             let mut peer = connect(&handshake);
-            peer.request(rest) == expected
+            peer.request(rest).starts_with(expected)
         })
     };
     assert!(eventually(
@@ -459,7 +508,7 @@ fn peer_with_wrong_secret_never_serves() {
         settings.discovery_timeout = Duration::from_millis(300);
     });
     let reply = RawClient::connect(cluster.addresses[0]).request(&format!(
-        "J 4 node={} list={} public=a:1",
+        "J 4 node={} list={} public=a:1 to=a:1 incarnation=1",
         cluster.addresses[1],
         cluster.list()
     ));

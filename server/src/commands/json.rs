@@ -118,6 +118,8 @@ pub(super) enum NodeState {
         connections: u64,
         standbys: Vec<String>,
         peers: Vec<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        config_error: Option<String>,
     },
     Failed {
         error: String,
@@ -136,6 +138,7 @@ impl From<Status> for NodeState {
             connections: status.connections,
             standbys: status.standbys,
             peers: status.peers,
+            config_error: status.config_error,
         }
     }
 }

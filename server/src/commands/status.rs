@@ -57,21 +57,25 @@ pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
         if !arguments.watch && responses.iter().all(|response| response.result.is_err()) {
             return Err(combine_errors(responses));
         }
-        let warning = split_brain_warning(&responses);
-        let code = match warning {
-            Some(_) => exit::FAILED,
-            None => exit::OK,
+        let mut warnings: Vec<_> = responses.iter().filter_map(config_warning).collect();
+        warnings.extend(split_brain_warning(&responses));
+        let code = if warnings.is_empty() {
+            exit::OK
+        } else {
+            exit::FAILED
         };
         let mut lines = if arguments.json {
             json_lines(responses)?
         } else {
             table_lines(&responses)?
         };
-        match warning {
-            // Printed with the table so that the next refresh erases it.
-            Some(warning) if in_place => writeln!(lines, "{}", text::sanitize(&warning))?,
-            Some(warning) => exit::report(warning),
-            None => {}
+        for warning in warnings {
+            if in_place {
+                // Printed with the table so that the next refresh erases it.
+                writeln!(lines, "{}", text::sanitize(&warning))?;
+            } else {
+                exit::report(warning);
+            }
         }
         let mut out = io::stdout().lock();
         if in_place && printed_lines > 0 {
@@ -201,6 +205,11 @@ fn query_error(server: &str, error: Error) -> QueryError {
         reason: reason.to_owned(),
         failure: error.into(),
     }
+}
+
+fn config_warning(response: &Response) -> Option<String> {
+    let error = response.result.as_ref().ok()?.config_error.as_ref()?;
+    Some(format!("{} is not serving: {error}", response.server))
 }
 
 fn split_brain_warning(responses: &[Response]) -> Option<String> {

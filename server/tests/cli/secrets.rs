@@ -182,13 +182,17 @@ fn secrets_are_never_printed() {
         "H 1 auth=%6Eneedle",
         "H 1 auth=needle auth=needle",
         "H 2 auth=needle",
-        "J 4 node=a:1 list=a:1 public=a:1 secret=needle",
+        "J 4 node=a:1 list=a:1 public=a:1 to=a:1 incarnation=1 secret=needle",
         "J 4 secret=needle",
         "J secret=needle",
         "H auth=needle",
         "AUTH needle",
-        &format!("J 4 node={two} list={list} public={two} secret=plain:needle-plain"),
-        &format!("J 4 node={two} list={list} public={two} secret=needle-server"),
+        &format!(
+            "J 4 node={two} list={list} public={two} to=a:1 incarnation=1 secret=plain:needle-plain"
+        ),
+        &format!(
+            "J 4 node={two} list={list} public={two} to=a:1 incarnation=1 secret=needle-server"
+        ),
     ] {
         let reply = request(&one, line);
         assert!(reply.starts_with('E'), "{line}: {reply}");

@@ -130,7 +130,7 @@ fn wrong_roles(world: &World) -> Option<String> {
     };
     nodes(world).enumerate().find_map(|(index, node)| {
         let (mode, status) = (node.cluster().mode(), node.status());
-        let problem = status.not_ready.or(status.journal_error);
+        let problem = status.not_ready.as_deref().or(status.journal_error);
         let expected = [ServingMode::Serve, ServingMode::Redirect(active)].contains(&mode);
         (!expected || problem.is_some())
             .then(|| format!("node {index} is in {mode:?}: {problem:?}"))

@@ -23,6 +23,24 @@ impl Settings {
         Ok(addresses)
     }
 
+    /// Rejects a loopback listener if `peer`, which resolves to `ips`, is on another host.
+    pub(crate) fn check_reachable(
+        &self,
+        bound: SocketAddr,
+        peer: &str,
+        ips: &[SocketAddr],
+    ) -> Result<(), SettingError> {
+        let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
+        if is_loopback(&bound) && !ips.iter().any(is_loopback) {
+            return Err(self.invalid_listen(format!(
+                "peer {peer} cannot reach the loopback address {bound}; set `listen` to a \
+                 reachable address, such as 0.0.0.0:{}",
+                bound.port()
+            )));
+        }
+        Ok(())
+    }
+
     /// Resolves `admin`. Returns an empty list if it is unset.
     ///
     /// # Errors

@@ -174,7 +174,7 @@ impl Settings {
             let expected = format!("this cluster has only {max} other nodes");
             return Err(self.invalid("sync_standbys", expected));
         }
-        if self.cluster_config()?.handshake_line().len() > limits::LINE_BYTES {
+        if self.cluster_config()?.max_handshake_len() > limits::LINE_BYTES {
             return Err(self.invalid(
                 "peers",
                 "too long for the peer handshake; use shorter host names",

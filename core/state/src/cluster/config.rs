@@ -2,7 +2,7 @@
 
 use super::election::Timing;
 use super::handshake::PeerHandshake;
-use super::membership::Membership;
+use super::membership::{Membership, NodeId};
 use crate::secret::Secret;
 use fairlock_protocol::{Millis, SecretRef};
 
@@ -47,28 +47,33 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// Returns the first line that this node sends to its peers. It contains the secret.
-    pub fn handshake_line(&self) -> Vec<u8> {
+    /// Returns the length of the longest handshake that this node can send, in bytes.
+    pub fn max_handshake_len(&self) -> usize {
+        let len = |peer| self.handshake_line(peer, u64::MAX, true).len();
+        self.membership.peers().map(len).max().unwrap_or(0)
+    }
+
+    /// Returns the first line that this node sends to a peer. It contains the secret.
+    pub(super) fn handshake_line(&self, to: NodeId, incarnation: u64, silent: bool) -> Vec<u8> {
         let mut secret = Vec::new();
         if let Some(raw) = &self.secret {
             SecretRef::encode(raw.as_bytes(), &mut secret);
         }
         PeerHandshake {
-            node: self.peer_address(),
+            node: self.membership.own_address(),
             list: &self.membership.to_string(),
             public: self.client_address(),
+            to: self.membership.address(to).unwrap_or_default(),
+            incarnation,
+            silent,
             secret: SecretRef::parse(&secret).ok(),
         }
         .encode()
     }
 
     pub(super) fn client_address(&self) -> &str {
-        self.advertise.as_deref().unwrap_or(self.peer_address())
-    }
-
-    fn peer_address(&self) -> &str {
-        self.membership
-            .address(self.membership.own_id())
-            .unwrap_or_default()
+        self.advertise
+            .as_deref()
+            .unwrap_or(self.membership.own_address())
     }
 }

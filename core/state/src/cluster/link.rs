@@ -3,46 +3,73 @@
 //! Each node sends frames on the connection that it dialed and receives them on the one that it
 //! accepted. A new connection replaces the old one only after its handshake, so redialing a healthy
 //! peer does not look like a failure.
+//!
+//! A silent link is redialed, because TCP's retransmission backoff would prolong a partition.
 
 use super::config::ClusterConfig;
-use super::election::LinkEvent;
+use super::election::{LinkEvent, Timing};
 use super::frame::Frame;
-use super::handshake::{self, HandshakeError, PeerHandshake};
+use super::handshake::{HandshakeError, PeerHandshake, Responder};
 use super::io::{DialError, LinkId, Output, Rejection};
 use super::membership::NodeId;
 use super::outbox::Outbox;
 use crate::log_rate_limited;
 use crate::time::Time;
 use bytes::{Bytes, BytesMut};
-use fairlock_protocol::{ErrorCode, Millis, Reply, split_line};
+use fairlock_protocol::{ErrorCode, Reply, split_line};
 use std::collections::VecDeque;
 
-/// Checks an inbound handshake and returns it with the sender's id.
+/// Keeps a rejection within one protocol line, even when it is escaped for a status reply.
+const MAX_REASON_BYTES: usize = 768;
+
+/// Parses an inbound handshake and checks its secret.
 pub(super) fn authenticate<'a>(
     config: &ClusterConfig,
     line: &'a [u8],
-) -> Result<(NodeId, PeerHandshake<'a>), Rejection> {
+) -> Result<PeerHandshake<'a>, Rejection> {
     let reject = |code, text: &str| Rejection {
         code,
         text: text.to_owned(),
     };
     let invalid = |error: HandshakeError| reject(error.code(), &error.to_string());
-    if config.membership.peers().next().is_none() {
-        return Err(reject(ErrorCode::Syntax, "this node has no peers"));
-    }
     let handshake = PeerHandshake::parse(line).map_err(invalid)?;
-    // The secret comes first, because later errors reveal the peer list.
+    // A single node rejects every peer, and must not let one guess its clients' secret.
     if let Some(secret) = &config.secret
+        && config.membership.peers().next().is_some()
         && !handshake
             .secret
             .is_some_and(|given| secret.matches(&given.decode()))
     {
         return Err(reject(ErrorCode::Auth, "wrong or missing cluster secret"));
     }
-    Ok((
-        handshake.identify(&config.membership).map_err(invalid)?,
-        handshake,
-    ))
+    Ok(handshake)
+}
+
+/// Makes a reason from the network safe to include in a reply.
+pub(super) fn sanitize(reason: &str) -> String {
+    let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
+    reason
+        .chars()
+        .map(printable)
+        .take(MAX_REASON_BYTES)
+        .collect()
+}
+
+/// A peer's answer to this node's handshake.
+#[derive(Debug)]
+pub(super) enum Verdict {
+    Accepted(Responder),
+    /// The responder is unknown if TLS, the version or the secret was the cause.
+    Rejected(Option<Responder>, String),
+}
+
+impl Verdict {
+    pub(super) fn responder(&self) -> Option<Responder> {
+        match self {
+            Self::Accepted(responder) => Some(*responder),
+            Self::Rejected(responder, _) => *responder,
+        }
+    }
 }
 
 /// Something that the cluster must handle, in order.
@@ -62,6 +89,7 @@ struct Dial {
 
 struct Inbound {
     id: LinkId,
+    incarnation: u64,
     buffer: BytesMut,
     in_use: bool,
 }
@@ -70,11 +98,21 @@ pub(super) struct Link {
     address: String,
     client_address: String,
     handshake: Bytes,
-    timeout: Millis,
+    silent_handshake: Bytes,
+    timing: Timing,
     last_id: LinkId,
     dial: Option<Dial>,
     outbound: Option<(LinkId, Outbox)>,
     inbound: Option<Inbound>,
+    /// The result of the latest dial, or `None` if the peer did not answer it.
+    verdict: Option<Verdict>,
+    /// When the link counts as silent, unless more data arrives.
+    silent_at: Time,
+    /// When to dial again. Set from the first silence until the outbound connection is replaced.
+    redial_at: Option<Time>,
+    connected_at: Time,
+    /// Whether the peer has accepted a redial, but has not connected to this node.
+    one_way: bool,
     /// The failure that was logged last, so that retries do not repeat it.
     last_error: Option<String>,
     incoming: VecDeque<Incoming>,
@@ -82,21 +120,50 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(config: &ClusterConfig, peer: NodeId) -> Self {
+    pub(super) fn new(config: &ClusterConfig, peer: NodeId, incarnation: u64) -> Self {
         let address = config.membership.address(peer).unwrap_or_default();
         Self {
             address: address.to_owned(),
             client_address: address.to_owned(),
-            handshake: config.handshake_line().into(),
-            timeout: config.timing.failure_timeout,
+            handshake: config.handshake_line(peer, incarnation, false).into(),
+            silent_handshake: config.handshake_line(peer, incarnation, true).into(),
+            timing: config.timing,
             last_id: LinkId { peer, serial: 0 },
             dial: None,
             outbound: None,
             inbound: None,
+            verdict: None,
+            silent_at: Time::NEVER,
+            redial_at: None,
+            connected_at: Time(0),
+            one_way: false,
             last_error: None,
             incoming: VecDeque::new(),
             outputs: VecDeque::new(),
         }
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.address
+    }
+
+    pub(super) fn verdict(&self) -> Option<&Verdict> {
+        self.verdict.as_ref()
+    }
+
+    pub(super) fn is_one_way(&self) -> bool {
+        self.one_way
+    }
+
+    /// Returns whether a process other than `incarnation` is connected at the peer's address.
+    pub(super) fn is_taken(&self, incarnation: u64) -> bool {
+        self.outbound.is_some()
+            && matches!(self.verdict, Some(Verdict::Accepted(peer)) if peer.incarnation != incarnation)
+    }
+
+    /// Restarts the wait for data.
+    pub(super) fn reset_silence(&mut self, now: Time) {
+        self.silent_at = now.after(self.timing.failure_timeout);
     }
 
     pub(super) fn client_address(&self) -> &str {
@@ -112,7 +179,8 @@ impl Link {
         if self.dial.is_none() {
             let id = self.next_id();
             // One timeout each for TCP and TLS.
-            let deadline = now.after(self.timeout).after(self.timeout);
+            let timeout = self.timing.failure_timeout;
+            let deadline = now.after(timeout).after(timeout);
             self.dial = Some(Dial {
                 id,
                 deadline,
@@ -127,10 +195,15 @@ impl Link {
 
     pub(super) fn connected(&mut self, now: Time, link: LinkId) {
         if let Some(dial) = self.dial.as_mut().filter(|dial| dial.id == link) {
-            dial.deadline = now.after(self.timeout);
+            dial.deadline = now.after(self.timing.failure_timeout);
+            let handshake = if now >= self.silent_at {
+                &self.silent_handshake
+            } else {
+                &self.handshake
+            };
             self.outputs.push_back(Output::Send {
                 link,
-                data: self.handshake.clone(),
+                data: handshake.clone(),
             });
         }
     }
@@ -139,6 +212,7 @@ impl Link {
         if self.dial.take_if(|dial| dial.id == id).is_none() {
             return self.lost(now, id, "closed by peer");
         }
+        self.verdict = None;
         let (event, reason) = match &error {
             DialError::Refused => {
                 // The process is gone, even if its old connection still looks open. This is not
@@ -152,7 +226,12 @@ impl Link {
             ),
             DialError::TimedOut => (None, "timed out"),
             DialError::Unresolved(reason) => (None, reason.as_str()),
-            DialError::Rejected(reason) => (Some(LinkEvent::Rejected), reason.as_str()),
+            DialError::Rejected(text) => {
+                let (responder, reason) = Responder::split(text).unzip();
+                let reason = reason.unwrap_or(text);
+                self.verdict = Some(Verdict::Rejected(responder, sanitize(reason)));
+                (Some(LinkEvent::Rejected), reason)
+            }
         };
         self.incoming.extend(event.map(Incoming::Event));
         let unspecific = matches!(error, DialError::Aborted | DialError::TimedOut);
@@ -177,10 +256,12 @@ impl Link {
         now: Time,
         handshake: &PeerHandshake<'_>,
         local: &str,
+        responder: Responder,
     ) -> LinkId {
         let id = self.next_id();
         let inbound = Inbound {
             id,
+            incarnation: handshake.incarnation,
             buffer: BytesMut::new(),
             in_use: false,
         };
@@ -190,10 +271,15 @@ impl Link {
             let (peer, remote) = (handshake.node, handshake.list);
             log_rate_limited!(now, warn, peer, local, remote, "peer lists differ");
         }
+        self.one_way = false;
+        // The report may predate a connection that has only just been established.
+        if handshake.silent && now >= self.connected_at.after(self.timing.heartbeat_interval) {
+            self.redial_at = Some(now);
+        }
         handshake.public.clone_into(&mut self.client_address);
         self.outputs.push_back(Output::Send {
             link: id,
-            data: handshake::ACK.into(),
+            data: responder.encode_ack().into(),
         });
         id
     }
@@ -205,12 +291,13 @@ impl Link {
             if !data.is_empty() && !std::mem::replace(&mut inbound.in_use, true) {
                 self.incoming.push_back(Incoming::Reconnected);
             }
+            self.reset_silence(now);
             return true;
         }
         if let Some(dial) = self.dial.as_mut().filter(|dial| dial.id == id) {
             dial.reply.extend_from_slice(data);
             match parse_reply(&dial.reply) {
-                Some(Ok(())) => self.established(now, id),
+                Some(Ok(responder)) => self.established(now, id, responder),
                 Some(Err(error)) => self.abort_dial(now, id, error),
                 None => {}
             }
@@ -231,12 +318,25 @@ impl Link {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.dial.as_ref().map(|dial| dial.deadline)
+        match &self.dial {
+            Some(dial) => Some(dial.deadline),
+            // Without a connection, the election schedules the dials.
+            None => self
+                .outbound
+                .is_some()
+                .then(|| self.redial_at.unwrap_or(self.silent_at)),
+        }
     }
 
     pub(super) fn handle_timeout(&mut self, now: Time) {
-        if let Some(dial) = self.dial.as_ref().filter(|dial| dial.deadline <= now) {
+        if self.poll_timeout().is_none_or(|at| now < at) {
+            return;
+        }
+        if let Some(dial) = &self.dial {
             self.abort_dial(now, dial.id, DialError::TimedOut);
+        } else {
+            self.redial_at = Some(now.after(self.timing.heartbeat_interval));
+            self.dial(now);
         }
     }
 
@@ -276,11 +376,25 @@ impl Link {
         self.last_id
     }
 
-    fn established(&mut self, now: Time, id: LinkId) {
+    fn established(&mut self, now: Time, id: LinkId, responder: Responder) {
         if self.last_error.take().is_some() {
             log_rate_limited!(now, info, peer = %self.address, "peer connection restored");
         }
         self.dial = None;
+        self.verdict = Some(Verdict::Accepted(responder));
+        if let Some(inbound) = &self.inbound
+            && inbound.incarnation != responder.incarnation
+        {
+            self.close(
+                now,
+                inbound.id,
+                "another process answers at the peer's address",
+            );
+        }
+        self.one_way =
+            self.redial_at.take().is_some() && self.outbound.is_some() && self.inbound.is_none();
+        self.connected_at = now;
+        self.reset_silence(now);
         self.replace_outbound(Some((id, Outbox::default())));
         self.incoming
             .push_back(Incoming::Event(LinkEvent::Connected));
@@ -319,10 +433,12 @@ impl Link {
 }
 
 /// Parses the reply to a handshake, or returns `None` if it is incomplete.
-fn parse_reply(input: &[u8]) -> Option<Result<(), DialError>> {
+fn parse_reply(input: &[u8]) -> Option<Result<Responder, DialError>> {
     let reply = match split_line(input).transpose()? {
-        Ok((line, _)) if handshake::is_ack(line) => return Some(Ok(())),
-        Ok((line, _)) => Reply::parse(line),
+        Ok((line, _)) => match Responder::parse_ack(line) {
+            Some(responder) => return Some(Ok(responder)),
+            None => Reply::parse(line),
+        },
         Err(_) => None,
     };
     Some(Err(match reply {

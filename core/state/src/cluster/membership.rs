@@ -117,6 +117,11 @@ impl Membership {
         self.own
     }
 
+    /// Returns this node's entry.
+    pub fn own_address(&self) -> &str {
+        self.address(self.own).unwrap_or_default()
+    }
+
     /// Returns a node's address, or `None` if it is unknown or was removed.
     pub fn address(&self, id: NodeId) -> Option<&str> {
         self.addresses.get(id.index())?.as_deref()

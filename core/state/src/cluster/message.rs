@@ -65,7 +65,7 @@ pub struct Heartbeat {
     pub replica: ReplicaStatus,
     /// Whether that replica is still the one that the sender recovered from its journal.
     pub recovered: bool,
-    /// Whether the sender can be promoted: it can persist a term and is not leaving.
+    /// Whether the sender can be promoted: it can persist a term and is not excluded or leaving.
     pub eligible: bool,
 }
 

@@ -6,11 +6,13 @@
 //! | Modules | Purpose |
 //! |---|---|
 //! | `link`, `handshake`, `frame`, `outbox` | Peer connections |
+//! | `admission` | Detection of conflicting names and peer lists |
 //! | `progress`, `replica` | Replication and merges, on the active node and on a standby |
 //! | `terms` | Terms reported by clients, and counter exhaustion |
 //!
 //! Client requests do not pass through here. A single node is a cluster without peers.
 
+mod admission;
 mod config;
 pub mod election;
 mod frame;
@@ -36,9 +38,11 @@ use crate::log::{Entry, Log, Position};
 use crate::log_rate_limited;
 use crate::record;
 use crate::time::Time;
+use admission::Admission;
 use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason};
 use fairlock_protocol::{Millis, Role};
 use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
+use handshake::HandshakeError;
 use link::{Incoming, Link};
 use message::{Message, NodeState, ReplicaStatus};
 use progress::Progress;
@@ -105,7 +109,7 @@ impl Cluster {
             ),
             links: members
                 .peers()
-                .map(|peer| (peer, Link::new(&config, peer)))
+                .map(|peer| (peer, Link::new(&config, peer, incarnation)))
                 .collect(),
             standbys: BTreeMap::new(),
             replica: Replica::new(cx, incarnation, &config),
@@ -136,6 +140,9 @@ impl Cluster {
             let paused_ms = now.since(last).0;
             log_rate_limited!(now, warn, paused_ms, "process was paused, rechecking peers");
             self.was_paused = true;
+            for link in self.links.values_mut() {
+                link.reset_silence(now);
+            }
             self.dispatch(cx, Event::PauseDetected);
         }
         if now >= self.next_tick {
@@ -200,15 +207,33 @@ impl Cluster {
         remote: SocketAddr,
         line: &[u8],
     ) -> Result<LinkId, Rejection> {
-        let (peer, handshake) = link::authenticate(&self.config, line).inspect_err(|rejection| {
-            let reason = rejection.text.as_str();
+        let log = |reason: &str| {
             log_rate_limited!(now, error, address = %remote, reason, "rejected peer connection");
-        })?;
+        };
+        // The secret comes first, because later errors reveal the peer list.
+        let handshake =
+            link::authenticate(&self.config, line).inspect_err(|rejection| log(&rejection.text))?;
+        let responder = self.admission().responder(&handshake);
+        let reject = |error: HandshakeError| {
+            let reason = error.to_string();
+            log(&reason);
+            Rejection {
+                code: error.code(),
+                text: format!("{responder} {}", link::sanitize(&reason)),
+            }
+        };
+        let members = &self.config.membership;
+        let peer = handshake.identify(members).map_err(reject)?;
         let link = self
             .links
             .get_mut(&peer)
-            .expect("an authenticated peer is a member");
-        Ok(link.accept(now, &handshake, &self.config.membership.to_string()))
+            .expect("an identified peer is a member");
+        if link.is_taken(handshake.incarnation) {
+            return Err(reject(HandshakeError::DuplicateName(
+                handshake.node.to_owned(),
+            )));
+        }
+        Ok(link.accept(now, &handshake, &members.to_string(), responder))
     }
 
     /// Appends the engine's pending records to the log as one entry.
@@ -308,8 +333,16 @@ impl Cluster {
         match self.election.node_state() {
             // A single node is a candidate while it writes its first term.
             NodeState::Candidate if !self.has_peers() => Role::Starting,
+            NodeState::Active | NodeState::Suspended if self.election.is_excluded() => {
+                Role::Starting
+            }
             state => role_of(state),
         }
+    }
+
+    /// Returns the misconfiguration that keeps this node from serving, and what to change.
+    pub fn config_error(&self) -> Option<String> {
+        self.admission().error().map(|error| error.to_string())
     }
 
     /// Returns whether this node is completing a handoff or checking its leadership after a pause.
@@ -337,6 +370,7 @@ impl Cluster {
         self.election
             .active()
             .filter(|_| self.mode() != ServingMode::Defer)
+            .filter(|node| *node != self.own_id() || !self.election.is_excluded())
     }
 
     /// Returns the address that `node` advertises to clients, or `-` if it is not a member.
@@ -406,6 +440,16 @@ impl Cluster {
         nodes.into_values().collect()
     }
 
+    fn admission(&self) -> Admission<'_> {
+        Admission {
+            links: &self.links,
+            node: self.config.membership.own_address(),
+            incarnation: self.election.incarnation(),
+            active: self.election.serving_term().is_some(),
+            joining: !self.replica.is_synced() && self.election.active().is_none(),
+        }
+    }
+
     fn join(&self, nodes: impl Iterator<Item = NodeId>) -> String {
         let addresses: Vec<_> = nodes.map(|node| self.address(node)).collect();
         if addresses.is_empty() {
@@ -454,6 +498,12 @@ impl Cluster {
             match link.poll_incoming(cx.now.time, max_frame) {
                 Some(Incoming::Frame(frame)) => self.handle_frame(cx, peer, frame),
                 Some(Incoming::Reconnected) => self.resync(peer),
+                // A misconfigured peer must not keep the others from starting.
+                Some(Incoming::Event(LinkEvent::Rejected))
+                    if self
+                        .admission()
+                        .startup_blocker(&self.links[&peer])
+                        .is_none() => {}
                 Some(Incoming::Event(event)) => {
                     // Frames on the previous outbound connection may have been lost.
                     if matches!(
@@ -618,6 +668,8 @@ impl Cluster {
         } else if cx.engine.highest_term() > self.table_term {
             self.table_term = cx.engine.highest_term();
             Some(Event::TermSeen(self.table_term))
+        } else if self.admission().exclusion().is_some() != self.election.is_excluded() {
+            Some(Event::Excluded(!self.election.is_excluded()))
         } else if self.has_peers() && status != self.election.replica() {
             Some(Event::ReplicaChanged(status))
         } else if let Some(term) = self.client_terms.poll(cx.now.time, serving_term.is_some()) {
@@ -737,6 +789,11 @@ impl Cluster {
                 }
                 tracing::info!(%from, %to, term, active, reason, "role changed");
             }
+            Notice::Excluded(true) => {
+                let reason = self.config_error();
+                log_rate_limited!(now, error, reason, "configuration conflict, not serving")
+            }
+            Notice::Excluded(false) => log_rate_limited!(now, info, "configuration conflict ended"),
             Notice::HandoffFailed(peer) => {
                 log_rate_limited!(now, warn, peer = self.address(peer), "handoff failed")
             }

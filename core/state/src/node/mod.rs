@@ -419,7 +419,7 @@ impl Node {
             node: address.map(str::to_owned),
             active: self.store.active_address(address).map(str::to_owned),
             term: cluster.term(engine),
-            not_ready,
+            not_ready: cluster.config_error().or(not_ready.map(str::to_owned)),
             journal_healthy: journal.is_healthy(),
             journal_error: journal.is_failed().then_some(JOURNAL_FAILING),
             connections: self.sessions.connection_count(),

@@ -11,8 +11,8 @@ use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
 use fairlock_protocol::{
-    AddressList, ErrorCode, Hello, HelloReply, KeyRef, Millis, NameRef, Reply, Request,
-    StatusReply, Tag, Token, Wait,
+    AddressList, ErrorCode, EscapedText, Hello, HelloReply, KeyRef, Millis, NameRef, Reply,
+    Request, StatusReply, Tag, Token, Wait,
 };
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -171,7 +171,10 @@ impl Handler {
             }
         }
         if cx.store.is_deferring() {
-            let text = "timed out waiting for an active node";
+            let error = cx.store.cluster.config_error();
+            let text = error
+                .as_deref()
+                .unwrap_or("timed out waiting for an active node");
             self.reply(
                 cx,
                 &Subject::of(&request).error(ErrorCode::Unavailable, text),
@@ -359,6 +362,8 @@ impl Handler {
         let node = self.node_address(cx);
         let stats = cx.store.engine.stats();
         let standbys = cx.store.cluster.standby_list();
+        let config_error = cx.store.cluster.config_error();
+        let config_error = config_error.as_deref().map(EscapedText::encode);
         let reply = Reply::Status(StatusReply {
             role: cx.store.cluster.role(),
             node: &node,
@@ -368,6 +373,7 @@ impl Handler {
             waiting: stats.waiting,
             connections: cx.connection_count,
             standbys: AddressList(&standbys),
+            config_error: config_error.as_deref().map(EscapedText),
         });
         cx.gate
             .push(cx.store, cx.counters, self.endpoint.socket, &reply);

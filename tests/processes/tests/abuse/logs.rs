@@ -60,11 +60,14 @@ fn abuse(node: &Node, count: usize) {
         send(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
     });
     repeat(count, || {
-        send(b"J 4 node=\x1b[31m\rroot list=a:1 public=a:1\n")
+        send(b"J 4 node=\x1b[31m\rroot list=a:1 public=a:1 to=127.0.0.1:1 incarnation=1\n")
     });
-    repeat(count, || send(b"J 4 node=a:1 list=a:1,b:1 public=a:1\n"));
+    repeat(count, || {
+        send(b"J 4 node=a:1 list=a:1,b:1 public=a:1 to=127.0.0.1:1 incarnation=1\n")
+    });
     // A peer impostor that disconnects at once, then an implausible term.
-    let handshake = format!("J 4 node=127.0.0.1:2 list={PEERS},a:1 public=a:1\n");
+    let handshake =
+        format!("J 4 node=127.0.0.1:2 list={PEERS},a:1 public=a:1 to=127.0.0.1:1 incarnation=1\n");
     repeat(count, || send(handshake.as_bytes()));
     repeat(count, || send(b"H 1 seen=9223372036854775807\n"));
     // Client errors that should not be logged.

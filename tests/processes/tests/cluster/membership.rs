@@ -81,6 +81,13 @@ fn rejects_conflicting_peer_lists() {
     cluster.start_node_with(2, command);
     cluster.until_logged(2, "peer rejected this node");
     cluster.until_logged(0, "rejected peer connection");
+    cluster.until_logged(2, "configuration conflict, not serving");
+    let mut status = Command::new(serve().get_program());
+    status.args(["status", "--servers", &cluster.list()]);
+    let output = run(status);
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("is not serving: rejected by peer"), "{text}");
     assert_stays_starting(&cluster, 2);
     cluster.until_synced_among(0, |index| index != 2);
     cluster.kill(2);
@@ -118,9 +125,12 @@ fn malformed_peer_traffic_is_harmless() {
     let term = field(&cluster.status(0), "term").to_owned();
     let held = token(&RawClient::connect(cluster.address(0)).request("A k 600 5"));
     let list = cluster.list();
-    let handshake = |number: usize| {
-        let node = cluster.address(number);
-        format!("J 4 node={node} list={list} public={node}\n")
+    let handshake = |number: usize, target: usize| {
+        let (node, to) = (cluster.address(number), cluster.address(target));
+        let line = format!("J 4 node={node} list={list} public={node} to={to}");
+        // The real peer's rejection reveals its incarnation.
+        let reply = RawClient::connect(node).request(&format!("{line} incarnation=1"));
+        format!("{line} incarnation={}\n", field(&reply, "incarnation"))
     };
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;
     for round in 0..60 {
@@ -130,8 +140,8 @@ fn malformed_peer_traffic_is_harmless() {
         let mut bytes = match round % 4 {
             0 => Vec::new(),
             // An impostor, which displaces the real peer's link.
-            1 => handshake((target + 1) % 3).into_bytes(),
-            2 => handshake((target + 2) % 3).into_bytes(),
+            1 => handshake((target + 1) % 3, target).into_bytes(),
+            2 => handshake((target + 2) % 3, target).into_bytes(),
             _ => b"J 4 ".to_vec(),
         };
         if round % 8 == 1 {

@@ -159,6 +159,7 @@ impl Query {
                 connections: status.connections,
                 standbys: status.standbys.iter().map(str::to_owned).collect(),
                 peers: peers.iter().map(Address::to_string).collect(),
+                config_error: status.config_error.map(|text| text.decode()),
             }),
             _ => return None,
         })

@@ -110,7 +110,7 @@ fn promotion_reason(cx: &Context, searching_since: Time) -> Option<PromotionReas
         .peers
         .iter()
         .any(|peer| peer.detector.awaits_heartbeat(cx.now));
-    if uncertain || cx.now < cx.no_election_until || !cx.disk.is_healthy() {
+    if uncertain || cx.now < cx.no_election_until || !cx.disk.is_healthy() || cx.excluded {
         return None;
     }
 

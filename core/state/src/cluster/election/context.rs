@@ -23,6 +23,8 @@ pub(super) struct Context {
     pub(super) peers: Peers,
     pub(super) terms: Terms,
     pub(super) disk: DiskHealth,
+    /// Whether a configuration conflict keeps this node from serving.
+    pub(super) excluded: bool,
     pub(super) replica: ReplicaStatus,
     pub(super) has_journal: bool,
     /// The replica that was recovered from the journal, if any.
@@ -110,7 +112,7 @@ impl Context {
             active: None,
             replica: self.replica,
             recovered: self.recovered == Some(self.replica),
-            eligible: self.disk.is_healthy() && state != NodeState::Leaving,
+            eligible: self.disk.is_healthy() && !self.excluded && state != NodeState::Leaving,
         }
     }
 }

@@ -67,12 +67,14 @@ impl FailureDetector {
     pub(super) fn handle(&mut self, now: Time, event: LinkEvent) {
         // A dial that started before a pause may have failed long ago.
         let outdated = self.dialer.attempt == Attempt::PendingSincePause;
+        let was_connected = self.is_connected();
         self.dialer.handle(now, event);
         match event {
             LinkEvent::Connected => {
                 self.contact = Contact::Open;
                 self.rejected_at = None;
-                if !self.has_heartbeat {
+                // Redials of a peer that stays silent must not delay an election forever.
+                if !self.has_heartbeat && !was_connected {
                     self.silent_since = now;
                 }
             }
@@ -228,7 +230,7 @@ impl Dialer {
                 self.aborted_handshakes = (self.aborted_handshakes + 1).min(MAX_BACKOFF_EXPONENT);
                 self.attempt = Attempt::Idle;
             }
-            // Avoid a busy loop if every connection is dropped, as when two processes share an ID.
+            // Avoid a busy loop if every connection is dropped.
             LinkEvent::OutboundClosed => {
                 let short = self
                     .connected_at

@@ -29,6 +29,8 @@ pub enum Event {
     ReplicaChanged(ReplicaStatus),
     /// Answers [`Effect::Freeze`] with the end of the log.
     Frozen(Position),
+    /// A configuration conflict began or ended. Meanwhile, the node cannot serve or be promoted.
+    Excluded(bool),
     /// A graceful shutdown was requested.
     Shutdown,
     /// The node is leaving and its last client has disconnected.
@@ -64,7 +66,7 @@ pub enum ServingMode {
     /// Requests are executed.
     Serve,
     /// The node is active, but defers requests and timers during a handoff, a term advance, a
-    /// leadership check or the resolution of a split brain.
+    /// leadership check, a configuration conflict or the resolution of a split brain.
     Freeze,
     /// The node is about to exit. Requests are redirected to the successor, if there is one.
     Leave(Option<NodeId>),
@@ -136,6 +138,8 @@ pub enum Notice {
     StateChanged(NodeState, &'static str),
     /// Writing this term failed or timed out.
     TermWriteFailed(u32),
+    /// A configuration conflict began or ended.
+    Excluded(bool),
     /// The maximum term has been reached.
     TermsExhausted,
     /// The node takes over although its replica is not synced.

@@ -130,6 +130,7 @@ impl Election {
             has_journal,
             recovered: (replica.position != Position::default()).then_some(replica),
             no_election_until: now.time,
+            excluded: false,
             // Replies addressed to an earlier process must not match.
             last_round: incarnation,
             effects: VecDeque::new(),
@@ -182,6 +183,7 @@ impl Election {
                     handoff.commit(&mut self.cx, last);
                 }
             }
+            Event::Excluded(excluded) => self.set_excluded(excluded),
             Event::Shutdown => self.shut_down(),
             Event::Drained => {
                 if matches!(self.state, State::Leaving { .. }) {
@@ -234,6 +236,16 @@ impl Election {
     /// Returns how to treat lock requests.
     pub fn mode(&self) -> ServingMode {
         self.mode
+    }
+
+    /// Returns the random id of this process.
+    pub fn incarnation(&self) -> u64 {
+        self.cx.incarnation
+    }
+
+    /// Returns whether a configuration conflict keeps this node from serving.
+    pub fn is_excluded(&self) -> bool {
+        self.cx.excluded
     }
 
     /// Returns the state that this node reports to its peers.
@@ -419,6 +431,15 @@ impl Election {
         }
     }
 
+    fn set_excluded(&mut self, excluded: bool) {
+        self.cx.excluded = excluded;
+        self.cx.notify(Notice::Excluded(excluded));
+        // The other active node may have used the same term and node id.
+        if !excluded && let Some(term) = self.serving_term() {
+            self.cx.terms.record_used(term.saturating_add(1));
+        }
+    }
+
     fn shut_down(&mut self) {
         match self.state {
             State::Active(ref mut active) => active.shut_down(&self.cx),
@@ -569,6 +590,7 @@ impl Election {
 
     fn update_mode(&mut self) {
         let mode = match &self.state {
+            State::Active(_) if self.cx.excluded => ServingMode::Freeze,
             State::Active(active) => active.mode(&self.cx),
             State::Leaving { successor, .. } => ServingMode::Leave(*successor),
             State::Exited => return,

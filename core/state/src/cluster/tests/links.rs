@@ -1,7 +1,12 @@
 use super::*;
 use frame::FrameError;
+use handshake::{Responder, Standing};
 
 const NOW: Time = Time(0);
+const PEER: Responder = Responder {
+    incarnation: 2,
+    standing: Standing::Member,
+};
 const FRAME: Frame = Frame::MergeRequest {
     round: 1,
     offset: 2,
@@ -15,7 +20,7 @@ fn config(own: &str) -> ClusterConfig {
 }
 
 fn new_link() -> Link {
-    Link::new(&config("a:1"), NodeId(1))
+    Link::new(&config("a:1"), NodeId(1), 1)
 }
 
 fn dial(link: &mut Link) -> LinkId {
@@ -57,12 +62,12 @@ fn classifies_failed_handshakes() {
 fn redial_replaces_connection_only_on_success() {
     let mut link = new_link();
     let first = dial(&mut link);
-    link.received(NOW, first, handshake::ACK);
+    link.received(NOW, first, &PEER.encode_ack());
     let silent = dial(&mut link);
     link.handle_timeout(link.poll_timeout().unwrap());
     assert_eq!(link.poll_output(), Some(Output::Close(silent)));
     let second = dial(&mut link);
-    link.received(NOW, second, handshake::ACK);
+    link.received(NOW, second, &PEER.encode_ack());
     assert_eq!(link.poll_output(), Some(Output::Close(first)));
     link.closed(NOW, first);
     assert_eq!(
@@ -75,7 +80,7 @@ fn redial_replaces_connection_only_on_success() {
 fn stalled_connection_is_closed() {
     let mut link = new_link();
     let id = dial(&mut link);
-    link.received(NOW, id, handshake::ACK);
+    link.received(NOW, id, &PEER.encode_ack());
     link.outbox()
         .unwrap()
         .push(&Frame::SnapshotChunk(vec![0; 4 << 20].into()));
@@ -89,16 +94,28 @@ fn stalled_connection_is_closed() {
 
 #[test]
 fn only_newest_inbound_connection_is_read() {
-    let line = config("b:2").handshake_line();
-    let (_, handshake) = link::authenticate(&config("a:1"), line.trim_ascii_end()).unwrap();
+    let line = config("b:2").handshake_line(NodeId(0), 2, false);
+    let handshake = link::authenticate(&config("a:1"), line.trim_ascii_end()).unwrap();
     let mut link = new_link();
-    let ids = [(); 2].map(|()| link.accept(NOW, &handshake, handshake.list));
+    let ids = [(); 2].map(|()| link.accept(NOW, &handshake, handshake.list, PEER));
     let mut received = Vec::new();
     for byte in encode(&FRAME) {
         assert_eq!(ids.map(|id| link.received(NOW, id, &[byte])), [false, true]);
         received.extend(incoming(&mut link));
     }
     assert_eq!(received, [Incoming::Reconnected, Incoming::Frame(FRAME)]);
+}
+
+#[test]
+fn dial_evicts_impostor() {
+    let line = config("b:2").handshake_line(NodeId(0), 3, false);
+    let handshake = link::authenticate(&config("a:1"), line.trim_ascii_end()).unwrap();
+    let mut link = new_link();
+    let outbound = dial(&mut link);
+    let impostor = link.accept(NOW, &handshake, handshake.list, PEER);
+    link.received(NOW, outbound, &PEER.encode_ack());
+    assert!(!link.received(NOW, impostor, &encode(&FRAME)));
+    assert!(link.is_taken(3) && !link.is_taken(PEER.incarnation));
 }
 
 #[test]

@@ -30,12 +30,17 @@ pub(super) struct Harness {
     pub(super) sockets: BTreeMap<SocketId, Socket>,
     pub(super) checks: Vec<PasswordCheck>,
     pub(super) exit: Option<Result<(), String>>,
-    dials: Vec<(SocketId, String)>,
+    pub(super) dials: Vec<(SocketId, String)>,
 }
 
 impl Harness {
     /// Creates a node without executing its outputs.
     pub(super) fn new(config: Config, durability: Durability) -> Self {
+        let seed = config.cluster.membership.own_id().0;
+        Self::with_seed(config, durability, seed)
+    }
+
+    pub(super) fn with_seed(config: Config, durability: Durability, seed: u8) -> Self {
         let now = Now {
             time: Time(1_000_000),
             wall: 1,
@@ -46,9 +51,8 @@ impl Harness {
             ..JournalConfig::default()
         };
         let recovered = journal::recover(journal, now, &disk.files()).expect("empty disk");
-        let entropy = [config.cluster.membership.own_id().0; 32];
         Self {
-            node: Node::new(config, now, recovered, entropy),
+            node: Node::new(config, now, recovered, [seed; 32]),
             now,
             disk,
             stalled: None,
@@ -109,7 +113,7 @@ impl Harness {
             .to_owned()
     }
 
-    fn take_sent(&mut self, socket: SocketId) -> Vec<u8> {
+    pub(super) fn take_sent(&mut self, socket: SocketId) -> Vec<u8> {
         std::mem::take(&mut self.socket(socket).sent)
     }
 
@@ -164,9 +168,7 @@ impl Harness {
                 self.socket(socket).closed = true;
                 self.node.handle(self.now, Input::Closed(socket));
             }
-            Output::Dial {
-                socket, address, ..
-            } => self.dials.push((socket, address)),
+            Output::Dial { socket, address } => self.dials.push((socket, address)),
             Output::Disk(job) => {
                 if let Some(completion) = self.disk.submit(job) {
                     self.journal_writes += 1;

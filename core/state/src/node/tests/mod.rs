@@ -4,4 +4,5 @@ mod acl;
 mod gate;
 mod harness;
 mod merge;
+mod peers;
 mod sessions;

@@ -1,0 +1,116 @@
+//! Decides from the peers' handshake replies whether this node is misconfigured and must not serve
+//! (Clustering 16 and "Misconfiguration" in `docs/semantics.md`).
+//!
+//! Nodes that reject each other exchange no heartbeats, so the election cannot see both. Instead,
+//! each reply carries the responder's [`Standing`]. Rejected dials are repeated, and only the
+//! latest result counts, so an exclusion ends with its cause.
+
+use super::handshake::{PeerHandshake, Responder, Standing};
+use super::link::{Link, Verdict};
+use super::membership::NodeId;
+use std::collections::BTreeMap;
+
+/// Why a node does not serve.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum ConfigError<'a> {
+    #[error("rejected by peer {peer}: {reason}")]
+    Rejected { peer: &'a str, reason: &'a str },
+    #[error("peer {peer} is this node, but `node` is {node}; set `node` to this host's entry")]
+    DialedSelf { peer: &'a str, node: &'a str },
+    #[error(
+        "active peer {peer} cannot connect to this node at {node}; check `node`, `listen`, DNS \
+         and firewalls"
+    )]
+    Unreachable { peer: &'a str, node: &'a str },
+}
+
+/// The facts that the rules depend on.
+pub(super) struct Admission<'a> {
+    pub(super) links: &'a BTreeMap<NodeId, Link>,
+    /// This node's entry in the peer list.
+    pub(super) node: &'a str,
+    pub(super) incarnation: u64,
+    pub(super) active: bool,
+    /// Whether this node has neither a synced replica nor an active node to follow.
+    pub(super) joining: bool,
+}
+
+impl<'a> Admission<'a> {
+    /// Returns why this node must neither serve nor be promoted.
+    pub(super) fn exclusion(&self) -> Option<ConfigError<'a>> {
+        let node = self.node;
+        self.links.values().find_map(|link| {
+            let (peer, verdict) = (link.address(), link.verdict()?);
+            let responder = verdict.responder()?;
+            match verdict {
+                // For an established node, the likelier cause is a wrong DNS record of the peer.
+                _ if responder.incarnation == self.incarnation => self
+                    .joining
+                    .then_some(ConfigError::DialedSelf { peer, node }),
+                _ if responder.standing != Standing::Active => None,
+                Verdict::Rejected(_, reason) => {
+                    (!self.is_accepted()).then_some(ConfigError::Rejected { peer, reason })
+                }
+                Verdict::Accepted(_) => (self.joining && link.is_one_way())
+                    .then_some(ConfigError::Unreachable { peer, node }),
+            }
+        })
+    }
+
+    /// Returns the rejection by `link`'s peer, unless that peer cannot be or become active.
+    pub(super) fn startup_blocker(&self, link: &'a Link) -> Option<ConfigError<'a>> {
+        let Verdict::Rejected(responder, reason) = link.verdict()? else {
+            return None;
+        };
+        let blocks = match responder.map(|responder| responder.standing) {
+            Some(Standing::Excluded) => false,
+            Some(Standing::Alone) => !self.is_accepted(),
+            Some(Standing::Active | Standing::Member) | None => true,
+        };
+        let peer = link.address();
+        blocks.then_some(ConfigError::Rejected { peer, reason })
+    }
+
+    /// Returns the error to show to the operator.
+    pub(super) fn error(&self) -> Option<ConfigError<'a>> {
+        self.exclusion().or_else(|| {
+            let mut links = self.links.values().filter(|_| self.joining);
+            links.find_map(|link| self.startup_blocker(link))
+        })
+    }
+
+    /// Describes this node in the reply to `sender`.
+    pub(super) fn responder(&self, sender: &PeerHandshake<'_>) -> Responder {
+        let excluded = self.exclusion().is_some();
+        // If two active nodes exclude each other, the one with the greater address stops claiming
+        // to be active, which lets the other resume.
+        let yields = excluded
+            && (self.node, self.incarnation) > (sender.node, sender.incarnation)
+            && self
+                .verdicts()
+                .filter_map(Verdict::responder)
+                .any(|responder| responder.incarnation == sender.incarnation);
+        let standing = if self.active && !yields {
+            Standing::Active
+        } else if excluded {
+            Standing::Excluded
+        } else if self.is_accepted() {
+            Standing::Member
+        } else {
+            Standing::Alone
+        };
+        Responder {
+            incarnation: self.incarnation,
+            standing,
+        }
+    }
+
+    fn is_accepted(&self) -> bool {
+        self.verdicts()
+            .any(|verdict| matches!(verdict, Verdict::Accepted(_)))
+    }
+
+    fn verdicts(&self) -> impl Iterator<Item = &'a Verdict> {
+        self.links.values().filter_map(Link::verdict)
+    }
+}

@@ -1,0 +1,255 @@
+//! Silent links and misconfigured nodes.
+
+use super::harness::Harness;
+use crate::cluster::{DialError, Membership, ServingMode};
+use crate::journal::Durability;
+use crate::{Config, Input, SocketId};
+use fairlock_protocol::Role;
+use std::collections::BTreeMap;
+
+const STEP: u64 = 10;
+
+/// Hosts with one-letter names. Host `a` has the address `a:1`.
+#[derive(Default)]
+struct Network {
+    hosts: BTreeMap<char, Harness>,
+    /// The dialing end comes first. A connection that is removed from here stays open but silent.
+    connections: Vec<[(char, SocketId); 2]>,
+    partitioned: bool,
+    starts: u8,
+}
+
+impl Network {
+    /// Starts correctly configured nodes and waits for the election.
+    fn cluster(hosts: &str, list: &str) -> Self {
+        let mut network = Self::default();
+        hosts
+            .chars()
+            .for_each(|host| network.start(host, host, list));
+        network.run(4000);
+        network
+    }
+
+    fn start(&mut self, host: char, node: char, list: &str) {
+        let address = |name| format!("{name}:1").replace("-:1", "-");
+        let list: Vec<_> = list.chars().map(address).collect();
+        let mut config = Config::default();
+        config.cluster.membership =
+            Membership::new(list.iter().map(String::as_str), &address(node)).unwrap();
+        self.starts += 1;
+        let harness = Harness::with_seed(config, Durability::Write, self.starts);
+        self.hosts.insert(host, harness);
+    }
+
+    fn stop(&mut self, host: char) {
+        self.host(host).input(Input::Shutdown);
+        self.run(200);
+        self.hosts.remove(&host);
+        self.run(STEP);
+    }
+
+    fn host(&mut self, host: char) -> &mut Harness {
+        self.hosts.get_mut(&host).unwrap()
+    }
+
+    fn run(&mut self, millis: u64) {
+        for _ in 0..millis / STEP {
+            for host in self.hosts.keys().copied().collect::<Vec<_>>() {
+                self.host(host).advance(STEP);
+                for (socket, address) in std::mem::take(&mut self.host(host).dials) {
+                    self.dial(host, socket, address.chars().next().unwrap());
+                }
+            }
+            for [one, other] in std::mem::take(&mut self.connections) {
+                if !self.partitioned && self.forward(one, other) && self.forward(other, one) {
+                    self.connections.push([one, other]);
+                }
+            }
+        }
+    }
+
+    fn dial(&mut self, from: char, socket: SocketId, to: char) {
+        let failed = |error| Input::DialFailed { socket, error };
+        let input = match self.hosts.get_mut(&to).filter(|host| host.exit.is_none()) {
+            _ if self.partitioned => failed(DialError::TimedOut),
+            None => failed(DialError::Refused),
+            Some(host) => {
+                self.connections
+                    .push([(from, socket), (to, host.connect())]);
+                Input::Connected(socket)
+            }
+        };
+        self.host(from).input(input);
+    }
+
+    /// Returns whether the connection is still open.
+    fn forward(
+        &mut self,
+        (from, source): (char, SocketId),
+        (to, socket): (char, SocketId),
+    ) -> bool {
+        let (data, open) = self
+            .hosts
+            .get_mut(&from)
+            .map_or((Vec::new(), false), |host| {
+                (host.take_sent(source), !host.sockets[&source].closed)
+            });
+        if let Some(host) = self.hosts.get_mut(&to) {
+            if !data.is_empty() {
+                host.input(Input::Received {
+                    socket,
+                    data: &data,
+                });
+            }
+            if !open {
+                host.input(Input::Closed(socket));
+            }
+        }
+        open
+    }
+
+    fn serving(&self) -> String {
+        let serves = |host: &&char| self.hosts[host].node.cluster().mode() == ServingMode::Serve;
+        self.hosts.keys().filter(serves).collect()
+    }
+
+    #[track_caller]
+    fn assert_keeps_serving(&mut self, hosts: &str) {
+        for _ in 0..500 {
+            assert_eq!(self.serving(), hosts);
+            self.run(STEP);
+        }
+    }
+
+    #[track_caller]
+    fn assert_misconfigured(&mut self, host: char, text: &str) {
+        let host = self.host(host);
+        let status = host.node.status();
+        assert_ne!(status.role, Role::Active);
+        let reason = status.not_ready.unwrap();
+        assert!(reason.contains(text), "{reason}");
+        let client = host.connect();
+        let reply = host.request(client, "S");
+        assert!(reply.ends_with(&reason.replace(' ', "%20")), "{reply}");
+        host.request(client, "A k 1 -");
+        host.advance(200);
+        let reply = host.read(client);
+        assert_eq!(reply, format!("E A k unavailable {reason}"));
+    }
+}
+
+#[test]
+fn split_brain_ends_without_retransmission() {
+    let mut network = Network::cluster("ab", "ab");
+    network.partitioned = true;
+    network.run(5000);
+    assert_eq!(network.serving(), "ab");
+    network.partitioned = false;
+    network.run(500);
+    assert_eq!(network.serving(), "a");
+}
+
+#[test]
+fn receiver_reports_silent_connection() {
+    let mut network = Network::cluster("ab", "ab");
+    network.connections.retain(|[(from, _), _]| *from != 'a');
+    network.run(1600);
+    network.assert_keeps_serving("a");
+}
+
+#[test]
+fn copied_name_does_not_disturb_cluster() {
+    for (host, node, error) in [('b', 'a', "set `node`"), ('x', 'c', "another process")] {
+        let mut network = Network::cluster("ac", "abc");
+        let connections = network.connections.clone();
+        network.start(host, node, "abc");
+        network.assert_keeps_serving("a");
+        assert!(network.connections.starts_with(&connections));
+        network.assert_misconfigured(host, error);
+        network.stop('a');
+        network.run(100);
+        assert!(network.serving().contains('c'));
+    }
+}
+
+#[test]
+fn cluster_starts_despite_misconfigured_node() {
+    for (node, list) in [('a', "abc"), ('b', "bac")] {
+        let mut network = Network::default();
+        network.start('a', 'a', "abc");
+        network.start('b', node, list);
+        network.start('c', 'c', "abc");
+        network.run(4000);
+        network.assert_keeps_serving("a");
+    }
+}
+
+#[test]
+fn unreachable_node_does_not_serve() {
+    let mut network = Network::cluster("b", "ab");
+    network.start('x', 'a', "ab");
+    network.assert_keeps_serving("b");
+    network.assert_misconfigured('x', "cannot connect to this node at a:1");
+}
+
+#[test]
+fn one_of_two_conflicting_nodes_stops() {
+    for (list, winner, loser) in [("ba", 'a', 'b'), ("bx", 'b', 'a'), ("b", 'b', 'a')] {
+        // The delay varies which node is rejected first.
+        for delay in [0, 100, 200] {
+            let mut network = Network {
+                partitioned: true,
+                ..Network::default()
+            };
+            network.start('a', 'a', "ab");
+            network.run(100);
+            network.start('b', 'b', list);
+            network.run(4000 + delay);
+            assert_eq!(network.serving(), "ab");
+            let term = network.host(loser).node.status().term;
+            network.partitioned = false;
+            network.run(1000);
+            network.assert_keeps_serving(&winner.to_string());
+            network.assert_misconfigured(loser, "peer");
+            network.stop(winner);
+            network.run(500);
+            assert_eq!(network.serving(), loser.to_string());
+            assert!(network.host(loser).node.status().term > term);
+        }
+    }
+}
+
+#[test]
+fn accepted_node_keeps_serving() {
+    let mut network = Network::cluster("bc", "abc");
+    network.start('a', 'a', "a");
+    network.run(STEP);
+    network.assert_keeps_serving("ab");
+}
+
+#[test]
+fn rolling_changes_keep_locks() {
+    let mut network = Network::cluster("ab", "ab");
+    let client = network.host('a').connect();
+    network.host('a').acquire(client, "A k 600 -");
+    let restart = |network: &mut Network, hosts: &str, list| {
+        for host in hosts.chars() {
+            network.stop(host);
+            network.start(host, host, list);
+            network.run(3000);
+            assert_eq!(network.serving(), "a");
+        }
+    };
+    restart(&mut network, "ba", "abc");
+    network.start('c', 'c', "abc");
+    network.run(1000);
+    network.stop('b');
+    restart(&mut network, "ca", "a-c");
+    for host in network.hosts.values() {
+        let status = host.node.status();
+        assert_eq!((status.not_ready, status.stats.held), (None, 1));
+    }
+    network.start('b', 'b', "abc");
+    network.assert_keeps_serving("a");
+    network.assert_misconfigured('b', "incompatible peer lists");
+}
