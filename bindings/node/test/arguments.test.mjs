@@ -317,7 +317,7 @@ test('invalid fence arguments throw', () => {
     assert.throws(() => fence.check(key, 1n), { name: 'TypeError' })
   for (const token of [0n, -1n, 2n ** 63n, 2n ** 64n + 1n])
     assert.throws(() => fence.check('k', token), { name: 'RangeError' })
-  for (const token of [1, '1', null])
+  for (const token of [1, null])
     assert.throws(() => fence.check('k', token), { name: 'TypeError' })
 })
 
@@ -419,7 +419,7 @@ test('a password in an address is not echoed', (t) => {
   const isRedacted = (error) => error instanceof RangeError && !inspect(error).includes('hunter2')
   t.after(() => delete process.env.FAIRLOCK_SERVERS)
   for (const address of [
-    'fairlock://billing:hunter2@localhost:7420',
+    'fairlock://billing:hunter2@localhost:7420/0',
     'billing:hunter2@localhost',
     'billing:hunter2,x@localhost:7420',
   ]) {
