@@ -49,6 +49,7 @@ pub mod __internal {
         pub use crate::server::secret_file::load_admin_secret;
         pub use crate::server::settings::{SETTINGS, Setting, SettingKind, split_duration};
         pub use crate::server::view::{LocksView, QueueView, ServerView, TopKeys};
+        pub use crate::sys::server::{open_files, raise_open_file_limit};
     }
 
     /// The default `limit` of `waiters` and `locks` in the bindings.

@@ -67,6 +67,7 @@ pub(crate) enum Command {
     Completions(Completions),
     /// Internal: the watchdog process of `run`
     #[command(hide = true, name = "run-watchdog")]
+    #[cfg(unix)]
     RunWatchdog,
 }
 
@@ -87,8 +88,9 @@ impl Command {
             | Command::Demo(_)
             | Command::HashSecret
             | Command::Man(_)
-            | Command::Completions(_)
-            | Command::RunWatchdog => false,
+            | Command::Completions(_) => false,
+            #[cfg(unix)]
+            Command::RunWatchdog => false,
         }
     }
 }

@@ -10,7 +10,6 @@ use fairlock::{
     Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock,
 };
 use std::io::{self, IsTerminal};
-use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -117,8 +116,9 @@ impl Connection {
 impl AcquireOptions {
     /// Rejects an unlimited wait for a lock that an enclosing `fairlock run` holds.
     pub(crate) fn check_self_deadlock(&self, client: &Client, key: &[u8]) -> Result<(), Failure> {
-        let is_outer_key =
-            || std::env::var_os("FAIRLOCK_KEY").is_some_and(|outer| outer.as_bytes() == key);
+        let is_outer_key = || {
+            std::env::var_os("FAIRLOCK_KEY").is_some_and(|outer| outer.as_encoded_bytes() == key)
+        };
         if self.no_wait || self.wait() != Wait::Forever || !is_outer_key() {
             return Ok(());
         }

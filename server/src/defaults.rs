@@ -3,10 +3,25 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+/// The variable that locates the user's files.
+pub(crate) const HOME: &str = if cfg!(windows) {
+    "LOCALAPPDATA"
+} else {
+    "HOME"
+};
+
+/// Characters of a node's address that a file name cannot contain.
+const RESERVED: &[char] = if cfg!(windows) {
+    &['/', '\\', ':']
+} else {
+    &['/']
+};
+
 /// Describes a run-time default for the help text and the configuration reference.
 pub(crate) fn describe(setting: &str) -> Option<&'static str> {
     match setting {
         "listen" => Some("`node`, or 127.0.0.1:7420"),
+        "data_dir" if cfg!(windows) => Some(r"`%LOCALAPPDATA%\fairlock`"),
         "data_dir" => Some("`$STATE_DIRECTORY`, or `$XDG_STATE_HOME/fairlock`"),
         _ => None,
     }
@@ -24,18 +39,25 @@ pub(crate) fn data_dir(
             .filter(|path| path.is_absolute())
     };
     let user_state_dir = || {
-        let state = absolute("XDG_STATE_HOME")
-            .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))?;
+        let state = absolute("XDG_STATE_HOME").or_else(|| {
+            absolute(HOME).map(|home| {
+                if cfg!(windows) {
+                    home
+                } else {
+                    home.join(".local/state")
+                }
+            })
+        })?;
         let state = state.join("fairlock");
         Some(match node {
-            Some(node) => state.join(node.replace('/', "_")),
+            Some(node) => state.join(node.replace(RESERVED, "_")),
             None => state,
         })
     };
     absolute("STATE_DIRECTORY").or_else(user_state_dir)
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use super::*;
 

@@ -1,9 +1,9 @@
 //! `fairlock hash-secret`: hashes a password from standard input for the users file.
 
-use crate::exit::{self, Failure, report};
+use crate::exit::{self, Failure};
+use crate::sys::{signal::SIGINT, terminal::RawMode};
 use fairlock::__internal::protocol::limits;
 use fairlock::__internal::server::hash_secret;
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::{self, IsTerminal, Read, Stdin, Write};
 
 /// Leaves room for a one-byte user name and the colon in `user:password`.
@@ -90,7 +90,7 @@ fn prompt_line(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
             b'\r' | b'\n' | CTRL_D => break,
             CTRL_C => {
                 show(&mut out, "\n");
-                return Err(Failure::signal(libc::SIGINT));
+                return Err(Failure::signal(SIGINT));
             }
             BACKSPACE | DELETE => {
                 // Remove a whole UTF-8 sequence.
@@ -102,31 +102,4 @@ fn prompt_line(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
     }
     show(&mut out, "\n");
     Ok(line)
-}
-
-/// Disables terminal echo and line buffering until dropped.
-struct RawMode<'a> {
-    terminal: &'a Stdin,
-    original: Termios,
-}
-
-impl RawMode<'_> {
-    fn new(terminal: &Stdin) -> io::Result<RawMode<'_>> {
-        let original = tcgetattr(terminal)?;
-        let mut modes = original.clone();
-        // Clear ISIG so that Ctrl+C cannot kill the process before echo is restored.
-        modes.local_modes -= LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG;
-        tcsetattr(terminal, OptionalActions::Flush, &modes)?;
-        Ok(RawMode { terminal, original })
-    }
-}
-
-impl Drop for RawMode<'_> {
-    fn drop(&mut self) {
-        if let Err(error) = tcsetattr(self.terminal, OptionalActions::Now, &self.original) {
-            report(format_args!(
-                "cannot restore terminal settings: {error}; run `stty sane`"
-            ));
-        }
-    }
 }

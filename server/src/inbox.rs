@@ -1,128 +1,61 @@
-//! Waits for signals and for messages from other threads at once. Signals are blocked and read from
-//! a signalfd, so no code runs in a signal handler.
+//! Waits for signals and for messages from other threads at once.
 
-use nix::errno::Errno;
-use nix::sys::signal::{SigSet, Signal};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
+use crate::sys::signal::Signal;
 use std::sync::mpsc;
 use std::time::Duration;
 
+/// Holds at most one signal, and one message per [`Sender`].
 pub(crate) struct Inbox<T> {
-    signals: SignalFd,
-    messages: mpsc::Receiver<T>,
-    sender: mpsc::Sender<T>,
-    wakeup: Arc<OwnedFd>,
+    receiver: mpsc::Receiver<Received<T>>,
+    sender: mpsc::Sender<Received<T>>,
+    /// Full while a signal is queued.
+    signal_slot: (mpsc::SyncSender<()>, mpsc::Receiver<()>),
 }
 
 pub(crate) enum Received<T> {
-    Signal {
-        number: i32,
-        /// The sender's pid, or `None` if the kernel generated the signal.
-        sender: Option<u32>,
-    },
+    Signal(Signal),
     Message(T),
 }
 
-pub(crate) struct Sender<T> {
-    messages: mpsc::Sender<T>,
-    wakeup: Arc<OwnedFd>,
-}
+pub(crate) struct Sender<T>(mpsc::Sender<Received<T>>);
 
 impl<T> Sender<T> {
-    pub(crate) fn send(&self, message: T) {
+    pub(crate) fn send(self, message: T) {
         // The inbox may have been dropped.
-        if self.messages.send(message).is_ok() {
-            let _ = rustix::io::write(&*self.wakeup, &1u64.to_ne_bytes());
-        }
+        let _ = self.0.send(Received::Message(message));
     }
 }
 
 impl<T> Inbox<T> {
-    /// Blocks `signals` in this thread and in threads it spawns later, and delivers them to the
-    /// inbox. Signals ignored at startup, for example by `nohup`, stay ignored.
-    pub(crate) fn new(signals: &[Signal]) -> io::Result<Inbox<T>> {
-        let ignored = ignored_signals();
-        let set: SigSet = signals
-            .iter()
-            .filter(|signal| ignored & (1 << (**signal as i32 - 1)) == 0)
-            .copied()
-            .collect();
-        set.thread_block()?;
-        let (sender, messages) = mpsc::channel();
-        Ok(Inbox {
-            signals: SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?,
-            messages,
+    pub(crate) fn new() -> Inbox<T> {
+        let (sender, receiver) = mpsc::channel();
+        Inbox {
+            receiver,
             sender,
-            wakeup: Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?),
-        })
+            signal_slot: mpsc::sync_channel(1),
+        }
     }
 
     pub(crate) fn sender(&self) -> Sender<T> {
-        Sender {
-            messages: self.sender.clone(),
-            wakeup: self.wakeup.clone(),
+        Sender(self.sender.clone())
+    }
+
+    /// Returns a function that queues a signal, blocking until the previous one has been received.
+    pub(crate) fn signal_sender(&self) -> impl Fn(Signal) + Clone + use<T> {
+        let (slot, sender) = (self.signal_slot.0.clone(), self.sender.clone());
+        move |signal| {
+            let _ = slot.send(());
+            let _ = sender.send(Received::Signal(signal));
         }
     }
 
-    /// Returns the next signal or message, or `None` on timeout or a spurious wakeup.
-    pub(crate) fn next(&self, timeout: Option<Duration>) -> io::Result<Option<Received<T>>> {
-        if let Some(received) = self.try_next()? {
-            return Ok(Some(received));
+    /// Returns the next signal or message, or `None` on timeout.
+    pub(crate) fn next(&self, timeout: Option<Duration>) -> Option<Received<T>> {
+        let timeout = timeout.unwrap_or(Duration::MAX);
+        let received = self.receiver.recv_timeout(timeout).ok()?;
+        if matches!(received, Received::Signal(_)) {
+            let _ = self.signal_slot.1.recv();
         }
-        let timeout = timeout.map(|timeout| {
-            // Round up so that the caller's deadline has passed when `poll` returns.
-            let timeout = timeout + Duration::from_micros(1);
-            Timespec::try_from(timeout).unwrap_or(Timespec {
-                tv_sec: 3600,
-                tv_nsec: 0,
-            })
-        });
-        let mut sources = [
-            PollFd::from_borrowed_fd(self.signals.as_fd(), PollFlags::IN),
-            PollFd::from_borrowed_fd(self.wakeup.as_fd(), PollFlags::IN),
-        ];
-        match poll(&mut sources, timeout.as_ref()) {
-            Ok(_) | Err(rustix::io::Errno::INTR) => self.try_next(),
-            Err(error) => Err(error.into()),
-        }
+        Some(received)
     }
-
-    fn try_next(&self) -> io::Result<Option<Received<T>>> {
-        match self.signals.read_signal() {
-            Ok(Some(info)) => {
-                return Ok(Some(Received::Signal {
-                    number: info.ssi_signo as i32,
-                    sender: (info.ssi_code <= 0).then_some(info.ssi_pid),
-                }));
-            }
-            Ok(None) | Err(Errno::EINTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-        // Reset the eventfd before checking the channel, to avoid a lost wakeup.
-        let mut counter = [0; 8];
-        let _ = rustix::io::read(&*self.wakeup, &mut counter);
-        let message = self.messages.try_recv().ok();
-        if message.is_some() {
-            let _ = rustix::io::write(&*self.wakeup, &1u64.to_ne_bytes());
-        }
-        Ok(message.map(Received::Message))
-    }
-}
-
-/// Returns the mask of ignored signals, with signal 1 in bit 0. Uses procfs because `sigaction`
-/// requires unsafe code.
-fn ignored_signals() -> u64 {
-    std::fs::read_to_string("/proc/self/status")
-        .ok()
-        .and_then(|status| {
-            let line = status
-                .lines()
-                .find_map(|line| line.strip_prefix("SigIgn:"))?;
-            u64::from_str_radix(line.trim(), 16).ok()
-        })
-        .unwrap_or(0)
 }

@@ -11,12 +11,11 @@ mod exit;
 mod hash_secret;
 mod inbox;
 mod manual;
-mod memory;
 mod run;
 mod serve;
 mod settings;
-mod shutdown;
 mod suggest;
+mod sys;
 mod text;
 mod values;
 
@@ -64,6 +63,7 @@ fn execute(command: Command) -> Result<u8, Failure> {
         Command::HashSecret => hash_secret::run(),
         Command::Man(arguments) => manual::man(arguments.dir.as_deref()),
         Command::Completions(arguments) => manual::completions(arguments.shell),
-        Command::RunWatchdog => Ok(run::watchdog::watch()),
+        #[cfg(unix)]
+        Command::RunWatchdog => Ok(run::sys::watch()),
     }
 }

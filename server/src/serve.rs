@@ -2,19 +2,16 @@
 
 use crate::admin::Admin;
 use crate::exit::{self, Failure, report};
-use crate::memory;
 use crate::settings::Given;
-use crate::shutdown::{ShutdownSignals, register};
 use crate::suggest;
+use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals};
+use crate::sys::{self, memory};
 use crate::text;
 use fairlock::__internal::server::view;
 use fairlock::Server;
 use fairlock::server::{ClientAuth, LogFormat, LogLevel, Settings};
-use sd_notify::NotifyState;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::ffi::OsStrExt;
-use tokio::signal::unix::SignalKind;
 
 pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     memory::enable_trimming();
@@ -40,29 +37,29 @@ pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
 
 async fn run(settings: Settings) -> Result<u8, Failure> {
     // Install the handlers first so that a signal during startup is not lost.
-    let mut stop = ShutdownSignals::new()?;
-    let mut hangup = register(SignalKind::hangup())?;
+    let mut stop = Signals::new(&[SIGINT, SIGTERM])?;
+    let mut hangup = Signals::new(&[SIGHUP])?;
     let cluster = addresses(settings.peers.as_deref());
     let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
     let mut server = Server::builder().settings(settings).start().await?;
     let admin = admin.map(|admin| admin.serve(view(&server))).transpose()?;
     announce(server.address(), admin, &cluster, &auth);
-    notify_systemd(NotifyState::Ready);
+    notify_systemd("READY=1");
     loop {
         tokio::select! {
-            _ = hangup.recv() => server.reload(),
+            _ = hangup.next() => server.reload(),
             _ = stop.next() => break,
             () = server.stopped() => break,
         }
     }
-    notify_systemd(NotifyState::Stopping);
+    notify_systemd("STOPPING=1");
     tokio::select! {
         stopped = server.stop() => Ok(stopped.map(|()| exit::OK)?),
         signal = stop.next() => {
             report("received a second signal, exiting immediately");
             // Returning would wait for the node's thread.
-            std::process::exit(exit::signal_code(signal.as_raw_value()).into());
+            std::process::exit(exit::signal_code(signal).into());
         }
     }
 }
@@ -95,7 +92,7 @@ fn auth_options(settings: &Settings) -> String {
     let mut options = String::new();
     match &settings.secret_file {
         Some(path) => {
-            let path = text::key(path.as_os_str().as_bytes());
+            let path = text::key(path.as_os_str().as_encoded_bytes());
             options += &format!("--secret-file {path} ");
         }
         None if settings.secret.is_some() || settings.users_file.is_some() => {
@@ -107,7 +104,7 @@ fn auth_options(settings: &Settings) -> String {
         // `tls_client_ca` is no substitute: it may have signed only the client certificates.
         match &settings.tls_ca {
             Some(path) => {
-                let path = text::key(path.as_os_str().as_bytes());
+                let path = text::key(path.as_os_str().as_encoded_bytes());
                 options += &format!("--ca-file {path} ");
             }
             None => options += "--ca-file CA.pem ",
@@ -136,8 +133,8 @@ fn servers_option(address: SocketAddr, cluster: &str) -> String {
 }
 
 /// Does nothing unless `NOTIFY_SOCKET` is set.
-fn notify_systemd(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
+fn notify_systemd(state: &str) {
+    if let Err(error) = sys::notify_systemd(state) {
         tracing::warn!(%error, "cannot notify systemd");
     }
 }

@@ -184,9 +184,10 @@ impl Given {
                 let found =
                     defaults::data_dir(settings.node.as_deref(), |name| std::env::var_os(name));
                 settings.data_dir = Some(found.ok_or_else(|| {
-                    Failure::usage(
-                        "no default data directory because HOME is unset; use --data-dir or --ephemeral",
-                    )
+                    Failure::usage(format_args!(
+                        "no default data directory because {} is unset; use --data-dir or --ephemeral",
+                        defaults::HOME
+                    ))
                 })?);
             }
             Ok(())

@@ -5,7 +5,6 @@ use fairlock::__internal::server::split_duration;
 use fairlock::Token;
 use std::ffi::OsStr;
 use std::fmt;
-use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 /// A key from the command line: any bytes except NUL.
@@ -14,7 +13,7 @@ pub(crate) struct Key(Box<OsStr>);
 
 impl Key {
     pub(crate) fn bytes(&self) -> &[u8] {
-        self.0.as_bytes()
+        self.0.as_encoded_bytes()
     }
 
     pub(crate) fn os_str(&self) -> &OsStr {
@@ -49,7 +48,7 @@ pub(crate) fn prefix(text: &OsStr) -> Result<Prefix, String> {
             limits::KEY_BYTES
         ));
     }
-    Ok(Prefix(text.as_bytes().to_vec()))
+    Ok(Prefix(text.as_encoded_bytes().to_vec()))
 }
 
 /// Rejects credentials in an address list, before it is split or quoted in any other message.
@@ -223,7 +222,10 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn validates_key_length() {
+        use std::os::unix::ffi::OsStrExt;
+
         assert!(key(OsStr::new("a")).is_ok());
         assert!(key(OsStr::from_bytes(&[0xFF; 512])).is_ok());
         assert!(key(OsStr::new("")).is_err());

@@ -99,6 +99,15 @@ def test_start_reload_stop(tmp_path, start):
     assert node.process.wait(30) == 0
 
 
+def test_abstract_notify_socket(tmp_path, start):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+        notify.bind(f"\0{tmp_path}")
+        notify.settimeout(30)
+        env = {"NOTIFY_SOCKET": f"@{tmp_path}", "FAIRLOCK_LISTEN": f"{loopback()}:7420"}
+        start(["serve", "--ephemeral"], env, program=[BINARY])
+        assert notify.recv(100) == b"READY=1\n"
+
+
 def test_unit_sets_no_environment():
     """Environment variables would override the configuration file."""
     assert not [text for name, text in settings(UNIT) if name == "Environment"]

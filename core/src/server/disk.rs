@@ -7,8 +7,7 @@ use fairlock_state::journal::{
     Completion, Directory, FileId, Files, Job, JournalConfig, Operation, Queue, Recovered, recover,
 };
 use fairlock_state::time::Now;
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
+use fs4::{FileExt, TryLockError};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -118,19 +117,21 @@ impl DataDir {
         create_directory(path).map_err(&error)?;
         let lock = File::options()
             .read(true)
-            .append(true)
+            .write(true)
+            .truncate(false)
             .create(true)
             .open(path.join("lock"));
         let mut lock = lock.map_err(&error)?;
-        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) => {
+        match FileExt::try_lock(&lock) {
+            Err(TryLockError::WouldBlock) => {
+                // Windows does not allow reading a locked file.
                 let text = io::read_to_string(lock.take(32)).unwrap_or_default();
                 return Err(ServerError::DataDirInUse {
                     path: path.to_owned(),
                     holder: text.trim().parse().ok(),
                 });
             }
-            result => result.map_err(|errno| error(errno.into()))?,
+            result => result.map_err(|source| error(source.into()))?,
         }
         lock.set_len(0).map_err(&error)?;
         writeln!(lock, "{}", std::process::id()).map_err(&error)?;
@@ -219,7 +220,7 @@ impl Executor {
             }
             Operation::Append(file, data) => self.open(*file)?.write_all(data),
             Operation::Sync(file) => self.open(*file)?.sync_data(),
-            Operation::SyncDirectory(_) => File::open(self.path(operation))?.sync_all(),
+            Operation::SyncDirectory(_) => sys::server::sync_directory(&self.path(operation)),
             Operation::Rename(_, to) => {
                 self.open = None;
                 fs::rename(self.path(operation), self.dir.file(*to))
@@ -271,7 +272,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         fs::create_dir_all(path)?;
         // The parent may not be readable, which is no reason to refuse to start.
-        let _ = File::open(path.join("..")).and_then(|parent| parent.sync_all());
+        let _ = sys::server::sync_directory(&path.join(".."));
     }
     Ok(())
 }

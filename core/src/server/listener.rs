@@ -14,6 +14,7 @@ use tokio::time::{Sleep, sleep};
 
 /// Large enough for the clients that reconnect together after a failover.
 const BACKLOG: u32 = 4096;
+const ESTIMATED_OPEN_FILES: u64 = 16;
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) struct Listener {
@@ -79,7 +80,7 @@ fn bind_socket(address: SocketAddr) -> io::Result<TcpSocket> {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    socket.set_reuseaddr(true)?;
+    sys::server::configure_listener(&socket, address)?;
     socket.bind(address)?;
     Ok(socket)
 }
@@ -109,7 +110,8 @@ fn reserved() -> MutexGuard<'static, Vec<(SocketAddr, TcpSocket)>> {
 /// Raises the open file limit for `max_connections`, and returns how many connections fit.
 pub(super) fn connection_limit(settings: &Settings, peers: usize) -> u32 {
     let configured = settings.max_connections;
-    let overhead = sys::server::open_files() + reserved_descriptors(settings, peers);
+    let in_use = sys::server::open_files().unwrap_or(ESTIMATED_OPEN_FILES);
+    let overhead = in_use + reserved_descriptors(settings, peers);
     let open_files = sys::server::raise_open_file_limit(overhead + u64::from(configured));
     let effective = open_files
         .saturating_sub(overhead)

@@ -1,6 +1,6 @@
 //! Prometheus metrics.
 
-use super::process::ProcessStats;
+use crate::sys::stats::ProcessStats;
 use fairlock::__internal::protocol::Role;
 use fairlock::__internal::server::{ServerView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;

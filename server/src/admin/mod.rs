@@ -7,7 +7,6 @@ mod auth;
 mod http;
 mod json;
 mod metrics;
-mod process;
 mod query;
 mod routes;
 

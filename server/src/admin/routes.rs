@@ -125,7 +125,7 @@ async fn security_headers(mut response: Response) -> Response {
 /// Serves the dashboard with a fresh Content Security Policy nonce.
 async fn page() -> HttpResult<Response> {
     let mut random = [0; 16];
-    rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())
+    getrandom::fill(&mut random)
         .map_err(|error| HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     let nonce: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     let policy = format!(

@@ -207,11 +207,11 @@ fn spread(progress: &[(Duration, u64)]) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::TcpListener;
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn finds_local_server_process() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("local address").to_string();
         let process = Process::listening_on(&address).expect("find listener");
         assert_eq!(process.0, std::process::id());

@@ -11,14 +11,14 @@ mod workload;
 
 use crate::arguments::{Bench, WorkloadName};
 use crate::exit::{self, Failure};
-use crate::shutdown::ShutdownSignals;
+use crate::sys::signal::{SIGINT, SIGTERM, Signals};
 use clap::ValueEnum;
 use connection::{Connection, Target};
 use fairlock::__internal::net::Address;
+use fairlock::__internal::server::raise_open_file_limit;
 use host::{NoiseMonitor, Process};
 use indicatif::{ProgressBar, ProgressStyle};
 use report::{Stats, thousands};
-use rustix::process::{Resource, getrlimit, setrlimit};
 use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -31,7 +31,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn bench(arguments: &Bench) -> Result<u8, Failure> {
-    raise_file_limit();
+    // If the limit is still too low, connecting reports the error.
+    raise_open_file_limit(u64::MAX);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -57,7 +58,7 @@ async fn run_workloads(arguments: &Bench) -> Result<u8, Failure> {
         server: Process::listening_on(target.address.as_str()),
         target,
         duration: arguments.seconds,
-        signals: ShutdownSignals::new()?,
+        signals: Signals::new(&[SIGINT, SIGTERM])?,
         interrupted_by: None,
     };
     let workloads = selected_workloads(arguments);
@@ -82,7 +83,7 @@ struct Runner {
     target: Target,
     server: Option<Process>,
     duration: Duration,
-    signals: ShutdownSignals,
+    signals: Signals,
     interrupted_by: Option<i32>,
 }
 
@@ -116,7 +117,7 @@ impl Runner {
                 signal = self.signals.next() => {
                     shared.stop();
                     // A second signal skips the cleanup.
-                    if self.interrupted_by.replace(signal.as_raw_value()).is_some() {
+                    if self.interrupted_by.replace(signal).is_some() {
                         break;
                     }
                 }
@@ -181,12 +182,4 @@ fn progress_bar(workload: &Workload, duration: Duration) -> ProgressBar {
     ProgressBar::new(length)
         .with_style(style)
         .with_prefix(workload.name)
-}
-
-/// Raises the soft limit on open files to the hard limit. Best effort: if the limit is still too
-/// low, connecting reports the error.
-fn raise_file_limit() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    let _ = setrlimit(Resource::Nofile, limit);
 }

@@ -4,28 +4,18 @@ use crate::arguments::{Acquire, Renewal};
 use crate::connect;
 use crate::exit::{self, Failure};
 use crate::inbox::{Inbox, Received};
+use crate::sys::signal::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use fairlock::__internal::Block;
 use fairlock::{Error, Lock};
-use nix::sys::signal::Signal;
 use std::io::{self, Write};
 use std::time::Instant;
 
 /// Signals that cancel the wait.
-const SIGNALS: [Signal; 4] = [
-    Signal::SIGINT,
-    Signal::SIGTERM,
-    Signal::SIGHUP,
-    Signal::SIGQUIT,
-];
+const SIGNALS: [i32; 4] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT];
 
 pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
-    // Created before any other thread, so that all threads inherit the signal mask.
-    let inbox = Inbox::new(&SIGNALS).map_err(|error| {
-        Failure::new(
-            exit::FAILED,
-            format_args!("cannot set up signal handling: {error}"),
-        )
-    })?;
+    let inbox = Inbox::new();
+    signal::subscribe(&SIGNALS, inbox.signal_sender())?;
     let lock = match acquire_interruptibly(&inbox, arguments) {
         Err(failure) if failure.code == exit::NOT_ACQUIRED => {
             arguments.acquire.report_failure(&failure);
@@ -66,23 +56,17 @@ fn acquire_interruptibly(
     let mut notice_at = connect::wait_notice_delay().map(|time| Instant::now() + time);
     loop {
         let timeout = notice_at.map(|time| time.saturating_duration_since(Instant::now()));
-        let received = inbox.next(timeout).map_err(|error| {
-            Failure::new(
-                exit::FAILED,
-                format_args!("cannot poll for events: {error}"),
-            )
-        })?;
-        match received {
+        match inbox.next(timeout) {
             None => {
                 if notice_at.take_if(|time| *time <= Instant::now()).is_some() {
                     connect::report_wait(&client, key);
                 }
             }
-            Some(Received::Signal { number, .. }) => {
+            Some(Received::Signal(signal)) => {
                 pending.cancel();
                 // Releases a lock that was just granted, and waits up to one second for the server.
                 let _ = client.close().block();
-                return Err(Failure::signal(number));
+                return Err(Failure::signal(signal.number));
             }
             Some(Received::Message(result)) => {
                 return result?.ok_or_else(|| connect::already_held(key));

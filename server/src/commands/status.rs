@@ -3,10 +3,11 @@
 use super::json::{self, Node, NodeState};
 use crate::arguments::{Connection, Status};
 use crate::exit::{self, Failure};
+use crate::sys::terminal;
 use crate::text::{self, Table};
 use fairlock::{CancelHandle, Client, Error, Role};
 use serde::Serialize;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -50,7 +51,7 @@ pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
     for address in connection.addresses()? {
         nodes.push(target(connection, address)?);
     }
-    let in_place = arguments.watch && !arguments.json && io::stdout().is_terminal();
+    let in_place = arguments.watch && !arguments.json && terminal::enable_escape_sequences();
     let mut printed_lines = 0;
     loop {
         let responses = query_cluster(connection, &mut nodes)?;

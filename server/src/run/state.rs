@@ -8,12 +8,12 @@
 //! ```
 
 use crate::exit;
-use nix::libc::{SIGCONT, SIGTSTP, SIGWINCH};
+use crate::sys::signal::{SIGCONT, SIGTSTP, SIGWINCH};
 use std::time::Duration;
 
 /// Microseconds since boot, including system suspend.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Time(pub(super) u64);
+pub(crate) struct Time(pub(super) u64);
 
 impl Time {
     pub(super) fn plus(self, time: Duration) -> Time {
@@ -38,7 +38,7 @@ pub(super) type Signal = i32;
 
 /// How a process terminated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Exited {
+pub(crate) enum Exited {
     Exit(u8),
     Signal(Signal),
 }
@@ -54,7 +54,7 @@ impl Exited {
 
 /// How the lock was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Lost {
+pub(crate) enum Lost {
     /// The lease was not renewed and expires at this time.
     ExpiresAt(Time),
     /// Another client may already hold the lock.
@@ -63,7 +63,7 @@ pub(super) enum Lost {
 
 /// The outcome of the release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Released {
+pub(crate) enum Released {
     Confirmed,
     AlreadyLost,
     /// The server did not reply, so the lock may stay held until it expires.
@@ -71,7 +71,7 @@ pub(super) enum Released {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Event {
+pub(crate) enum Event {
     Granted,
     /// The acquire failed with this exit code.
     NotAcquired {
@@ -85,6 +85,7 @@ pub(super) enum Event {
     /// `run` received a signal.
     Signal(Signal),
     /// Job control stopped the command.
+    #[cfg_attr(windows, allow(dead_code))]
     Stopped,
     /// The command exited. Its process group may still have members.
     Exited(Exited),

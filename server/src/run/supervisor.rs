@@ -1,26 +1,21 @@
-//! Drives the [state machine](super::state) of `run`, connecting it to the client, the process
-//! group, the watchdog and the terminal.
+//! Drives the [state machine](super::state) of `run`, connecting it to the client and the
+//! process group.
 
-use super::group::{self, Change};
-use super::now;
 use super::state::{Action, Event, Lost, Policy, Released, StateMachine, Time};
-use super::terminal::Terminal;
-use super::watchdog::{Instruction, Watchdog};
+use super::sys::Group;
+use super::{MAX_POLL_TIMEOUT, now};
 use crate::arguments::{OnLost, Run};
 use crate::connect;
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
+use crate::sys::signal::SIGCONT;
 use crate::text;
 use fairlock::__internal::Block;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
-use nix::sys::signal::{SigSet, Signal as NixSignal};
-use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process_group};
 use std::collections::VecDeque;
 use std::io;
+use std::process::Command;
 use std::time::Duration;
-
-/// Bounds the delay after a system suspend, which `poll` timeouts do not count.
-const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The group must be polled, because only direct children raise SIGCHLD.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,12 +40,7 @@ pub(super) struct Supervisor {
     /// When the watchdog will send SIGTERM unless it receives a new deadline.
     watchdog_deadline: Option<Time>,
     loss_reported: bool,
-    /// The command's pid and process group id.
-    group: Option<Pid>,
-    watchdog: Watchdog,
-    terminal: Option<Terminal>,
-    /// The signal mask inherited at startup.
-    blocked: SigSet,
+    group: Group,
 }
 
 impl Supervisor {
@@ -58,8 +48,7 @@ impl Supervisor {
         arguments: Run,
         inbox: Inbox<Message>,
         client: Client,
-        watchdog: Watchdog,
-        blocked: SigSet,
+        group: Group,
     ) -> Supervisor {
         Supervisor {
             state: StateMachine::new(Policy {
@@ -77,29 +66,26 @@ impl Supervisor {
             lease_expiry: Time(0),
             watchdog_deadline: None,
             loss_reported: false,
-            group: None,
-            watchdog,
-            terminal: Terminal::open(),
-            blocked,
+            group,
         }
     }
 
     /// Runs the event loop and returns the exit code.
-    pub(super) fn supervise(&mut self) -> io::Result<u8> {
+    pub(super) fn supervise(&mut self) -> u8 {
         self.acquire();
         loop {
-            let received = self.inbox.next(self.poll_timeout())?;
+            let received = self.inbox.next(self.poll_timeout());
             let mut events = VecDeque::from_iter(self.missed_deadline());
             events.extend(self.events(received));
             events.push_back(Event::Tick);
             while let Some(event) = events.pop_front() {
                 for action in self.state.handle(now(), event) {
                     if let Action::Exit(code) = action {
-                        return Ok(code);
+                        return code;
                     }
                     events.extend(self.perform(action));
                 }
-                if self.state.is_draining() && self.group.is_none_or(group::is_empty) {
+                if self.state.is_draining() && self.group.is_empty() {
                     events.push_back(Event::GroupEmpty);
                 }
             }
@@ -109,8 +95,7 @@ impl Supervisor {
     }
 
     pub(super) fn finish(self) {
-        self.reclaim_terminal();
-        self.watchdog.stop();
+        self.group.finish();
     }
 
     fn acquire(&mut self) {
@@ -133,7 +118,7 @@ impl Supervisor {
     }
 
     fn poll_timeout(&self) -> Option<Duration> {
-        if self.group.is_none() {
+        if !self.group.is_started() {
             return self.wait_notice_at.map(|time| now().until(time));
         }
         let interval = if self.state.is_draining() {
@@ -148,7 +133,7 @@ impl Supervisor {
     fn events(&mut self, received: Option<Received<Message>>) -> Vec<Event> {
         match received {
             None => Vec::new(),
-            Some(Received::Signal { number, sender }) => self.signal(number, sender),
+            Some(Received::Signal(signal)) => self.group.handle_signal(signal),
             Some(Received::Message(Message::Acquired(result))) => vec![self.acquired(result)],
             Some(Received::Message(Message::Lost(reason))) => vec![self.lost(reason)],
             Some(Received::Message(Message::Released(result))) => {
@@ -158,56 +143,6 @@ impl Supervisor {
                 vec![Event::Released(released(result))]
             }
         }
-    }
-
-    fn signal(&mut self, number: i32, sender: Option<u32>) -> Vec<Event> {
-        match NixSignal::try_from(number) {
-            Ok(NixSignal::SIGCHLD) => self.reap_children(),
-            Ok(NixSignal::SIGTTOU | NixSignal::SIGTTIN) => Vec::new(),
-            // Do not send the command's own signals back to it.
-            _ if self.is_from_command(sender) => Vec::new(),
-            _ => vec![Event::Signal(number)],
-        }
-    }
-
-    fn is_from_command(&self, sender: Option<u32>) -> bool {
-        let sender = sender
-            .and_then(|id| i32::try_from(id).ok())
-            .and_then(Pid::from_raw);
-        match (sender, self.group) {
-            (Some(sender), Some(group)) => getpgid(Some(sender)) == Ok(group),
-            _ => false,
-        }
-    }
-
-    fn reap_children(&mut self) -> Vec<Event> {
-        let mut events = Vec::new();
-        while let Some((pid, change)) = group::next_change() {
-            if Some(pid) != self.group {
-                continue;
-            }
-            match change {
-                Change::Exited(status) => events.push(Event::Exited(status)),
-                Change::Stopped(signal) => {
-                    let for_terminal = matches!(
-                        NixSignal::try_from(signal),
-                        Ok(NixSignal::SIGTTIN | NixSignal::SIGTTOU)
-                    );
-                    let has_terminal = self
-                        .terminal
-                        .as_ref()
-                        .is_some_and(|terminal| terminal.is_foreground(pid));
-                    if for_terminal && has_terminal {
-                        // The command accessed the terminal just before it entered the foreground.
-                        let _ = kill_process_group(pid, Signal::CONT);
-                    } else if for_terminal || signal == NixSignal::SIGTSTP as i32 {
-                        events.push(Event::Stopped);
-                    }
-                }
-                Change::Continued => {}
-            }
-        }
-        events
     }
 
     fn acquired(&mut self, result: Result<Option<Lock>, Error>) -> Event {
@@ -264,13 +199,9 @@ impl Supervisor {
                 }
             }
             Action::Start => return Some(self.start()),
-            Action::Send(number) => self.send(number),
-            Action::Terminate => {
-                self.signal_group(Signal::TERM);
-                // A stopped process cannot handle SIGTERM.
-                self.signal_group(Signal::CONT);
-            }
-            Action::Kill => self.signal_group(Signal::KILL),
+            Action::Send(number) => self.group.forward(number),
+            Action::Terminate => self.group.terminate(),
+            Action::Kill => self.group.kill(),
             Action::Suspend => return self.suspend(),
             Action::ReportDraining => {
                 report("command exited; holding the lock until its background processes exit")
@@ -288,29 +219,20 @@ impl Supervisor {
         let Some(token) = self.lock.as_ref().map(|lock| lock.token().get()) else {
             return Event::NotStarted { code: exit::FAILED };
         };
-        let terminal = self
-            .terminal
-            .as_ref()
-            .filter(|terminal| terminal.is_ours())
-            .and_then(|terminal| terminal.try_clone().ok());
+        let Some((program, arguments)) = self.arguments.command.split_first() else {
+            return Event::NotStarted { code: exit::USAGE };
+        };
+        let name = program.display().to_string();
+        let mut command = Command::new(program);
+        command
+            .args(arguments)
+            .env("FAIRLOCK_KEY", self.arguments.key.os_str())
+            .env("FAIRLOCK_TOKEN", token.to_string());
         // Arm the watchdog before the command starts.
         self.update_watchdog();
-        let started = group::spawn(group::SpawnOptions {
-            command: &self.arguments.command,
-            key: self.arguments.key.os_str(),
-            token,
-            terminal,
-            watchdog: self.watchdog.pipe().ok(),
-            blocked: self.blocked,
-        });
-        match started {
-            Ok(pid) => {
-                self.group = Some(pid);
-                Event::Started
-            }
+        match self.group.spawn(command) {
+            Ok(()) => Event::Started,
             Err(error) => {
-                let command = self.arguments.command.first();
-                let name = command.map_or_else(String::new, |name| name.display().to_string());
                 report(format_args!("cannot run {name}: {error}"));
                 Event::NotStarted {
                     code: match error.kind() {
@@ -322,47 +244,12 @@ impl Supervisor {
         }
     }
 
-    fn send(&mut self, number: i32) {
-        let Some(signal) = Signal::from_named_raw(number) else {
-            return;
-        };
-        if signal == Signal::CONT
-            && let (Some(terminal), Some(group)) = (&self.terminal, self.group)
-        {
-            // `fg` gave the terminal to `run`; pass it on to the command.
-            terminal.transfer(getpgrp(), group);
-        }
-        self.signal_group(signal);
-    }
-
-    fn signal_group(&self, signal: Signal) {
-        let Some(group) = self.group else { return };
-        match kill_process_group(group, signal) {
-            Ok(()) | Err(rustix::io::Errno::SRCH) => {}
-            Err(error) => report(format_args!(
-                "cannot signal the command: {}",
-                io::Error::from(error)
-            )),
-        }
-    }
-
-    /// Stops the process group of `run` and returns when it is continued. Returns immediately in an
-    /// orphaned process group, where the kernel discards SIGTSTP.
     fn suspend(&mut self) -> Option<Event> {
-        self.reclaim_terminal();
-        let stop: SigSet = [NixSignal::SIGTSTP].into_iter().collect();
-        let _ = kill_process_group(getpgrp(), Signal::TSTP);
-        let _ = stop.thread_unblock();
-        // The process stops here until SIGCONT.
-        let _ = stop.thread_block();
-        let group = self.group?;
-        if let Some(terminal) = &self.terminal {
-            terminal.transfer(getpgrp(), group);
-        }
+        self.group.suspend_supervisor();
         // The command must not resume if the lease expired in the meantime.
         let missed_deadline = self.missed_deadline();
         if missed_deadline.is_none() {
-            self.signal_group(Signal::CONT);
+            self.group.forward(SIGCONT);
         }
         missed_deadline
     }
@@ -371,7 +258,9 @@ impl Supervisor {
     /// command, even if the client still considers the lock held.
     fn missed_deadline(&mut self) -> Option<Event> {
         self.watchdog_deadline.take_if(|time| *time <= now())?;
-        self.group?;
+        if !self.group.is_started() {
+            return None;
+        }
         self.report_loss("this process was paused for too long to renew the lease");
         Some(Event::Lost(Lost::ExpiresAt(self.lease_expiry)))
     }
@@ -395,29 +284,17 @@ impl Supervisor {
         let Some(lock) = &self.lock else { return };
         if let Some(kill_at) = self.state.kill_at() {
             self.watchdog_deadline = None;
-            self.watchdog.send(Instruction::Deadlines {
-                term: None,
-                kill: Some(kill_at),
-            });
+            self.group.set_deadlines(None, kill_at);
             return;
         }
         let expiry = now().plus(lock.remaining());
-        if expiry > self.lease_expiry || self.group.is_none() {
+        if expiry > self.lease_expiry || !self.group.is_started() {
             self.lease_expiry = self.lease_expiry.max(expiry);
             let (term, kill) = self.state.policy().deadlines(self.lease_expiry);
             // The watchdog fires slightly after `run`, so the command receives only one SIGTERM.
             let term = term.plus(self.arguments.acquire.lease / 64);
             self.watchdog_deadline = Some(term);
-            self.watchdog.send(Instruction::Deadlines {
-                term: Some(term),
-                kill: Some(kill),
-            });
-        }
-    }
-
-    fn reclaim_terminal(&self) {
-        if let (Some(terminal), Some(group)) = (&self.terminal, self.group) {
-            terminal.transfer(group, getpgrp());
+            self.group.set_deadlines(Some(term), kill);
         }
     }
 }

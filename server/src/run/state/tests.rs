@@ -1,5 +1,5 @@
 use super::*;
-use nix::libc::{SIGINT, SIGTERM};
+use crate::sys::signal::{SIGINT, SIGTERM};
 
 fn policy() -> Policy {
     Policy {

@@ -1,23 +1,17 @@
 //! Spawns and reaps the command's process group.
 
-use super::state::Exited;
 use super::terminal::Terminal;
 use super::watchdog::{Instruction, Pipe};
-use nix::sys::signal::{SigHandler, SigSet, Signal as NixSignal};
+use crate::run::state::Exited;
+use crate::sys::signal;
+use nix::sys::signal::SigSet;
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpgrp, getpid, getppid, set_child_subreaper,
-    set_parent_process_death_signal, test_kill_process_group, wait,
-};
-use std::ffi::{OsStr, OsString};
+use rustix::process::{Pid, WaitOptions, getpgrp, getpid, getppid, test_kill_process_group, wait};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-pub(super) struct SpawnOptions<'a> {
-    pub(super) command: &'a [OsString],
-    pub(super) key: &'a OsStr,
-    pub(super) token: u64,
+pub(super) struct SpawnOptions {
     /// The terminal, if this process's group is in its foreground.
     pub(super) terminal: Option<Terminal>,
     /// The pipe on which the child reports its process group to the watchdog.
@@ -26,39 +20,26 @@ pub(super) struct SpawnOptions<'a> {
     pub(super) blocked: SigSet,
 }
 
-/// Restores the default SIGCHLD disposition. If the parent left it ignored, the kernel would reap
-/// children automatically and discard their exit status.
-pub(super) fn reset_sigchld() {
-    // SAFETY: this installs no handler, and no other thread is running.
-    #[allow(unsafe_code)]
-    let _ = unsafe { nix::sys::signal::signal(NixSignal::SIGCHLD, SigHandler::SigDfl) };
-}
-
 /// Spawns the command in a new process group and returns its pid, which is also the group id.
 ///
 /// Call this on the main thread: the parent-death signal fires when the spawning thread exits.
-pub(super) fn spawn(options: SpawnOptions<'_>) -> io::Result<Pid> {
+pub(super) fn spawn(mut command: Command, options: SpawnOptions) -> io::Result<Pid> {
     // Adopt orphaned descendants in order to reap them.
-    let _ = set_child_subreaper(getpid().into());
-    let (program, arguments) = options
-        .command
-        .split_first()
-        .ok_or(io::ErrorKind::InvalidInput)?;
-    let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .env("FAIRLOCK_KEY", options.key)
-        .env("FAIRLOCK_TOKEN", options.token.to_string())
-        .process_group(0);
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(getpid().into());
+    command.process_group(0);
     let parent = getpid();
     let supervisor = getpgrp();
     let (terminal, watchdog, signals) = (options.terminal, options.watchdog, options.blocked);
     let prepare = move || {
-        set_parent_process_death_signal(Some(Signal::KILL))?;
+        #[cfg(target_os = "linux")]
+        rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
         if getppid() != Some(parent) {
             // The parent exited before the parent-death signal was armed.
             return Err(Errno::SRCH.into());
         }
+        // An inherited handler would discard a signal that arrives before exec.
+        super::SIGNALS.into_iter().for_each(signal::remove_handler);
         let group = getpid();
         if let Some(watchdog) = &watchdog {
             watchdog.send(Instruction::Group { group, supervisor });
@@ -71,8 +52,7 @@ pub(super) fn spawn(options: SpawnOptions<'_>) -> io::Result<Pid> {
         Ok(())
     };
     // SAFETY: `prepare` makes only async-signal-safe system calls (prctl, getppid, getpid, write,
-    // sigprocmask, ioctl). It neither allocates nor takes locks.
-    #[allow(unsafe_code)]
+    // sigaction, sigprocmask, ioctl). It neither allocates nor takes locks.
     unsafe {
         command.pre_exec(prepare);
     }

@@ -11,7 +11,6 @@ pub(crate) use glibc::enable_trimming;
 pub(crate) fn enable_trimming() {}
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[allow(unsafe_code, reason = "mallopt and malloc_trim have no safe wrappers")]
 mod glibc {
     use std::time::{Duration, Instant};
 

@@ -4,9 +4,9 @@
 //! enforce the lease. So `run` sends the group id and the lease deadlines over a pipe. The watchdog
 //! signals the group when a deadline passes, or when the pipe closes unexpectedly.
 
-use super::now;
-use super::state::Time;
 use super::terminal::Terminal;
+use crate::run::state::Time;
+use crate::run::{MAX_POLL_TIMEOUT, now};
 use nix::sys::signal::SigSet;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -104,7 +104,13 @@ impl Watchdog {
     /// inherit stdout or stderr, which would keep the caller's pipes open.
     pub(super) fn start() -> io::Result<Watchdog> {
         let (reader, writer) = io::pipe()?;
-        let process = Command::new("/proc/self/exe")
+        let program = if cfg!(target_os = "linux") {
+            // This works even if an upgrade has replaced the executable.
+            "/proc/self/exe".into()
+        } else {
+            std::env::current_exe()?
+        };
+        let process = Command::new(program)
             .arg0("fairlock")
             .arg("run-watchdog")
             .stdin(reader)
@@ -135,9 +141,6 @@ impl Watchdog {
         let _ = self.process.wait();
     }
 }
-
-/// Bounds the delay after a system suspend, which `poll` timeouts do not count.
-const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The entry point of the watchdog process. Reads instructions from standard input.
 pub(crate) fn watch() -> u8 {

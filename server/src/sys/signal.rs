@@ -1,0 +1,192 @@
+//! Signals. On Windows, Ctrl+C is SIGINT, and Ctrl+Break, closing the console and system shutdown
+//! are SIGTERM.
+
+use crate::exit::{self, Failure};
+pub(crate) use imp::*;
+use std::io;
+use std::task::{Context, Poll};
+
+/// A received signal.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Signal {
+    pub(crate) number: i32,
+    /// The sender's pid, or zero if the kernel generated the signal.
+    #[cfg(unix)]
+    pub(crate) sender: i32,
+}
+
+/// Polls one of tokio's signal streams, which have no common type.
+type Source = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<()>> + Send>;
+
+macro_rules! source {
+    ($stream:expr) => {{
+        let mut stream = $stream;
+        Box::new(move |cx: &mut std::task::Context<'_>| stream.poll_recv(cx))
+    }};
+}
+
+/// A stream of signals, for the commands that run on tokio.
+pub(crate) struct Signals(Vec<(i32, Source)>);
+
+impl Signals {
+    pub(crate) fn new(numbers: &[i32]) -> Result<Signals, Failure> {
+        let mut all = Vec::new();
+        for &number in numbers {
+            let sources = sources(number).map_err(setup_error)?;
+            all.extend(sources.into_iter().map(|source| (number, source)));
+        }
+        Ok(Signals(all))
+    }
+
+    /// Returns the number of the next signal. Cancel safe.
+    pub(crate) async fn next(&mut self) -> i32 {
+        std::future::poll_fn(|cx| {
+            for (number, source) in &mut self.0 {
+                if source(cx).is_ready() {
+                    return Poll::Ready(*number);
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+fn setup_error(error: io::Error) -> Failure {
+    Failure::new(
+        exit::FAILED,
+        format_args!("cannot set up signal handling: {error}"),
+    )
+}
+
+#[cfg(unix)]
+mod imp {
+    use super::{Failure, Signal, Source, setup_error};
+    pub(crate) use libc::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGWINCH};
+    use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
+    use signal_hook::iterator::{SignalsInfo, exfiltrator::WithRawSiginfo};
+    use std::{io, mem, ptr, thread};
+
+    pub(super) fn sources(number: i32) -> io::Result<Vec<Source>> {
+        Ok(vec![source!(tokio::signal::unix::signal(number.into())?)])
+    }
+
+    /// Passes the given signals to `deliver` on a background thread. Signals that are ignored, for
+    /// example by `nohup`, stay ignored.
+    ///
+    /// That thread blocks all signals, as the client's threads do, so the kernel delivers them only
+    /// to the calling thread.
+    pub(crate) fn subscribe(
+        numbers: &[i32],
+        deliver: impl Fn(Signal) + Send + 'static,
+    ) -> Result<(), Failure> {
+        let numbers = numbers
+            .iter()
+            .copied()
+            .filter(|number| !is_ignored(*number));
+        let mut signals =
+            SignalsInfo::<WithRawSiginfo>::new(numbers.clone()).map_err(setup_error)?;
+        let forward = move || {
+            for info in &mut signals {
+                deliver(Signal {
+                    number: info.si_signo,
+                    // SAFETY: the kernel initializes the whole structure.
+                    sender: unsafe { info.si_pid() },
+                });
+            }
+        };
+        with_all_blocked(|| thread::Builder::new().spawn(forward)).map_err(setup_error)?;
+        let set: SigSet = numbers.flat_map(NixSignal::try_from).collect();
+        set.thread_unblock()
+            .map_err(|errno| setup_error(errno.into()))
+    }
+
+    /// Calls `spawn` with all signals blocked, so that a new thread or process inherits that mask.
+    pub(crate) fn with_all_blocked<T>(spawn: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let previous = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+        let result = spawn();
+        previous.thread_set_mask()?;
+        result
+    }
+
+    /// Calls `body` with the signal's default action in place of its handler.
+    pub(crate) fn without_handler(number: i32, body: impl FnOnce()) {
+        let previous = action(number);
+        remove_handler(number);
+        body();
+        // SAFETY: this restores the previous action unchanged.
+        unsafe { libc::sigaction(number, &previous, ptr::null_mut()) };
+    }
+
+    /// Restores the default action, unless the signal is ignored. Async-signal-safe.
+    pub(crate) fn remove_handler(number: i32) {
+        if !is_ignored(number) {
+            set_default(number);
+        }
+    }
+
+    pub(crate) fn set_default(number: i32) {
+        // SAFETY: this installs no handler.
+        unsafe { libc::signal(number, libc::SIG_DFL) };
+    }
+
+    fn is_ignored(number: i32) -> bool {
+        action(number).sa_sigaction == libc::SIG_IGN
+    }
+
+    fn action(number: i32) -> libc::sigaction {
+        // SAFETY: all zeros is a valid `sigaction`, and the call only writes to it.
+        unsafe {
+            let mut action = mem::zeroed();
+            libc::sigaction(number, ptr::null(), &mut action);
+            action
+        }
+    }
+}
+
+#[cfg(windows)]
+mod imp {
+    use super::{Failure, Signal, Signals, Source, setup_error};
+    use std::{io, thread};
+    use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
+
+    // Linux's numbers, so that exit codes are the same.
+    pub(crate) const SIGHUP: i32 = 1;
+    pub(crate) const SIGINT: i32 = 2;
+    pub(crate) const SIGQUIT: i32 = 3;
+    pub(crate) const SIGTERM: i32 = 15;
+    pub(crate) const SIGCHLD: i32 = 17;
+    pub(crate) const SIGCONT: i32 = 18;
+    pub(crate) const SIGTSTP: i32 = 20;
+    pub(crate) const SIGWINCH: i32 = 28;
+
+    pub(super) fn sources(number: i32) -> io::Result<Vec<Source>> {
+        Ok(match number {
+            SIGINT => vec![source!(ctrl_c()?)],
+            SIGTERM => vec![
+                source!(ctrl_break()?),
+                source!(ctrl_close()?),
+                source!(ctrl_shutdown()?),
+            ],
+            _ => Vec::new(),
+        })
+    }
+
+    /// Passes the given signals to `deliver` on a background thread.
+    pub(crate) fn subscribe(
+        numbers: &[i32],
+        deliver: impl Fn(Signal) + Send + 'static,
+    ) -> Result<(), Failure> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()
+            .map_err(setup_error)?;
+        let mut signals = runtime.block_on(async { Signals::new(numbers) })?;
+        let forward = move || loop {
+            let number = runtime.block_on(signals.next());
+            deliver(Signal { number });
+        };
+        thread::Builder::new().spawn(forward).map_err(setup_error)?;
+        Ok(())
+    }
+}

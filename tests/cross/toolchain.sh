@@ -1,0 +1,101 @@
+#!/usr/bin/env bash
+# Cross toolchains and emulators for an x86-64 Debian or Ubuntu host. Source this file with `set -e`
+# in effect. Each use_* function installs what is missing and exports variables, so give each target
+# its own subshell.
+
+CROSS_CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/fairlock/cross"
+CONDA_RUST=1.94.0
+
+apt_install() { # package…
+    [ "$(dpkg-query -Wf '${db:Status-Status}\n' "$@" 2>&1 | sort -u)" != installed ] || return 0
+    local sudo=()
+    [ "$(id -u)" = 0 ] || sudo=(sudo)
+    "${sudo[@]}" apt-get update -qq >&2
+    "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive \
+        apt-get install -y -qq --no-install-recommends "$@" >&2
+}
+
+# Runs the command, which creates $CROSS_CACHE/NAME, unless it has succeeded before.
+cached() { # name, command…
+    local directory="$CROSS_CACHE/$1"
+    shift
+    [ "$(cat "$directory/.installed" 2>/dev/null)" != "$*" ] || return 0
+    rm -rf "$directory"
+    mkdir -p "$CROSS_CACHE"
+    "$@" >&2
+    echo "$*" >"$directory/.installed"
+}
+
+conda_install() { # name, micromamba argument…
+    CONDA_OVERRIDE_WIN=10 CONDA_OVERRIDE_GLIBC=2.28 cached "$1" \
+        micromamba create -qy --no-pyc -c conda-forge -p "$CROSS_CACHE/$1" "${@:2}"
+}
+
+has_std() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*" >/dev/null; }
+
+# Keeps the installed Rust if it has the target, and otherwise switches to conda-forge's.
+use_rust() { # target
+    ! has_std "$1" || return 0
+    conda_install rust --no-deps {rust,rust-src}="$CONDA_RUST" \
+        rust-std-{{x86_64,aarch64}-unknown-linux-gnu,aarch64-apple-darwin,x86_64-pc-windows-msvc}="$CONDA_RUST"
+    export PATH="$CROSS_CACHE/rust/bin:$PATH" CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER=cc
+    # Set for every target, because changing it reruns the build scripts that targets share.
+    export RUSTC_BOOTSTRAP=1
+    # conda-forge has no standard library for musl or MinGW.
+    has_std "$1" || export CARGO_UNSTABLE_BUILD_STD=std
+    export CARGO_TARGET_{X86_64,AARCH64}_UNKNOWN_LINUX_MUSL_RUSTFLAGS=-Clink-self-contained=no
+}
+
+install_zig() { # requirement…
+    python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv
+    python3 -m venv "$CROSS_CACHE/zig"
+    "$CROSS_CACHE/zig/bin/pip" install --quiet --no-compile "$@"
+}
+
+# Provides `cargo zigbuild`, which links for musl and for any version of glibc.
+use_zig() {
+    cached zig install_zig ziglang==0.17.1 cargo-zigbuild==0.24.1
+    export PATH="$PATH:$CROSS_CACHE/zig/bin"
+    export CARGO_ZIGBUILD_PYTHON_PATH="$CROSS_CACHE/zig/bin/python"
+}
+
+create_libnode() {
+    mkdir "$CROSS_CACHE/libnode"
+    x86_64-w64-mingw32-gcc -shared -xc /dev/null -o "$CROSS_CACHE/libnode/libnode.dll"
+}
+
+# Provides the compiler and linker for x86_64-pc-windows-gnu.
+use_mingw() {
+    apt_install gcc-mingw-w64-x86-64-win32
+    # napi-build requires this library. With napi's `dyn-symbols` feature, it can be empty.
+    cached libnode create_libnode
+    export LIBNODE_PATH="$CROSS_CACHE/libnode"
+}
+
+create_wine_prefix() {
+    WINEDLLOVERRIDES='mscoree,mshtml=' wineboot --init
+    # Node.js rejects Wine's default version.
+    wine winecfg -v win10
+    # Rust's standard library imports this library, which Wine 8 lacks.
+    local library="$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll"
+    [ -e "$library" ] || x86_64-w64-mingw32-gcc -shared -xc - -o "$library" -ladvapi32 <<'C'
+char SystemFunction036(void *, unsigned long);
+int ProcessPrng(void *data, unsigned long long size) { return SystemFunction036(data, size); }
+C
+}
+
+# Provides `wine`, and python.exe and node.exe in $CROSS_CACHE/windows.
+use_wine() {
+    use_mingw
+    apt_install wine wine64
+    export WINEPREFIX="$CROSS_CACHE/wine" WINEDEBUG=-all
+    cached wine create_wine_prefix
+    conda_install windows --platform win-64 'python=3.13.*=*_cp313' nodejs=22
+}
+
+# Provides `qemu-aarch64`, and python and node in $CROSS_CACHE/aarch64/bin.
+use_qemu() {
+    apt_install qemu-user libc6-arm64-cross libgcc-s1-arm64-cross
+    export QEMU_LD_PREFIX=/usr/aarch64-linux-gnu
+    conda_install aarch64 --platform linux-aarch64 python=3.12 nodejs=20
+}
