@@ -28,7 +28,7 @@ cached() { # name, command…
 
 conda_install() { # name, micromamba argument…
     CONDA_OVERRIDE_WIN=10 CONDA_OVERRIDE_GLIBC=2.28 cached "$1" \
-        micromamba create -qy --no-pyc -c conda-forge -p "$CROSS_CACHE/$1" "${@:2}"
+        micromamba create -y --no-pyc -c conda-forge -p "$CROSS_CACHE/$1" "${@:2}"
 }
 
 has_std() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*" >/dev/null; }
@@ -93,9 +93,24 @@ use_wine() {
     conda_install windows --platform win-64 'python=3.13.*=*_cp313' nodejs=22
 }
 
-# Provides `qemu-aarch64`, and python and node in $CROSS_CACHE/aarch64/bin.
+# Provides `qemu-aarch64`, and python in $CROSS_CACHE/aarch64/bin.
 use_qemu() {
     apt_install qemu-user libc6-arm64-cross libgcc-s1-arm64-cross
     export QEMU_LD_PREFIX=/usr/aarch64-linux-gnu
-    conda_install aarch64 --platform linux-aarch64 python=3.12 nodejs=20
+    conda_install aarch64 --platform linux-aarch64 python=3.12
+}
+
+# Runs a command that can execute aarch64 programs directly, as `fairlock run` does to start its
+# watchdog. Unless the host already can, QEMU is registered in a private namespace (Linux 6.7).
+with_qemu() { # command…
+    if "$QEMU_LD_PREFIX/lib/ld-linux-aarch64.so.1" --version >/dev/null 2>&1; then
+        "$@"
+        return
+    fi
+    # The rule matches the machine and version fields of the ELF header.
+    # shellcheck disable=SC2016 # The inner shell expands the arguments.
+    unshare --map-root-user --mount sh -ec '
+        mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
+        printf %s "$0" >/proc/sys/fs/binfmt_misc/register
+        exec "$@"' ':aarch64:M:18:\xb7\x00\x01\x00\x00\x00::/usr/bin/qemu-aarch64:' "$@"
 }

@@ -1,0 +1,293 @@
+"""Smoke tests of the server, the CLI and the clients. Runs on Linux, macOS and Windows."""
+
+import argparse
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
+from pathlib import Path
+
+HERE = Path(__file__).absolute().parent
+BINDINGS = HERE.parent.parent / "bindings"
+WINDOWS = sys.platform == "win32"
+TIMEOUT = 60
+
+# A command for `fairlock run`. Its child connects to a port and lives until that connection closes.
+PROCESS_TREE = """
+import subprocess, sys
+code = f"import socket; socket.create_connection(('127.0.0.1', {sys.argv[1]})).recv(1)"
+child = subprocess.Popen([sys.executable, "-c", code])
+if sys.argv[2] == "wait":
+    child.wait()
+"""
+
+# Sends Ctrl+C to the console of a process.
+CTRL_C = """
+import ctypes, sys
+kernel32 = ctypes.windll.kernel32
+kernel32.FreeConsole()
+assert kernel32.AttachConsole(int(sys.argv[1]))
+kernel32.SetConsoleCtrlHandler(None, True)
+assert kernel32.GenerateConsoleCtrlEvent(0, 0)
+"""
+
+
+def eventually(condition):
+    deadline = time.monotonic() + TIMEOUT
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
+    return result
+
+
+def free_addresses(count):
+    with ExitStack() as stack:
+        bound = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in bound]
+
+
+class Process(subprocess.Popen):
+    """Writes its output to files in `logs`. On Windows, it has its own console."""
+
+    def __init__(self, command, logs, **options):
+        self.out, self.err = logs / "out", logs / "err"
+        if WINDOWS:
+            options["creationflags"] = subprocess.CREATE_NO_WINDOW
+        with self.out.open("w") as out, self.err.open("w") as err:
+            super().__init__(command, stdin=subprocess.DEVNULL, stdout=out, stderr=err, **options)
+
+    def output(self):
+        return self.out.read_text("utf-8") + self.err.read_text("utf-8")
+
+    def expect(self, pattern):
+        eventually(lambda: self.poll() is not None or re.search(pattern, self.output()))
+        match = re.search(pattern, self.output())
+        assert match, self.output()
+        return match
+
+    def finish(self, code=0):
+        assert self.wait(TIMEOUT) == code, f"exit code {self.returncode}\n{self.output()}"
+        return self.out.read_text("utf-8").strip()
+
+    def interrupt(self):
+        """Sends Ctrl+C or SIGTERM, and returns the exit code that reports it."""
+        if WINDOWS:
+            subprocess.run([sys.executable, "-c", CTRL_C, str(self.pid)], check=True)
+            return 130
+        self.terminate()
+        return 143
+
+    def crash(self):
+        self.kill()
+        self.wait()
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.dir = Path(tempfile.mkdtemp(prefix="fairlock-"))
+        self.addCleanup(shutil.rmtree, self.dir, ignore_errors=True)
+        excluded = ("FAIRLOCK_", "XDG_STATE_HOME", "STATE_DIRECTORY")
+        self.env = {name: os.environ[name] for name in os.environ if not name.startswith(excluded)}
+
+    def spawn(self, *command, cwd=None, **env):
+        process = Process(command, Path(tempfile.mkdtemp(dir=self.dir)), cwd=cwd, env=self.env | env)
+        self.addCleanup(process.crash)
+        return process
+
+    def start(self, *arguments):
+        home = {"LOCALAPPDATA" if WINDOWS else "HOME": str(self.dir)}
+        return self.spawn(OPTIONS.fairlock, *arguments, **home)
+
+    def cli(self, *arguments, code=0):
+        return self.start(*arguments).finish(code)
+
+    def serve(self, *arguments, listen="127.0.0.1:0"):
+        server = self.start("serve", "--listen", listen, *arguments)
+        self.address = self.env["FAIRLOCK_SERVERS"] = server.expect(r"listening on (\S+)\n")[1]
+        return server
+
+    def inspect(self):
+        return json.loads(self.cli("inspect", "--json", "k"))
+
+
+class Server(Case):
+    def test_journal_restart(self):
+        server = self.serve("--journal-sync", "batch")
+        token = self.cli("acquire", "--lease", "300", "k")
+        for _ in range(2):
+            server.crash()
+            self.assertNotIn("ERROR", server.output())
+            server = self.serve("--journal-sync", "batch", listen=self.address)
+            self.assertEqual(self.inspect()["token"], token)
+        self.cli("release", "k", token)
+        self.assertGreater(int(self.cli("acquire", "k")), int(token))
+
+    def test_failover(self):
+        addresses = free_addresses(2)
+        peers = ",".join(addresses)
+        options = ["--peers", peers, "--failure-timeout", "3", "--discovery-timeout", "60"]
+        nodes = [self.serve(*options, "--node", node, listen=node) for node in addresses]
+        self.env["FAIRLOCK_SERVERS"] = peers
+        token = self.cli("acquire", "--retry-for", "30", "--lease", "300", "k")
+        eventually(lambda: self.cli("status", "--json").count('"held":1') == 2)
+        nodes[0].crash()
+        self.assertGreater(int(self.cli("acquire", "--retry-for", "30", "other")), int(token))
+        self.assertEqual(self.inspect()["token"], token)
+        self.assertNotIn("ERROR", nodes[1].output())
+
+    def test_port_and_data_dir_are_exclusive(self):
+        self.serve()
+        for options in [["127.0.0.1:0"], [self.address, "--ephemeral"]]:
+            second = self.start("serve", "--listen", *options)
+            second.finish(1)
+            second.expect("in use")
+
+    def test_graceful_shutdown(self):
+        server = self.serve()
+        server.interrupt()
+        server.finish()
+
+    def test_process_metrics(self):
+        admin = self.serve("--admin", "127.0.0.1:0").expect(r"admin on (\S+)\n")[1]
+        with closing(HTTPConnection(admin, timeout=TIMEOUT)) as connection:
+            connection.request("GET", "/metrics")
+            metrics = connection.getresponse().read().decode()
+        self.assertRegex(metrics, r"process_cpu_seconds_total \d")
+        self.assertRegex(metrics, r"process_resident_memory_bytes [1-9]")
+
+    def test_bench(self):
+        self.serve("--ephemeral")
+        self.assertIn("single", self.cli("bench", "--workload", "single", "--seconds", "0.2"))
+
+    def test_demo(self):
+        self.cli("demo", "--fast")
+
+
+class Run(Case):
+    def setUp(self):
+        super().setUp()
+        self.server = self.serve("--ephemeral")
+
+    def start_tree(self, *options, mode="wait"):
+        """Returns the `run` process and a connection to its grandchild."""
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            listener.settimeout(TIMEOUT)
+            command = [sys.executable, "-c", PROCESS_TREE, str(listener.getsockname()[1]), mode]
+            run = self.start("run", *options, "k", "--", *command)
+            grandchild, _ = listener.accept()
+        self.addCleanup(grandchild.close)
+        grandchild.settimeout(TIMEOUT)
+        return run, grandchild
+
+    def assert_exits(self, grandchild):
+        with suppress(ConnectionError):
+            self.assertEqual(grandchild.recv(1), b"")
+
+    def test_environment_and_exit_code(self):
+        code = "from os import environ as e; print(e['FAIRLOCK_KEY'], e['FAIRLOCK_TOKEN']); exit(7)"
+        self.assertRegex(self.cli("run", "k", "--", sys.executable, "-c", code, code=7), r"^k \d+$")
+        self.assertEqual(self.inspect()["state"], "free")
+
+    def test_missing_command(self):
+        self.cli("run", "k", "--", "no-such-command", code=127)
+        self.assertEqual(self.inspect()["state"], "free")
+
+    def test_renews_lease(self):
+        code = "import time; time.sleep(4)"
+        self.cli("run", "--lease", "3", "k", "--", sys.executable, "-c", code)
+
+    def test_background_process_delays_release(self):
+        run, grandchild = self.start_tree(mode="exit")
+        run.expect("holding the lock")
+        self.assertEqual(self.inspect()["state"], "held")
+        grandchild.close()
+        run.finish()
+        self.assertEqual(self.inspect()["state"], "free")
+
+    def test_loss_stops_descendants(self):
+        run, grandchild = self.start_tree("--lease", "3")
+        self.server.crash()
+        self.assert_exits(grandchild)
+        run.finish(74)
+
+    def test_kill_stops_descendants(self):
+        run, grandchild = self.start_tree()
+        run.crash()
+        self.assert_exits(grandchild)
+
+    def test_interrupt_reaches_command(self):
+        code = "import time\nprint('ready', flush=True)\nwhile True: time.sleep(0.1)"
+        run = self.start("run", "k", "--", sys.executable, "-c", code)
+        run.expect("ready")
+        run.finish(run.interrupt())
+        self.assertEqual(self.inspect()["state"], "free")
+
+    def test_interrupt_cancels_wait(self):
+        self.cli("acquire", "--lease", "300", "k")
+        run = self.start("run", "k", "--", "not-reached")
+        eventually(lambda: self.inspect()["waiters"] == 1)
+        run.finish(run.interrupt())
+        self.assertEqual(self.inspect()["waiters"], 0)
+
+
+class Clients(Case):
+    def check(self, *command, **options):
+        self.serve("--ephemeral")
+        self.assertEqual(self.spawn(*command, **options).finish(), "ok")
+
+    def copy_library(self, name, destination):
+        pattern = {"win32": "{}.dll", "darwin": "lib{}.dylib"}.get(sys.platform, "lib{}.so")
+        return str(shutil.copy(OPTIONS.build_dir / pattern.format(name), destination))
+
+    def test_c(self):
+        if not OPTIONS.c:
+            self.skipTest("needs --c")
+        self.check(OPTIONS.c)
+
+    def test_python(self):
+        if not OPTIONS.python:
+            self.skipTest("needs --python")
+        if OPTIONS.build_dir:
+            package = self.dir / "packages/fairlock"
+            ignore = shutil.ignore_patterns("*.so", "*.pyd")
+            source = BINDINGS / "python/python/fairlock"
+            # Wine 8 does not implement the default copy function.
+            shutil.copytree(source, package, ignore=ignore, copy_function=shutil.copy)
+            module = "_native.pyd" if WINDOWS else "_native.so"
+            self.copy_library("fairlock_python", package / module)
+            self.env["PYTHONPATH"] = str(package.parent)
+        self.check(OPTIONS.python, HERE / "client.py")
+
+    def test_node(self):
+        if not OPTIONS.node:
+            self.skipTest("needs --node")
+        options = {}
+        if OPTIONS.build_dir:
+            addon = self.copy_library("fairlock_node", self.dir / "fairlock.node")
+            options = {"cwd": BINDINGS / "node", "FAIRLOCK_NODE_ADDON": addon}
+        self.check(OPTIONS.node, HERE / "client.mjs", **options)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__, epilog="Other arguments go to unittest.")
+    source = parser.add_mutually_exclusive_group(required=True)
+    source.add_argument("--fairlock", help="test this executable and the installed packages")
+    source.add_argument("--build-dir", type=Path, help="test Cargo's output, such as target/debug")
+    parser.add_argument("--c", help="client.c, compiled")
+    parser.add_argument("--python", help="the interpreter for client.py")
+    parser.add_argument("--node", help="the runtime for client.mjs")
+    OPTIONS, rest = parser.parse_known_args()
+    if OPTIONS.build_dir:
+        OPTIONS.fairlock = OPTIONS.build_dir / ("fairlock.exe" if WINDOWS else "fairlock")
+    result = unittest.main(argv=[sys.argv[0], *rest], exit=False, verbosity=2).result
+    failed = len(result.failures) + len(result.errors)
+    print(f"{result.testsRun - len(result.skipped) - failed} passed, {failed} failed")
+    sys.exit(failed > 0)
