@@ -53,6 +53,12 @@ impl<'a> Fields<'a> {
     pub(crate) fn rest(&self) -> Option<&'a [u8]> {
         self.0
     }
+
+    /// Consumes the next field if it starts with `prefix`, and returns its remainder.
+    pub(crate) fn next_with_prefix(&mut self, prefix: &str) -> Option<&'a [u8]> {
+        self.0 = Some(self.0?.strip_prefix(prefix.as_bytes())?);
+        self.next()
+    }
 }
 
 impl<'a> Iterator for Fields<'a> {

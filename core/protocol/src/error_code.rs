@@ -31,6 +31,8 @@ pub enum ErrorCode {
     Auth,
     /// The user lacks permission for this operation or key.
     Denied,
+    /// The key is in use with another limit, or permits and locks were mixed.
+    Conflict,
     /// A server limit was reached. The request may succeed later.
     Busy,
     /// No node can serve the request at the moment. It may succeed later.
@@ -44,7 +46,7 @@ pub enum ErrorCode {
 impl ErrorCode {
     /// Every code that a server sends, in declaration order.
     #[doc(hidden)]
-    pub const ALL: [ErrorCode; 11] = [
+    pub const ALL: [ErrorCode; 12] = [
         ErrorCode::Syntax,
         ErrorCode::Version,
         ErrorCode::Key,
@@ -53,6 +55,7 @@ impl ErrorCode {
         ErrorCode::TooLong,
         ErrorCode::Auth,
         ErrorCode::Denied,
+        ErrorCode::Conflict,
         ErrorCode::Busy,
         ErrorCode::Unavailable,
         ErrorCode::Internal,
@@ -70,6 +73,7 @@ impl ErrorCode {
             ErrorCode::TooLong => "toolong",
             ErrorCode::Auth => "auth",
             ErrorCode::Denied => "denied",
+            ErrorCode::Conflict => "conflict",
             ErrorCode::Busy => "busy",
             ErrorCode::Unavailable => "unavailable",
             ErrorCode::Internal => "internal",

@@ -3,7 +3,7 @@
 //! Bytes 0x00 to 0x20, 0x7F and `%` are written as `%XX` with upper-case hex digits. No other byte
 //! may be escaped, so every value has exactly one encoding.
 
-/// The reason why a key, prefix, name or secret is invalid.
+/// The reason why a key, prefix, name, value or secret is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EscapeError {
     /// The value is empty.

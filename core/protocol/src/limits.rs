@@ -15,6 +15,9 @@ pub const KEY_BYTES: usize = 512;
 /// Maximum length of a client name before escaping.
 pub const NAME_BYTES: usize = 128;
 
+/// Maximum length of a holder's value before escaping.
+pub const VALUE_BYTES: usize = 512;
+
 /// Maximum length of a secret before escaping.
 pub const SECRET_BYTES: usize = 512;
 
@@ -33,5 +36,5 @@ pub const DEFAULT_MAX_LEASE_MS: u64 = 86_400_000;
 /// Exclusive upper bound of tokens, chosen so that they fit in an `i64`.
 pub const TOKEN_END: u64 = 1 << 63;
 
-/// Maximum row limit of an `L` or `W` request.
+/// Maximum row limit of an `L`, `W` or `B` request.
 pub const ROWS_MAX: u32 = 100_000;

@@ -18,6 +18,10 @@ pub enum Opcode {
     Inspect,
     /// `W`
     Waiters,
+    /// `B`
+    Holders,
+    /// `O`
+    Observe,
     /// `L`
     List,
     /// `H`
@@ -39,6 +43,8 @@ impl Opcode {
             Opcode::Cancel => b'C',
             Opcode::Inspect => b'I',
             Opcode::Waiters => b'W',
+            Opcode::Holders => b'B',
+            Opcode::Observe => b'O',
             Opcode::List => b'L',
             Opcode::Hello => b'H',
             Opcode::Ping => b'P',
@@ -56,6 +62,8 @@ impl Opcode {
             b'C' => Opcode::Cancel,
             b'I' => Opcode::Inspect,
             b'W' => Opcode::Waiters,
+            b'B' => Opcode::Holders,
+            b'O' => Opcode::Observe,
             b'L' => Opcode::List,
             b'H' => Opcode::Hello,
             b'P' => Opcode::Ping,

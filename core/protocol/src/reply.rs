@@ -3,7 +3,8 @@
 use crate::codec::{Fields, LineWriter, Named, parse_u64};
 use crate::escape::{self, EscapedText};
 use crate::{
-    ErrorCode, KeyRef, Millis, NameRef, Opcode, ParseError, Prefix, Role, Tag, Token, limits,
+    ErrorCode, KeyRef, Millis, Mode, NameRef, Opcode, ParseError, Prefix, Role, Tag, Token,
+    ValueRef, limits,
 };
 use bytes::BufMut;
 
@@ -81,6 +82,8 @@ pub enum Reply<'a> {
         name: NameRef<'a>,
         /// The client's address.
         address: &'a str,
+        /// The requested mode.
+        mode: Mode,
         /// The request's tag.
         tag: Option<Tag>,
     },
@@ -92,6 +95,31 @@ pub enum Reply<'a> {
         count: u64,
         /// The request's tag.
         tag: Option<Tag>,
+    },
+    /// `b`: one row of a holder list.
+    HolderRow {
+        /// The lock and one of its holders.
+        holder: Holder<'a>,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `B`: the end of a holder list.
+    Holders {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The number of holders, which may exceed the number of rows.
+        count: u64,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `O`: the current leader of a key.
+    Observed {
+        /// The election's key.
+        key: KeyRef<'a>,
+        /// The leader, if there is one.
+        leader: Option<Leader<'a>>,
+        /// The request's tag.
+        tag: Tag,
     },
     /// `l`: one row of a lock list.
     LockRow {
@@ -149,7 +177,7 @@ pub enum Reply<'a> {
     },
 }
 
-/// A held lock and its holder.
+/// A held lock and one holder. `I` and `L` describe the holder with the highest token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holder<'a> {
     /// The lock's key.
@@ -164,6 +192,59 @@ pub struct Holder<'a> {
     pub name: NameRef<'a>,
     /// The client's address.
     pub address: &'a str,
+    /// The mode of the grant.
+    pub mode: Mode,
+    /// The number of holders of the key.
+    pub holders: u64,
+    /// The value published with the grant.
+    pub value: Option<ValueRef<'a>>,
+}
+
+/// The exclusive holder of a key, as observers see it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Leader<'a> {
+    /// The fencing token of the grant.
+    pub token: Token,
+    /// The client's name.
+    pub name: NameRef<'a>,
+    /// The value published with the grant.
+    pub value: Option<ValueRef<'a>>,
+}
+
+/// The optional parts of the protocol that a server supports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Features {
+    /// The `mode`, `limit` and `value` fields, and the `B` request.
+    pub modes: bool,
+    /// The `O` request.
+    pub observe: bool,
+}
+
+impl Features {
+    /// Every feature of this version.
+    pub const ALL: Features = Features {
+        modes: true,
+        observe: true,
+    };
+
+    /// Parses a comma-separated list, ignoring unknown names.
+    fn parse(list: &str) -> Features {
+        let has = |name| list.split(',').any(|feature| feature == name);
+        Features {
+            modes: has("modes"),
+            observe: has("observe"),
+        }
+    }
+
+    fn field(self) -> Option<Named<&'static str>> {
+        let list = match (self.modes, self.observe) {
+            (true, true) => "modes,observe",
+            (true, false) => "modes",
+            (false, true) => "observe",
+            (false, false) => return None,
+        };
+        Some(Named("features", list))
+    }
 }
 
 /// The server's side of the handshake.
@@ -179,6 +260,8 @@ pub struct HelloReply<'a> {
     pub peers: AddressList<'a>,
     /// The server's software version.
     pub server: &'a str,
+    /// The supported features.
+    pub features: Features,
 }
 
 /// A summary of a node's state.
@@ -301,12 +384,34 @@ impl<'a> Reply<'a> {
                 waited: Millis::parse(fields.next()?)?,
                 name: NameRef::parse(fields.next()?).ok()?,
                 address: text(fields.next()?)?,
+                mode: mode(fields)?,
                 tag: tag(fields)?,
             },
             b'W' => Reply::Waiters {
                 key: key(fields)?,
                 count: number(fields)?,
                 tag: tag(fields)?,
+            },
+            b'b' => Reply::HolderRow {
+                holder: Holder::parse_details(key(fields)?, fields)?,
+                tag: tag(fields)?,
+            },
+            b'B' => Reply::Holders {
+                key: key(fields)?,
+                count: number(fields)?,
+                tag: tag(fields)?,
+            },
+            b'O' => Reply::Observed {
+                key: key(fields)?,
+                leader: match fields.next()? {
+                    b"-" => None,
+                    token => Some(Leader {
+                        token: Token::parse(token)?,
+                        name: NameRef::parse(fields.next()?).ok()?,
+                        value: value(fields)?,
+                    }),
+                },
+                tag: tag(fields)??,
             },
             b'l' => Reply::LockRow {
                 holder: Holder::parse_details(key(fields)?, fields)?,
@@ -375,6 +480,7 @@ impl<'a> Reply<'a> {
                 waited,
                 name,
                 address,
+                mode,
                 tag,
             } => LineWriter::new(out, b'w')
                 .field(key)
@@ -382,11 +488,31 @@ impl<'a> Reply<'a> {
                 .field(waited)
                 .field(name.encoded())
                 .field(address)
+                .optional(mode.field())
                 .optional(tag),
             Reply::Waiters { key, count, tag } => LineWriter::new(out, b'W')
                 .field(key)
                 .field(count)
                 .optional(tag),
+            Reply::HolderRow { holder, tag } => {
+                let line = LineWriter::new(out, b'b').field(holder.key);
+                holder.encode_details(line).optional(tag)
+            }
+            Reply::Holders { key, count, tag } => LineWriter::new(out, b'B')
+                .field(key)
+                .field(count)
+                .optional(tag),
+            Reply::Observed { key, leader, tag } => {
+                let line = LineWriter::new(out, b'O').field(key);
+                match leader {
+                    Some(Leader { token, name, value }) => line
+                        .field(token)
+                        .field(name.encoded())
+                        .optional(value.map(ValueRef::field))
+                        .field(tag),
+                    None => line.field("-").field(tag),
+                }
+            }
             Reply::LockRow { holder, tag } => {
                 let line = LineWriter::new(out, b'l').field(holder.key);
                 holder.encode_details(line).optional(tag)
@@ -401,7 +527,8 @@ impl<'a> Reply<'a> {
                 .field(Named("node", or_dash(hello.node)))
                 .field(Named("active", hello.active.map_or("-", or_dash)))
                 .field(Named("peers", or_dash(hello.peers.0)))
-                .field(Named("server", or_dash(hello.server))),
+                .field(Named("server", or_dash(hello.server)))
+                .optional(hello.features.field()),
             Reply::Pong { tag } => LineWriter::new(out, b'P').optional(tag),
             Reply::Status(status) => LineWriter::new(out, b'S')
                 .field(Named("role", status.role.as_str()))
@@ -452,6 +579,9 @@ impl<'a> Holder<'a> {
             .field(self.waiters)
             .field(self.name.encoded())
             .field(self.address)
+            .optional(self.mode.field())
+            .optional((self.holders != 1).then_some(Named("holders", self.holders)))
+            .optional(self.value.map(ValueRef::field))
     }
 
     fn parse_details(key: KeyRef<'a>, fields: &mut Fields<'a>) -> Option<Holder<'a>> {
@@ -462,6 +592,11 @@ impl<'a> Holder<'a> {
             waiters: number(fields)?,
             name: NameRef::parse(fields.next()?).ok()?,
             address: text(fields.next()?)?,
+            mode: mode(fields)?,
+            holders: fields
+                .next_with_prefix("holders=")
+                .map_or(Some(1), parse_u64)?,
+            value: value(fields)?,
         })
     }
 }
@@ -476,6 +611,17 @@ fn prefix_or_key(field: &[u8]) -> Option<&[u8]> {
 
 fn number(fields: &mut Fields<'_>) -> Option<u64> {
     parse_u64(fields.next()?)
+}
+
+fn mode(fields: &mut Fields<'_>) -> Option<Mode> {
+    let mode = fields.next_with_prefix("mode=");
+    Mode::parse(mode, fields.next_with_prefix("limit=")).ok()
+}
+
+/// Parses the optional value. Returns `Some(None)` if it is absent.
+fn value<'a>(fields: &mut Fields<'a>) -> Option<Option<ValueRef<'a>>> {
+    let field = fields.next_with_prefix("value=");
+    field.map(ValueRef::parse).transpose().ok()
 }
 
 /// Parses the optional trailing tag. Returns `Some(None)` if it is absent.
@@ -527,6 +673,7 @@ fn parse_hello<'a>(fields: &mut Fields<'a>) -> Option<HelloReply<'a>> {
         active,
         peers: AddressList(named(fields, "peers=")?),
         server: named(fields, "server=")?,
+        features: Features::parse(named(fields, "features=").unwrap_or_default()),
     })
 }
 

@@ -2,8 +2,8 @@
 
 use crate::codec::{Fields, LineWriter, Named, parse_u64, split_once};
 use crate::{
-    ClientId, ErrorCode, EscapeError, KeyRef, Millis, NameRef, Opcode, Prefix, SecretRef, Tag,
-    Token, Wait, limits,
+    ClientId, ErrorCode, EscapeError, KeyRef, Millis, Mode, NameRef, Opcode, Prefix, SecretRef,
+    Tag, Token, ValueRef, Wait, limits,
 };
 use bytes::BufMut;
 
@@ -20,6 +20,10 @@ pub enum Request<'a> {
         wait: Wait,
         /// How long after the grant the key stays held, even if the lock is released or expires.
         min_hold: Option<Millis>,
+        /// Which other holders the key may have.
+        mode: Mode,
+        /// Published with the grant.
+        value: Option<ValueRef<'a>>,
         /// Echoed in the reply.
         tag: Option<Tag>,
     },
@@ -45,7 +49,7 @@ pub enum Request<'a> {
         /// Echoed in the reply.
         tag: Option<Tag>,
     },
-    /// `C`: cancel an acquire request of this client.
+    /// `C`: cancel an acquire request of this client, or an observer of this connection.
     Cancel {
         /// The lock's key.
         key: KeyRef<'a>,
@@ -67,6 +71,27 @@ pub enum Request<'a> {
         limit: u32,
         /// Echoed in the reply.
         tag: Option<Tag>,
+    },
+    /// `B`: list the holders of a lock, in token order.
+    Holders {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The maximum number of rows.
+        limit: u32,
+        /// The last token of the previous page.
+        after: Option<Token>,
+        /// Echoed in the reply.
+        tag: Option<Tag>,
+    },
+    /// `O`: get the leader of a key, or wait until it changes.
+    Observe {
+        /// The election's key.
+        key: KeyRef<'a>,
+        /// If set, the reply waits until the leader's token differs from it. `Some(None)` waits
+        /// until there is a leader.
+        known: Option<Option<Token>>,
+        /// Echoed in the reply.
+        tag: Tag,
     },
     /// `L`: list held locks.
     List {
@@ -137,12 +162,16 @@ impl<'a> Request<'a> {
                 lease,
                 wait,
                 min_hold,
+                mode,
+                value,
                 tag,
             } => LineWriter::new(out, b'A')
                 .field(key)
                 .field(lease)
                 .field(wait)
                 .optional(min_hold.map(|time| Named("min_hold", time)))
+                .optional(mode.field())
+                .optional(value.map(ValueRef::field))
                 .optional(tag),
             Request::Release {
                 key,
@@ -170,6 +199,23 @@ impl<'a> Request<'a> {
                 .field(key)
                 .field(limit)
                 .optional(tag),
+            Request::Holders {
+                key,
+                limit,
+                after,
+                tag,
+            } => LineWriter::new(out, b'B')
+                .field(key)
+                .field(limit)
+                .optional(after.map(|token| Named("after", token)))
+                .optional(tag),
+            Request::Observe { key, known, tag } => {
+                let line = LineWriter::new(out, b'O').field(key);
+                match known {
+                    Some(None) => line.field("-").field(tag),
+                    _ => line.optional(known.flatten()).field(tag),
+                }
+            }
             Request::List {
                 prefix,
                 limit,
@@ -255,6 +301,8 @@ fn request<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
             limit: limit(fields)?,
             tag: tag(fields)?,
         },
+        Opcode::Holders => holders(fields)?,
+        Opcode::Observe => observe(fields)?,
         Opcode::List => list(fields)?,
         Opcode::Hello => Request::Hello(hello(fields)?),
         Opcode::Ping => Request::Ping { tag: tag(fields)? },
@@ -340,13 +388,20 @@ fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
         "min_hold must be 0.001 to max_lease seconds, with at most 3 decimal places",
     );
     let (key, lease, wait) = (key(fields)?, lease(fields)?, wait(fields)?);
-    let unknown = "unknown field, expected min_hold or a tag";
-    let [min_hold] = options(fields, ["min_hold"], unknown)?;
+    let unknown = "unknown field, expected min_hold, mode, limit, value or a tag";
+    let [min_hold, mode, limit, value] =
+        options(fields, ["min_hold", "mode", "limit", "value"], unknown)?;
     Ok(Request::Acquire {
         key,
         lease,
         wait,
         min_hold: optional(min_hold, Millis::parse_bounded, INVALID_MIN_HOLD)?,
+        mode: Mode::parse(mode, limit).map_err(syntax)?,
+        value: optional(
+            value,
+            |value| ValueRef::parse(value).ok(),
+            syntax("value must be 1 to 512 bytes, escaped like a key"),
+        )?,
         tag: tag(fields)?,
     })
 }
@@ -363,6 +418,31 @@ fn release<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
         force: force.is_some(),
         tag: tag(fields)?,
     })
+}
+
+fn holders<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
+    let (key, limit) = (key(fields)?, limit(fields)?);
+    let [after] = options(fields, ["after"], "unknown field, expected after or a tag")?;
+    Ok(Request::Holders {
+        key,
+        limit,
+        after: optional(after, Token::parse, syntax("after must be a token"))?,
+        tag: tag(fields)?,
+    })
+}
+
+fn observe<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
+    let key = key(fields)?;
+    let known = match fields.rest() {
+        None | Some([b'#', ..]) => None,
+        Some(_) => Some(optional(
+            fields.next().filter(|field| *field != b"-"),
+            Token::parse,
+            syntax("expected a token, - or a tag"),
+        )?),
+    };
+    let tag = tag(fields)?.ok_or(syntax("observe requires a tag"))?;
+    Ok(Request::Observe { key, known, tag })
 }
 
 fn list<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {

@@ -1,6 +1,6 @@
 //! Serde support for the types that must be validated when they are deserialized.
 
-use crate::{Key, KeyRef, Token};
+use crate::{Key, KeyRef, Token, Value, ValueRef};
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -28,6 +28,19 @@ impl Visitor<'_> for KeyVisitor {
 
     fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Key, E> {
         KeyRef::parse(bytes).map(KeyRef::to_key).map_err(E::custom)
+    }
+}
+
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.as_ref().encoded())
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = ValueRef::parse(Deserialize::deserialize(deserializer)?);
+        value.map(ValueRef::to_value).map_err(D::Error::custom)
     }
 }
 

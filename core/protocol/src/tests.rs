@@ -33,6 +33,13 @@ fn requests_round_trip() {
         "A k 30 0.001 #0",
         "A k 30 - min_hold=60",
         "A min_hold=1 30 5 min_hold=0.25 #7.1",
+        "A k 30 5 mode=shared",
+        "A k 30 5 min_hold=1 limit=4294967295 value=a%20b #7",
+        "B k 10",
+        "B k 10 after=5 #7",
+        "O #7 #7",
+        "O k - #7",
+        "O k 5 #7.1",
         "R k 1",
         "R k 1 force=1",
         "R k 1 force=1 #7",
@@ -73,6 +80,7 @@ fn requests_round_trip() {
 #[test]
 fn equivalent_forms_are_normalized() {
     for (line, expected) in [
+        ("A k 1 1 value=v mode=exclusive", "A k 1 1 value=v"),
         ("A k 30.0 5.10", "A k 30 5.1"),
         ("A k 0.250 31536000.000", "A k 0.25 31536000"),
         (
@@ -179,6 +187,15 @@ fn malformed_requests_are_rejected() {
         ("A k 30 5 #7 min_hold=1", "E A k syntax"),
         ("A k 30 5 force=1", "E A k syntax"),
         ("R k 1 force=0 #7", "E R k syntax #7"),
+        ("A k 30 5 limit=0", "E A k syntax"),
+        ("A k 30 5 limit=4294967296", "E A k syntax"),
+        ("A k 30 5 mode=permit", "E A k syntax"),
+        ("A k 30 5 mode=shared limit=2", "E A k syntax"),
+        ("A k 30 5 value=", "E A k syntax"),
+        ("B k 1 after=0", "E B k syntax"),
+        ("O k", "E O k syntax"),
+        ("O k 5", "E O k syntax"),
+        ("O k 0 #7", "E O k syntax #7"),
         // Tokens and limits.
         ("R k 0", "E R k syntax"),
         ("R k -1", "E R k syntax"),
@@ -251,6 +268,14 @@ fn replies_round_trip() {
         "I k held 5 29.998 3 worker%20one 127.0.0.1:4711 #7",
         "I k held 5 0 0 - [::1]:4711",
         "w k 1 0.5 %2D 127.0.0.1:4711 #7",
+        "I k held 5 1 0 - a:1 mode=shared holders=2 value=#7 #7",
+        "w k 1 0.5 - a:1 limit=3",
+        "b k 5 1 0 - a:1 limit=3 holders=2 #7",
+        "B k 2 #7",
+        "O k - #7",
+        "O k 5 - #7",
+        "O k 5 value=n value=a%20b #7",
+        "H 1 role=active node=a:1 active=- peers=a:1 server=1 features=modes,observe",
         "W k 100000 #7",
         "l k 5 1 0 - 127.0.0.1:4711 #7",
         "L - 17 #7",
@@ -497,6 +522,12 @@ fn random_lines_round_trip() {
         b"H",
         b"P",
         b"S",
+        b"B",
+        b"O",
+        b"b",
+        b"mode=shared",
+        b"limit=2",
+        b"value=v",
         b"T",
         b"M",
         b"N",
@@ -589,6 +620,21 @@ fn take_line_consumes_complete_lines() {
     assert_eq!(buffer, "I k");
     buffer.resize(limits::LINE_BYTES, b'k');
     assert_eq!(take_line(&mut buffer), Err(LineTooLong));
+}
+
+#[test]
+fn longest_row_fits_in_a_line() {
+    assert_eq!(
+        Value::encode(&[0; limits::VALUE_BYTES + 1]),
+        Err(EscapeError::TooLong)
+    );
+    let [key, name, value] =
+        [limits::KEY_BYTES, limits::NAME_BYTES, limits::VALUE_BYTES].map(|len| "%00".repeat(len));
+    let (address, long, int) = ("a".repeat(limits::ADDRESS_BYTES), i64::MAX, u32::MAX);
+    let options = format!("limit={int} holders={long} value={value} #{long}.{int}");
+    let line = format!("I {key} held {long} {int}.001 {long} {name} {address} {options}");
+    assert!(Reply::parse(line.as_bytes()).is_some());
+    assert!(line.len() < limits::LINE_BYTES);
 }
 
 #[test]

@@ -146,13 +146,15 @@ impl Outcome {
     }
 }
 
-const OPERATIONS: [(Opcode, &str); 10] = [
+const OPERATIONS: [(Opcode, &str); 12] = [
     (Opcode::Acquire, "acquire"),
     (Opcode::Release, "release"),
     (Opcode::Renew, "renew"),
     (Opcode::Cancel, "cancel"),
     (Opcode::Inspect, "inspect"),
     (Opcode::Waiters, "waiters"),
+    (Opcode::Holders, "holders"),
+    (Opcode::Observe, "observe"),
     (Opcode::List, "list"),
     (Opcode::Hello, "hello"),
     (Opcode::Ping, "ping"),
@@ -211,7 +213,10 @@ impl Counters {
 
     pub(crate) fn record_reply(&mut self, reply: &Reply<'_>) {
         let outcome = match reply {
-            Reply::WaiterRow { .. } | Reply::LockRow { .. } | Reply::ActiveChanged { .. } => return,
+            Reply::WaiterRow { .. }
+            | Reply::HolderRow { .. }
+            | Reply::LockRow { .. }
+            | Reply::ActiveChanged { .. } => return,
             Reply::TimedOut { .. } => Outcome::TimedOut,
             Reply::Released { ok: false, .. } | Reply::Renewed { ok: false, .. } => Outcome::Stale,
             Reply::Cancelled { found: false, .. } => Outcome::NotFound,

@@ -31,6 +31,8 @@ impl<'a> Subject<'a> {
             Request::Cancel { key, tag } => (Opcode::Cancel, key.encoded(), Some(tag)),
             Request::Inspect { key, tag } => (Opcode::Inspect, key.encoded(), tag),
             Request::Waiters { key, tag, .. } => (Opcode::Waiters, key.encoded(), tag),
+            Request::Holders { key, tag, .. } => (Opcode::Holders, key.encoded(), tag),
+            Request::Observe { key, tag, .. } => (Opcode::Observe, key.encoded(), Some(tag)),
             Request::List { prefix, tag, .. } => (Opcode::List, prefix.field(), tag),
             Request::Ping { tag } => (Opcode::Ping, &b"-"[..], tag),
             Request::Status => (Opcode::Status, &b"-"[..], None),
@@ -83,6 +85,9 @@ pub(crate) fn holder<'a>(row: &LockRow<'a>) -> Holder<'a> {
         waiters: row.waiters,
         name: row.owner.name(),
         address: row.owner.address(),
+        mode: Default::default(),
+        holders: 1,
+        value: None,
     }
 }
 
@@ -95,6 +100,8 @@ pub(crate) fn request_opcode(reply: &Reply<'_>) -> Option<Opcode> {
         Reply::Cancelled { .. } => Opcode::Cancel,
         Reply::Free { .. } | Reply::Held { .. } => Opcode::Inspect,
         Reply::WaiterRow { .. } | Reply::Waiters { .. } => Opcode::Waiters,
+        Reply::HolderRow { .. } | Reply::Holders { .. } => Opcode::Holders,
+        Reply::Observed { .. } => Opcode::Observe,
         Reply::LockRow { .. } | Reply::Listed { .. } => Opcode::List,
         Reply::Hello(_) => Opcode::Hello,
         Reply::Pong { .. } => Opcode::Ping,

@@ -84,6 +84,8 @@ impl Connection {
             lease,
             wait,
             min_hold: None,
+            mode: Default::default(),
+            value: None,
             tag: Some(Tag::first(id as u64)),
         });
     }

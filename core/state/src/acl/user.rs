@@ -124,7 +124,10 @@ impl User {
                 can_force(key) || (can_lock(key) && owns(key, token) != Some(false)),
                 "no permission to renew this lock",
             ),
-            Request::Inspect { key, .. } | Request::Waiters { key, .. } => (
+            Request::Inspect { key, .. }
+            | Request::Waiters { key, .. }
+            | Request::Holders { key, .. }
+            | Request::Observe { key, .. } => (
                 self.can(Permission::Inspect, key),
                 "no permission to inspect this key",
             ),

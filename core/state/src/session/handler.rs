@@ -11,8 +11,8 @@ use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
 use fairlock_protocol::{
-    AddressList, ErrorCode, EscapedText, Hello, HelloReply, KeyRef, Millis, NameRef, Reply,
-    Request, StatusReply, Tag, Token, Wait,
+    AddressList, ErrorCode, EscapedText, Features, Hello, HelloReply, KeyRef, Millis, Mode,
+    NameRef, Reply, Request, StatusReply, Tag, Token, Wait,
 };
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -103,6 +103,7 @@ impl Handler {
             active: cx.store.active_address(Some(&node)),
             peers: AddressList(peers.as_ref().unwrap_or(&node)),
             server: env!("CARGO_PKG_VERSION"),
+            features: Features::default(),
         });
         cx.gate
             .push(cx.store, cx.counters, self.endpoint.socket, &reply);
@@ -232,6 +233,8 @@ impl Handler {
                 lease,
                 wait,
                 min_hold,
+                mode: Mode::Exclusive,
+                value: None,
                 tag,
             } => {
                 let terms = LeaseTerms {
@@ -290,6 +293,10 @@ impl Handler {
             } => self
                 .listings
                 .push_back(Listing::locks(prefix, after, limit, tag)),
+            Request::Acquire { .. } | Request::Holders { .. } | Request::Observe { .. } => {
+                let text = "unsupported feature";
+                self.reply(cx, &Subject::of(request).error(ErrorCode::Syntax, text));
+            }
             Request::Hello(_) => {
                 let text = "hello is only allowed as the first request";
                 self.reply(cx, &Subject::HELLO.error(ErrorCode::Syntax, text));

@@ -109,6 +109,7 @@ impl Listing {
                         waited: row.waited,
                         name: row.owner.name(),
                         address: row.owner.address(),
+                        mode: Default::default(),
                         tag,
                     });
                 }

@@ -144,6 +144,8 @@ impl Acquire {
             lease: self.options.lease,
             wait,
             min_hold: self.options.min_hold,
+            mode: Default::default(),
+            value: None,
             tag: Some(self.tag),
         };
         exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
