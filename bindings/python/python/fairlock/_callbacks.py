@@ -91,6 +91,7 @@ def _forward_log() -> None:
 
 # A forked child inherits no threads and may inherit locked mutexes, so it gets its own runner.
 _runners: dict[tuple[int, Any], _Runner] = {}
+_started_generation: int | None = None
 
 
 def _runner() -> _Runner:
@@ -106,8 +107,14 @@ def get_dispatcher() -> Dispatcher:
 
 def start_logging() -> None:
     """Forward log records in this process. After a failure, they stay buffered."""
+    global _started_generation
+    generation = _native.fork_generation()
+    # This runs for every lock. Only a fork or monkey-patching can replace the runner.
+    if generation == _started_generation and "greenlet" not in sys.modules:
+        return
     try:
         _runner().dispatcher()
+        _started_generation = generation
     except (RuntimeError, OSError):  # Shutting down, or out of threads or descriptors.
         pass
 

@@ -49,8 +49,12 @@ class Scope(_native.Scope):
 
     def _enter(self, entry: _native.Entry, owner: int, task: int) -> None:
         # Exit may run in another context, so ended blocks are removed here.
-        frames = [frame for frame in _frames.get() if frame[0].lock is not None]
-        _frames.set((*frames, (entry, owner, task)))
+        frames = _frames.get()
+        while frames and frames[-1][0].lock is None:
+            frames = frames[:-1]
+        if frames:  # Blocks in generators can end in any order.
+            frames = tuple(frame for frame in frames if frame[0].lock is not None)
+        _frames.set(frames + ((entry, owner, task),))
         self._push(entry, owner)
 
 
