@@ -18,7 +18,7 @@ cases! {
     Fault GracefulStop Kill PowerLoss TornWrite NodePause WallClockStep
     DiskError DiskStall DiskWiped DiskRestored
     LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
-    PartialHeal FaultDuringMerge
+    ContradictoryPeers PartialHeal FaultDuringMerge
     // Requests
     Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
     // Nodes
@@ -64,7 +64,7 @@ impl Coverage {
     /// Returns the names of the situations that never occurred.
     pub fn missing(&self) -> Vec<String> {
         let missing = CASES.iter().zip(self.0).filter(|(_, count)| *count == 0);
-        // A duplicate needs a lost term file and a wall clock that lands on a used term.
+        // A duplicate needs a lost term file, a reused term and a nearly equal first counter.
         let missing = missing.filter(|(case, _)| !matches!(case, Case::ExcusedDuplicate));
         missing.map(|(case, _)| format!("{case:?}")).collect()
     }

@@ -10,6 +10,8 @@ use fairlock_state::journal;
 pub enum Fault {
     /// Starts a node from its disk.
     Start(usize),
+    /// Starts a node with a `peers` list that is rotated left by this many entries.
+    StartMisconfigured(usize, usize),
     /// SIGTERM.
     Stop(usize),
     /// Crashes a node between two steps.

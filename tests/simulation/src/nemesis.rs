@@ -73,6 +73,7 @@ impl<'a> Nemesis<'a> {
     fn single_fault(&mut self) -> Result {
         let node = self.target();
         let fault = match (self.stopped_node(), self.rng.u8(..10)) {
+            (Some(stopped), ..2) => return self.misconfigure(stopped),
             (Some(stopped), ..7) => Fault::Start(stopped),
             (Some(_), _) | (_, ..4) => return self.crash(node),
             (_, 4..7) => Fault::Pause(node, self.rng.u64(100 * MS..4 * SECOND)),
@@ -81,6 +82,17 @@ impl<'a> Nemesis<'a> {
             _ => self.client_fault(),
         };
         self.world.inject(fault);
+        Ok(())
+    }
+
+    /// Runs a node with a contradictory peer list for longer than `discovery_timeout`, and corrects
+    /// the list before the checkers expect the node to be synced. This excuses no split brain.
+    fn misconfigure(&mut self, node: usize) -> Result {
+        let rotation = self.rng.usize(1..self.nodes);
+        self.world.inject(Fault::StartMisconfigured(node, rotation));
+        self.wait(3 * SECOND..4 * SECOND)?;
+        self.world.inject(Fault::Crash(node, Crash::Kill));
+        self.world.inject(Fault::Start(node));
         Ok(())
     }
 

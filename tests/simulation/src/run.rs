@@ -168,7 +168,7 @@ fn compare_replicas(world: &World) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Forces the release of long leases whose holder crashed or whose release was lost.
+/// Forces the release of long leases that were detached or abandoned.
 fn release_orphans(world: &mut World, active: usize) -> Result<(), Violation> {
     world.checker().release_all();
     let grants = nodes(world).flat_map(|node| node.engine().table().grants(Time(0)));

@@ -29,7 +29,8 @@ enum Call {
 struct Lock {
     hold: Hold,
     valid_until: Micros,
-    release_at: Micros,
+    /// `None` detaches the lock, so that it must stay held without any help from the client.
+    release_at: Option<Micros>,
 }
 
 pub(crate) struct Workload {
@@ -84,7 +85,9 @@ impl Workload {
                 lock.valid_until = valid_until;
                 cx.checker.hold(cx.now, &lock.hold, valid_until);
             }
-            done.extend((self.finishing || lock.release_at <= cx.now).then_some(*id));
+            done.extend(
+                (self.finishing || lock.release_at.is_none_or(|at| at <= cx.now)).then_some(*id),
+            );
         }
         for lock in done {
             self.release(cx, session, lock);
@@ -143,7 +146,7 @@ impl Workload {
                     lease,
                     wait,
                     keep_alive: rng.bool(),
-                    min_hold: None,
+                    min_hold: (!long && one_in(rng, 10)).then(|| Millis(rng.u64(1..2000))),
                     max_hold: None,
                 };
                 (
@@ -157,8 +160,13 @@ impl Workload {
 
     fn release(&mut self, cx: &mut Context, session: &mut Session, lock: LockId) {
         let now = self.clock.read(cx.now);
-        cx.checker
-            .release(cx.now, &self.locks.remove(&lock).expect("a held lock").hold);
+        let Lock {
+            hold, release_at, ..
+        } = self.locks.remove(&lock).expect("a held lock");
+        if release_at.is_none() {
+            return session.detach_lock(lock, now);
+        }
+        cx.checker.release(cx.now, &hold);
         if one_in(&mut cx.rng, 3) {
             session.drop_lock(lock, now);
         } else {
@@ -203,7 +211,8 @@ impl Workload {
                         token,
                         client: self.client,
                     };
-                    let release_at = cx.now + cx.rng.u64(..max_hold);
+                    let detach = long && one_in(&mut cx.rng, 5);
+                    let release_at = (!detach).then(|| cx.now + cx.rng.u64(..max_hold));
                     self.locks.insert(
                         lock,
                         Lock {

@@ -99,7 +99,8 @@ impl World {
             self.last_fault = cx.now;
         }
         match fault {
-            Fault::Start(node) => servers[node].start(cx),
+            Fault::Start(node) => servers[node].start(cx, 0),
+            Fault::StartMisconfigured(node, rotation) => servers[node].start(cx, rotation),
             Fault::Stop(node) => servers[node].stop(cx),
             Fault::Crash(node, crash) => servers[node].crash(cx, crash),
             Fault::CrashAfter(node, crash, outputs) => servers[node].crash_after(crash, outputs),

@@ -259,3 +259,24 @@ fn seen_token_replaces_lost_disk_and_clock() -> Result {
     assert!(token(&world.request(0, &format!("H 1 seen={before}\nA key 60 5"))?) > before);
     Ok(())
 }
+
+#[test]
+fn contradictory_list_stops_serving_after_partition() -> Result {
+    for nodes in 2..=4 {
+        for rotation in 1..nodes {
+            let (world, last) = (&mut start(Plan::scripted(nodes))?, nodes - 1);
+            world.inject(Fault::Crash(last, Crash::Kill));
+            for node in (0..last).map(Host::Node) {
+                world.inject(Fault::Cut(node, Host::Node(last)));
+                world.inject(Fault::Cut(Host::Node(last), node));
+            }
+            world.inject(Fault::StartMisconfigured(last, rotation));
+            world.run_for(5 * SECOND)?;
+            assert_eq!(world.serving(), [0, last]);
+            heal(world)?;
+            world.run_for(10 * SECOND)?;
+            acquire(world, 0)?;
+        }
+    }
+    Ok(())
+}

@@ -235,7 +235,7 @@ impl Checker {
                 self.fail(now, Property::MergeKeepsGrants, message);
             }
         }
-        for grant in table.grants(clock) {
+        for grant in table.grants(clock).filter(|grant| grant.retained.is_none()) {
             if let Some(survivor) = self.survivors.of_release(grant.token)
                 && !self.tokens.may_repeat(grant.token)
             {

@@ -13,7 +13,7 @@ use crate::time::{Clock, Micros, NEVER, SECOND};
 use disk::Disk;
 use fairlock_state::Node;
 use fairlock_state::cluster::{Membership, ServingMode};
-use fairlock_state::journal::{self, Durability};
+use fairlock_state::journal;
 use fairlock_state::log::Position;
 use fairlock_state::metrics::Limit;
 use fairlock_state::time::{Now, Time};
@@ -74,22 +74,22 @@ impl Server {
         }
     }
 
-    pub(crate) fn start(&mut self, cx: &mut Context) {
+    pub(crate) fn start(&mut self, cx: &mut Context, rotation: usize) {
         if self.process.is_some() {
             return;
         }
         let (plan, now, address) = (&cx.plan, self.read_clocks(cx), node_address(self.index));
         let extra_peer = (plan.extra_peer && self.index % 2 == 1).then_some(MAX_NODES);
-        let peers: Vec<_> = (0..plan.nodes)
+        let mut peers: Vec<_> = (0..plan.nodes)
             .chain(extra_peer)
             .map(node_address)
             .collect();
+        peers[..plan.nodes].rotate_left(rotation);
+        cx.coverage.add(Case::ContradictoryPeers, rotation > 0);
         let (mut config, mut journal) = (plan.config.clone(), plan.journal.clone());
         config.cluster.membership =
             Membership::new(peers.iter().map(String::as_str), &address).expect("a valid list");
-        if journal.durability == Durability::Ephemeral {
-            config.cluster.first_counter = (((cx.now % SECOND) << 27) / SECOND) as u32;
-        }
+        config.cluster.first_counter = (((cx.now % SECOND) << 27) / SECOND) as u32;
         journal.node = (plan.nodes > 1).then(|| address.clone());
         config.advertise = Some(address);
 
