@@ -24,8 +24,8 @@ pub(super) fn is_wall_clock_plausible() -> bool {
     wall_seconds(unix_time()).is_some()
 }
 
-/// Maps the fraction of the current second to the lower half of the token counter, so that an
-/// ephemeral node that starts twice within a second does not repeat tokens.
+/// Maps the fraction of the current second to the lower half of the token counter, so that a node
+/// that reuses a term after losing its term file is unlikely to repeat tokens.
 pub(super) fn first_token_counter() -> u32 {
     ((u64::from(unix_time().subsec_nanos()) << 27) / 1_000_000_000) as u32
 }

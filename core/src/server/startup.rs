@@ -182,9 +182,7 @@ fn node_config(
     users: Option<Vec<User>>,
 ) -> Result<Config, ServerError> {
     let mut cluster = settings.cluster_config()?;
-    if settings.data_dir.is_none() {
-        cluster.first_counter = clock::first_token_counter();
-    }
+    cluster.first_counter = clock::first_token_counter();
     let bound = (!address.ip().is_unspecified()).then(|| address.to_string());
     Ok(Config {
         engine: EngineConfig {

@@ -23,8 +23,8 @@ pub struct ClusterConfig {
     pub restart_grace: Millis,
     /// How many standbys should acknowledge a grant or renewal before the reply.
     pub sync_standbys: u32,
-    /// The initial token counter of a term, below 2²⁷. A node without a disk derives it from the
-    /// fraction of the second, so that two starts within one second do not repeat tokens.
+    /// The initial token counter of a term, below 2²⁷. It differs for each start, because a node
+    /// whose term file is missing or was restored from a backup may reuse a term.
     pub first_counter: u32,
     /// The target size of the chunks in which a standby receives a snapshot.
     pub snapshot_chunk_bytes: usize,
