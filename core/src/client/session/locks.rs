@@ -8,6 +8,8 @@ use crate::protocol::{Key, Tag, Token};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+const MAX_DETACHED: usize = 100_000;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LockState {
     Held,
@@ -131,6 +133,8 @@ impl Lock {
 pub(super) struct Locks {
     locks: BTreeMap<LockId, Lock>,
     tokens: BTreeSet<(Token, LockId)>,
+    /// Detached grants that a node may still send in reply to an earlier attempt.
+    detached: BTreeSet<Token>,
     timers: Timers<LockId>,
     last_id: u64,
 }
@@ -161,7 +165,7 @@ impl Locks {
 
     pub(super) fn contains_token(&self, token: Token) -> bool {
         let range = (token, LockId(0))..=(token, LockId(u64::MAX));
-        self.tokens.range(range).next().is_some()
+        self.tokens.range(range).next().is_some() || self.detached.contains(&token)
     }
 
     pub(super) fn insert(&mut self, lock: Lock) -> LockId {
@@ -188,6 +192,18 @@ impl Locks {
             self.remove(id);
         }
         Some(result)
+    }
+
+    /// Removes a lock that stays in use elsewhere.
+    pub(super) fn detach(&mut self, id: LockId) {
+        let retried = |lock: &&Lock| lock.cancel_tag.is_some_and(|tag| tag.attempt > 1);
+        if let Some(lock) = self.locks.get(&id).filter(retried) {
+            if self.detached.len() == MAX_DETACHED {
+                self.detached.pop_first();
+            }
+            self.detached.insert(lock.token);
+        }
+        self.remove(id);
     }
 
     pub(super) fn remove(&mut self, id: LockId) {

@@ -149,7 +149,7 @@ impl Session {
         let cx = self.context(now);
         cx.check_expiry(lock);
         cx.stop_renewals(lock, Error::cancelled);
-        cx.locks.remove(lock);
+        cx.locks.detach(lock);
     }
 
     /// Rejects new calls and ends the session once its background operations have finished.

@@ -240,6 +240,20 @@ fn failover_shortens_backoff() {
 }
 
 #[test]
+fn late_duplicate_keeps_detached_lock() {
+    let mut h = cluster();
+    h.reply(2, "N a:1");
+    let call = h.acquire("k", Wait::Forever);
+    h.reply(2, "N b:1");
+    h.all_lines();
+    h.reply(1, "A k 100 #1.1");
+    let grant = h.grant(call);
+    h.session.detach_lock(grant.lock, h.now);
+    h.reply(0, "A k 100 #1");
+    assert_eq!(h.all_lines(), []);
+}
+
+#[test]
 fn failover_resends_pending_requests() {
     let mut h = cluster();
     h.reply(2, "N a:1");
