@@ -330,6 +330,7 @@ impl Network {
         let alive = self.open.contains(&socket) && !end.broken;
         match packet {
             Packet::Syn if self.listening.contains(&end.host) => {
+                end.broken = false;
                 self.open.insert(socket);
                 self.transmit(now, socket, Packet::SynAck);
             }

@@ -20,13 +20,14 @@ use crate::workload::LONG_PREFIX;
 use counter::Counters;
 use durability::Durability;
 use fairlock_protocol::{KeyRef, Millis, Reply, Token};
+use fairlock_state::engine::node_of;
 use fairlock_state::log::Position;
 use fairlock_state::time::Time;
 use fairlock_state::{Node, journal};
 use fifo::{FAILOVER_GRACE, Fifo, RECONNECT_GRACE};
 use holders::Holders;
 use model::Model;
-use replies::{Pending, Replies};
+use replies::{Blocker, Pending, Replies};
 use std::fmt;
 use survivors::Survivors;
 use tokens::Tokens;
@@ -307,6 +308,10 @@ impl Checker {
                     holds
                         .map(|hold| hold.token)
                         .find(|token| self.tokens.owner(*token) != Some(id))
+                        .map(|token| Blocker {
+                            token,
+                            expirations: node.engine().stats().expired,
+                        })
                 };
                 for request in self.replies.read(now, connection, data, blocker) {
                     if let Some(acquire) = request.acquire {
@@ -394,7 +399,12 @@ impl Checker {
                 .valid(now)
                 .find(|hold| hold.token == token && hold.key.as_ref() == key)
         };
-        if let Some(other) = acquire.blocker.and_then(holder)
+        // The blocker may have expired here, and returned in a merge while the reply was delayed.
+        let blocker = acquire.blocker.filter(|blocker| {
+            usize::from(node_of(token)) != request.node
+                || blocker.expirations == node.engine().stats().expired
+        });
+        if let Some(other) = blocker.and_then(|blocker| holder(blocker.token))
             && has(node, other)
             && holder(token).is_none()
         {

@@ -35,8 +35,15 @@ pub(super) struct Acquire {
     pub(super) id: AcquireId,
     pub(super) lease: Millis,
     pub(super) wait: Wait,
-    /// Another request's grant that held the key on this node when it read the request.
-    pub(super) blocker: Option<Token>,
+    pub(super) blocker: Option<Blocker>,
+}
+
+/// Another request's grant that held the key on the node when it read an acquire.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Blocker {
+    pub(super) token: Token,
+    /// How many leases had expired on that node.
+    pub(super) expirations: u64,
 }
 
 impl Pending {
@@ -74,7 +81,7 @@ impl Replies {
         now: Micros,
         connection: Connection,
         data: &[u8],
-        blocker: impl Fn(KeyRef<'_>, AcquireId) -> Option<Token>,
+        blocker: impl Fn(KeyRef<'_>, AcquireId) -> Option<Blocker>,
     ) -> Vec<Pending> {
         let stream = self.streams.entry(connection).or_default();
         let known = stream.pending.len();
