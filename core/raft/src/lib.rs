@@ -1,0 +1,31 @@
+//! The replicated log of fairlock's Raft mode ("Raft mode" in `docs/semantics.md`).
+//!
+//! Elections, replication and membership come from [`openraft`]. This crate adds storage, a peer
+//! protocol and a non-generic interface of [`Request`]s and [`Event`]s. Payloads are opaque.
+//!
+//! The application keeps one copy of its state. As a follower, it applies committed payloads. As
+//! the leader, it changes its state first and proposes the changes afterwards. Such a period is an
+//! *epoch*, identified by the index of the entry that began it. Proposals from an earlier epoch are
+//! ignored. If an epoch may have left uncommitted changes, the application rebuilds its state from
+//! the committed [`History`].
+
+#![forbid(unsafe_code)]
+
+mod api;
+mod log;
+mod machine;
+mod membership;
+mod network;
+mod peer;
+mod replica;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod types;
+
+pub use api::{
+    Change, ChangeError, Config, Connecting, Event, History, Host, MemberStatus, Payload, Progress,
+    Request, Status, Stream, Transport,
+};
+pub use replica::{Channels, spawn};
+pub use storage::Storage;

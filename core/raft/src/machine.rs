@@ -1,0 +1,229 @@
+//! Openraft's state machine: the last snapshot and the payloads committed since.
+//!
+//! A compaction folds these on another thread, so its duration delays no commit or heartbeat.
+
+use crate::api::{Event, History, Host, Payload};
+use crate::storage::Files;
+use crate::types::{
+    Command, Entry, LogId, Membership, Snapshot, SnapshotData, SnapshotMeta, Types, entry_size,
+    lock,
+};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+#[derive(Default)]
+struct State {
+    applied: SnapshotMeta,
+    epoch: u64,
+    snapshot: Option<(Instant, Snapshot)>,
+    /// The payloads after the snapshot, by log index.
+    payloads: BTreeMap<u64, Payload>,
+    /// The size of the entries since the last compaction started.
+    log_bytes: usize,
+    /// The payloads that the application lacks, or `None` if it needs the whole history.
+    undelivered: Option<BTreeMap<u64, Payload>>,
+}
+
+impl State {
+    fn apply(&mut self, entry: Entry) -> bool {
+        let index = entry.log_id.index;
+        self.applied.last_log_id = Some(entry.log_id);
+        self.log_bytes += entry_size(&entry);
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(membership) => {
+                self.applied.last_membership = Membership::new(Some(entry.log_id), membership);
+            }
+            EntryPayload::Normal(Command::Begin) => self.epoch = index,
+            EntryPayload::Normal(Command::Append { epoch, data }) => {
+                if epoch != self.epoch {
+                    return false;
+                }
+                let payload = Payload {
+                    time: Instant::now(),
+                    data,
+                };
+                if let Some(undelivered) = &mut self.undelivered {
+                    undelivered.insert(index, payload.clone());
+                }
+                self.payloads.insert(index, payload);
+            }
+        }
+        true
+    }
+
+    fn snapshot(&self) -> Option<&Snapshot> {
+        self.snapshot.as_ref().map(|(_, snapshot)| snapshot)
+    }
+
+    fn set_snapshot(&mut self, snapshot: Snapshot) {
+        let last = snapshot.meta.last_log_id;
+        if last > self.applied.last_log_id {
+            *self = Self {
+                applied: snapshot.meta.clone(),
+                epoch: snapshot.snapshot.epoch,
+                ..Self::default()
+            };
+        }
+        self.payloads = self.payloads.split_off(&last.map_or(0, |id| id.index + 1));
+        self.snapshot = Some((Instant::now(), snapshot));
+    }
+
+    fn history(&self) -> History {
+        let (snapshot_time, snapshot) = match &self.snapshot {
+            Some((time, stored)) => (*time, stored.snapshot.chunks.clone()),
+            None => (Instant::now(), Vec::new()),
+        };
+        History {
+            snapshot,
+            snapshot_time,
+            payloads: self.payloads.values().cloned().collect(),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Machine {
+    state: Arc<Mutex<State>>,
+    /// Locked while a snapshot is stored, because a compaction can race with an installation.
+    files: Arc<tokio::sync::Mutex<Arc<Files>>>,
+    host: Arc<dyn Host>,
+}
+
+impl Machine {
+    pub(crate) fn new(files: Arc<Files>, snapshot: Option<Snapshot>, host: Arc<dyn Host>) -> Self {
+        let mut state = State::default();
+        if let Some(snapshot) = snapshot {
+            state.set_snapshot(snapshot);
+        }
+        Self {
+            state: Arc::new(state.into()),
+            files: Arc::new(files.into()),
+            host,
+        }
+    }
+
+    /// Returns the event that brings the application up to date.
+    pub(crate) fn take_update(&self) -> Option<Event> {
+        let mut state = lock(&self.state);
+        match state.undelivered.replace(BTreeMap::new()) {
+            None => Some(Event::Reset(state.history())),
+            Some(payloads) if payloads.is_empty() => None,
+            Some(payloads) => Some(Event::Apply(payloads.into_values().collect())),
+        }
+    }
+
+    /// Omits the application's own proposal from the next update.
+    pub(crate) fn mark_delivered(&self, index: u64) {
+        if let Some(undelivered) = &mut lock(&self.state).undelivered {
+            undelivered.remove(&index);
+        }
+    }
+
+    /// Makes the next update replace the application's state.
+    pub(crate) fn mark_diverged(&self) {
+        lock(&self.state).undelivered = None;
+    }
+
+    /// Returns whether the log exceeds `factor` times both `min_bytes` and the snapshot.
+    pub(crate) fn needs_compaction(&self, min_bytes: usize, factor: usize) -> bool {
+        let state = lock(&self.state);
+        let chunks = state
+            .snapshot()
+            .into_iter()
+            .flat_map(|stored| &stored.snapshot.chunks);
+        state.log_bytes / factor > min_bytes.max(chunks.map(|chunk| chunk.len()).sum())
+    }
+
+    /// Stores a snapshot, unless there is a later one.
+    async fn store(&self, snapshot: Snapshot) -> io::Result<()> {
+        let guard = self.files.lock().await;
+        let current = lock(&self.state)
+            .snapshot()
+            .and_then(|stored| stored.meta.last_log_id);
+        if snapshot.meta.last_log_id >= current {
+            let (files, copy) = (guard.clone(), snapshot.clone());
+            spawn_blocking(move || files.write_snapshot(&copy)).await??;
+            lock(&self.state).set_snapshot(snapshot);
+        }
+        Ok(())
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Compaction;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
+        let applied = lock(&self.state).applied.clone();
+        Ok((applied.last_log_id, applied.last_membership))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let accepted = lock(&self.state).apply(entry);
+            if let Some(responder) = responder {
+                responder.send(accepted);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Compaction {
+        let mut state = lock(&self.state);
+        state.log_bytes = 0;
+        Compaction {
+            machine: self.clone(),
+            meta: state.applied.clone(),
+            epoch: state.epoch,
+            history: Arc::new(state.history()),
+        }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotData,
+    ) -> io::Result<()> {
+        let meta = meta.clone();
+        self.store(Snapshot { meta, snapshot }).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(lock(&self.state).snapshot().cloned())
+    }
+}
+
+pub(crate) struct Compaction {
+    machine: Machine,
+    meta: SnapshotMeta,
+    epoch: u64,
+    history: Arc<History>,
+}
+
+impl RaftSnapshotBuilder<Types> for Compaction {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let (host, history) = (self.machine.host.clone(), self.history.clone());
+        let chunks = spawn_blocking(move || host.compact(&history)).await??;
+        let snapshot = Snapshot {
+            meta: self.meta.clone(),
+            snapshot: SnapshotData {
+                epoch: self.epoch,
+                chunks,
+            },
+        };
+        self.machine.store(snapshot.clone()).await?;
+        Ok(snapshot)
+    }
+}

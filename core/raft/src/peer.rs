@@ -1,0 +1,303 @@
+//! This node as a Raft peer: the openraft instance, the calls that it serves, and its status.
+
+use crate::api::{Config, Connecting, Host, MemberStatus, Progress, Status};
+use crate::log::Log;
+use crate::machine::Machine;
+use crate::network::{Call, Connection, Header, IDLE_TIMEOUT, Identity, Message, Network};
+use crate::storage::{Storage, Write};
+use crate::types::{LogId, Snapshot, SnapshotData, Types, decode, encode, lock};
+use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendEntriesResponse;
+use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::{io, mem};
+use tokio::sync::{Notify, OnceCell, mpsc};
+use tokio::task::{self, JoinSet};
+use tokio::time::{Instant, timeout};
+
+/// Leaves room for half-open connections that a partition left behind.
+const MAX_INBOUND: usize = 1024;
+
+/// The last message from a leader.
+#[derive(Clone)]
+struct Contact {
+    leader: u64,
+    advertise: String,
+    term: u64,
+    time: Instant,
+    /// The task of the connection that delivered it.
+    task: Option<task::Id>,
+}
+
+pub(crate) struct Peer {
+    pub(crate) raft: Raft<Types, Machine>,
+    pub(crate) machine: Machine,
+    pub(crate) network: Network,
+    /// Notified when a leader is found or lost.
+    pub(crate) leader_changed: Notify,
+    log: Log,
+    contact: Mutex<Option<Contact>>,
+    /// Two samples of the commit index, and the time of the later one.
+    commits: Mutex<([Option<LogId>; 2], Instant)>,
+    leaving: AtomicBool,
+}
+
+impl Peer {
+    pub(crate) async fn start(
+        config: Config,
+        storage: Storage,
+        host: Arc<dyn Host>,
+    ) -> io::Result<Self> {
+        let settings = Arc::new(
+            openraft_config(&config)
+                .validate()
+                .map_err(io::Error::other)?,
+        );
+        let log = Log::new(storage.files.clone(), storage.log);
+        let machine = Machine::new(storage.files, storage.snapshot, host.clone());
+        let network = Network {
+            id: storage.id,
+            cluster: Arc::new(OnceCell::new_with(storage.cluster)),
+            config: Arc::new(config),
+            host,
+        };
+        let raft = Raft::new(
+            network.id,
+            settings,
+            network.clone(),
+            log.clone(),
+            machine.clone(),
+        );
+        Ok(Self {
+            raft: raft.await.map_err(io::Error::other)?,
+            machine,
+            network,
+            leader_changed: Notify::new(),
+            log,
+            contact: Mutex::default(),
+            commits: Mutex::new(([None; 2], Instant::now())),
+            leaving: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.network.config
+    }
+
+    pub(crate) fn metrics(&self) -> RaftMetrics<Types> {
+        self.raft.metrics().borrow_watched().clone()
+    }
+
+    pub(crate) fn leave(&self) {
+        self.leaving.store(true, Ordering::Relaxed);
+        self.raft.runtime_config().elect(false);
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        Identity {
+            id: self.network.id,
+            cluster: self.network.cluster.get().copied(),
+            address: self.config().address.clone(),
+            advertise: self.config().advertise.clone(),
+            peers: self.config().peers.clone(),
+            leaving: self.is_leaving(),
+        }
+    }
+
+    /// Binds the storage to `cluster` for good. Returns false if it belongs to another one.
+    pub(crate) async fn join(&self, cluster: u64) -> io::Result<bool> {
+        let store = || async {
+            self.log
+                .write(Write::Cluster(cluster))
+                .await
+                .map(|()| cluster)
+        };
+        Ok(*self.network.cluster.get_or_try_init(store).await? == cluster)
+    }
+
+    pub(crate) fn record_leader(&self, leader: u64, advertise: String, term: u64) {
+        let contact = Contact {
+            leader,
+            advertise,
+            term,
+            time: Instant::now(),
+            task: task::try_id(),
+        };
+        let previous = lock(&self.contact).replace(contact);
+        if previous.is_none_or(|previous| previous.leader != leader) {
+            self.leader_changed.notify_one();
+        }
+    }
+
+    /// Returns the entry that a synced member must have: one that was committed between a quarter
+    /// and half of `failure_timeout` ago.
+    fn sync_point(&self, committed: Option<LogId>) -> Option<LogId> {
+        let (samples, time) = &mut *lock(&self.commits);
+        if time.elapsed() >= self.config().failure_timeout / 4 {
+            (*samples, *time) = ([samples[1], committed], Instant::now());
+        }
+        samples[0]
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        let (metrics, config) = (self.metrics(), self.config());
+        let recent = |elapsed| elapsed < config.failure_timeout;
+        let membership = &metrics.membership_config;
+        let is_leader = metrics.state.is_leader();
+        let leads_quorum = is_leader
+            && (membership.voter_ids().eq([metrics.id])
+                || metrics
+                    .last_quorum_acked
+                    .is_some_and(|time| recent(time.elapsed())));
+        let contact = lock(&self.contact).clone().filter(|contact| {
+            contact.term >= metrics.current_term + u64::from(is_leader)
+                && recent(contact.time.elapsed())
+        });
+        let sync_point = self.sync_point(metrics.last_applied);
+        let progress = |id| {
+            let matched = metrics.replication.as_ref()?.get(&id).copied().flatten();
+            let acknowledged = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
+            let alive = id == metrics.id || acknowledged.is_some_and(|time| recent(time.elapsed()));
+            let lag = (metrics.last_log_index? + 1).saturating_sub(matched.next_index());
+            let synced = alive && matched.is_some() && matched >= sync_point;
+            Some(Progress { alive, synced, lag })
+        };
+        let mut members: Vec<_> = membership.nodes().collect();
+        members.sort_by_key(|(_, member)| member.rank);
+        let members = members.into_iter().map(|(&id, member)| {
+            let is_self = id == metrics.id;
+            let contact = contact.as_ref().filter(|contact| contact.leader == id);
+            let advertise = match contact {
+                Some(contact) => &contact.advertise,
+                None if is_self => &config.advertise,
+                None => &member.advertise,
+            };
+            MemberStatus {
+                id,
+                address: member.address.clone(),
+                advertise: advertise.clone(),
+                is_self,
+                is_leader: contact.is_some() || (is_self && leads_quorum),
+                is_voter: membership.voter_ids().any(|voter| voter == id),
+                progress: progress(id),
+            }
+        });
+        Status {
+            term: metrics.current_term,
+            commit_index: metrics.last_applied.map_or(0, |id| id.index),
+            snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
+            has_quorum: leads_quorum || contact.is_some(),
+            members: members.collect(),
+            leader: contact.map(|contact| contact.advertise),
+        }
+    }
+
+    /// Serves inbound connections until the channel closes.
+    pub(crate) async fn listen(self: Arc<Self>, mut inbound: mpsc::Receiver<Connecting>) {
+        let mut tasks = JoinSet::new();
+        while let Some(connecting) = inbound.recv().await {
+            while tasks.try_join_next().is_some() {}
+            if tasks.len() >= MAX_INBOUND {
+                continue;
+            }
+            let peer = self.clone();
+            tasks.spawn(async move {
+                if let Err(error) = peer.serve(connecting).await {
+                    tracing::debug!(%error, "peer connection closed");
+                }
+                // The leader may have crashed, so stop redirecting clients until its next message.
+                lock(&peer.contact).take_if(|contact| contact.task == task::try_id());
+                peer.leader_changed.notify_one();
+            });
+        }
+    }
+
+    async fn serve(&self, connecting: Connecting) -> io::Result<()> {
+        let mut connection = Connection::new(timeout(IDLE_TIMEOUT, connecting).await??);
+        let mut chunks = Vec::new();
+        loop {
+            let response = match decode(&timeout(IDLE_TIMEOUT, connection.read()).await??)? {
+                Message::Identify => encode(&self.identity()),
+                Message::Call(header, call) => {
+                    let response = self.handle(header, *call, &mut chunks).await;
+                    response.map_err(io::Error::other)?
+                }
+            };
+            timeout(IDLE_TIMEOUT, connection.write(&response)).await??;
+        }
+    }
+
+    async fn handle(
+        &self,
+        header: Header,
+        call: Call,
+        chunks: &mut Vec<Bytes>,
+    ) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>> {
+        if header.to != self.network.id || !self.join(header.cluster).await? {
+            return Err("message is for another member or cluster".into());
+        }
+        Ok(match call {
+            Call::Append(request) => {
+                let term = request.vote.leader_id.term;
+                let response = self.raft.append_entries(request).await?;
+                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                    self.record_leader(header.from, header.advertise, term);
+                }
+                encode(&response)
+            }
+            Call::PreVote(request) => encode(&self.raft.pre_vote(request).await?),
+            Call::Vote(request) => encode(&self.raft.vote(request).await?),
+            Call::Transfer(request) => encode(&self.raft.handle_transfer_leader(request).await?),
+            Call::SnapshotChunk { index, data } if index == 0 || index == chunks.len() => {
+                chunks.truncate(index);
+                chunks.push(data);
+                encode(&())
+            }
+            Call::SnapshotEnd {
+                vote,
+                meta,
+                epoch,
+                count,
+            } if count == chunks.len() => {
+                let chunks = mem::take(chunks);
+                let snapshot = Snapshot {
+                    meta,
+                    snapshot: SnapshotData { epoch, chunks },
+                };
+                encode(&self.raft.install_full_snapshot(vote, snapshot).await?)
+            }
+            Call::SnapshotChunk { .. } | Call::SnapshotEnd { .. } => {
+                return Err("snapshot is incomplete".into());
+            }
+        })
+    }
+}
+
+fn openraft_config(config: &Config) -> openraft::Config {
+    let heartbeat = config.heartbeat_interval.as_millis() as u64;
+    let failure = config.failure_timeout.as_millis() as u64;
+    openraft::Config {
+        cluster_name: "fairlock".to_owned(),
+        heartbeat_interval: heartbeat,
+        // A follower waits for the maximum, and then for a random timeout in this range.
+        election_timeout_min: failure / 2,
+        election_timeout_max: failure * 3 / 4,
+        enable_pre_vote: Some(true),
+        // A leader that can send but not receive must let its followers elect another.
+        quorum_loss_probe_interval: Some(failure * 2),
+        // Restoring would require a persistent commit index.
+        enable_leader_restore: Some(false),
+        removed_leader_step_down: StepDownPolicy::After(failure),
+        // Compaction is triggered by size.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: config.retained_entries,
+        backoff: format!("5ms ...{heartbeat}ms"),
+        ..openraft::Config::default()
+    }
+}

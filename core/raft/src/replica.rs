@@ -1,0 +1,331 @@
+//! The task that serves the application: it delivers commits, runs epochs and hands off.
+
+use crate::api::{
+    Change, ChangeError, Config, Connecting, Event, Host, MemberStatus, Request, Status,
+};
+use crate::membership;
+use crate::peer::Peer;
+use crate::storage::Storage;
+use crate::types::{Command, Types};
+use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
+
+const TICKS_PER_HEARTBEAT: u32 = 5;
+/// How often a new leader checks for the first acknowledgement of a majority.
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// An epoch ends if a commit takes this many failure timeouts although heartbeats succeed.
+const COMMIT_TIMEOUT_FACTOR: u32 = 10;
+/// The log may grow this many times larger while a member catches up. Otherwise the member could
+/// need another snapshot whenever it has installed one.
+const CATCH_UP_FACTOR: usize = 8;
+const MAX_PREEMPT_BACKOFF: Duration = Duration::from_secs(300);
+
+/// The replica's ends of the channels to the application.
+pub struct Channels {
+    /// Bounded by the protocol: at most one proposal and one change are pending.
+    pub requests: mpsc::UnboundedReceiver<Request>,
+    /// Must be handled in order.
+    pub events: mpsc::Sender<Event>,
+    /// Connections from authenticated peers. Closing this channel stops the replica.
+    pub inbound: mpsc::Receiver<Connecting>,
+}
+
+/// Starts a replica on the current tokio runtime. It runs until [`Channels::inbound`] is closed.
+///
+/// # Errors
+/// The task fails if the storage does.
+pub fn spawn(
+    config: Config,
+    storage: Storage,
+    host: Arc<dyn Host>,
+    channels: Channels,
+) -> tokio::task::JoinHandle<io::Result<()>> {
+    // An `async fn` would make the caller's crate compile openraft's generic code.
+    tokio::spawn(async move {
+        let mut ticks = interval(config.heartbeat_interval / TICKS_PER_HEARTBEAT);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let peer = Arc::new(Peer::start(config, storage, host).await?);
+        let replica = Replica {
+            role_changes: peer.raft.server_metrics(),
+            peer: peer.clone(),
+            requests: channels.requests,
+            events: channels.events,
+            ticks,
+            status: Status::default(),
+            queued_change: None,
+            change: JoinSet::new(),
+            synced_since: BTreeMap::new(),
+            preempt_backoff: Duration::ZERO,
+        };
+        let result = tokio::select! {
+            () = peer.clone().listen(channels.inbound) => Ok(()),
+            Err(error) = membership::bootstrap(&peer) => Err(error),
+            result = replica.run() => result,
+        };
+        let _ = peer.raft.shutdown().await;
+        result
+    })
+}
+
+struct Replica {
+    peer: Arc<Peer>,
+    requests: mpsc::UnboundedReceiver<Request>,
+    events: mpsc::Sender<Event>,
+    role_changes: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    ticks: Interval,
+    /// The status that the application has.
+    status: Status,
+    queued_change: Option<Change>,
+    /// The running membership change. It has a result if the application requested it.
+    change: JoinSet<Option<Result<(), ChangeError>>>,
+    synced_since: BTreeMap<u64, Instant>,
+    /// Extends `preempt_delay` after failed transfers, each of which interrupts service.
+    preempt_backoff: Duration,
+}
+
+impl Replica {
+    async fn run(mut self) -> io::Result<()> {
+        loop {
+            self.deliver().await;
+            self.next_request().await?;
+            if self.peer.raft.is_leader()
+                && !self.peer.is_leaving()
+                && self.await_quorum().await?
+                && let Some(epoch) = self.commit(Command::Begin).await?
+            {
+                self.deliver().await;
+                self.send(Event::Lead(epoch)).await;
+                self.lead(epoch).await?;
+                self.refresh().await?;
+                self.send(Event::Follow).await;
+            }
+        }
+    }
+
+    /// Returns whether a majority acknowledges this leader within one tick.
+    async fn await_quorum(&mut self) -> io::Result<bool> {
+        let deadline = Instant::now() + self.ticks.period();
+        while !self.leads_quorum() && Instant::now() < deadline {
+            sleep(QUORUM_POLL_INTERVAL).await;
+            self.refresh().await?;
+        }
+        Ok(self.leads_quorum())
+    }
+
+    /// Commits the application's proposals until the epoch ends.
+    async fn lead(&mut self, epoch: u64) -> io::Result<()> {
+        let term = self.status.term;
+        let (mut freezing, mut successor) = (false, None);
+        while self.leads_quorum() && self.status.term == term {
+            if !freezing && self.change.is_empty() {
+                let must_leave = self.peer.is_leaving() || self.is_removed();
+                successor = self.choose_successor(must_leave).await;
+                freezing = must_leave || successor.is_some();
+                if freezing {
+                    self.send(Event::Freeze).await;
+                }
+            }
+            match self.next_request().await? {
+                Some(Request::Propose(of, data)) if of == epoch => {
+                    let Some(index) = self.commit(Command::Append { epoch, data }).await? else {
+                        break;
+                    };
+                    self.peer.machine.mark_delivered(index);
+                    self.send(Event::Committed).await;
+                }
+                Some(Request::Frozen(of)) if of == epoch => {
+                    return match successor {
+                        Some(successor) => self.transfer(successor).await,
+                        None => Ok(()),
+                    };
+                }
+                _ => {}
+            }
+        }
+        tracing::warn!("lost the quorum or the leadership, discarding uncommitted changes");
+        self.peer.machine.mark_diverged();
+        Ok(())
+    }
+
+    /// Returns the command's log index, or `None` if it is not known to have taken effect.
+    async fn commit(&mut self, command: Command) -> io::Result<Option<u64>> {
+        let peer = self.peer.clone();
+        let deadline = Instant::now() + peer.config().failure_timeout * COMMIT_TIMEOUT_FACTOR;
+        let mut write = pin!(peer.raft.client_write(command));
+        while self.leads_quorum() && Instant::now() < deadline {
+            tokio::select! {
+                biased;
+                result = &mut write => {
+                    let accepted = result.ok().filter(|response| response.data);
+                    return Ok(accepted.map(|response| response.log_id.index));
+                }
+                _ = self.ticks.tick() => self.refresh().await?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the highest-priority voter that is ready to lead. Unless this node must leave, only
+    /// voters that may preempt it qualify.
+    async fn choose_successor(&mut self, must_leave: bool) -> Option<MemberStatus> {
+        let config = self.peer.config();
+        let delay = match must_leave {
+            true => Duration::ZERO,
+            false => config.preempt_delay? + self.preempt_backoff,
+        };
+        for member in &self.status.members {
+            if member.is_self && !must_leave {
+                break;
+            }
+            if self
+                .synced_since
+                .get(&member.id)
+                .is_some_and(|since| since.elapsed() >= delay)
+            {
+                // Openraft cannot cancel a transfer, so check that the target is still running.
+                match self
+                    .peer
+                    .network
+                    .identify(&member.address, config.failure_timeout / 2)
+                    .await
+                {
+                    Ok(node) if node.id == member.id && !node.leaving => {
+                        return Some(member.clone());
+                    }
+                    _ => self.synced_since.remove(&member.id),
+                };
+            }
+        }
+        None
+    }
+
+    /// Transfers leadership and waits for the new leader, so that clients can be redirected to it.
+    async fn transfer(&mut self, successor: MemberStatus) -> io::Result<()> {
+        let peer = self.peer.clone();
+        let timeout = peer.config().failure_timeout;
+        let deadline = Instant::now() + timeout;
+        let started = peer.raft.trigger().transfer_leader(successor.id).await;
+        started.map_err(io::Error::other)?;
+        if self.is_removed() {
+            // The new leader will not contact this node.
+            sleep(self.ticks.period()).await;
+            peer.record_leader(successor.id, successor.advertise, self.status.term + 1);
+        }
+        while self.status.leader.is_none() && Instant::now() < deadline {
+            self.next_request().await?;
+        }
+        self.preempt_backoff = if self.status.leader.is_some() {
+            Duration::ZERO
+        } else {
+            tracing::warn!(peer = successor.address, "handoff failed");
+            ((self.preempt_backoff + timeout) * 4).min(MAX_PREEMPT_BACKOFF)
+        };
+        Ok(())
+    }
+
+    /// Waits for one event, and handles it unless it is a request that concerns an epoch.
+    async fn next_request(&mut self) -> io::Result<Option<Request>> {
+        tokio::select! {
+            Some(request) = self.requests.recv() => match request {
+                Request::Change(change) => self.queued_change = Some(change),
+                Request::Leave => self.peer.leave(),
+                Request::Propose(..) | Request::Frozen(_) => return Ok(Some(request)),
+            },
+            Some(result) = self.change.join_next() => {
+                if let Some(result) = result? {
+                    self.refresh().await?;
+                    self.send(Event::Changed(result)).await;
+                }
+                // A failed step is retried on the next tick.
+                return Ok(None);
+            }
+            changed = self.role_changes.changed() => if changed.is_err() {
+                self.peer.metrics().running_state.map_err(io::Error::other)?;
+                return Err(io::Error::other("the Raft task has stopped"));
+            },
+            () = self.peer.leader_changed.notified() => {}
+            _ = self.ticks.tick() => {}
+        }
+        self.refresh().await.map(|()| None)
+    }
+
+    /// Publishes the status and starts the background work that is due.
+    async fn refresh(&mut self) -> io::Result<()> {
+        let peer = self.peer.clone();
+        let status = peer.status();
+        let since = |id| {
+            self.synced_since
+                .get(&id)
+                .copied()
+                .unwrap_or_else(Instant::now)
+        };
+        self.synced_since = (status.members.iter())
+            .filter(|member| member.is_voter && member.is_synced() && !member.is_self)
+            .map(|member| (member.id, since(member.id)))
+            .collect();
+        if status != self.status {
+            self.status = status.clone();
+            self.send(Event::Status(status)).await;
+        }
+        let mut progress = self
+            .status
+            .members
+            .iter()
+            .filter_map(|member| member.progress);
+        let catching_up = progress.any(|progress| progress.alive && !progress.synced);
+        let factor = if catching_up { CATCH_UP_FACTOR } else { 1 };
+        if peer
+            .machine
+            .needs_compaction(peer.config().compaction_bytes, factor)
+        {
+            peer.raft
+                .trigger()
+                .snapshot()
+                .await
+                .map_err(io::Error::other)?;
+        }
+        if !self.change.is_empty() {
+            return Ok(());
+        }
+        if self.leads_quorum()
+            && let Some(step) = membership::next_step(&peer, &self.status)
+        {
+            self.change.spawn(async move {
+                let _ = membership::commit(&peer, step).await;
+                None
+            });
+        } else if let Some(change) = self.queued_change.take() {
+            self.change
+                .spawn(async move { Some(membership::change(&peer, change).await) });
+        }
+        Ok(())
+    }
+
+    fn leads_quorum(&self) -> bool {
+        self.status.has_quorum && self.status.leader.is_none()
+    }
+
+    fn is_removed(&self) -> bool {
+        !self.status.members.iter().any(|member| member.is_self)
+    }
+
+    async fn deliver(&self) {
+        if let Some(update) = self.peer.machine.take_update() {
+            self.send(update).await;
+        }
+    }
+
+    async fn send(&self, event: Event) {
+        // The application closes the channel only when it stops the replica.
+        let _ = self.events.send(event).await;
+    }
+}

@@ -1,0 +1,179 @@
+use super::world::{World, empty_files};
+use crate::types::lock;
+use crate::{Change, ChangeError, Request};
+
+fn assert_refused(result: Result<(), ChangeError>, text: &str) {
+    let refused = matches!(&result, Err(ChangeError::Refused(reason)) if reason.contains(text));
+    assert!(refused, "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn bootstrap_needs_every_peer() {
+    let mut world = World::new(3, 0);
+    world.start(0);
+    world.start(1);
+    world.run_for(5000).await;
+    assert_eq!(world.leader(), None);
+    world.start(2);
+    world.settle(0, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn isolated_leader_discards_proposals() {
+    let mut world = World::running(3, 0).await;
+    let epoch = world.nodes[0].app.epoch.unwrap();
+    world.isolate(0);
+    world.run_for(1200).await;
+    assert_eq!(world.nodes[0].app.epoch, None);
+    assert!(world.committed.starts_with(&world.nodes[0].app.list));
+    world.settle(1, 2).await;
+    world.heal();
+    world.settle(0, 3).await;
+    world.request(0, Request::Propose(epoch, "\0\0".into()));
+    world.settle(0, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_cannot_receive_is_replaced() {
+    let mut world = World::running(3, 0).await;
+    lock(&world.network).cut.extend([(1, 0), (2, 0)]);
+    world.settle(1, 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_node_does_not_disrupt() {
+    let mut world = World::running(3, 0).await;
+    let epoch = world.nodes[0].app.epoch;
+    world.isolate(2);
+    world.run_for(5000).await;
+    assert!(!world.nodes[2].app.status.has_quorum);
+    world.heal();
+    world.settle(0, 3).await;
+    assert_eq!(world.nodes[0].app.epoch, epoch);
+}
+
+#[tokio::test(start_paused = true)]
+async fn handoff_skips_leaving_node() {
+    let mut world = World::running(3, 0).await;
+    world.request(1, Request::Leave);
+    world.request(0, Request::Leave);
+    world.until(|world| world.leader() != Some(0)).await;
+    assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
+    world.settle(2, 3).await;
+    assert_eq!(world.nodes[0].app.resets, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_changes_during_snapshot() {
+    for seed in 0..3 {
+        let mut world = World::running(3, seed).await;
+        world.kill(2).await;
+        world
+            .until(|world| world.nodes[1].app.status.snapshot_index > 40)
+            .await;
+        world.start(2);
+        let chunks = lock(&world.network).chunks_sent + world.rng.usize(1..8);
+        world
+            .until(|world| lock(&world.network).chunks_sent >= chunks)
+            .await;
+        assert!(world.nodes[2].app.status.snapshot_index < 30);
+        world.isolate(0);
+        world.settle(1, 2).await;
+        world.heal();
+        world.settle(0, 3).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_disk_cannot_vote_until_added() {
+    let mut world = World::running(3, 0).await;
+    world.kill(2).await;
+    world.settle(0, 2).await;
+    world.kill(0).await;
+    world.kill(1).await;
+    world.nodes[0].files = empty_files();
+    world.start(0);
+    world.start(2);
+    world.run_for(5000).await;
+    assert_eq!(world.leader(), None);
+    world.start(1);
+    world.settle(1, 2).await;
+    assert_eq!(world.nodes[0].app.status.members, []);
+    world.change(1, Change::Add("0".into())).await.unwrap();
+    world.settle(0, 3).await;
+    assert_eq!(world.nodes[0].app.status.members.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn grows_and_shrinks() {
+    let mut world = World::running(1, 0).await;
+    for index in 1..3 {
+        world.add_node();
+        world.start(index);
+        for _ in 0..2 {
+            world
+                .change(0, Change::Add(index.to_string()))
+                .await
+                .unwrap();
+        }
+        world.settle(0, index + 1).await;
+    }
+    for index in 0..2 {
+        world
+            .change(index, Change::Remove(index.to_string()))
+            .await
+            .unwrap();
+        world.settle(index + 1, 2 - index).await;
+    }
+    assert_refused(world.change(2, Change::Remove("2".into())).await, "quorum");
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_unsafe_changes() {
+    let mut world = World::running(3, 0).await;
+    world.kill(2).await;
+    world.settle(0, 2).await;
+    world.add_node();
+    world.nodes[3]
+        .files
+        .write_log(&[crate::storage::Write::Cluster(7)])
+        .unwrap();
+    world.start(3);
+    for (change, text) in [
+        (Change::Remove("1".into()), "would lose the quorum"),
+        (Change::Remove("9".into()), "not a member"),
+        (Change::Add("9".into()), "cannot reach"),
+        (Change::Add("3".into()), "another cluster"),
+    ] {
+        assert_refused(world.change(0, change).await, text);
+    }
+}
+
+/// `FAIRLOCK_RAFT_SEEDS` sets the number of runs.
+#[tokio::test(start_paused = true)]
+async fn random_faults() {
+    let seeds = std::env::var("FAIRLOCK_RAFT_SEEDS").map_or(2, |text| text.parse().unwrap());
+    for seed in 0..seeds {
+        let size = [3, 5][seed as usize % 2];
+        let mut world = World::running(size, seed).await;
+        for _ in 0..20 {
+            let (node, other) = (world.rng.usize(..size), world.rng.usize(..size));
+            match world.rng.u8(..9) {
+                0 => world.kill(node).await,
+                1 => world.kill(world.leader().unwrap_or(node)).await,
+                2 => world.isolate(world.leader().unwrap_or(node)),
+                3 | 4 => lock(&world.network).cut.extend([(node, other)]),
+                5 | 6 => world.heal(),
+                _ => (0..size).for_each(|index| world.start(index)),
+            }
+            let millis = world.rng.u64(..2500);
+            world.run_for(millis).await;
+        }
+        world.heal();
+        (0..size).for_each(|index| world.start(index));
+        world.settle(0, size).await;
+        for index in 0..size {
+            world.kill(index).await;
+        }
+    }
+}

@@ -1,0 +1,321 @@
+//! Replicas in virtual time, with in-memory files and a faulty network.
+//!
+//! The application's state is a list, to which each leader keeps appending its epoch. The
+//! seed determines faults and latencies; openraft draws its own election timeouts.
+
+use crate::storage::Files;
+use crate::types::{decode, encode, lock};
+use crate::*;
+use bytes::Bytes;
+use redb::backends::InMemoryBackend;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+/// Pads snapshot chunks, so that the network can recognize them.
+const CHUNK_MARKER: &[u8] = b"snapshot chunk";
+
+pub(super) fn empty_files() -> Arc<Files> {
+    let create = || {
+        redb::Builder::new()
+            .create_with_file_format_v3(true)
+            .create_with_backend(InMemoryBackend::new())
+            .unwrap()
+    };
+    Arc::new(Files {
+        log: create(),
+        snapshot: create(),
+    })
+}
+
+/// Each payload has the length of the list that it extends, and the new number.
+fn apply(list: &mut Vec<u64>, payloads: &[Payload]) {
+    for payload in payloads {
+        let (length, number): (usize, u64) = decode(&payload.data).unwrap();
+        assert_eq!(length, list.len(), "payload was derived from another state");
+        list.push(number);
+    }
+}
+
+pub(super) fn restore(history: &History) -> Vec<u64> {
+    let chunks = history.snapshot.iter();
+    let mut list = chunks
+        .flat_map(|chunk| decode::<Vec<u64>>(chunk).unwrap())
+        .collect();
+    apply(&mut list, &history.payloads);
+    list
+}
+
+#[derive(Default)]
+pub(super) struct Network {
+    listeners: std::collections::BTreeMap<usize, mpsc::Sender<Connecting>>,
+    /// The directions in which bytes are held back.
+    pub(super) cut: BTreeSet<(usize, usize)>,
+    pub(super) chunks_sent: usize,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct TestHost {
+    index: usize,
+    latency: Duration,
+    network: Arc<Mutex<Network>>,
+}
+
+impl TestHost {
+    async fn relay(
+        self,
+        direction: (usize, usize),
+        mut from: ReadHalf<DuplexStream>,
+        mut to: WriteHalf<DuplexStream>,
+    ) {
+        let mut buffer = [0; 4096];
+        while let Ok(len @ 1..) = from.read(&mut buffer).await {
+            sleep(self.latency).await;
+            while lock(&self.network).cut.contains(&direction) {
+                sleep(Duration::from_millis(200)).await;
+            }
+            lock(&self.network).chunks_sent += usize::from(buffer[..len].ends_with(CHUNK_MARKER));
+            let _ = to.write_all(&buffer[..len]).await;
+        }
+        let _ = to.shutdown().await;
+    }
+}
+
+impl Host for TestHost {
+    fn connect(&self, address: &str) -> Connecting {
+        let (host, target) = (self.clone(), address.parse().unwrap());
+        Box::pin(async move {
+            let ((client, near), (far, server)) = (duplex(4096), duplex(4096));
+            let accepted: Connecting = Box::pin(async { Ok(Box::pin(server) as Stream) });
+            let listener = lock(&host.network).listeners.get(&target).cloned();
+            let sent = listener.and_then(|listener| listener.try_send(accepted).ok());
+            sent.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let (near, far) = (split(near), split(far));
+            tokio::spawn(host.clone().relay((host.index, target), near.0, far.1));
+            tokio::spawn(host.clone().relay((target, host.index), far.0, near.1));
+            Ok(Box::pin(client) as Stream)
+        })
+    }
+
+    fn compact(&self, history: &History) -> io::Result<Vec<Bytes>> {
+        let list = restore(history);
+        let chunk = |numbers| [&encode(&numbers), CHUNK_MARKER].concat().into();
+        Ok(list.chunks(list.len() / 16 + 1).map(chunk).collect())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Application {
+    pub(super) list: Vec<u64>,
+    pub(super) epoch: Option<u64>,
+    pub(super) status: Status,
+    pub(super) resets: usize,
+    proposing: bool,
+    freezing: bool,
+    changed: Option<Result<(), ChangeError>>,
+}
+
+struct Process {
+    requests: mpsc::UnboundedSender<Request>,
+    events: mpsc::Receiver<Event>,
+    task: JoinHandle<io::Result<()>>,
+}
+
+pub(super) struct Node {
+    pub(super) files: Arc<Files>,
+    pub(super) app: Application,
+    process: Option<Process>,
+}
+
+pub(super) struct World {
+    pub(super) nodes: Vec<Node>,
+    pub(super) network: Arc<Mutex<Network>>,
+    pub(super) rng: fastrand::Rng,
+    /// The longest list that any node has seen committed.
+    pub(super) committed: Vec<u64>,
+}
+
+impl World {
+    pub(super) fn new(size: usize, seed: u64) -> Self {
+        println!("seed {seed}");
+        let mut world = Self {
+            nodes: Vec::new(),
+            network: Arc::default(),
+            rng: fastrand::Rng::with_seed(seed),
+            committed: Vec::new(),
+        };
+        (0..size).for_each(|_| world.add_node());
+        world
+    }
+
+    pub(super) async fn running(size: usize, seed: u64) -> Self {
+        let mut world = Self::new(size, seed);
+        (0..size).for_each(|index| world.start(index));
+        world.settle(0, size).await;
+        world
+    }
+
+    pub(super) fn add_node(&mut self) {
+        self.nodes.push(Node {
+            files: empty_files(),
+            app: Application::default(),
+            process: None,
+        });
+    }
+
+    /// Starts a node unless it is running.
+    pub(super) fn start(&mut self, index: usize) {
+        let config = Config {
+            address: index.to_string(),
+            advertise: index.to_string(),
+            peers: (0..self.nodes.len()).map(|peer| peer.to_string()).collect(),
+            heartbeat_interval: Duration::from_millis(250),
+            failure_timeout: Duration::from_secs(1),
+            preempt_delay: Some(Duration::from_secs(2)),
+            compaction_bytes: 1000,
+            retained_entries: 2,
+        };
+        let node = &mut self.nodes[index];
+        if node.process.is_some() {
+            return;
+        }
+        let storage = Storage::recover(node.files.clone(), &config.address, self.rng.u64(..));
+        let host = TestHost {
+            index,
+            latency: Duration::from_millis(self.rng.u64(10..50)),
+            network: self.network.clone(),
+        };
+        let (requests, events, inbound) = (
+            mpsc::unbounded_channel(),
+            mpsc::channel(64),
+            mpsc::channel(64),
+        );
+        lock(&self.network).listeners.insert(index, inbound.0);
+        let channels = Channels {
+            requests: requests.1,
+            events: events.0,
+            inbound: inbound.1,
+        };
+        node.process = Some(Process {
+            requests: requests.0,
+            events: events.1,
+            task: spawn(config, storage.unwrap(), Arc::new(host), channels),
+        });
+    }
+
+    pub(super) async fn kill(&mut self, index: usize) {
+        lock(&self.network).listeners.remove(&index);
+        self.nodes[index].app = Application::default();
+        if let Some(process) = self.nodes[index].process.take() {
+            process.task.await.unwrap().unwrap();
+        }
+        // Virtual time advances only after the pending writes.
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    pub(super) fn isolate(&self, index: usize) {
+        let directions = (0..self.nodes.len()).flat_map(|other| [(index, other), (other, index)]);
+        lock(&self.network).cut.extend(directions);
+    }
+
+    pub(super) fn heal(&self) {
+        lock(&self.network).cut.clear();
+    }
+
+    pub(super) fn request(&self, index: usize, request: Request) {
+        let process = self.nodes[index].process.as_ref().unwrap();
+        process.requests.send(request).unwrap();
+    }
+
+    pub(super) async fn change(&mut self, index: usize, change: Change) -> Result<(), ChangeError> {
+        self.request(index, Request::Change(change));
+        self.until(|world| world.nodes[index].app.changed.is_some())
+            .await;
+        self.nodes[index].app.changed.take().unwrap()
+    }
+
+    pub(super) fn leader(&self) -> Option<usize> {
+        self.nodes.iter().position(|node| node.app.epoch.is_some())
+    }
+
+    /// Waits until `leader` leads, and `voters` nodes vote and have applied a new commit.
+    pub(super) async fn settle(&mut self, leader: usize, voters: usize) {
+        let length = self.committed.len() + 2;
+        self.until(|world| {
+            let members = world.nodes[leader].app.status.members.iter();
+            let synced = members.filter(|member| member.is_voter && member.is_synced());
+            let current = world
+                .nodes
+                .iter()
+                .filter(|node| node.app.list.len() > length);
+            world.leader() == Some(leader) && synced.count() == voters && current.count() >= voters
+        })
+        .await;
+    }
+
+    pub(super) async fn run_for(&mut self, millis: u64) {
+        let end = Instant::now() + Duration::from_millis(millis);
+        self.until(|_| Instant::now() >= end).await;
+    }
+
+    pub(super) async fn until(&mut self, done: impl Fn(&Self) -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !done(self) {
+            let statuses = || Vec::from_iter(self.nodes.iter().map(|node| &node.app.status));
+            assert!(Instant::now() < deadline, "timed out: {:?}", statuses());
+            sleep(Duration::from_millis(40)).await;
+            for node in &mut self.nodes {
+                node.step(&mut self.committed);
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Handles events, and checks that all nodes see prefixes of one committed list.
+    fn step(&mut self, committed: &mut Vec<u64>) {
+        let (Some(process), app) = (&mut self.process, &mut self.app) else {
+            return;
+        };
+        assert!(!process.task.is_finished(), "the replica has stopped");
+        while let Ok(event) = process.events.try_recv() {
+            let is_committed = matches!(
+                event,
+                Event::Reset(_) | Event::Apply(_) | Event::Lead(_) | Event::Committed
+            );
+            match event {
+                Event::Reset(history) => {
+                    (app.list, app.resets) = (restore(&history), app.resets + 1)
+                }
+                Event::Apply(payloads) => apply(&mut app.list, &payloads),
+                Event::Lead(epoch) => app.epoch = Some(epoch),
+                Event::Committed => app.proposing = false,
+                Event::Freeze => app.freezing = true,
+                Event::Follow => (app.epoch, app.proposing, app.freezing) = (None, false, false),
+                Event::Status(status) => app.status = status,
+                Event::Changed(result) => app.changed = Some(result),
+            }
+            if is_committed {
+                let common = committed.len().min(app.list.len());
+                assert_eq!(committed[..common], app.list[..common]);
+                committed.extend(&app.list[common..]);
+            }
+        }
+        if let Some(epoch) = app.epoch.filter(|_| !app.proposing) {
+            app.proposing = true;
+            let request = if app.freezing {
+                Request::Frozen(epoch)
+            } else {
+                let payload = encode(&(app.list.len(), epoch));
+                app.list.push(epoch);
+                Request::Propose(epoch, payload.into())
+            };
+            process.requests.send(request).unwrap();
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The types with which openraft is instantiated. They are part of the disk and peer formats.
+
+use bytes::Bytes;
+use openraft::EntryPayload;
+use openraft::type_config::alias;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
+
+openraft::declare_raft_types!(
+    /// The response to a command is whether it took effect.
+    pub(crate) Types: D = Command, R = bool, Node = Member
+);
+
+pub(crate) type Entry = alias::EntryOf<Types>;
+pub(crate) type LogId = alias::LogIdOf<Types>;
+pub(crate) type Vote = alias::VoteOf<Types>;
+pub(crate) type Membership = alias::StoredMembershipOf<Types>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+pub(crate) type Snapshot = alias::SnapshotOf<Types, SnapshotData>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// Begins an epoch.
+    Begin,
+    /// Takes effect only if `epoch` is the index of the last `Begin`.
+    Append { epoch: u64, data: Bytes },
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Begin => f.write_str("begin epoch"),
+            Self::Append { epoch, data } => write!(f, "{} bytes in epoch {epoch}", data.len()),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(crate) address: String,
+    /// The address for clients at the time of joining.
+    pub(crate) advertise: String,
+    /// A lower rank is a higher priority.
+    pub(crate) rank: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SnapshotData {
+    pub(crate) epoch: u64,
+    pub(crate) chunks: Vec<Bytes>,
+}
+
+/// Returns the approximate memory that an entry takes.
+pub(crate) fn entry_size(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(Command::Append { data, .. }) => size_of::<Entry>() + data.len(),
+        _ => size_of::<Entry>(),
+    }
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("Raft types are serializable")
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
