@@ -13,11 +13,11 @@ use fairlock_protocol as protocol;
 pub use client::{
     Acquire, Call, CallFuture, CancelHandle, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT,
     DEFAULT_LEASE, FollowRedirects, HeldLock, IntoServers, KeyState, Lock, LockPage, LogLevel,
-    LogRecord, Status, TryAcquire, Waiter, Waiters, blocking,
+    LogRecord, Member, Status, TryAcquire, Waiter, Waiters, blocking,
 };
 pub use error::{Error, ErrorKind, LostReason};
 pub use fence::Fence;
-pub use protocol::{ErrorCode, Role, Token};
+pub use protocol::{ErrorCode, MemberHealth, MemberRole, Role, Token};
 #[cfg(feature = "server")]
 pub use server::{Server, ServerBuilder, ServerError};
 

@@ -12,6 +12,8 @@ use fairlock::Server;
 use fairlock::server::{ClientAuth, LogFormat, LogLevel, Settings};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::prelude::*;
 
 pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     memory::enable_trimming();
@@ -152,9 +154,13 @@ fn init_logging(format: LogFormat, level: LogLevel) {
         // Reporting a failed write to stderr on stderr would panic.
         .log_internal_errors(false)
         .with_max_level(level);
+    // Openraft logs every message and every failed call. The node logs what concerns operators.
+    let targets = Targets::new()
+        .with_default(level)
+        .with_target("openraft", LevelFilter::OFF);
     match format {
-        LogFormat::Text => log.init(),
-        LogFormat::Json => log.json().flatten_event(true).init(),
+        LogFormat::Text => log.finish().with(targets).init(),
+        LogFormat::Json => log.json().flatten_event(true).finish().with(targets).init(),
     }
 }
 

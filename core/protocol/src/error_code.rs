@@ -39,6 +39,8 @@ pub enum ErrorCode {
     Unavailable,
     /// The server encountered an internal error.
     Internal,
+    /// The membership request is invalid or unsafe, or the cluster is not in Raft mode.
+    Member,
     /// The server sent a code that this version does not recognize.
     Unknown,
 }
@@ -46,7 +48,7 @@ pub enum ErrorCode {
 impl ErrorCode {
     /// Every code that a server sends, in declaration order.
     #[doc(hidden)]
-    pub const ALL: [ErrorCode; 12] = [
+    pub const ALL: [ErrorCode; 13] = [
         ErrorCode::Syntax,
         ErrorCode::Version,
         ErrorCode::Key,
@@ -59,6 +61,7 @@ impl ErrorCode {
         ErrorCode::Busy,
         ErrorCode::Unavailable,
         ErrorCode::Internal,
+        ErrorCode::Member,
     ];
 
     /// Returns the name used on the wire, such as `"busy"`, or `"unknown"`.
@@ -77,6 +80,7 @@ impl ErrorCode {
             ErrorCode::Busy => "busy",
             ErrorCode::Unavailable => "unavailable",
             ErrorCode::Internal => "internal",
+            ErrorCode::Member => "member",
             ErrorCode::Unknown => "unknown",
         }
     }

@@ -30,6 +30,8 @@ pub enum Opcode {
     Ping,
     /// `S`
     Status,
+    /// `G`
+    Members,
 }
 
 impl Opcode {
@@ -49,6 +51,7 @@ impl Opcode {
             Opcode::Hello => b'H',
             Opcode::Ping => b'P',
             Opcode::Status => b'S',
+            Opcode::Members => b'G',
         }
     }
 
@@ -68,6 +71,7 @@ impl Opcode {
             b'H' => Opcode::Hello,
             b'P' => Opcode::Ping,
             b'S' => Opcode::Status,
+            b'G' => Opcode::Members,
             _ => return None,
         })
     }
@@ -81,7 +85,10 @@ impl Opcode {
 
     /// Returns whether the first argument is a key or prefix.
     pub(crate) fn has_key(self) -> bool {
-        !matches!(self, Opcode::Hello | Opcode::Ping | Opcode::Status)
+        !matches!(
+            self,
+            Opcode::Hello | Opcode::Ping | Opcode::Status | Opcode::Members
+        )
     }
 }
 

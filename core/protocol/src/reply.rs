@@ -3,8 +3,8 @@
 use crate::codec::{Fields, LineWriter, Named, parse_u64};
 use crate::escape::{self, EscapedText};
 use crate::{
-    ErrorCode, KeyRef, Millis, Mode, NameRef, Opcode, ParseError, Prefix, Role, Tag, Token,
-    ValueRef, limits,
+    ErrorCode, KeyRef, MemberHealth, MemberRole, Millis, Mode, NameRef, Opcode, ParseError, Prefix,
+    Role, Tag, Token, ValueRef, limits,
 };
 use bytes::BufMut;
 
@@ -132,6 +132,28 @@ pub enum Reply<'a> {
     Listed {
         /// The key prefix to match.
         prefix: Prefix<'a>,
+        /// The number of rows sent.
+        count: u64,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `g`: one row of a member list.
+    MemberRow {
+        /// The member's address for peers.
+        address: &'a str,
+        /// The random ID of its data directory.
+        id: u64,
+        /// Its role.
+        role: MemberRole,
+        /// Its state.
+        health: MemberHealth,
+        /// The number of log entries that it has not acknowledged.
+        lag: u64,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `G`: the end of a member list.
+    Members {
         /// The number of rows sent.
         count: u64,
         /// The request's tag.
@@ -283,6 +305,8 @@ pub struct StatusReply<'a> {
     pub connections: u64,
     /// The standbys that have a replica of the state.
     pub standbys: AddressList<'a>,
+    /// The number of voting members in Raft mode, or `None` in priority mode.
+    pub voters: Option<u64>,
     /// The misconfiguration that keeps the node from serving.
     pub config_error: Option<EscapedText<'a>>,
 }
@@ -422,6 +446,18 @@ impl<'a> Reply<'a> {
                 count: number(fields)?,
                 tag: tag(fields)?,
             },
+            b'g' => Reply::MemberRow {
+                address: address(fields)?,
+                id: number(fields)?,
+                role: MemberRole::parse(text(fields.next()?)?)?,
+                health: MemberHealth::parse(text(fields.next()?)?)?,
+                lag: number(fields)?,
+                tag: tag(fields)?,
+            },
+            b'G' => Reply::Members {
+                count: number(fields)?,
+                tag: tag(fields)?,
+            },
             b'H' => {
                 if fields.next()? != b"1" {
                     return None;
@@ -521,6 +557,21 @@ impl<'a> Reply<'a> {
                 .field(prefix.field())
                 .field(count)
                 .optional(tag),
+            Reply::MemberRow {
+                address,
+                id,
+                role,
+                health,
+                lag,
+                tag,
+            } => LineWriter::new(out, b'g')
+                .field(address)
+                .field(id)
+                .field(role.as_str())
+                .field(health.as_str())
+                .field(lag)
+                .optional(tag),
+            Reply::Members { count, tag } => LineWriter::new(out, b'G').field(count).optional(tag),
             Reply::Hello(hello) => LineWriter::new(out, b'H')
                 .field(limits::VERSION)
                 .field(Named("role", hello.role.as_str()))
@@ -539,6 +590,8 @@ impl<'a> Reply<'a> {
                 .field(Named("waiting", status.waiting))
                 .field(Named("connections", status.connections))
                 .field(Named("standbys", or_dash(status.standbys.0)))
+                .optional(status.voters.map(|_| Named("mode", "raft")))
+                .optional(status.voters.map(|voters| Named("voters", voters)))
                 .optional(
                     status
                         .config_error
@@ -689,6 +742,8 @@ fn parse_status<'a>(fields: &mut Fields<'a>) -> Option<StatusReply<'a>> {
         waiting: count("waiting=")?,
         connections: count("connections=")?,
         standbys: AddressList(named(fields, "standbys=")?),
+        voters: Fields::new(fields.rest().unwrap_or_default())
+            .find_map(|field| parse_u64(field.strip_prefix(b"voters=")?)),
         config_error: fields
             .find_map(|field| field.strip_prefix(b"config_error="))
             .filter(|text| escape::validate(text, limits::LINE_BYTES).is_ok())

@@ -2,8 +2,8 @@
 
 use crate::codec::{Fields, LineWriter, Named, parse_u64, split_once};
 use crate::{
-    ClientId, ErrorCode, EscapeError, KeyRef, Millis, Mode, NameRef, Opcode, Prefix, SecretRef,
-    Tag, Token, ValueRef, Wait, limits,
+    ClientId, ErrorCode, EscapeError, KeyRef, MemberChange, Millis, Mode, NameRef, Opcode, Prefix,
+    SecretRef, Tag, Token, ValueRef, Wait, limits,
 };
 use bytes::BufMut;
 
@@ -113,6 +113,13 @@ pub enum Request<'a> {
     },
     /// `S`: get the node's status.
     Status,
+    /// `G`: list the members of a Raft cluster.
+    Members {
+        /// A change to make first.
+        change: Option<MemberChange<&'a str>>,
+        /// Echoed in the reply.
+        tag: Option<Tag>,
+    },
 }
 
 /// The client's side of the handshake.
@@ -234,6 +241,15 @@ impl<'a> Request<'a> {
                 .optional(hello.auth.map(|auth| Named("auth", auth.encoded()))),
             Request::Ping { tag } => LineWriter::new(out, b'P').optional(tag),
             Request::Status => LineWriter::new(out, b'S'),
+            Request::Members { change, tag } => {
+                let line = LineWriter::new(out, b'G');
+                match change {
+                    None => line.field("list"),
+                    Some(MemberChange::Add(address)) => line.field("add").field(address),
+                    Some(MemberChange::Remove(address)) => line.field("remove").field(address),
+                }
+                .optional(tag)
+            }
         };
         line.finish();
     }
@@ -307,6 +323,15 @@ fn request<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
         Opcode::Hello => Request::Hello(hello(fields)?),
         Opcode::Ping => Request::Ping { tag: tag(fields)? },
         Opcode::Status => Request::Status,
+        Opcode::Members => Request::Members {
+            change: match required(fields)? {
+                b"list" => None,
+                b"add" => Some(MemberChange::Add(address(fields)?)),
+                b"remove" => Some(MemberChange::Remove(address(fields)?)),
+                _ => return Err(syntax("expected list, add or remove")),
+            },
+            tag: tag(fields)?,
+        },
     };
     match fields.rest() {
         None => Ok(request),
@@ -320,6 +345,15 @@ fn required<'a>(fields: &mut Fields<'a>) -> Result<&'a [u8], FieldError> {
 
 fn key<'a>(fields: &mut Fields<'a>) -> Result<KeyRef<'a>, FieldError> {
     KeyRef::parse(required(fields)?).map_err(invalid_key)
+}
+
+fn address<'a>(fields: &mut Fields<'a>) -> Result<&'a str, FieldError> {
+    let valid = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);
+    std::str::from_utf8(required(fields)?)
+        .ok()
+        .filter(|text| text.len() <= limits::ADDRESS_BYTES)
+        .filter(|text| text.contains(':') && text.bytes().all(valid))
+        .ok_or(syntax("address must be host:port, at most 255 bytes"))
 }
 
 fn lease(fields: &mut Fields<'_>) -> Result<Millis, FieldError> {

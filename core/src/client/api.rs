@@ -6,12 +6,14 @@ use super::config::{Config, IntoServers, Options};
 use super::handle::Handle;
 use super::log::LogRecord;
 use super::session::{Command, Outcome};
-use super::types::{FollowRedirects, KeyState, LockPage, Status, Waiters};
+use super::types::{FollowRedirects, KeyState, LockPage, Member, Status, Waiters};
 use super::validate;
 use crate::error::Error;
 #[cfg(doc)]
 use crate::error::ErrorKind;
+use crate::net::Address;
 use crate::net::Dialer;
+use crate::protocol::MemberChange;
 use crate::protocol::{Key, Token};
 use crate::sys::fork::PerProcess;
 use std::fmt;
@@ -396,6 +398,78 @@ impl Client {
                 other => unreachable!("status returned {other:?}"),
             },
         )
+    }
+
+    /// Lists the members of a cluster in priority order. See "Raft mode" in `docs/semantics.md`.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors). The server refuses the request in priority mode, and unless
+    /// the client has every permission on every key.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// for member in client.members().await? {
+    ///     println!("{} {} {}", member.address, member.role, member.health);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn members(&self) -> Call<Vec<Member>> {
+        self.change_members(None)
+    }
+
+    /// Adds the running node whose `node` setting is `address`, and returns the members.
+    ///
+    /// The node is a learner until it has caught up. If it has lost its data directory, it replaces
+    /// its earlier membership. The call is idempotent. Cancelling it does not undo the change.
+    ///
+    /// # Errors
+    ///
+    /// As for [`members`](Self::members). The server also refuses a node that is unreachable or
+    /// belongs to another cluster.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// client.add_member("d.example.org:7420").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn add_member(&self, address: &str) -> Call<Vec<Member>> {
+        self.change_members(Some(MemberChange::Add(address)))
+    }
+
+    /// Removes a member, and returns the others. Cancelling the call does not undo the change.
+    ///
+    /// # Errors
+    ///
+    /// As for [`members`](Self::members). The server also refuses if the quorum would be lost, or
+    /// if there is no such member, which can be the result of an earlier attempt.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// client.remove_member("a.example.org:7420").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn remove_member(&self, address: &str) -> Call<Vec<Member>> {
+        self.change_members(Some(MemberChange::Remove(address)))
+    }
+
+    fn change_members(&self, change: Option<MemberChange<&str>>) -> Call<Vec<Member>> {
+        let mut command = Ok(Command::Members(
+            change.map(|change| change.map(str::to_owned)),
+        ));
+        if let Some(MemberChange::Add(address) | MemberChange::Remove(address)) = change {
+            command = Address::parse(address).and(command);
+        }
+        Call::new(self.handle(), command, |outcome, _| match outcome {
+            Outcome::Members(members) => members,
+            other => unreachable!("members returned {other:?}"),
+        })
     }
 
     /// Closes the client and all its clones. This is idempotent.

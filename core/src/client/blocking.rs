@@ -24,7 +24,7 @@
 use super::acquire::{Acquire, TryAcquire};
 use super::call::Block;
 use super::config::IntoServers;
-use super::types::{KeyState, LockPage, Status, Waiters};
+use super::types::{KeyState, LockPage, Member, Status, Waiters};
 use crate::error::Error;
 use crate::protocol::Token;
 use std::ops::Deref;
@@ -222,6 +222,33 @@ impl Client {
     /// See [`fairlock::Client::status`](crate::Client::status).
     pub fn status(&self) -> Result<Status, Error> {
         self.0.status().block()
+    }
+
+    /// Lists the members of a cluster in Raft mode.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::members`](crate::Client::members).
+    pub fn members(&self) -> Result<Vec<Member>, Error> {
+        self.0.members().block()
+    }
+
+    /// Adds a running node to a cluster in Raft mode.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::add_member`](crate::Client::add_member).
+    pub fn add_member(&self, address: &str) -> Result<Vec<Member>, Error> {
+        self.0.add_member(address).block()
+    }
+
+    /// Removes a member from a cluster in Raft mode.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::remove_member`](crate::Client::remove_member).
+    pub fn remove_member(&self, address: &str) -> Result<Vec<Member>, Error> {
+        self.0.remove_member(address).block()
     }
 
     /// Closes the client and releases its locks, waiting at most 1 s.

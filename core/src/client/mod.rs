@@ -44,4 +44,4 @@ pub use call::{Call, CallFuture, CancelHandle};
 pub use config::{DEFAULT_CONNECT_TIMEOUT, IntoServers};
 pub use lock::Lock;
 pub use log::{LogLevel, LogRecord};
-pub use types::{FollowRedirects, HeldLock, KeyState, LockPage, Status, Waiter, Waiters};
+pub use types::{FollowRedirects, HeldLock, KeyState, LockPage, Member, Status, Waiter, Waiters};

@@ -1,6 +1,6 @@
 //! Plain data types of the public API.
 
-use crate::protocol::{Role, Token};
+use crate::protocol::{MemberHealth, MemberRole, Role, Token};
 use std::time::Duration;
 
 /// Which redirects to the active node a client follows.
@@ -100,9 +100,27 @@ pub struct Status {
     pub connections: u64,
     /// The addresses of the standbys that replicate this node.
     pub standbys: Vec<String>,
+    /// The number of voting members in Raft mode, or `None` in priority mode.
+    pub voters: Option<u64>,
     /// The addresses of all nodes in the cluster, highest priority first.
     pub peers: Vec<String>,
     /// The misconfiguration that keeps the node from serving, and what to change
     /// ("Misconfiguration" in `docs/semantics.md`).
     pub config_error: Option<String>,
+}
+
+/// A member of a cluster in Raft mode. See [`Client::members`](crate::Client::members).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Member {
+    /// Its `node` setting.
+    pub address: String,
+    /// The random ID of its data directory.
+    pub id: u64,
+    /// Its role.
+    pub role: MemberRole,
+    /// Its state, as seen from the leader.
+    pub health: MemberHealth,
+    /// The number of log entries that it has not acknowledged.
+    pub lag: u64,
 }

@@ -170,6 +170,11 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
+    /// Gives up the stream. There must be no queued output.
+    pub(super) fn into_stream(self) -> Pin<Box<dyn Stream>> {
+        self.stream
+    }
+
     /// Closes the socket. Returns the number of unreported bytes that may have been delivered.
     pub(super) fn close(self) -> usize {
         self.sent + self.unflushed

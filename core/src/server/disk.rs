@@ -1,6 +1,7 @@
 //! Locks and reads the data directory, and executes the journal's file operations.
 
 use super::error::ServerError;
+use super::settings::ClusterMode;
 use crate::sys;
 use fairlock_state::journal::format::FormatError;
 use fairlock_state::journal::{
@@ -17,6 +18,8 @@ use std::task::{Context, Poll};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc as async_mpsc;
+
+pub(super) const RAFT_DIRECTORY: &str = "raft";
 
 /// How long dropping a [`Disk`] waits for running jobs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -106,13 +109,13 @@ impl Drop for Disk {
 }
 
 /// A data directory, locked until this is dropped or the process exits.
-struct DataDir {
+pub(super) struct DataDir {
     path: PathBuf,
     _lock: File,
 }
 
 impl DataDir {
-    fn lock(path: &Path) -> Result<Self, ServerError> {
+    pub(super) fn lock(path: &Path) -> Result<Self, ServerError> {
         let error = directory_error(path);
         create_directory(path).map_err(&error)?;
         let lock = File::options()
@@ -256,6 +259,19 @@ impl Executor {
     }
 }
 
+/// Rejects a data directory that was used in the other cluster mode. Changes nothing.
+pub(super) fn check_mode(root: &Path, mode: ClusterMode) -> Result<(), ServerError> {
+    let (other, names) = match mode {
+        ClusterMode::Priority => ("raft", &[RAFT_DIRECTORY][..]),
+        ClusterMode::Raft => ("priority", &["term", "journal"][..]),
+    };
+    if names.iter().any(|name| root.join(name).exists()) {
+        let text = format!("was used with `cluster_mode = {other}`; each mode needs its own");
+        return Err(directory_error(root)(io::Error::other(text)));
+    }
+    Ok(())
+}
+
 /// Format version 2 kept the journal in files directly in the data directory.
 fn reject_single_file_journal(root: &Path) -> Result<(), ServerError> {
     let paths = ["journal", "journal.new", "journal.newer"].map(|name| root.join(name));
@@ -268,7 +284,7 @@ fn reject_single_file_journal(root: &Path) -> Result<(), ServerError> {
     }
 }
 
-fn create_directory(path: &Path) -> io::Result<()> {
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         fs::create_dir_all(path)?;
         // The parent may not be readable, which is no reason to refuse to start.

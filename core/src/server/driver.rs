@@ -11,6 +11,7 @@ use super::disk::Disk;
 use super::error::ServerError;
 use super::listener::Listener;
 use super::password::PasswordWorkers;
+use super::raft::RaftThread;
 use super::ready::{ReadyQueue, Registration, Source};
 use super::settings::Settings;
 use super::{clock, dial, tls};
@@ -64,6 +65,7 @@ pub(super) struct Driver {
     /// The number of dials to each peer, which selects the IP address to try first.
     dials: BTreeMap<String, usize>,
     disk: Disk,
+    raft: Option<RaftThread>,
     node: Node,
     settings: Settings,
     ready: ReadyQueue,
@@ -76,7 +78,13 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(node: Node, disk: Disk, resources: Resources, settings: Settings) -> Self {
+    pub(super) fn new(
+        node: Node,
+        disk: Disk,
+        raft: Option<RaftThread>,
+        resources: Resources,
+        settings: Settings,
+    ) -> Self {
         let ready = ReadyQueue::default();
         Self {
             resources,
@@ -86,6 +94,7 @@ impl Driver {
             ready_handshakes: VecDeque::new(),
             dials: BTreeMap::new(),
             disk,
+            raft,
             node,
             settings,
             control: ready.register(Source::Control),
@@ -180,6 +189,14 @@ impl Driver {
         let cx = &mut control.context();
         while let Poll::Ready(completion) = self.disk.poll_completion(cx) {
             self.input(Input::Disk(completion));
+        }
+        while let Some(raft) = &mut self.raft
+            && let Poll::Ready(event) = raft.poll_event(cx)
+        {
+            match event {
+                Ok(event) => self.input(Input::Raft(event)),
+                Err(error) => return Break(Err(error)),
+            }
         }
         if let Poll::Ready(Some(command)) = self.resources.commands.poll_recv(cx) {
             control.wake();
@@ -351,6 +368,15 @@ impl Driver {
                 Output::Disk(job) => {
                     if let Some(completion) = self.disk.submit(job) {
                         self.input(Input::Disk(completion));
+                    }
+                }
+                Output::Raft(request) => {
+                    if let Some(raft) = &self.raft {
+                        raft.submit(request, |socket| {
+                            self.connections
+                                .remove(&socket)
+                                .map(Connection::into_stream)
+                        });
                     }
                 }
                 Output::CheckPassword(check) => self.resources.passwords.submit(check),

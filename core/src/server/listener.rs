@@ -132,7 +132,8 @@ fn reserved_descriptors(settings: &Settings, peers: usize) -> u64 {
     const BASE: u64 = 8;
     /// Segments, a snapshot, the term file and directories.
     const DATA_DIR: u64 = 8;
-    /// A connection in each direction, and a replacement for each.
+    /// A connection in each direction and a replacement for each, or in Raft mode one for each of
+    /// heartbeats, entries, snapshots and votes.
     const PER_PEER: u64 = 4;
     /// Connections above the limit that may turn out to be peers.
     const UNIDENTIFIED: u64 = 64;

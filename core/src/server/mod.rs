@@ -17,6 +17,8 @@ mod error;
 pub(crate) mod handle;
 mod listener;
 pub(crate) mod password;
+#[cfg_attr(not(feature = "raft"), path = "raft/disabled.rs")]
+mod raft;
 mod ready;
 mod reload;
 pub(crate) mod secret_file;
@@ -29,4 +31,6 @@ pub(crate) mod view;
 pub use error::{ServerError, SettingError};
 pub use fairlock_state::secret::Secret;
 pub use handle::{Server, ServerBuilder};
-pub use settings::{BusyPoll, ByteSize, ClientAuth, JournalSync, LogFormat, LogLevel, Settings};
+pub use settings::{
+    BusyPoll, ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, Settings,
+};

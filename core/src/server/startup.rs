@@ -1,13 +1,14 @@
 //! The body of the server thread: turns settings into a node and runs it.
 
 use super::command::{Command, CommandSender};
-use super::disk::Disk;
+use super::disk::{self, Disk};
 use super::driver::{Driver, Resources};
 use super::error::{ServerError, SettingError};
 use super::listener::{self, Listener};
 use super::password::PasswordWorkers;
+use super::raft::RaftThread;
 use super::secret_file::read_secret;
-use super::settings::{JournalSync, Settings};
+use super::settings::{ClusterMode, JournalSync, Settings};
 use super::view::ServerView;
 use super::{clock, dial, reload, tls, users};
 use crate::net::Dialer;
@@ -20,6 +21,7 @@ use fairlock_state::journal::{Durability, JournalConfig, Recovered};
 use fairlock_state::{Config, Node};
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -82,7 +84,14 @@ async fn open(
     let dialer = Arc::new(dialer);
     let listener = listen(&settings, &dialer).await?;
     let address = listener.address()?;
-    let (disk, recovered) = open_disk(&settings)?;
+    if let Some(path) = &settings.data_dir {
+        disk::check_mode(path, settings.cluster_mode)?;
+    }
+    let (raft, journal_dir) = match settings.cluster_mode {
+        ClusterMode::Priority => (None, settings.data_dir.as_deref()),
+        ClusterMode::Raft => (Some(RaftThread::spawn(&settings, dialer.clone())?), None),
+    };
+    let (disk, recovered) = open_disk(&settings, journal_dir)?;
     tracing::info!(version = %env!("CARGO_PKG_VERSION"), %address, "starting fairlock");
     log_warnings(&settings);
 
@@ -99,7 +108,7 @@ async fn open(
     getrandom::fill(&mut entropy).map_err(io::Error::from)?;
     let config = node_config(&settings, address, users)?;
     let node = Node::new(config, clock::now(), recovered, entropy);
-    Ok((Driver::new(node, disk, resources, settings), view))
+    Ok((Driver::new(node, disk, raft, resources, settings), view))
 }
 
 /// Binds the listener, unless the peers could not reach it at this node's address.
@@ -142,9 +151,9 @@ fn load_and_watch_users(
     Ok(Some(users))
 }
 
-fn open_disk(settings: &Settings) -> Result<(Disk, Recovered), ServerError> {
+fn open_disk(settings: &Settings, path: Option<&Path>) -> Result<(Disk, Recovered), ServerError> {
     let durability = match settings.journal_sync {
-        _ if settings.data_dir.is_none() => Durability::Ephemeral,
+        _ if path.is_none() => Durability::Ephemeral,
         _ if !settings.journal => Durability::TermOnly,
         JournalSync::None => Durability::Write,
         JournalSync::Batch => Durability::Fsync,
@@ -154,7 +163,7 @@ fn open_disk(settings: &Settings) -> Result<(Disk, Recovered), ServerError> {
         node: settings.node.clone(),
         ..JournalConfig::default()
     };
-    let (disk, recovered) = Disk::open(settings.data_dir.as_deref(), config, clock::now())?;
+    let (disk, recovered) = Disk::open(path, config, clock::now())?;
     let last = recovered
         .table
         .highest_term()
@@ -208,6 +217,7 @@ fn node_config(
         max_output_buffer: settings.max_output_buffer.0,
         max_output_buffer_total: settings.max_output_buffer_total.0,
         cluster,
+        raft: settings.cluster_mode == ClusterMode::Raft,
         ..Config::default()
     })
 }

@@ -10,17 +10,23 @@
 //! they all leave then, in order. Those that must wait longer move to a [`Lane`], and others can
 //! overtake them. A connection's replies to one opcode always stay in order, which is how clients
 //! match untagged replies.
+//!
+//! In Raft mode, every result waits for its batch to commit, and no reply overtakes another on its
+//! connection. A client counts a lease from its last answered request, and a leader cannot restart
+//! the lease of a delayed grant, because it may have been replaced.
 
+use crate::cluster::Cluster;
 use crate::engine::GrantId;
 use crate::log_rate_limited;
 use crate::metrics::Counters;
-use crate::reply::{Subject, request_opcode};
+use crate::raft::Batches;
+use crate::reply::{Subject, is_table_result, request_opcode};
 use crate::socket::SocketId;
 use crate::store::Store;
 use crate::time::Time;
 use bytes::{Bytes, BytesMut};
 use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Tag};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The number of replies for which an empty queue keeps its memory.
 const RETAINED_CAPACITY: usize = 2048;
@@ -48,6 +54,14 @@ impl LeaseReply {
         match self.delivery {
             Some(_) => Opcode::Acquire,
             None => Opcode::Renew,
+        }
+    }
+
+    fn success(&self) -> Reply<'_> {
+        let (key, tag) = (self.key.as_ref(), self.tag);
+        match self.delivery.map(|delivery| delivery.grant.token) {
+            Some(token) => Reply::Granted { key, token, tag },
+            None => Reply::Renewed { key, ok: true, tag },
         }
     }
 
@@ -79,8 +93,7 @@ impl LeaseReply {
                 let text = "lease expired before the grant was replicated";
                 subject.error(ErrorCode::Unavailable, text)
             }
-            Some(GrantId { token, .. }) => Reply::Granted { key, token, tag },
-            None => Reply::Renewed { key, ok: true, tag },
+            _ => self.success(),
         }
     }
 }
@@ -94,6 +107,7 @@ struct GatedReply {
     socket: SocketId,
     opcode: Option<Opcode>,
     index: u64,
+    is_table_result: bool,
     body: Body,
 }
 
@@ -128,7 +142,7 @@ impl Watermarks {
         // An inactive node commits nothing more, and its log may be replaced.
         if store.engine.is_active() {
             let synced = store.journal.synced_index();
-            let acknowledged = store.cluster.acknowledged_index();
+            let acknowledged = acknowledged_index(store);
             watermarks.written = store.journal.written_index();
             watermarks.acknowledged = acknowledged.unwrap_or(0);
             watermarks.committed = match acknowledged {
@@ -167,10 +181,8 @@ impl Lane {
         self.replies.push_back((now, reply));
     }
 
-    fn pop(&mut self, watermarks: Watermarks) -> Option<GatedReply> {
-        self.replies
-            .front()
-            .filter(|(_, reply)| watermarks.allows(reply))?;
+    fn pop(&mut self, ready: impl Fn(&GatedReply) -> bool) -> Option<GatedReply> {
+        self.replies.front().filter(|(_, reply)| ready(reply))?;
         let (_, reply) = self.replies.pop_front()?;
         match self.bytes(reply.socket) - reply.size() {
             0 => self.bytes.remove(&reply.socket),
@@ -190,6 +202,7 @@ pub(crate) struct CommitGate {
     standby_timeout: Millis,
     staged: VecDeque<GatedReply>,
     staged_bytes: usize,
+    awaited_index: u64,
     /// Delayed replies to acquires and renewals.
     leases: Lane,
     others: Lane,
@@ -226,6 +239,7 @@ impl CommitGate {
             socket,
             opcode: request_opcode(reply),
             index: store.latest_index(),
+            is_table_result: is_table_result(reply),
             body,
         });
     }
@@ -238,11 +252,15 @@ impl CommitGate {
             socket,
             opcode: Some(reply.opcode()),
             index,
+            is_table_result: true,
             body: Body::Lease(reply),
         });
     }
 
     fn stage(&mut self, reply: GatedReply) {
+        if reply.is_table_result {
+            self.awaited_index = reply.index;
+        }
         self.staged_bytes += reply.size();
         self.staged.push_back(reply);
     }
@@ -257,8 +275,68 @@ impl CommitGate {
         self.leases.bytes(socket) + self.others.bytes(socket)
     }
 
-    /// Passes each reply that can leave to `send`.
+    /// Returns the index of the latest result.
+    pub(crate) fn awaited_index(&self) -> u64 {
+        self.awaited_index
+    }
+
+    /// Passes each reply that can leave to `send`. Returns the connections to close, because the
+    /// outcome of one of their requests is unknown.
     pub(crate) fn flush(
+        &mut self,
+        now: Time,
+        store: &mut Store,
+        counters: &mut Counters,
+        send: impl FnMut(SocketId, &[u8], Option<Delivery>),
+    ) -> BTreeSet<SocketId> {
+        let mut abandoned = BTreeSet::new();
+        match store.cluster.raft() {
+            Some(raft) => abandoned = self.flush_raft(now, raft.batches(), counters, send),
+            None => self.flush_priority(now, store, counters, send),
+        }
+        self.staged.shrink_to(RETAINED_CAPACITY);
+        self.staged_bytes = 0;
+        abandoned
+    }
+
+    fn flush_raft(
+        &mut self,
+        now: Time,
+        batches: &Batches,
+        counters: &mut Counters,
+        mut send: impl FnMut(SocketId, &[u8], Option<Delivery>),
+    ) -> BTreeSet<SocketId> {
+        let mut abandoned = BTreeSet::new();
+        let ready = |reply: &GatedReply| !reply.is_table_result || reply.index <= batches.settled;
+        let mut emit = |reply: GatedReply| {
+            if reply.is_table_result && batches.abandoned.contains(&reply.index) {
+                abandoned.insert(reply.socket);
+            }
+            match reply.body {
+                _ if abandoned.contains(&reply.socket) => {}
+                Body::Encoded(line) => send(reply.socket, &line, None),
+                Body::Lease(lease) => {
+                    counters.record_reply(&lease.success());
+                    self.line.clear();
+                    lease.success().encode(&mut self.line);
+                    send(reply.socket, &self.line, lease.delivery);
+                }
+            }
+        };
+        while let Some(reply) = self.others.pop(ready) {
+            emit(reply);
+        }
+        for reply in self.staged.drain(..) {
+            if ready(&reply) && self.others.bytes(reply.socket) == 0 {
+                emit(reply);
+            } else {
+                self.others.push(now, reply);
+            }
+        }
+        abandoned
+    }
+
+    fn flush_priority(
         &mut self,
         now: Time,
         store: &mut Store,
@@ -267,15 +345,19 @@ impl CommitGate {
     ) {
         if let Some((deadline, index)) = self.standby_deadline(store)
             && deadline <= now
+            && let Some(cluster) = store.cluster.priority_mut()
         {
-            store.cluster.mark_lagging(index, &store.log);
+            cluster.mark_lagging(index, &store.log);
         }
         let watermarks = Watermarks::of(store);
         // A frozen node cannot restart a lease, and another node may already have replaced it.
         let frozen = store.engine.is_active() && !store.is_serving();
         // Staged grants wait only after a pause (Clustering 15). In a handoff the successor
         // inherits them, and a redirect would orphan the lock of a client without an ID.
-        let paused = store.cluster.is_frozen_after_pause();
+        let paused = store
+            .cluster
+            .priority()
+            .is_some_and(Cluster::is_frozen_after_pause);
         let merging = store.cluster.delays_redirects();
         let (frozen, paused) = (frozen || merging, paused || merging);
         let mut emit = |gated: GatedReply, delayed| match gated.body {
@@ -301,10 +383,10 @@ impl CommitGate {
                 );
             }
         };
-        while !frozen && let Some(reply) = self.leases.pop(watermarks) {
+        while !frozen && let Some(reply) = self.leases.pop(|reply| watermarks.allows(reply)) {
             emit(reply, true);
         }
-        while let Some(reply) = self.others.pop(watermarks) {
+        while let Some(reply) = self.others.pop(|reply| watermarks.allows(reply)) {
             emit(reply, true);
         }
         for reply in self.staged.drain(..) {
@@ -320,8 +402,6 @@ impl CommitGate {
                 _ => emit(reply, false),
             }
         }
-        self.staged.shrink_to(RETAINED_CAPACITY);
-        self.staged_bytes = 0;
     }
 
     /// Returns when [`Self::flush`] must run even if nothing else happens.
@@ -332,7 +412,11 @@ impl CommitGate {
     /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.
     fn standby_deadline(&self, store: &Store) -> Option<(Time, u64)> {
         let (since, reply) = self.leases.replies.front()?;
-        let waiting = store.is_serving() && reply.index > store.cluster.acknowledged_index()?;
+        let waiting = store.is_serving() && reply.index > acknowledged_index(store)?;
         waiting.then(|| (since.after(self.standby_timeout), reply.index))
     }
+}
+
+fn acknowledged_index(store: &Store) -> Option<u64> {
+    store.cluster.priority()?.acknowledged_index()
 }

@@ -13,6 +13,8 @@ pub struct Config {
     pub engine: EngineConfig,
     /// Peers, election and replication.
     pub cluster: ClusterConfig,
+    /// Whether the driver runs a Raft log, which replaces the election and the journal.
+    pub raft: bool,
     /// This node's address in replies. If `None`, the local address of each connection.
     pub advertise: Option<String>,
     /// The shared secret, which grants unrestricted access.
@@ -42,6 +44,7 @@ impl Default for Config {
         Self {
             engine: EngineConfig::default(),
             cluster: ClusterConfig::default(),
+            raft: false,
             advertise: None,
             secret: None,
             users: None,

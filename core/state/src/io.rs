@@ -3,6 +3,7 @@
 use crate::acl::{PasswordCheck, User};
 use crate::cluster::DialError;
 use crate::journal::{Completion, Job};
+use crate::raft;
 pub use crate::socket::SocketId;
 use bytes::Bytes;
 
@@ -45,6 +46,8 @@ pub enum Input<'a> {
     Closed(SocketId),
     /// The result of [`Output::Disk`].
     Disk(Completion),
+    /// A message from the Raft log.
+    Raft(raft::Event),
     /// The result of [`Output::CheckPassword`].
     PasswordChecked {
         /// The ID of the check.
@@ -85,13 +88,15 @@ pub enum Output {
     },
     /// Execute file operations. Complete an inline job before polling for more output.
     Disk(Job),
+    /// Pass a message to the Raft log.
+    Raft(raft::Request),
     /// Verify a password on another thread.
     CheckPassword(PasswordCheck),
     /// Close the listener.
     StopListening,
     /// The shutdown is complete. This is the last output.
     Stopped,
-    /// A single node cannot persist its first term, for this reason. This is the last output.
+    /// The node cannot use its stored state, for this reason. This is the last output.
     Fatal(String),
 }
 

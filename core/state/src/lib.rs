@@ -24,6 +24,10 @@ pub mod journal;
 
 pub mod cluster;
 
+pub mod raft;
+
+pub mod replication;
+
 pub mod acl;
 mod reply;
 

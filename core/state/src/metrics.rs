@@ -146,7 +146,7 @@ impl Outcome {
     }
 }
 
-const OPERATIONS: [(Opcode, &str); 12] = [
+const OPERATIONS: [(Opcode, &str); 13] = [
     (Opcode::Acquire, "acquire"),
     (Opcode::Release, "release"),
     (Opcode::Renew, "renew"),
@@ -159,6 +159,7 @@ const OPERATIONS: [(Opcode, &str); 12] = [
     (Opcode::Hello, "hello"),
     (Opcode::Ping, "ping"),
     (Opcode::Status, "status"),
+    (Opcode::Members, "members"),
 ];
 
 impl Counters {
@@ -216,6 +217,7 @@ impl Counters {
             Reply::WaiterRow { .. }
             | Reply::HolderRow { .. }
             | Reply::LockRow { .. }
+            | Reply::MemberRow { .. }
             | Reply::ActiveChanged { .. } => return,
             Reply::TimedOut { .. } => Outcome::TimedOut,
             Reply::Released { ok: false, .. } | Reply::Renewed { ok: false, .. } => Outcome::Stale,

@@ -35,6 +35,7 @@ impl<'a> Subject<'a> {
             Request::Observe { key, tag, .. } => (Opcode::Observe, key.encoded(), Some(tag)),
             Request::List { prefix, tag, .. } => (Opcode::List, prefix.field(), tag),
             Request::Ping { tag } => (Opcode::Ping, &b"-"[..], tag),
+            Request::Members { tag, .. } => (Opcode::Members, &b"-"[..], tag),
             Request::Status => (Opcode::Status, &b"-"[..], None),
             Request::Hello(_) => return Self::HELLO,
         };
@@ -103,6 +104,7 @@ pub(crate) fn request_opcode(reply: &Reply<'_>) -> Option<Opcode> {
         Reply::HolderRow { .. } | Reply::Holders { .. } => Opcode::Holders,
         Reply::Observed { .. } => Opcode::Observe,
         Reply::LockRow { .. } | Reply::Listed { .. } => Opcode::List,
+        Reply::MemberRow { .. } | Reply::Members { .. } => Opcode::Members,
         Reply::Hello(_) => Opcode::Hello,
         Reply::Pong { .. } => Opcode::Ping,
         Reply::Status(_) => Opcode::Status,
@@ -110,4 +112,13 @@ pub(crate) fn request_opcode(reply: &Reply<'_>) -> Option<Opcode> {
         Reply::Error { opcode, .. } => return opcode,
         Reply::ActiveChanged { .. } => return None,
     })
+}
+
+/// Returns whether `reply` is the result of an operation on the lock table.
+pub(crate) fn is_table_result(reply: &Reply<'_>) -> bool {
+    !matches!(reply, Reply::Error { .. } | Reply::Redirect { .. })
+        && !matches!(
+            request_opcode(reply),
+            None | Some(Opcode::Hello | Opcode::Ping | Opcode::Status | Opcode::Members)
+        )
 }

@@ -5,6 +5,8 @@ use crate::config::Config;
 use crate::engine::Engine;
 use crate::journal::{Journal, Recovered};
 use crate::log::Log;
+use crate::raft::Raft;
+use crate::replication::Replication;
 use crate::time::Now;
 use fairlock_protocol::Role;
 
@@ -13,7 +15,7 @@ pub(crate) struct Store {
     pub(crate) engine: Engine,
     pub(crate) log: Log,
     pub(crate) journal: Journal,
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: Replication,
 }
 
 impl Store {
@@ -29,17 +31,21 @@ impl Store {
         let has_peers = config.cluster.membership.peers().next().is_some();
         let backlog_bytes = if has_peers { config.backlog_bytes } else { 0 };
         let mut log = Log::new(recovered.position, backlog_bytes);
-        let cluster = Cluster::new(
-            config.cluster.clone(),
-            incarnation,
-            recovered.term.unwrap_or(0),
-            recovered.journal.durability().stores_log(),
-            &mut cluster::Context {
-                now,
-                engine: &mut engine,
-                log: &mut log,
-            },
-        );
+        let cluster = if config.raft {
+            Replication::Raft(Box::new(Raft::new(config.cluster.clone())))
+        } else {
+            Replication::Priority(Box::new(Cluster::new(
+                config.cluster.clone(),
+                incarnation,
+                recovered.term.unwrap_or(0),
+                recovered.journal.durability().stores_log(),
+                &mut cluster::Context {
+                    now,
+                    engine: &mut engine,
+                    log: &mut log,
+                },
+            )))
+        };
         Self {
             engine,
             log,
@@ -49,16 +55,16 @@ impl Store {
     }
 
     /// Lends the engine and the log to the cluster.
-    pub(crate) fn with_cluster(
+    pub(crate) fn with_cluster<T>(
         &mut self,
         now: Now,
-        call: impl FnOnce(&mut Cluster, &mut cluster::Context<'_>),
-    ) {
+        call: impl FnOnce(&mut Replication, &mut cluster::Context<'_>) -> T,
+    ) -> T {
         let (engine, log) = (&mut self.engine, &mut self.log);
         call(
             &mut self.cluster,
             &mut cluster::Context { now, engine, log },
-        );
+        )
     }
 
     pub(crate) fn notify_cluster(&mut self, now: Now, input: cluster::Input<'_>) {
@@ -67,7 +73,7 @@ impl Store {
 
     /// Returns the index of the log entry that has, or will have, the latest change.
     pub(crate) fn latest_index(&self) -> u64 {
-        self.log.last().index + u64::from(self.engine.has_records())
+        self.cluster.latest_index(&self.engine, &self.log)
     }
 
     /// Returns whether this node executes lock requests.
@@ -93,7 +99,7 @@ impl Store {
     pub(crate) fn redirect_address(&self) -> Option<&str> {
         match self.cluster.mode() {
             ServingMode::Redirect(node) | ServingMode::Leave(Some(node)) => {
-                Some(self.cluster.address(node))
+                self.cluster.address(node)
             }
             _ => None,
         }
@@ -102,7 +108,7 @@ impl Store {
     /// Returns the active node's address. `own` is the address of a node without peers.
     pub(crate) fn active_address<'a>(&'a self, own: Option<&'a str>) -> Option<&'a str> {
         if self.cluster.has_peers() {
-            self.cluster.active().map(|node| self.cluster.address(node))
+            self.cluster.active_address()
         } else {
             own.filter(|_| self.cluster.role() == Role::Active)
         }

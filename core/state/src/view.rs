@@ -3,6 +3,7 @@
 pub use crate::cluster::NodeView;
 use crate::engine::{Histogram, LockRow, Stats, WaiterRow};
 use crate::metrics::Counters;
+pub use crate::raft::{MemberStatus, RaftStatus};
 use fairlock_protocol::{Role, Token};
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ pub struct Status {
     pub hold_times: Histogram,
     /// All cluster members in priority order. Empty without peers.
     pub nodes: Vec<NodeView>,
+    /// Set in Raft mode.
+    pub raft: Option<RaftStatus>,
 }
 
 /// A held key.

@@ -10,6 +10,8 @@ mod connections;
 mod lifecycle;
 mod lists;
 mod protocol;
+#[cfg(feature = "raft")]
+mod raft;
 mod restart;
 mod security;
 mod stress;

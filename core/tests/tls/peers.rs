@@ -15,10 +15,19 @@ fn addresses() -> [String; 2] {
 }
 
 fn node(fixture: &Fixture, addresses: &[String; 2], own: usize, identity: &str) -> Server {
-    let mut settings = Settings::default();
+    node_with(Settings::default(), fixture, addresses, own, identity)
+}
+
+fn node_with(
+    mut settings: Settings,
+    fixture: &Fixture,
+    addresses: &[String; 2],
+    own: usize,
+    identity: &str,
+) -> Server {
     settings.peers = Some(addresses.join(","));
     settings.node = Some(addresses[own].clone());
-    settings.ephemeral = true;
+    settings.ephemeral = settings.data_dir.is_none();
     settings.cluster_secret = Some(Secret::new("cluster"));
     settings.discovery_timeout = DISCOVERY;
     settings.preempt_delay = Duration::from_millis(200);
@@ -83,4 +92,20 @@ fn untrusted_peer_does_not_serve() {
     serves_alone(&first_client);
     first.stop_blocking().unwrap();
     serves_alone(&second_client);
+}
+
+#[test]
+#[cfg(feature = "raft")]
+fn raft_commits() {
+    let (fixture, addresses) = (Fixture::new(), addresses());
+    let _nodes = [0, 1].map(|own| {
+        let mut settings = Settings::default();
+        settings.cluster_mode = fairlock::server::ClusterMode::Raft;
+        settings.data_dir = Some(fixture.dir.file(&format!("node-{own}")));
+        node_with(settings, &fixture, &addresses, own, "server")
+    });
+    let client = client(&fixture, &addresses.join(","), "ca.pem");
+    let lock = client.acquire("k").wait(TIMEOUT).block().unwrap();
+    assert_eq!(lock.release().block(), Ok(true));
+    assert_eq!(client.status().block().unwrap().voters, Some(2));
 }

@@ -99,6 +99,10 @@ impl Inbound<'_> {
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
             Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),
             Reply::LockRow { tag, .. } => self.deliver_row(Opcode::List, tag, cx),
+            Reply::MemberRow { tag, .. } => self.deliver_row(Opcode::Members, tag, cx),
+            Reply::Members { tag, .. } => {
+                self.deliver(Opcode::Members, tag, cx);
+            }
             Reply::Listed { tag, .. } => {
                 self.deliver(Opcode::List, tag, cx);
             }

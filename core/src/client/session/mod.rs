@@ -314,6 +314,7 @@ impl Session {
                 },
                 cx,
             ),
+            Command::Members(change) => query(QueryKind::Members(change), cx),
             Command::Status => query(QueryKind::Status, cx),
             Command::Close => self.close(call),
         }

@@ -1,10 +1,10 @@
 //! The inputs and outputs of a session.
 
 use crate::client::log::LogRecord;
-use crate::client::types::{FollowRedirects, KeyState, LockPage, Status, Waiters};
+use crate::client::types::{FollowRedirects, KeyState, LockPage, Member, Status, Waiters};
 use crate::error::{Error, LostReason};
 use crate::net::Address;
-use crate::protocol::{ClientId, Key, Millis, Token, Wait};
+use crate::protocol::{ClientId, Key, MemberChange, Millis, Token, Wait};
 use std::time::Duration;
 
 /// Session settings, already validated. Not `Debug`, because they contain the secret.
@@ -107,6 +107,8 @@ pub enum Command {
     },
     /// Fetches a server's status: `Status`.
     Status,
+    /// Lists the members after an optional change: `Members`.
+    Members(Option<MemberChange<String>>),
     /// Fails pending calls, releases held locks and ends the session: `Done`.
     Close,
 }
@@ -153,6 +155,8 @@ pub enum Outcome {
     Locks(LockPage),
     /// A server's status.
     Status(Status),
+    /// The members of a Raft cluster.
+    Members(Vec<Member>),
 }
 
 impl Outcome {

@@ -1,6 +1,6 @@
 //! Validation of settings, and values derived from them. Performs no I/O.
 
-use super::values::{BusyPoll, ClientAuth, JournalSync};
+use super::values::{BusyPoll, ClientAuth, ClusterMode, JournalSync};
 use super::{SettingError, Settings};
 use crate::protocol::{Millis, limits};
 use fairlock_state::cluster::{ClusterConfig, Membership, MembershipError, Timing};
@@ -111,9 +111,23 @@ impl Settings {
         {
             return Err(self.invalid("busy_poll", "must be at most 1000000 microseconds"));
         }
+        self.check_raft()?;
         self.check_cluster()?;
         self.check_tls()?;
         self.check_addresses()
+    }
+
+    fn check_raft(&self) -> Result<(), SettingError> {
+        let problem = match self.cluster_mode {
+            ClusterMode::Priority => return Ok(()),
+            _ if self.ephemeral => "conflicts with `ephemeral`: a node must remember its votes",
+            _ if !self.journal => "requires `journal`",
+            _ if self.sync_standbys > 0 => "conflicts with `sync_standbys`",
+            _ if self.peers.is_none() => "requires `peers`",
+            _ if self.data_dir.is_none() => "requires `data_dir`",
+            ClusterMode::Raft => return Ok(()),
+        };
+        Err(self.invalid("cluster_mode", problem))
     }
 
     fn check_cluster(&self) -> Result<(), SettingError> {

@@ -12,7 +12,8 @@ mod values;
 
 pub(crate) use check::check_secret;
 pub use values::{
-    BusyPoll, ByteSize, ClientAuth, JournalSync, LogFormat, LogLevel, SettingKind, split_duration,
+    BusyPoll, ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, SettingKind,
+    split_duration,
 };
 
 use super::error::SettingError;
@@ -159,6 +160,9 @@ settings! {
     admin_secret: Option<Secret> = None,
     /// File containing `admin_secret`. A trailing newline is ignored.
     admin_secret_file: Option<PathBuf> = None,
+    /// `priority` serves while one node runs, but both sides of a partition may grant. `raft` needs
+    /// a majority, and keeps mutual exclusion during partitions. Use the same mode on every node.
+    cluster_mode: ClusterMode = ClusterMode::Priority,
     /// Comma-separated `host:port` list of all cluster nodes, highest priority first. Use the same
     /// list on every node. Append new nodes, and replace removed ones with `-`.
     peers: Option<String> = None,

@@ -262,6 +262,15 @@ choice! {
     Batch = "batch",
 }
 
+choice! {
+    /// How the nodes of a cluster agree on the active node and its locks.
+    ClusterMode: "must be `priority` or `raft`",
+    /// Serves while one node runs. Both sides of a partition may grant.
+    Priority = "priority",
+    /// Serves while a majority is connected. See "Raft mode" in `docs/semantics.md`.
+    Raft = "raft",
+}
+
 impl<T: Value> Value for Option<T> {
     const KIND: SettingKind = T::KIND;
     fn read(text: &str) -> Result<Self, &'static str> {

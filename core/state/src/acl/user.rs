@@ -135,6 +135,10 @@ impl User {
                 self.permissions[Permission::List as usize],
                 "no permission to list keys",
             ),
+            Request::Members { .. } => (
+                self.is_unrestricted(),
+                "membership requests need every permission on every key",
+            ),
             Request::Cancel { .. } | Request::Hello(_) | Request::Ping { .. } | Request::Status => {
                 return Ok(());
             }

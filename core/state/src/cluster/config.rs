@@ -71,7 +71,7 @@ impl ClusterConfig {
         .encode()
     }
 
-    pub(super) fn client_address(&self) -> &str {
+    pub(crate) fn client_address(&self) -> &str {
         self.advertise
             .as_deref()
             .unwrap_or(self.membership.own_address())

@@ -6,7 +6,7 @@ mod peers;
 mod tests;
 
 use crate::acl::Acl;
-use crate::cluster::{self, Cluster, LinkId};
+use crate::cluster::{self, LinkId};
 use crate::commit::CommitGate;
 use crate::config::Config;
 use crate::engine::{ConnectionId, Engine};
@@ -15,8 +15,10 @@ use crate::journal::{Journal, Queue, Recovered};
 use crate::log::Log;
 use crate::log_rate_limited;
 use crate::metrics::Counters;
+use crate::raft::{self, Raft};
+use crate::replication::{Peer, Replication};
 use crate::reply::JOURNAL_FAILING;
-use crate::session::{Context, DeferredQueue, Sessions, Sweeper};
+use crate::session::{Context, DeferredQueue, Sessions, Sweeper, members};
 use crate::store::Store;
 use crate::time::{Now, Time};
 use crate::view::Status;
@@ -122,7 +124,7 @@ impl Node {
         self.needs_flush = true;
         if self.is_running() {
             // After a pause, the cluster must stop this node from serving before anything else.
-            self.store.with_cluster(now, Cluster::tick);
+            self.store.with_cluster(now, Replication::tick);
             self.poll_cluster(now);
         }
         if !self.is_running() && !matches!(input, Input::Disk(_)) {
@@ -149,6 +151,7 @@ impl Node {
             Input::Eof(socket) => sessions.end_of_input(cx, socket),
             Input::Closed(socket) | Input::DialFailed { socket, .. } => sessions.closed(cx, socket),
             Input::Disk(completion) => cx.store.journal.complete(now, completion),
+            Input::Raft(event) => self.handle_raft(now, event),
             Input::PasswordChecked { id, valid } => sessions.password_checked(cx, id, valid),
             Input::UsersReloaded(users) => {
                 cx.acl.reload(users);
@@ -169,12 +172,31 @@ impl Node {
     fn receive(&mut self, now: Now, socket: SocketId, data: &[u8]) {
         self.expire_locks(now);
         let (mut cx, sessions, _) = self.split(now);
-        if let Some((link, rest)) = sessions.receive(&mut cx, socket, data) {
-            self.peer_sockets.insert(socket, link);
-            if !rest.is_empty() {
-                self.store
-                    .notify_cluster(now, cluster::Input::Received(link, &rest));
+        match sessions.receive(&mut cx, socket, data) {
+            Some((Peer::Link(link), rest)) => {
+                self.peer_sockets.insert(socket, link);
+                if !rest.is_empty() {
+                    self.store
+                        .notify_cluster(now, cluster::Input::Received(link, &rest));
+                }
             }
+            Some((Peer::Raft, _)) => self
+                .outputs
+                .push_back(Output::Raft(raft::Request::Accept(socket))),
+            None => {}
+        }
+    }
+
+    fn handle_raft(&mut self, now: Now, event: raft::Event) {
+        if let raft::Event::Changed(result) = &event {
+            members::changed(&mut self.split(now).0, result);
+        }
+        let error = self.store.with_cluster(now, |cluster, cx| {
+            cluster.raft_mut()?.handle_event(cx, event).err()
+        });
+        if let Some(error) = error {
+            self.lifecycle = Lifecycle::Failed;
+            self.outputs.push_back(Output::Fatal(error));
         }
     }
 
@@ -246,10 +268,11 @@ impl Node {
     fn flush(&mut self, now: Now) -> bool {
         if self.is_running() {
             // The process may have been paused since the last input.
-            self.store.with_cluster(now, Cluster::tick);
+            self.store.with_cluster(now, Replication::tick);
             let failed = self.store.journal.rejects_grants();
-            self.store.cluster.set_journal_failed(failed);
-            self.store.with_cluster(now, Cluster::flush);
+            let awaited = self.gate.awaited_index();
+            self.store
+                .with_cluster(now, |cluster, cx| cluster.flush(cx, awaited, failed));
             self.poll_cluster(now);
         }
         while let Some(job) = self.store.journal.poll_job(now, self.store.engine.table()) {
@@ -282,10 +305,13 @@ impl Node {
             self.store.notify_cluster(now, cluster::Input::Drained);
             return true;
         }
-        self.store.engine.has_records() || self.gate.staged_bytes() > 0
+        self.store.cluster.needs_flush(&self.store.engine) || self.gate.staged_bytes() > 0
     }
 
     fn poll_cluster(&mut self, now: Now) {
+        while let Some(request) = self.store.cluster.raft_mut().and_then(Raft::poll_request) {
+            self.outputs.push_back(Output::Raft(request));
+        }
         while let Some(output) = self.store.cluster.poll_output() {
             match output {
                 cluster::Output::Dial { link, address } => {
@@ -307,7 +333,7 @@ impl Node {
                 cluster::Output::Mode(mode) => self.sweeper.mode_changed(mode, &self.store.cluster),
                 cluster::Output::Exit => {
                     self.lifecycle = Lifecycle::ClosingJournal;
-                    self.store.with_cluster(now, Cluster::seal);
+                    self.store.with_cluster(now, Replication::seal);
                     self.poll_cluster(now);
                     self.store.journal.close();
                     self.outputs.push_back(Output::StopListening);
@@ -377,7 +403,7 @@ impl Node {
     }
 
     /// Returns the cluster state.
-    pub fn cluster(&self) -> &Cluster {
+    pub fn cluster(&self) -> &Replication {
         &self.store.cluster
     }
 
@@ -420,7 +446,8 @@ impl Node {
             active: self.store.active_address(address).map(str::to_owned),
             term: cluster.term(engine),
             not_ready: cluster.config_error().or(not_ready.map(str::to_owned)),
-            journal_healthy: journal.is_healthy(),
+            // A node stops if its Raft log fails.
+            journal_healthy: journal.is_healthy() || self.config.raft,
             journal_error: journal.is_failed().then_some(JOURNAL_FAILING),
             connections: self.sessions.connection_count(),
             deferred: self.deferred.len() as u64,
@@ -429,6 +456,7 @@ impl Node {
             wait_times,
             hold_times: engine.hold_times().clone(),
             nodes,
+            raft: cluster.raft().map(|raft| raft.status().clone()),
         }
     }
 

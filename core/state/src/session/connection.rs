@@ -5,11 +5,12 @@ use super::handler::{Endpoint, Handler};
 use super::limits::{Slot, Usage};
 use super::output::OutputBuffer;
 use crate::acl::AuthResult;
-use crate::cluster::{LinkId, handshake};
+use crate::cluster::handshake;
 use crate::io::{MAX_READ, Output};
 use crate::log_rate_limited;
 use crate::metrics::Limit;
 use crate::record::Owner;
+use crate::replication::Peer;
 use crate::reply::{Subject, connection_error};
 use crate::time::Time;
 use fairlock_protocol::limits::LINE_BYTES;
@@ -41,7 +42,7 @@ enum Phase {
     Authenticating,
     Open(Handler),
     /// The first line was a valid peer handshake, so the cluster takes over the socket.
-    Peer(LinkId),
+    Peer(Peer),
     /// Sending the remaining replies.
     Flushing,
     /// Discarding input. Closing with unread input would reset the connection, and the client
@@ -287,7 +288,7 @@ impl Session {
     }
 
     /// If this is a peer, ends the session and returns the link and the input after the handshake.
-    pub(super) fn take_peer(&mut self) -> Option<(LinkId, Vec<u8>)> {
+    pub(super) fn take_peer(&mut self) -> Option<(Peer, Vec<u8>)> {
         let Phase::Peer(link) = self.phase else {
             return None;
         };
@@ -353,6 +354,13 @@ impl Session {
     pub(super) fn fail(&mut self, cx: &mut Context<'_>, error: &Reply<'_>) {
         cx.reply(self.endpoint.socket, error);
         self.enter(cx, Phase::Flushing);
+    }
+
+    /// Closes the connection after the replies that have passed the gate.
+    pub(super) fn close(&mut self, cx: &mut Context<'_>) {
+        if !self.discards_input() {
+            self.enter(cx, Phase::Flushing);
+        }
     }
 
     pub(super) fn end_of_input(&mut self, cx: &mut Context<'_>) {

@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::deferred::DeferredRequest;
 use super::listing::Listing;
+use super::members;
 use crate::acl::{Permission, User};
 use crate::cluster;
 use crate::commit::LeaseReply;
@@ -303,6 +304,7 @@ impl Handler {
             }
             Request::Ping { tag } => self.reply(cx, &Reply::Pong { tag }),
             Request::Status => self.status(cx),
+            Request::Members { change, tag } => members::execute(cx, socket, change, tag),
         }
     }
 
@@ -338,7 +340,7 @@ impl Handler {
         } else {
             cx.store.engine.release(cx.now.time, key, token)
         };
-        if !ok && cx.store.cluster.has_peers() {
+        if !ok && cx.store.cluster.can_merge() {
             let release = StaleRelease::new(key, only_user, force);
             cx.store
                 .engine
@@ -380,6 +382,7 @@ impl Handler {
             waiting: stats.waiting,
             connections: cx.connection_count,
             standbys: AddressList(&standbys),
+            voters: cx.store.cluster.raft().map(|raft| raft.status().voters()),
             config_error: config_error.as_deref().map(EscapedText),
         });
         cx.gate

@@ -12,6 +12,7 @@ mod deferred;
 mod handler;
 mod limits;
 mod listing;
+pub(crate) mod members;
 mod output;
 mod sweep;
 mod table;

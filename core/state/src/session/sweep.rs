@@ -6,7 +6,8 @@ use super::context::Context;
 use super::deferred::DeferredQueue;
 use super::handler::UserChange;
 use super::table::Sessions;
-use crate::cluster::{Cluster, NodeId, ServingMode};
+use crate::cluster::ServingMode;
+use crate::replication::Replication;
 use crate::reply::connection_error;
 use crate::socket::SocketId;
 use crate::store::Store;
@@ -30,7 +31,7 @@ pub(crate) struct Sweeper {
     reload: Option<Reload>,
     /// The length of the deferred queue after the last step, while it is being resumed.
     backlog: Option<usize>,
-    announced: Option<NodeId>,
+    announced: Option<String>,
     announce_cursor: Option<SocketId>,
 }
 
@@ -39,16 +40,16 @@ impl Sweeper {
         self.reload.get_or_insert_default().cursor = SocketId::default();
     }
 
-    pub(crate) fn mode_changed(&mut self, mode: ServingMode, cluster: &Cluster) {
+    pub(crate) fn mode_changed(&mut self, mode: ServingMode, cluster: &Replication) {
         let active = match mode {
             ServingMode::Freeze => return,
             ServingMode::Defer => None,
-            ServingMode::Serve => cluster.has_peers().then(|| cluster.own_id()),
-            ServingMode::Redirect(node) => Some(node),
-            ServingMode::Leave(successor) => successor,
+            ServingMode::Serve => cluster.active_address().filter(|_| cluster.has_peers()),
+            ServingMode::Redirect(node) => cluster.address(node),
+            ServingMode::Leave(successor) => successor.and_then(|node| cluster.address(node)),
         };
-        if active != self.announced || matches!(mode, ServingMode::Leave(_)) {
-            self.announced = active;
+        if active != self.announced.as_deref() || matches!(mode, ServingMode::Leave(_)) {
+            self.announced = active.map(str::to_owned);
             self.announce_cursor = Some(SocketId::default());
         }
     }
@@ -157,9 +158,8 @@ impl Sweeper {
     /// Returns `false` if the session needs another call.
     fn notify(&self, cx: &mut Context<'_>, session: &mut Session) -> bool {
         if let Some(handler) = session.handler() {
-            if let Some(active) = self.announced {
-                let address = cx.store.cluster.address(active).to_owned();
-                handler.announce_active(cx, &address);
+            if let Some(address) = &self.announced {
+                handler.announce_active(cx, address);
             } else if cx.store.is_leaving() && handler.reject_waiters(cx, BATCH) {
                 return false;
             }

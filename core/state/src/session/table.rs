@@ -4,9 +4,9 @@ use super::connection::{Session, TURN_BYTES};
 use super::context::Context;
 use super::handler::Endpoint;
 use super::limits::{Slot, TotalUsage, Usage};
-use crate::cluster::LinkId;
 use crate::log_rate_limited;
 use crate::metrics::Limit;
+use crate::replication::Peer;
 use crate::socket::SocketId;
 use crate::time::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -157,7 +157,7 @@ impl Sessions {
         cx: &mut Context<'_>,
         socket: SocketId,
         data: &[u8],
-    ) -> Option<(LinkId, Vec<u8>)> {
+    ) -> Option<(Peer, Vec<u8>)> {
         cx.counters.reads += 1;
         let budget = self.turn_budget();
         self.update(socket, |session| {
@@ -256,7 +256,9 @@ impl Sessions {
                 self.writable.push_back(socket);
             }
         };
-        cx.gate.flush(cx.now.time, cx.store, cx.counters, enqueue);
+        for socket in cx.gate.flush(cx.now.time, cx.store, cx.counters, enqueue) {
+            self.update(socket, |session| session.close(cx));
+        }
         // In this order, a waiter's grant is written before the reply to the release.
         while let Some(socket) = self.writable.pop_front() {
             self.update(socket, |session| session.send(cx));

@@ -137,6 +137,7 @@ impl Replies {
                 Request::Observe { tag, .. } => (Opcode::Observe, Some(tag)),
                 Request::List { tag, .. } => (Opcode::List, tag),
                 Request::Ping { tag } => (Opcode::Ping, tag),
+                Request::Members { tag, .. } => (Opcode::Members, tag),
                 Request::Status => (Opcode::Status, None),
             };
             if let (Opcode::Acquire | Opcode::Cancel, Some(client), Some(tag)) =

@@ -143,6 +143,7 @@ impl Process {
                 }
             }
             Output::CheckPassword(_) => unreachable!("no user has a password hash"),
+            Output::Raft(_) => unreachable!("simulated nodes use priority mode"),
             Output::StopListening => cx.network.stop_listening(host),
             Output::Stopped => return Err(Exit::Stopped),
             Output::Fatal(error) => {

@@ -1,4 +1,4 @@
-//! Read-only requests. They leave no state on the server, so each attempt is independent.
+//! Queries and membership changes. They are safe to repeat, so each attempt is independent.
 
 use super::release::Release;
 use crate::client::session::exchange::{Action, Exchange};
@@ -6,9 +6,11 @@ use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::Micros;
 use crate::client::session::types::{CallId, Outcome, Slot};
-use crate::client::types::{HeldLock, KeyState, LockPage, Status, Waiter, Waiters};
+use crate::client::types::{HeldLock, KeyState, LockPage, Member, Status, Waiter, Waiters};
 use crate::net::Address;
-use crate::protocol::{Holder, Key, Opcode, Prefix, Reply, Request};
+use crate::protocol::{Holder, Key, MemberChange, Opcode, Prefix, Reply, Request};
+
+const MAX_MEMBER_ROWS: usize = 256;
 
 pub(crate) enum QueryKind {
     /// Sends nothing, and completes as soon as a request could be sent.
@@ -30,6 +32,7 @@ pub(crate) enum QueryKind {
         limit: u32,
     },
     Status,
+    Members(Option<MemberChange<String>>),
 }
 
 pub(crate) struct Query {
@@ -38,6 +41,7 @@ pub(crate) struct Query {
     // The rows received for the current attempt.
     waiters: Vec<Waiter>,
     locks: Vec<HeldLock>,
+    members: Vec<Member>,
 }
 
 impl Query {
@@ -50,6 +54,7 @@ impl Query {
             QueryKind::Waiters { key, .. } => (Opcode::Waiters, Some(key)),
             QueryKind::Locks { .. } => (Opcode::List, None),
             QueryKind::Status => (Opcode::Status, None),
+            QueryKind::Members(_) => (Opcode::Members, None),
         };
         let exchange = cx.new_exchange(Some(call), opcode, key);
         let query = Query {
@@ -57,6 +62,7 @@ impl Query {
             retry: Retry::new(retry, &cx.router.pool),
             waiters: Vec::new(),
             locks: Vec::new(),
+            members: Vec::new(),
         };
         cx.start(exchange, query);
     }
@@ -64,6 +70,7 @@ impl Query {
     fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
         self.waiters.clear();
         self.locks.clear();
+        self.members.clear();
         let tag = cx.router.pool.next_tag();
         let request = match &self.kind {
             QueryKind::Connect => return cx.finish(exchange, Ok(Outcome::Done)),
@@ -89,6 +96,10 @@ impl Query {
                 tag: Some(tag),
             },
             QueryKind::Status => Request::Status,
+            QueryKind::Members(change) => Request::Members {
+                change: change.as_ref().map(|change| change.map(|address| address)),
+                tag: Some(tag),
+            },
         };
         exchange.send(&request, tag, slot, &mut cx.router, cx.now);
     }
@@ -128,6 +139,20 @@ impl Query {
                     address: (*address).to_owned(),
                 });
             }
+            &Reply::MemberRow {
+                address,
+                id,
+                role,
+                health,
+                lag,
+                ..
+            } if self.members.len() < MAX_MEMBER_ROWS => self.members.push(Member {
+                address: address.to_owned(),
+                id,
+                role,
+                health,
+                lag,
+            }),
             Reply::LockRow { holder, .. } if self.locks.len() < self.row_limit() => {
                 self.locks.push(held_lock(holder))
             }
@@ -149,6 +174,7 @@ impl Query {
                 let next = locks.last().filter(|_| full).map(|last| last.key.clone());
                 Outcome::Locks(LockPage { locks, next })
             }
+            Reply::Members { .. } => Outcome::Members(std::mem::take(&mut self.members)),
             Reply::Status(status) => Outcome::Status(Status {
                 role: status.role,
                 node: status.node.to_owned(),
@@ -157,6 +183,7 @@ impl Query {
                 held: status.held,
                 waiting: status.waiting,
                 connections: status.connections,
+                voters: status.voters,
                 standbys: status.standbys.iter().map(str::to_owned).collect(),
                 peers: peers.iter().map(Address::to_string).collect(),
                 config_error: status.config_error.map(|text| text.decode()),

@@ -166,3 +166,15 @@ fn reload_interrupts_listing() {
             .ends_with("\nE L - denied no permission to list keys")
     );
 }
+
+#[test]
+fn membership_needs_unrestricted_user() {
+    let mut server = start();
+    for (auth, reply) in [
+        ("auth=app:pw", "E G - denied "),
+        ("auth=root:pw", "E G - member "),
+    ] {
+        let client = login(&mut server, auth);
+        assert_prefix(&server.request(client, "G remove a:1"), reply);
+    }
+}

@@ -29,6 +29,7 @@ pub(super) struct Harness {
     pub(super) journal_writes: usize,
     pub(super) sockets: BTreeMap<SocketId, Socket>,
     pub(super) checks: Vec<PasswordCheck>,
+    pub(super) raft: Vec<crate::raft::Request>,
     pub(super) exit: Option<Result<(), String>>,
     pub(super) dials: Vec<(SocketId, String)>,
 }
@@ -60,6 +61,7 @@ impl Harness {
             sockets: BTreeMap::new(),
             checks: Vec::new(),
             exit: None,
+            raft: Vec::new(),
             dials: Vec::new(),
         }
     }
@@ -176,6 +178,7 @@ impl Harness {
                 }
             }
             Output::CheckPassword(check) => self.checks.push(check),
+            Output::Raft(request) => self.raft.push(request),
             Output::StopListening => {}
             Output::Stopped => self.exit = Some(Ok(())),
             Output::Fatal(error) => self.exit = Some(Err(error)),

@@ -5,4 +5,5 @@ mod gate;
 mod harness;
 mod merge;
 mod peers;
+mod raft;
 mod sessions;

@@ -1,0 +1,32 @@
+//! Replaces the Raft thread in a build without the `raft` feature.
+
+use super::connection::Stream;
+use super::error::{ServerError, SettingError};
+use super::settings::Settings;
+use crate::net::Dialer;
+use fairlock_state::SocketId;
+use fairlock_state::raft::{Event, Request};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+pub(super) enum RaftThread {}
+
+impl RaftThread {
+    pub(super) fn spawn(_: &Settings, _: Arc<Dialer>) -> Result<Self, ServerError> {
+        let expected = "not included in this build; use `fairlock serve`, or the `raft` feature";
+        Err(SettingError::new("cluster_mode", "raft", expected).into())
+    }
+
+    pub(super) fn submit(
+        &self,
+        _: Request,
+        _: impl FnOnce(SocketId) -> Option<Pin<Box<dyn Stream>>>,
+    ) {
+        match *self {}
+    }
+
+    pub(super) fn poll_event(&mut self, _: &mut Context<'_>) -> Poll<Result<Event, ServerError>> {
+        match *self {}
+    }
+}

@@ -1,0 +1,211 @@
+//! Runs the replicated log of Raft mode on its own thread, so that a busy node still sends
+//! heartbeats.
+
+mod events;
+mod host;
+
+use super::connection::Stream;
+use super::disk::{DataDir, RAFT_DIRECTORY, create_directory};
+use super::error::ServerError;
+use super::settings::Settings;
+use crate::net::Dialer;
+use crate::sys;
+use fairlock_protocol::MemberChange;
+use fairlock_raft::{self as log, Change, Channels, Config, Connecting, Host, Storage};
+use fairlock_state::SocketId;
+use fairlock_state::raft::{Event, Request, handshake};
+use host::LockHost;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+const MAX_PENDING_EVENTS: usize = 16;
+const MAX_PENDING_CONNECTIONS: usize = 64;
+const COMPACTION_BYTES: usize = 8 << 20;
+const RETAINED_ENTRIES: u64 = 1000;
+/// How long a stopping server waits for running writes and compactions.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The driver's handle to the log. Dropping it stops the thread and unlocks the data directory.
+pub(super) struct RaftThread {
+    requests: mpsc::UnboundedSender<log::Request>,
+    inbound: mpsc::Sender<Connecting>,
+    events: mpsc::Receiver<Event>,
+    thread: Option<JoinHandle<io::Result<()>>>,
+    directory: PathBuf,
+    _lock: DataDir,
+}
+
+impl RaftThread {
+    /// Locks the data directory and recovers the log, if there is one. Blocks.
+    pub(super) fn spawn(settings: &Settings, dialer: Arc<Dialer>) -> Result<Self, ServerError> {
+        let root = settings.data_dir.clone().unwrap_or_default();
+        let lock = DataDir::lock(&root)?;
+        let directory = root.join(RAFT_DIRECTORY);
+        let config = config(settings);
+        let storage = directory.exists().then(|| open(&directory, &config));
+        let storage = storage.transpose().map_err(|source| ServerError::DataDir {
+            path: directory.clone(),
+            source,
+        })?;
+        let host = Arc::new(LockHost::new(
+            dialer,
+            handshake::encode(settings.peer_secret()),
+        ));
+
+        let (request_sender, requests) = mpsc::unbounded_channel();
+        let (inbound_sender, inbound) = mpsc::channel(MAX_PENDING_CONNECTIONS);
+        let (to_node, event_receiver) = mpsc::channel(MAX_PENDING_EVENTS);
+        let (path, node) = (directory.clone(), to_node.clone());
+        let run = async move {
+            let storage = match storage {
+                Some(storage) => storage,
+                None => {
+                    await_peer(&config, &host, &inbound).await;
+                    open(&path, &config)?
+                }
+            };
+            let (events, mut from_log) = mpsc::channel(MAX_PENDING_EVENTS);
+            let replica = log::spawn(
+                config,
+                storage,
+                host,
+                Channels {
+                    requests,
+                    events,
+                    inbound,
+                },
+            );
+            while let Some(event) = from_log.recv().await {
+                let _ = to_node.send(events::convert(event).await?).await;
+            }
+            replica.await?
+        };
+        let thread = sys::thread::spawn("fairlock-raft", move || {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
+            let task = runtime.spawn(run);
+            let result = runtime.block_on(async {
+                tokio::select! {
+                    result = task => result?,
+                    () = node.closed() => Ok(()),
+                }
+            });
+            runtime.shutdown_timeout(STOP_TIMEOUT);
+            result
+        })?;
+        Ok(Self {
+            requests: request_sender,
+            inbound: inbound_sender,
+            events: event_receiver,
+            thread: Some(thread),
+            directory,
+            _lock: lock,
+        })
+    }
+
+    /// Passes on a request of the node. `detach` takes a socket from the driver.
+    pub(super) fn submit(
+        &self,
+        request: Request,
+        detach: impl FnOnce(SocketId) -> Option<Pin<Box<dyn Stream>>>,
+    ) {
+        // If the thread has stopped, `poll_event` reports it.
+        let _ = self.requests.send(match request {
+            Request::Accept(socket) => {
+                if let Some(stream) = detach(socket) {
+                    let _ = self.inbound.try_send(host::accept(stream));
+                }
+                return;
+            }
+            Request::Propose(epoch, payload) => log::Request::Propose(epoch, payload),
+            Request::Frozen(epoch) => log::Request::Frozen(epoch),
+            Request::Change(change) => log::Request::Change(match change {
+                MemberChange::Add(address) => Change::Add(address),
+                MemberChange::Remove(address) => Change::Remove(address),
+            }),
+            Request::Leave => log::Request::Leave,
+        });
+    }
+
+    /// Polls for the next event. An error is fatal.
+    pub(super) fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, ServerError>> {
+        let event = ready!(self.events.poll_recv(cx));
+        Poll::Ready(
+            event.ok_or_else(|| match self.thread.take().map(JoinHandle::join) {
+                Some(Ok(Err(source))) => ServerError::DataDir {
+                    path: self.directory.clone(),
+                    source,
+                },
+                _ => ServerError::Internal("the Raft thread has stopped".to_owned()),
+            }),
+        )
+    }
+}
+
+impl Drop for RaftThread {
+    fn drop(&mut self) {
+        self.events.close();
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn config(settings: &Settings) -> Config {
+    let address = settings.node.clone().unwrap_or_default();
+    let peers = settings
+        .peers
+        .iter()
+        .flat_map(|list| list.split(','))
+        .map(str::trim);
+    Config {
+        advertise: settings.advertise.clone().unwrap_or(address.clone()),
+        address,
+        peers: peers
+            .filter(|peer| *peer != "-")
+            .map(str::to_owned)
+            .collect(),
+        heartbeat_interval: settings.heartbeat_interval,
+        failure_timeout: settings.failure_timeout,
+        preempt_delay: settings.preempt.then_some(settings.preempt_delay),
+        compaction_bytes: COMPACTION_BYTES,
+        retained_entries: RETAINED_ENTRIES,
+    }
+}
+
+fn open(directory: &Path, config: &Config) -> io::Result<Storage> {
+    create_directory(directory)?;
+    // 53 bits are exact in JSON.
+    let storage = Storage::open(directory, &config.address, getrandom::u64()? >> 11)?;
+    sys::server::sync_directory(directory)?;
+    Ok(storage)
+}
+
+/// Waits for a handshake in either direction, so that a node that was started in the wrong mode
+/// does not claim an empty data directory.
+async fn await_peer(config: &Config, host: &LockHost, inbound: &mpsc::Receiver<Connecting>) {
+    let dial = async {
+        let peers = config.peers.iter().filter(|peer| **peer != config.address);
+        for peer in peers.cycle() {
+            if let Ok(Ok(_)) = timeout(config.failure_timeout * 2, host.connect(peer)).await {
+                return;
+            }
+            sleep(config.heartbeat_interval).await;
+        }
+    };
+    let accept = async {
+        while inbound.is_empty() {
+            sleep(config.heartbeat_interval).await;
+        }
+    };
+    tokio::select! {
+        () = dial => {}
+        () = accept => {}
+    }
+}

@@ -1,0 +1,87 @@
+//! The messages between a node and the replicated log that its driver runs.
+
+use crate::engine::LockTable;
+use crate::socket::SocketId;
+use crate::time::Time;
+use bytes::Bytes;
+use fairlock_protocol::{ErrorCode, MemberChange, MemberHealth, MemberRole};
+
+/// A message from the log.
+#[derive(Debug)]
+pub enum Event {
+    /// The committed table, which replaces this node's.
+    Reset(Box<LockTable>),
+    /// Committed payloads, each with the time at which it arrived.
+    Apply(Vec<(Time, Bytes)>),
+    /// The table is current, and this node leads in this epoch.
+    Lead(u64),
+    /// A majority has fsynced the proposal.
+    Committed,
+    /// Leadership will be transferred after [`Request::Frozen`].
+    Freeze,
+    /// The epoch has ended. Unless the node was frozen, [`Event::Reset`] follows.
+    Follow,
+    /// The status has changed.
+    Status(RaftStatus),
+    /// The result of [`Request::Change`].
+    Changed(Result<(), (ErrorCode, String)>),
+}
+
+/// A message to the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Request {
+    /// Take over the socket of an authenticated peer, and acknowledge its handshake.
+    Accept(SocketId),
+    /// Commit a payload in this epoch. At most one is pending.
+    Propose(u64, Bytes),
+    /// All changes of this epoch are committed, and no more will follow.
+    Frozen(u64),
+    /// Change the membership. At most one change is pending.
+    Change(MemberChange<String>),
+    /// The node is shutting down.
+    Leave,
+}
+
+/// A Raft cluster as seen from this node.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RaftStatus {
+    /// The Raft term, which is unrelated to the term of fencing tokens.
+    pub term: u64,
+    /// The index of the last entry known to be committed.
+    pub commit_index: u64,
+    /// The index of the last entry in the snapshot.
+    pub snapshot_index: u64,
+    /// Whether this node leads a majority or is in contact with a leader.
+    pub has_quorum: bool,
+    /// The advertised address of the leader, if it is another node.
+    pub leader: Option<String>,
+    /// The members in priority order. Empty until this node has joined.
+    pub members: Vec<MemberStatus>,
+}
+
+impl RaftStatus {
+    /// Returns the number of members that vote.
+    pub fn voters(&self) -> u64 {
+        let roles = self.members.iter().map(|member| member.role);
+        roles.filter(|role| *role != MemberRole::Learner).count() as u64
+    }
+}
+
+/// One member as seen from this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberStatus {
+    /// The random ID of its data directory.
+    pub id: u64,
+    /// The address for peers.
+    pub address: String,
+    /// The address for clients.
+    pub advertise: String,
+    /// Its role.
+    pub role: MemberRole,
+    /// Whether it is this node.
+    pub is_self: bool,
+    /// Known only on the leader.
+    pub health: Option<MemberHealth>,
+    /// How many entries it has not acknowledged. Known only on the leader.
+    pub lag: Option<u64>,
+}

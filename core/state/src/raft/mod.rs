@@ -1,0 +1,337 @@
+//! The node's side of Raft mode ("Raft mode" in `docs/semantics.md`).
+//!
+//! The driver runs consensus and storage. While this node leads, the engine executes requests at
+//! once, and its records are proposed in *batches*, one at a time. A reply waits for the first
+//! batch that is proposed after it was decided, even if that batch is empty: its commit shows that
+//! no other node had taken over.
+
+pub mod handshake;
+mod io;
+
+pub use io::{Event, MemberStatus, RaftStatus, Request};
+
+use crate::cluster::{
+    ClusterConfig, Context, Input, NodeId, NodeView, Output, Rejection, ServingMode,
+};
+use crate::engine::{Engine, Leases, Term};
+use crate::log_rate_limited;
+use crate::socket::SocketId;
+use crate::time::Time;
+use fairlock_protocol::{MemberChange, MemberHealth, MemberRole, Role, Tag};
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// The only other node that a serving mode can name.
+const LEADER: NodeId = NodeId(0);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Following,
+    Leading(u64),
+    /// Committing the last batches of an epoch.
+    Freezing(u64),
+    /// Waiting for the successor.
+    Frozen,
+}
+
+/// The fate of the batches so far. They are numbered from 1, across epochs.
+#[derive(Clone, Default)]
+pub(crate) struct Batches {
+    /// The last batch that was committed or abandoned.
+    pub(crate) settled: u64,
+    /// The batches whose outcome was unknown when the last epoch ended.
+    pub(crate) abandoned: Range<u64>,
+}
+
+/// This node's part in a Raft cluster.
+pub struct Raft {
+    config: ClusterConfig,
+    state: State,
+    status: RaftStatus,
+    /// The last batch that was proposed or abandoned.
+    proposed: u64,
+    batches: Batches,
+    /// Whether this process has seen an active node.
+    has_started: bool,
+    /// The client that waits for a membership change.
+    requester: Option<(SocketId, Option<Tag>)>,
+    /// Set during a shutdown.
+    exit_at: Option<Time>,
+    outputs: VecDeque<Output>,
+    requests: VecDeque<Request>,
+}
+
+impl Raft {
+    pub(crate) fn new(config: ClusterConfig) -> Self {
+        Self {
+            config,
+            state: State::Following,
+            status: RaftStatus::default(),
+            proposed: 0,
+            batches: Batches::default(),
+            has_started: false,
+            requester: None,
+            exit_at: None,
+            outputs: VecDeque::new(),
+            requests: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
+        if self.exit_at.is_some_and(|deadline| deadline <= cx.now.time) {
+            self.outputs.push_back(Output::Exit);
+        }
+    }
+
+    pub(crate) fn handle(&mut self, cx: &mut Context<'_>, input: Input<'_>) {
+        match input {
+            Input::Shutdown if self.exit_at.is_none() => {
+                self.exit_at = Some(cx.now.time.after(self.config.timing.drain_timeout));
+                self.requests.push_back(Request::Leave);
+                self.outputs.push_back(Output::Mode(self.mode()));
+            }
+            Input::Drained => self.exit_at = Some(Time::IMMEDIATELY),
+            // There are no links, and terms come only from the log.
+            _ => {}
+        }
+    }
+
+    /// An error is fatal.
+    pub(crate) fn handle_event(
+        &mut self,
+        cx: &mut Context<'_>,
+        event: Event,
+    ) -> Result<(), String> {
+        let (from, mode) = (self.role(), self.mode());
+        let mut leader_changed = false;
+        match event {
+            Event::Reset(table) => cx.engine.install(*table),
+            Event::Apply(payloads) => {
+                for (time, payload) in payloads {
+                    let applied = cx.engine.apply(time, &payload);
+                    applied.map_err(|error| format!("cannot apply the Raft log: {error}"))?;
+                }
+            }
+            Event::Lead(epoch) => self.promote(cx, epoch)?,
+            Event::Committed => self.batches.settled = self.proposed,
+            Event::Freeze => {
+                if let State::Leading(epoch) = self.state {
+                    self.state = State::Freezing(epoch);
+                    cx.engine.set_paused(true);
+                }
+            }
+            Event::Follow => self.demote(cx.engine),
+            Event::Status(status) => {
+                leader_changed = status.leader != self.status.leader;
+                if status.voters() != self.status.voters() {
+                    tracing::info!(voters = status.voters(), "membership changed");
+                }
+                self.status = status;
+            }
+            Event::Changed(_) => self.requester = None,
+        }
+        self.has_started |= self.active_address().is_some();
+        if self.mode() != mode || leader_changed {
+            self.outputs.push_back(Output::Mode(self.mode()));
+        }
+        let (to, active) = (self.role(), self.status.leader.as_deref());
+        if to != from {
+            let term = (to == Role::Active).then_some(cx.engine.term());
+            tracing::info!(%from, %to, term, active, "role changed");
+        }
+        Ok(())
+    }
+
+    /// The term needs no write of its own: no token leaves before its batch is committed.
+    fn promote(&mut self, cx: &mut Context<'_>, epoch: u64) -> Result<(), String> {
+        let term = Term {
+            number: next_term(cx),
+            node: 0,
+            first_counter: 0,
+        };
+        let grace = match self.has_started {
+            true => self.config.failover_grace,
+            false => self.config.restart_grace,
+        };
+        self.state = State::Leading(epoch);
+        let promoted = cx.engine.promote(cx.now.time, term, Leases::Restart, grace);
+        promoted.map_err(|error| format!("terms exhausted: {error}"))
+    }
+
+    fn demote(&mut self, engine: &mut Engine) {
+        let unproposed = engine.take_records();
+        debug_assert!(self.state != State::Frozen || unproposed.is_none());
+        engine.demote();
+        self.state = State::Following;
+        // Replies may be waiting for the next batch, too.
+        self.proposed += 1;
+        let Batches { settled, abandoned } = &mut self.batches;
+        // If nothing was committed since the previous epoch, the gate may not have seen its end.
+        if abandoned.end != *settled + 1 {
+            abandoned.start = *settled + 1;
+        }
+        (abandoned.end, *settled) = (self.proposed + 1, self.proposed);
+    }
+
+    /// Proposes the next batch if there are records, or if a reply is waiting for it.
+    pub(crate) fn flush(&mut self, cx: &mut Context<'_>, awaited: u64) {
+        let (State::Leading(epoch) | State::Freezing(epoch)) = self.state else {
+            return;
+        };
+        if cx.engine.needs_next_term() && cx.engine.reserve_next_term(next_term(cx)).is_err() {
+            log_rate_limited!(cx.now.time, error, "terms exhausted");
+        }
+        if !self.can_propose() {
+            return;
+        }
+        if cx.engine.has_records() || awaited > self.proposed {
+            self.proposed += 1;
+            let payload = cx.engine.take_records().unwrap_or_default();
+            self.requests.push_back(Request::Propose(epoch, payload));
+        } else if self.state == State::Freezing(epoch) {
+            self.state = State::Frozen;
+            self.requests.push_back(Request::Frozen(epoch));
+        }
+    }
+
+    pub(crate) fn can_propose(&self) -> bool {
+        self.next_batch() == self.batches.settled + 1
+    }
+
+    /// Returns the batch that a reply decided now must wait for, or 0.
+    pub(crate) fn next_batch(&self) -> u64 {
+        match self.state {
+            State::Leading(_) | State::Freezing(_) => self.proposed + 1,
+            State::Following | State::Frozen => 0,
+        }
+    }
+
+    pub(crate) fn batches(&self) -> &Batches {
+        &self.batches
+    }
+
+    pub(crate) fn authenticate(&self, line: &[u8]) -> Result<(), Rejection> {
+        handshake::authenticate(self.config.secret.as_ref(), line)
+    }
+
+    /// Starts a membership change. Returns false if one is in progress.
+    pub(crate) fn change(
+        &mut self,
+        change: MemberChange<&str>,
+        socket: SocketId,
+        tag: Option<Tag>,
+    ) -> bool {
+        let idle = self.requester.is_none();
+        if idle {
+            self.requester = Some((socket, tag));
+            self.requests
+                .push_back(Request::Change(change.map(str::to_owned)));
+        }
+        idle
+    }
+
+    pub(crate) fn requester(&self) -> Option<(SocketId, Option<Tag>)> {
+        self.requester
+    }
+
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    pub(crate) fn poll_request(&mut self) -> Option<Request> {
+        self.requests.pop_front()
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.exit_at
+    }
+
+    pub(crate) fn status(&self) -> &RaftStatus {
+        &self.status
+    }
+
+    pub(crate) fn mode(&self) -> ServingMode {
+        let leader = self.status.leader.is_some().then_some(LEADER);
+        match self.state {
+            State::Leading(_) => ServingMode::Serve,
+            State::Freezing(_) | State::Frozen => ServingMode::Freeze,
+            State::Following if self.exit_at.is_some() => ServingMode::Leave(leader),
+            State::Following => leader.map_or(ServingMode::Defer, ServingMode::Redirect),
+        }
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        match self.state {
+            State::Following if self.exit_at.is_some() => Role::Leaving,
+            State::Following if self.has_started => Role::Standby,
+            State::Following => Role::Starting,
+            _ => Role::Active,
+        }
+    }
+
+    pub(crate) fn is_handing_off(&self) -> bool {
+        self.mode() == ServingMode::Freeze
+    }
+
+    pub(crate) fn active_address(&self) -> Option<&str> {
+        match self.state {
+            State::Following => self.status.leader.as_deref(),
+            _ => Some(self.config.client_address()),
+        }
+    }
+
+    pub(crate) fn node_list(&self) -> String {
+        self.join(|_| true)
+    }
+
+    pub(crate) fn standby_list(&self) -> String {
+        self.join(|member| {
+            member.role == MemberRole::Follower
+                && !member.is_self
+                && member.health == Some(MemberHealth::Synced)
+        })
+    }
+
+    fn join(&self, selected: impl Fn(&&MemberStatus) -> bool) -> String {
+        let members = self.status.members.iter().filter(selected);
+        Vec::from_iter(members.map(|member| member.advertise.as_str())).join(",")
+    }
+
+    /// A follower has no contact with other followers, so it reports only itself and the leader
+    /// as alive.
+    pub(crate) fn nodes(&self, engine: &Engine) -> Vec<NodeView> {
+        let view = |member: &MemberStatus| {
+            let active = member.role == MemberRole::Leader;
+            let (alive, synced) = match member.health {
+                _ if member.is_self => (
+                    true,
+                    self.status.has_quorum && member.role != MemberRole::Learner,
+                ),
+                Some(health) => (
+                    health != MemberHealth::Unreachable,
+                    health == MemberHealth::Synced,
+                ),
+                None => (active, active),
+            };
+            NodeView {
+                address: member.advertise.clone(),
+                is_self: member.is_self,
+                alive,
+                role: match active {
+                    _ if member.is_self => self.role(),
+                    true => Role::Active,
+                    false => Role::Standby,
+                },
+                active,
+                term: engine.term(),
+                synced,
+                lag: member.lag.filter(|_| !member.is_self),
+            }
+        };
+        self.status.members.iter().map(view).collect()
+    }
+}
+
+fn next_term(cx: &Context<'_>) -> u32 {
+    (cx.engine.highest_term() + 1).max(cx.now.wall)
+}

@@ -1,0 +1,284 @@
+//! In-process clusters in Raft mode, over real sockets and files.
+
+use crate::raw::{RawClient, token, until, until_waiting};
+use fairlock::server::{ClusterMode, Secret, ServerError, Settings};
+use fairlock::{MemberRole, Server, blocking};
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+struct Cluster {
+    addresses: Vec<SocketAddr>,
+    nodes: [Option<Server>; 4],
+    root: PathBuf,
+}
+
+impl Cluster {
+    fn planned(size: usize) -> Self {
+        let addresses = Vec::from_iter((0..size).map(|_| Server::free_address().expect("a port")));
+        let name = format!(
+            "fairlock-raft-{}-{}",
+            std::process::id(),
+            addresses[0].port()
+        );
+        Self {
+            addresses,
+            nodes: Default::default(),
+            root: std::env::temp_dir().join(name),
+        }
+    }
+
+    fn running() -> Self {
+        let mut cluster = Self::planned(3);
+        (0..3).for_each(|index| cluster.start(index));
+        cluster.settle(0, 2);
+        cluster
+    }
+
+    fn directory(&self, index: usize) -> PathBuf {
+        self.root.join(index.to_string())
+    }
+
+    fn try_start(
+        &self,
+        index: usize,
+        configure: impl FnOnce(&mut Settings),
+    ) -> Result<Server, ServerError> {
+        let peers = Vec::from_iter(self.addresses.iter().map(SocketAddr::to_string));
+        let mut settings = Settings::default();
+        settings.cluster_mode = ClusterMode::Raft;
+        settings.peers = Some(peers.join(","));
+        settings.node = Some(peers[index].clone());
+        settings.data_dir = Some(self.directory(index));
+        settings.cluster_secret = Some(Secret::new("open sesame"));
+        settings.preempt_delay = Duration::from_millis(200);
+        settings.failover_grace = Duration::from_secs(60);
+        settings.reconnect_grace = Duration::from_secs(60);
+        settings.drain_timeout = Duration::from_secs(10);
+        configure(&mut settings);
+        Server::builder().settings(settings).start_blocking()
+    }
+
+    fn start(&mut self, index: usize) {
+        self.nodes[index] = Some(self.try_start(index, |_| {}).expect("start"));
+    }
+
+    fn kill(&mut self, index: usize) {
+        self.nodes[index]
+            .take()
+            .expect("running")
+            .kill()
+            .expect("kill");
+    }
+
+    fn connect(&self, index: usize) -> RawClient {
+        RawClient::connect(self.addresses[index])
+    }
+
+    /// Waits until a node is active with that many standbys, and connects to it.
+    fn settle(&self, index: usize, standbys: usize) -> RawClient {
+        let mut client = self.connect(index);
+        until(&mut client, "S", |status| {
+            let (head, list) = status.split_once("standbys=").expect("a status");
+            head.contains("role=active") && list.matches(':').count() == standbys
+        });
+        client
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for node in self.nodes.iter_mut().filter_map(Option::take) {
+            let _ = node.kill();
+        }
+        let _ = fs::remove_dir_all(&self.root);
+    }
+}
+
+#[test]
+fn failover_keeps_locks_and_queue() {
+    let mut cluster = Cluster::running();
+    let mut holder = cluster.connect(0);
+    assert!(holder.request("S").ends_with(" mode=raft voters=3"));
+    let held = holder.acquire("A k 60 0");
+    assert_eq!(
+        cluster.connect(2).request("I k"),
+        format!("M I k {}", cluster.addresses[0])
+    );
+    let _waiters = [('a', 1), ('b', 2)].map(|(id, position)| {
+        let mut waiter = RawClient::with_id(cluster.addresses[0], id);
+        waiter.send_line("A k 60 0 #1");
+        until_waiting(&mut holder, "k", position);
+        waiter
+    });
+    cluster.kill(0);
+
+    let mut holder = cluster.settle(1, 1);
+    let [_second, mut first] = ['b', 'a'].map(|id| {
+        let mut waiter = RawClient::with_id(cluster.addresses[1], id);
+        waiter.send_line("A k 60 0 #1.1");
+        assert_eq!(waiter.request("P"), "P");
+        waiter
+    });
+    assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
+    assert!(token(&first.read_line()) > held);
+}
+
+#[test]
+fn graceful_stop_redirects_waiters() {
+    let mut cluster = Cluster::running();
+    let mut client = cluster.connect(0);
+    let held = client.acquire("A k 60 0");
+    client.send_line("A k 60 0");
+    until_waiting(&mut client, "k", 1);
+    cluster.nodes[0].take().unwrap().stop_blocking().unwrap();
+    assert_eq!(
+        client.read_line(),
+        format!("M A k {}", cluster.addresses[1])
+    );
+    cluster.start(0);
+    assert_eq!(
+        cluster.settle(0, 2).request(&format!("R k {held}")),
+        "R k ok"
+    );
+}
+
+#[test]
+fn minority_confirms_nothing() {
+    let mut cluster = Cluster::running();
+    let mut client = cluster.connect(0);
+    let held = client.acquire("A k 60 0");
+    cluster.kill(1);
+    cluster.kill(2);
+    client.send_line(&format!("K k {held} 1\nA other 60 0"));
+    client.expect_eof();
+    until(&mut cluster.connect(0), "S", |status| {
+        ["role=standby", "active=-", "held=1"]
+            .iter()
+            .all(|field| status.contains(field))
+    });
+    cluster.start(2);
+    assert_eq!(
+        cluster.settle(0, 1).request(&format!("R k {held}")),
+        "R k ok"
+    );
+}
+
+#[test]
+fn restart_recovers_compacted_log() {
+    let mut cluster = Cluster::running();
+    cluster.kill(0);
+    let mut client = cluster.settle(1, 1);
+    let view = fairlock::__internal::server::view(cluster.nodes[1].as_ref().unwrap());
+    let (mut count, mut last) = (0, 0);
+    while view.status().unwrap().raft.unwrap().snapshot_index == 0 {
+        assert!(count < 200_000, "the log was not compacted");
+        let lines = (count..count + 100).map(|key| format!("A {key:0512} 600 0\n"));
+        client.send(String::from_iter(lines).as_bytes());
+        (0..100).for_each(|_| last = token(&client.read_line()));
+        count += 100;
+    }
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.start(0);
+    cluster.start(1);
+    let mut client = cluster.settle(0, 1);
+    let held = format!(" held={count} ");
+    assert!(client.request("S").contains(&held));
+    until(&mut cluster.connect(1), "S", |status| {
+        status.contains(&held)
+    });
+    assert!(client.acquire("A k 60 0") > last);
+}
+
+#[test]
+fn replaces_adds_and_removes_members() {
+    let mut cluster = Cluster::running();
+    let held = cluster.connect(0).acquire("A k 60 0");
+    cluster.addresses.push(Server::free_address().unwrap());
+    let names = Vec::from_iter(cluster.addresses.iter().map(SocketAddr::to_string));
+    let admin = blocking::Client::from(
+        fairlock::Client::builder()
+            .servers(names[2].as_str())
+            .build()
+            .unwrap(),
+    );
+    let before = admin.members().unwrap();
+    assert_eq!(before[0].role, MemberRole::Leader);
+
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.directory(1)).unwrap();
+    cluster.start(1);
+    cluster.settle(0, 1);
+    assert!(cluster.connect(1).request("S").contains("role=starting"));
+    let after = admin.add_member(&names[1]).unwrap();
+    assert_eq!((after.len(), &after[1].address), (3, &names[1]));
+    assert_ne!(after[1].id, before[1].id);
+
+    let error = admin.add_member(&names[3]).unwrap_err().to_string();
+    assert!(error.contains("member: cannot reach"), "{error}");
+    cluster.start(3);
+    admin.add_member(&names[3]).unwrap();
+    cluster.settle(0, 3);
+    assert_eq!(admin.remove_member(&names[0]).unwrap().len(), 3);
+    assert_eq!(
+        cluster.settle(1, 2).request(&format!("R k {held}")),
+        "R k ok"
+    );
+    assert_eq!(admin.members().unwrap()[0].role, MemberRole::Leader);
+}
+
+#[test]
+fn refuses_other_mode() {
+    let mut cluster = Cluster::planned(1);
+    let priority = |settings: &mut Settings| settings.cluster_mode = ClusterMode::Priority;
+    let error = |result: Result<Server, ServerError>| result.unwrap_err().to_string();
+    for (name, value) in [
+        ("ephemeral", "true"),
+        ("journal", "false"),
+        ("sync_standbys", "1"),
+    ] {
+        let text = error(cluster.try_start(0, |settings| {
+            settings.set(name, value).unwrap();
+            settings.data_dir.take_if(|_| name == "ephemeral");
+        }));
+        assert!(
+            text.contains("cluster_mode") && text.contains(name),
+            "{text}"
+        );
+    }
+    assert!(!cluster.root.exists());
+
+    cluster.start(0);
+    cluster.settle(0, 0).acquire("A k 60 0");
+    for (line, reply) in [
+        ("J 3 node=a:1", "mixed cluster modes"),
+        ("J raft/9 secret=", "unsupported"),
+        ("J raft/1 secret=", "cluster secret"),
+        ("J raft/1 secret=wrong", "cluster secret"),
+    ] {
+        assert!(cluster.connect(0).request(line).contains(reply), "{line}");
+    }
+    cluster.kill(0);
+    assert!(error(cluster.try_start(0, priority)).contains("`cluster_mode = raft`"));
+    assert!(!cluster.directory(0).join("journal").exists());
+
+    fs::remove_dir_all(&cluster.root).unwrap();
+    cluster.nodes[0] = Some(cluster.try_start(0, priority).unwrap());
+    assert!(
+        cluster
+            .connect(0)
+            .request("J raft/1 secret=")
+            .contains("mixed cluster modes")
+    );
+    assert!(
+        cluster
+            .connect(0)
+            .request("G list")
+            .starts_with("E G - member ")
+    );
+    cluster.kill(0);
+    assert!(error(cluster.try_start(0, |_| {})).contains("`cluster_mode = priority`"));
+    assert!(!cluster.directory(0).join("raft").exists());
+}
