@@ -38,7 +38,14 @@ use std::sync::{Mutex, PoisonError};
 /// ```
 #[derive(Debug, Default)]
 pub struct Fence {
-    highest: Mutex<HashMap<Box<[u8]>, Token>>,
+    highest: Mutex<HashMap<Box<[u8]>, Marks>>,
+}
+
+/// The highest tokens recorded for one key.
+#[derive(Clone, Copy, Debug, Default)]
+struct Marks {
+    any: Option<Token>,
+    writer: Option<Token>,
 }
 
 impl Fence {
@@ -55,32 +62,44 @@ impl Fence {
     /// [`ErrorKind::StaleToken`] if a higher token was recorded, or
     /// [`ErrorKind::InvalidArgument`] if the key is not 1 to 512 bytes long.
     pub fn check(&self, key: impl AsRef<[u8]>, token: Token) -> Result<(), Error> {
-        let key = key.as_ref();
+        self.record(key.as_ref(), token, true)
+    }
+
+    /// Like [`check`](Self::check), for the holder of a shared lock.
+    ///
+    /// A reader is compared only with writers, so readers do not reject each other. Its token still
+    /// fences off earlier writers.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::StaleToken`] if a writer with a higher token was recorded, or
+    /// [`ErrorKind::InvalidArgument`] if the key is not 1 to 512 bytes long.
+    pub fn check_shared(&self, key: impl AsRef<[u8]>, token: Token) -> Result<(), Error> {
+        self.record(key.as_ref(), token, false)
+    }
+
+    fn record(&self, key: &[u8], token: Token, is_writer: bool) -> Result<(), Error> {
         if !(1..=limits::KEY_BYTES).contains(&key.len()) {
             return Err(Error::invalid_key(key, limits::KEY_BYTES));
         }
         let mut highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
-        match highest.get_mut(key) {
-            Some(seen) if token < *seen => Err(Error::new(
-                ErrorKind::StaleToken,
-                format!("stale fencing token {token}: the highest token seen is {seen}"),
-            )
-            .with_key(key)),
-            Some(seen) => {
-                *seen = token;
-                Ok(())
-            }
-            None => {
-                highest.insert(key.into(), token);
-                Ok(())
-            }
+        let marks = highest.entry(key.into()).or_default();
+        let seen = if is_writer { marks.any } else { marks.writer };
+        if let Some(seen) = seen.filter(|seen| token < *seen) {
+            let message = format!("stale fencing token {token}: the highest token seen is {seen}");
+            return Err(Error::new(ErrorKind::StaleToken, message).with_key(key));
         }
+        marks.any = marks.any.max(Some(token));
+        if is_writer {
+            marks.writer = Some(token);
+        }
+        Ok(())
     }
 
     /// Returns the highest token recorded for `key`.
     pub fn highest(&self, key: impl AsRef<[u8]>) -> Option<Token> {
         let highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
-        highest.get(key.as_ref()).copied()
+        highest.get(key.as_ref())?.any
     }
 
     /// Removes the record for a deleted resource. The next token for `key` is always accepted.
@@ -96,6 +115,18 @@ mod tests {
 
     fn token(number: u64) -> Token {
         Token::new(number).unwrap()
+    }
+
+    #[test]
+    fn readers_conflict_only_with_writers() {
+        let fence = Fence::new();
+        fence.check("k", token(1)).unwrap();
+        fence.check_shared("k", token(3)).unwrap();
+        fence.check_shared("k", token(2)).unwrap();
+        assert_eq!(fence.highest("k"), Some(token(3)));
+        fence.check("k", token(1)).unwrap_err();
+        fence.check("k", token(4)).unwrap();
+        fence.check_shared("k", token(3)).unwrap_err();
     }
 
     #[test]

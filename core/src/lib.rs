@@ -12,12 +12,13 @@ use fairlock_protocol as protocol;
 
 pub use client::{
     Acquire, Call, CallFuture, CancelHandle, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT,
-    DEFAULT_LEASE, FollowRedirects, HeldLock, IntoServers, KeyState, Lock, LockPage, LogLevel,
-    LogRecord, Member, Status, TryAcquire, Waiter, Waiters, blocking,
+    DEFAULT_LEASE, Election, FollowRedirects, HeldLock, Holders, IntoServers, KeyState, Leader,
+    Lock, LockPage, LogLevel, LogRecord, Member, Observer, Status, TryAcquire, Waiter, Waiters,
+    blocking,
 };
 pub use error::{Error, ErrorKind, LostReason};
 pub use fence::Fence;
-pub use protocol::{ErrorCode, MemberHealth, MemberRole, Role, Token};
+pub use protocol::{ErrorCode, MemberHealth, MemberRole, Mode, Role, Token};
 #[cfg(feature = "server")]
 pub use server::{Server, ServerBuilder, ServerError};
 

@@ -7,8 +7,9 @@ use super::session::{AcquireOptions, Command, Outcome};
 use super::state::OnLost;
 use super::validate;
 use crate::error::{Error, ErrorKind, LostReason};
-use crate::protocol::{Key, Token, Wait};
+use crate::protocol::{Key, Mode, Token, Value, Wait};
 use std::fmt;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,13 +24,16 @@ const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
 #[must_use = "the lock is not requested until this is awaited or submitted"]
 pub struct Acquire<T = Lock> {
     handle: Result<Arc<Handle>, Error>,
-    key: Result<Key, Error>,
+    keys: Result<Keys, Error>,
     lease: Option<Duration>,
-    mode: Mode,
+    waiting: Waiting,
     /// The grant to take over, instead of requesting a new one.
     attach: Option<Token>,
     keep_alive: bool,
     scoped: bool,
+    shared: bool,
+    limit: Option<u32>,
+    value: Result<Option<Value>, Error>,
     min_hold: Duration,
     max_hold: Option<Duration>,
     on_lost: Option<OnLost>,
@@ -37,9 +41,15 @@ pub struct Acquire<T = Lock> {
     convert: fn(Option<Lock>) -> Option<T>,
 }
 
+#[derive(Clone, Debug)]
+pub(super) enum Keys {
+    One(Key),
+    Set(Vec<Key>),
+}
+
 /// How long to wait for a held key.
 #[derive(Clone, Copy, Debug)]
-enum Mode {
+enum Waiting {
     Try,
     Wait(Duration),
     Deadline(Instant),
@@ -49,14 +59,17 @@ enum Mode {
 pub type TryAcquire = Acquire<Option<Lock>>;
 
 impl TryAcquire {
-    pub(super) fn nonblocking(handle: Result<Arc<Handle>, Error>, key: Result<Key, Error>) -> Self {
-        Self::new(handle, key, Mode::Try, Some)
+    pub(super) fn nonblocking(
+        handle: Result<Arc<Handle>, Error>,
+        keys: Result<Keys, Error>,
+    ) -> Self {
+        Self::new(handle, keys, Waiting::Try, Some)
     }
 }
 
 impl Acquire<Lock> {
-    pub(super) fn waiting(handle: Result<Arc<Handle>, Error>, key: Result<Key, Error>) -> Self {
-        Self::new(handle, key, Mode::Wait(Duration::ZERO), |lock| lock)
+    pub(super) fn waiting(handle: Result<Arc<Handle>, Error>, keys: Result<Keys, Error>) -> Self {
+        Self::new(handle, keys, Waiting::Wait(Duration::ZERO), |lock| lock)
     }
 
     pub(super) fn attach(mut self, token: Token) -> Self {
@@ -70,7 +83,7 @@ impl Acquire<Lock> {
     /// may run out, use [`deadline`](Self::deadline). To avoid waiting, use
     /// [`Client::try_acquire`](crate::Client::try_acquire).
     pub fn wait(mut self, wait: Duration) -> Self {
-        self.mode = Mode::Wait(wait);
+        self.waiting = Waiting::Wait(wait);
         self
     }
 
@@ -79,7 +92,7 @@ impl Acquire<Lock> {
     /// If the deadline has passed, the call makes one attempt, and fails with
     /// [`WaitTimeout`](ErrorKind::WaitTimeout) if the key is held.
     pub fn deadline(mut self, deadline: Instant) -> Self {
-        self.mode = Mode::Deadline(deadline);
+        self.waiting = Waiting::Deadline(deadline);
         self
     }
 
@@ -117,15 +130,18 @@ impl Acquire<Lock> {
 impl<T: Send + 'static> Acquire<T> {
     fn new(
         handle: Result<Arc<Handle>, Error>,
-        key: Result<Key, Error>,
-        mode: Mode,
+        keys: Result<Keys, Error>,
+        waiting: Waiting,
         convert: fn(Option<Lock>) -> Option<T>,
     ) -> Self {
         Self {
             handle,
-            key,
+            keys,
+            shared: false,
+            limit: None,
+            value: Ok(None),
             lease: None,
-            mode,
+            waiting,
             attach: None,
             keep_alive: false,
             scoped: false,
@@ -134,6 +150,44 @@ impl<T: Send + 'static> Acquire<T> {
             on_lost: None,
             convert,
         }
+    }
+
+    /// Requests a shared (read) lock, which can be held together with other shared locks.
+    ///
+    /// Readers and writers wait in one FIFO queue, so a reader never overtakes a waiting writer. A
+    /// shared lock cannot be upgraded. Fence it with
+    /// [`Fence::check_shared`](crate::Fence::check_shared). See "Locks" in `docs/semantics.md`.
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let reader = client.acquire("document").shared().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn shared(mut self) -> Self {
+        self.shared = true;
+        self
+    }
+
+    /// Requests one permit of a semaphore that admits `limit` holders (at least 1).
+    ///
+    /// While the key is in use, a request with another limit, or with none, is
+    /// [refused](ErrorKind::Refused) with the code `conflict`. Permits are held concurrently, so
+    /// their tokens cannot fence a single resource.
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let permit = client.acquire("gpu").limit(4).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn limit(mut self, limit: u32) -> Self {
+        self.limit = Some(limit);
+        self
+    }
+
+    /// Publishes up to 512 bytes with the grant, for observers and listings.
+    pub fn value(mut self, value: impl AsRef<[u8]>) -> Self {
+        self.value = validate::value(value.as_ref());
+        self
     }
 
     /// Sets how long the lock lasts unless it is renewed. The default is 30 s.
@@ -189,6 +243,19 @@ impl<T: Send + 'static> Acquire<T> {
         Call::from(self).submit(callback)
     }
 
+    fn mode(&self) -> Result<Mode, Error> {
+        match (self.shared, self.limit) {
+            (false, None) => Ok(Mode::Exclusive),
+            (true, None) => Ok(Mode::Shared),
+            (false, Some(limit)) => NonZeroU32::new(limit)
+                .map(Mode::Permit)
+                .ok_or_else(|| Error::invalid_argument("limit must be at least 1, got 0")),
+            (true, Some(limit)) => Err(Error::invalid_argument(format!(
+                "a shared lock cannot have a limit, got {limit}"
+            ))),
+        }
+    }
+
     fn command(&self) -> Result<Command, Error> {
         let keep_alive = self.keep_alive || (self.scoped && self.lease.is_none());
         let lease = self.lease.unwrap_or(DEFAULT_LEASE);
@@ -196,18 +263,20 @@ impl<T: Send + 'static> Acquire<T> {
             let expected = "at least 1 s with keep_alive";
             return Err(Error::invalid_duration("lease", lease, expected));
         }
-        let key = self.key.clone()?;
+        let keys = self.keys.clone()?;
         let max_hold = self
             .max_hold
             .map(|value| validate::duration("max_hold", value));
         let min_hold =
             (!self.min_hold.is_zero()).then(|| validate::duration("min_hold", self.min_hold));
         let options = AcquireOptions {
+            mode: self.mode()?,
+            value: self.value.clone()?,
             lease: validate::duration("lease", lease)?,
-            wait: match self.mode {
-                Mode::Try => Wait::No,
-                Mode::Wait(wait) => validate::wait(wait)?,
-                Mode::Deadline(deadline) => validate::deadline(deadline)?,
+            wait: match self.waiting {
+                Waiting::Try => Wait::No,
+                Waiting::Wait(wait) => validate::wait(wait)?,
+                Waiting::Deadline(deadline) => validate::deadline(deadline)?,
             },
             keep_alive,
             min_hold: min_hold.transpose()?,
@@ -216,16 +285,20 @@ impl<T: Send + 'static> Acquire<T> {
         if self.max_hold.is_some() && !keep_alive {
             return Err(Error::invalid_argument("max_hold requires keep_alive"));
         }
-        match self.attach {
-            None => Ok(Command::Acquire { key, options }),
-            Some(_) if options.min_hold.is_some() || options.wait != Wait::Forever => Err(
-                Error::invalid_argument("wait and min_hold do not apply to attach"),
-            ),
-            Some(token) => Ok(Command::Attach {
+        let lease_only = (options.wait, options.mode) == (Wait::Forever, Mode::Exclusive)
+            && options.min_hold.is_none()
+            && options.value.is_none();
+        match (keys, self.attach) {
+            (Keys::Set(keys), _) => Ok(Command::AcquireAll { keys, options }),
+            (Keys::One(key), None) => Ok(Command::Acquire { key, options }),
+            (Keys::One(key), Some(token)) if lease_only => Ok(Command::Attach {
                 key,
                 token,
                 options,
             }),
+            (Keys::One(_), Some(_)) => Err(Error::invalid_argument(
+                "wait, min_hold, shared, limit and value do not apply to attach",
+            )),
         }
     }
 }
@@ -241,11 +314,16 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
         } = acquire;
         Call::fallible(handle, command, move |outcome, handle| {
             let lock = match outcome {
-                Outcome::Acquired { lock, key, token } => {
+                Outcome::Acquired {
+                    lock,
+                    key,
+                    token,
+                    others,
+                } => {
                     if let Some(on_lost) = on_lost {
                         handle.on_lost(lock, on_lost);
                     }
-                    Some(Lock::new(handle.clone(), lock, key, token))
+                    Some(Lock::new(handle.clone(), lock, key, token, &others))
                 }
                 _ => None,
             };
@@ -266,9 +344,11 @@ impl<T: Send + 'static> IntoFuture for Acquire<T> {
 impl<T> fmt::Debug for Acquire<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Acquire")
-            .field("key", &self.key)
+            .field("keys", &self.keys)
+            .field("shared", &self.shared)
+            .field("limit", &self.limit)
             .field("lease", &self.lease)
-            .field("mode", &self.mode)
+            .field("waiting", &self.waiting)
             .field("keep_alive", &self.keep_alive)
             .field("min_hold", &self.min_hold)
             .field("max_hold", &self.max_hold)

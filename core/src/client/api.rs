@@ -1,12 +1,13 @@
 //! [`Client`] and its builder.
 
-use super::acquire::{Acquire, TryAcquire};
+use super::acquire::{Acquire, Keys, TryAcquire};
 use super::call::Call;
 use super::config::{Config, IntoServers, Options};
+use super::election::Election;
 use super::handle::Handle;
 use super::log::LogRecord;
 use super::session::{Command, Outcome};
-use super::types::{FollowRedirects, KeyState, LockPage, Member, Status, Waiters};
+use super::types::{FollowRedirects, Holders, KeyState, LockPage, Member, Status, Waiters};
 use super::validate;
 use crate::error::Error;
 #[cfg(doc)]
@@ -132,7 +133,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn acquire(&self, key: impl AsRef<[u8]>) -> Acquire {
-        Acquire::waiting(self.handle(), self.key(key))
+        Acquire::waiting(self.handle(), self.key(key).map(Keys::One))
     }
 
     /// Acquires the lock on `key` if it is free, and returns `None` otherwise.
@@ -154,13 +155,55 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn try_acquire(&self, key: impl AsRef<[u8]>) -> TryAcquire {
-        Acquire::nonblocking(self.handle(), self.key(key))
+        Acquire::nonblocking(self.handle(), self.key(key).map(Keys::One))
+    }
+
+    /// Acquires 1 to 1,024 keys as one lock set. The options apply to every key.
+    ///
+    /// The keys are sorted, deduplicated and acquired in that order within one wait, so sets cannot
+    /// deadlock with each other. Earlier keys are renewed while the call waits, and released if it
+    /// fails or is cancelled. The returned lock renews and releases all keys, and is lost if any of
+    /// them is. See "Lock sets" under "Clients" in `docs/semantics.md`.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`acquire`](Self::acquire), or [`LockLost`](ErrorKind::LockLost) if an earlier
+    /// key is lost during the wait.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let accounts = client.acquire_all(["account:7", "account:3"]).await?;
+    /// println!("{:?}", accounts.token_for("account:7"));
+    /// accounts.release().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn acquire_all(&self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Acquire {
+        let keys = self.0.config.namespace.set(keys);
+        Acquire::waiting(self.handle(), keys.map(Keys::Set))
+    }
+
+    /// Like [`acquire_all`](Self::acquire_all), but returns `None` instead of waiting for a key.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    pub fn try_acquire_all(&self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> TryAcquire {
+        let keys = self.0.config.namespace.set(keys);
+        Acquire::nonblocking(self.handle(), keys.map(Keys::Set))
+    }
+
+    /// Returns a handle to the leader election on `key`, without contacting a server.
+    pub fn election(&self, key: impl AsRef<[u8]>) -> Election {
+        Election::new(self.clone(), key.as_ref().to_vec())
     }
 
     /// Takes over a lock that was [detached](crate::Lock::detach), usually by another process.
     ///
-    /// This renews the grant for the builder's lease (30 s by default). `wait`, `deadline` and
-    /// `min_hold` do not apply. If the call is cancelled, the lock is either released or left to
+    /// This renews the grant for the builder's lease (30 s by default). Options for waiting, the
+    /// mode and `min_hold` do not apply.
+    /// If the call is cancelled, the lock is either released or left to
     /// expire. See "Detach and attach" under "Clients" in `docs/semantics.md`.
     ///
     /// # Errors
@@ -200,7 +243,8 @@ impl Client {
         })
     }
 
-    /// Releases the current grant of `key`, ignoring its `min_hold`. Returns false if there is none.
+    /// Releases all current grants of `key`, ignoring `min_hold`. Returns false if there are none, or
+    /// if one of them ends by itself during the call.
     ///
     /// The holder keeps running until its next renewal or release; see "Leases" in
     /// `docs/semantics.md`. Retries never release a later grant. This needs the `inspect`
@@ -276,7 +320,7 @@ impl Client {
         })
     }
 
-    /// Returns the holder of `key`, if any, and the length of its queue.
+    /// Returns the latest holder of `key`, if any, and the length of its queue.
     ///
     /// # Errors
     ///
@@ -301,6 +345,37 @@ impl Client {
                 state
             }
             other => unreachable!("inspect returned {other:?}"),
+        })
+    }
+
+    /// Returns the number of holders of `key` and the first `limit` of them (1 to 100,000).
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Self#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// for holder in client.holders("gpu", 10).await?.first {
+    ///     println!("{} holds a {} lock", holder.address, holder.mode);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn holders(&self, key: impl AsRef<[u8]>, limit: u32) -> Call<Holders> {
+        let command = self.key(key).and_then(|key| {
+            let limit = validate::row_limit(limit)?;
+            Ok(Command::Holders { key, limit })
+        });
+        Call::new(self.handle(), command, |outcome, handle| match outcome {
+            Outcome::Holders(mut holders) => {
+                for held in &mut holders.first {
+                    handle.namespace.strip(&mut held.key);
+                }
+                holders
+            }
+            other => unreachable!("holders returned {other:?}"),
         })
     }
 
@@ -504,12 +579,12 @@ impl Client {
         self.0.config.namespace.as_bytes()
     }
 
-    fn key(&self, key: impl AsRef<[u8]>) -> Result<Key, Error> {
+    pub(super) fn key(&self, key: impl AsRef<[u8]>) -> Result<Key, Error> {
         self.0.config.namespace.key(key.as_ref())
     }
 
     /// Returns this process's session, starting one if necessary.
-    fn handle(&self) -> Result<Arc<Handle>, Error> {
+    pub(super) fn handle(&self) -> Result<Arc<Handle>, Error> {
         let ClientInner { config, handle } = &*self.0;
         handle.get_or_try_init(|| Handle::start(config)).cloned()
     }

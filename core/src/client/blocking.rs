@@ -22,9 +22,9 @@
 //! fails this way still proceeds in the background.
 
 use super::acquire::{Acquire, TryAcquire};
-use super::call::Block;
+use super::call::{Block, block};
 use super::config::IntoServers;
-use super::types::{KeyState, LockPage, Member, Status, Waiters};
+use super::types::{Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
 use crate::error::Error;
 use crate::protocol::Token;
 use std::ops::Deref;
@@ -128,6 +128,37 @@ impl Client {
         Ok(value)
     }
 
+    /// Acquires a lock set with the options that the closure sets.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::acquire_all`](crate::Client::acquire_all).
+    pub fn acquire_all(
+        &self,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+        options: impl FnOnce(Acquire) -> Acquire,
+    ) -> Result<Lock, Error> {
+        options(self.0.acquire_all(keys)).block().map(Lock)
+    }
+
+    /// Acquires a lock set if that needs no waiting.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::try_acquire_all`](crate::Client::try_acquire_all).
+    pub fn try_acquire_all(
+        &self,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+        options: impl FnOnce(TryAcquire) -> TryAcquire,
+    ) -> Result<Option<Lock>, Error> {
+        Ok(options(self.0.try_acquire_all(keys)).block()?.map(Lock))
+    }
+
+    /// Returns a handle to the leader election on `key`.
+    pub fn election(&self, key: impl AsRef<[u8]>) -> Election {
+        Election(self.0.election(key))
+    }
+
     /// Takes over a detached lock, with the options that the closure sets.
     ///
     /// # Errors
@@ -151,7 +182,7 @@ impl Client {
         self.0.locked(key).block()
     }
 
-    /// Releases the current grant of `key`. Returns false if there is none.
+    /// Releases all current grants of `key`. Returns false if there are none.
     ///
     /// # Errors
     ///
@@ -190,6 +221,15 @@ impl Client {
     /// See [`fairlock::Client::inspect`](crate::Client::inspect).
     pub fn inspect(&self, key: impl AsRef<[u8]>) -> Result<KeyState, Error> {
         self.0.inspect(key).block()
+    }
+
+    /// Returns the number of holders of `key` and the first `limit` of them.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::holders`](crate::Client::holders).
+    pub fn holders(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Holders, Error> {
+        self.0.holders(key, limit).block()
     }
 
     /// Returns the length of the queue for `key` and its first `limit` waiters.
@@ -282,6 +322,15 @@ impl Lock {
         self.0.release().block()
     }
 
+    /// Gives up the leadership of an election.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Lock::resign`](crate::Lock::resign).
+    pub fn resign(&self) -> Result<bool, Error> {
+        self.release()
+    }
+
     /// Renews the lease for its full length.
     ///
     /// # Errors
@@ -321,5 +370,41 @@ impl Deref for Lock {
 
     fn deref(&self) -> &crate::Lock {
         &self.0
+    }
+}
+
+/// The blocking counterpart of [`fairlock::Election`](crate::Election).
+#[derive(Clone, Debug)]
+pub struct Election(crate::Election);
+
+impl Election {
+    /// Waits to become the leader, with the options that the closure sets.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Election::campaign`](crate::Election::campaign).
+    pub fn campaign(
+        &self,
+        value: impl AsRef<[u8]>,
+        options: impl FnOnce(Acquire) -> Acquire,
+    ) -> Result<Lock, Error> {
+        options(self.0.campaign(value)).block().map(Lock)
+    }
+
+    /// Returns the current leader, if any.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Election::leader`](crate::Election::leader).
+    pub fn leader(&self) -> Result<Option<Leader>, Error> {
+        self.0.leader().block()
+    }
+
+    /// Yields the current leader and then each change. The iterator ends only after an error.
+    pub fn observe(&self) -> impl Iterator<Item = Result<Option<Leader>, Error>> + use<> {
+        let mut observer = Some(self.0.observe());
+        std::iter::from_fn(move || {
+            Some(block(observer.as_mut()?.recv()).inspect_err(|_| observer = None))
+        })
     }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 pub struct Call<T> {
     /// Invalid arguments are reported when the call starts.
     request: Result<(Arc<Handle>, Command), Error>,
-    /// The key to report in errors.
+    /// The key to report in errors that have none.
     key: Option<Key>,
     convert: Convert<T>,
 }
@@ -80,9 +80,13 @@ impl<T: Send + 'static> Call<T> {
                 let owner = handle.clone();
                 let convert = move |result: Result<Outcome, Error>| {
                     let result = result.and_then(|outcome| (self.convert)(outcome, &owner));
-                    result.map_err(|error| match self.key {
-                        Some(key) => error.with_key(owner.namespace.decode(&key)),
-                        None => error,
+                    result.map_err(|error| {
+                        let key = error.key().map(<[u8]>::to_vec);
+                        let Some(mut key) = key.or(self.key.map(|key| key.decode())) else {
+                            return error;
+                        };
+                        owner.namespace.strip(&mut key);
+                        error.with_key(key)
                     })
                 };
                 let call = handle.submit(command, Box::new(|result| complete(convert(result))));
@@ -172,10 +176,7 @@ impl<T> Drop for CallFuture<T> {
 pub trait Block<T: Send + 'static>: IntoFuture<IntoFuture = CallFuture<T>> + Sized {
     /// Blocks until the call completes.
     fn block(self) -> Result<T, Error> {
-        block_on(self.into_future(), |parker| {
-            parker.park();
-            true
-        })
+        block(self.into_future())
     }
 
     /// Like `block`, but calls `should_continue` every `interval` and cancels if it returns false.
@@ -191,6 +192,14 @@ pub trait Block<T: Send + 'static>: IntoFuture<IntoFuture = CallFuture<T>> + Siz
 }
 
 impl<T: Send + 'static, F: IntoFuture<IntoFuture = CallFuture<T>>> Block<T> for F {}
+
+/// Blocks until `future` completes.
+pub(super) fn block<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    block_on(future, |parker| {
+        parker.park();
+        true
+    })
+}
 
 /// Polls `future` until it completes or `park` returns false.
 fn block_on<T>(

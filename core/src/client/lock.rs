@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A held lock. It is not tied to a thread, task or connection.
+/// A held lock, permit, leadership or [lock set](crate::Client::acquire_all).
+///
+/// It is not tied to a thread, task or connection.
 ///
 /// Dropping it releases the lock without blocking. Use [`release`](Self::release) to wait for the
 /// server's confirmation.
@@ -32,6 +34,8 @@ struct LockInner {
     key: Vec<u8>,
     server_key: Key,
     token: Token,
+    /// The remaining keys of a set.
+    others: Vec<(Vec<u8>, Token)>,
     release_on_drop: AtomicBool,
 }
 
@@ -46,10 +50,20 @@ impl Drop for LockInner {
 }
 
 impl Lock {
-    pub(super) fn new(handle: Arc<Handle>, id: LockId, key: Key, token: Token) -> Self {
+    pub(super) fn new(
+        handle: Arc<Handle>,
+        id: LockId,
+        key: Key,
+        token: Token,
+        others: &[(Key, Token)],
+    ) -> Self {
         Self(Arc::new(LockInner {
             key: handle.namespace.decode(&key),
             server_key: key,
+            others: others
+                .iter()
+                .map(|(key, token)| (handle.namespace.decode(key), *token))
+                .collect(),
             handle,
             id,
             token,
@@ -66,16 +80,28 @@ impl Lock {
         self.0.release_on_drop.store(false, Ordering::Relaxed);
     }
 
-    /// Returns the locked key, without the client's namespace.
+    /// Returns the locked key, without the client's namespace. For a set, this is the first key.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.0.key
     }
 
-    /// Returns the fencing token. See [`Fence`](crate::Fence) for how to use it.
+    /// Returns the fencing token of [`key`](Self::key). See [`Fence`](crate::Fence) for how to use it.
     #[must_use]
     pub fn token(&self) -> Token {
         self.0.token
+    }
+
+    /// Returns each key of a set with its fencing token, in key order. A single lock has one.
+    pub fn tokens(&self) -> impl Iterator<Item = (&[u8], Token)> {
+        let others = self.0.others.iter().map(|(key, token)| (&key[..], *token));
+        std::iter::once((self.key(), self.token())).chain(others)
+    }
+
+    /// Returns the fencing token of `key`, or `None` if the lock does not cover it.
+    pub fn token_for(&self, key: impl AsRef<[u8]>) -> Option<Token> {
+        self.tokens()
+            .find_map(|(held, token)| (held == key.as_ref()).then_some(token))
     }
 
     /// Returns the length of the lease: the one acquired, or the last one that extended the lock.
@@ -203,6 +229,15 @@ impl Lock {
         self.call(Ok(Command::ReleaseLock { lock }), |outcome| {
             matches!(outcome, Outcome::Confirmed)
         })
+    }
+
+    /// Gives up the leadership of an [election](crate::Election) to the next candidate.
+    ///
+    /// # Errors
+    ///
+    /// This is the same operation as [`release`](Self::release).
+    pub fn resign(&self) -> Call<bool> {
+        self.release()
     }
 
     /// Ends a critical section: releases the lock, and fails if it was not held throughout.

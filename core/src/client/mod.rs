@@ -35,6 +35,7 @@ mod acquire;
 pub(crate) mod registry;
 
 mod api;
+mod election;
 
 pub mod blocking;
 
@@ -42,6 +43,9 @@ pub use acquire::{Acquire, DEFAULT_LEASE, TryAcquire};
 pub use api::{Client, ClientBuilder};
 pub use call::{Call, CallFuture, CancelHandle};
 pub use config::{DEFAULT_CONNECT_TIMEOUT, IntoServers};
+pub use election::{Election, Observer};
 pub use lock::Lock;
 pub use log::{LogLevel, LogRecord};
-pub use types::{FollowRedirects, HeldLock, KeyState, LockPage, Member, Status, Waiter, Waiters};
+pub use types::{
+    FollowRedirects, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
+};

@@ -4,6 +4,8 @@ use crate::error::Error;
 use crate::protocol::{Key, limits};
 use std::sync::Arc;
 
+const MAX_SET_KEYS: usize = 1024;
+
 /// A literal key prefix, possibly empty.
 #[derive(Clone)]
 pub(super) struct Namespace(Arc<[u8]>);
@@ -29,6 +31,22 @@ impl Namespace {
         qualified
             .filter(|_| !key.is_empty())
             .ok_or_else(|| Error::invalid_key(key, limits::KEY_BYTES - self.0.len()))
+    }
+
+    /// Converts the keys of a lock set. All clients sort them alike, which prevents deadlocks.
+    pub(super) fn set(
+        &self,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Vec<Key>, Error> {
+        let mut keys: Vec<_> = keys.into_iter().collect();
+        keys.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
+        keys.dedup_by(|a, b| a.as_ref() == b.as_ref());
+        match keys.len() {
+            1..=MAX_SET_KEYS => keys.iter().map(|key| self.key(key.as_ref())).collect(),
+            count => Err(Error::invalid_argument(format!(
+                "a lock set must have 1 to {MAX_SET_KEYS} keys, got {count}"
+            ))),
+        }
     }
 
     /// Like [`key`](Self::key), for a listing's prefix, which may be empty.

@@ -1,6 +1,6 @@
 //! Plain data types of the public API.
 
-use crate::protocol::{MemberHealth, MemberRole, Role, Token};
+use crate::protocol::{MemberHealth, MemberRole, Mode, Role, Token};
 use std::time::Duration;
 
 /// Which redirects to the active node a client follows.
@@ -22,6 +22,12 @@ pub struct HeldLock {
     pub key: Vec<u8>,
     /// The holder's fencing token.
     pub token: Token,
+    /// The mode of the grant.
+    pub mode: Mode,
+    /// The number of holders of the key. [`Client::holders`](crate::Client::holders) lists them.
+    pub holders: u64,
+    /// The value that the holder published.
+    pub value: Option<Vec<u8>>,
     /// The time until the lease expires.
     pub remaining: Duration,
     /// The number of requests queued for the key.
@@ -42,8 +48,30 @@ pub enum KeyState {
         /// waiter that is reconnecting.
         waiters: u64,
     },
-    /// The key is held.
+    /// The key is held. With several holders, this describes the latest.
     Held(HeldLock),
+}
+
+/// The result of [`Client::holders`](crate::Client::holders).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Holders {
+    /// The number of holders.
+    pub count: u64,
+    /// The first holders in token order, up to the requested limit.
+    pub first: Vec<HeldLock>,
+}
+
+/// The leader of an [`Election`](crate::Election).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The value that the leader campaigned with.
+    pub value: Vec<u8>,
+    /// The fencing token of this leadership.
+    pub token: Token,
+    /// The leader's client name, if it sent one.
+    pub name: Option<Vec<u8>>,
 }
 
 /// A queued acquire request.
@@ -52,6 +80,8 @@ pub enum KeyState {
 pub struct Waiter {
     /// The position in the queue, starting at 1.
     pub position: u64,
+    /// The requested mode.
+    pub mode: Mode,
     /// The time spent in the queue so far.
     pub waited: Duration,
     /// The waiter's client name, if it sent one.

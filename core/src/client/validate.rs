@@ -1,7 +1,7 @@
 //! Validates arguments and converts them to protocol types.
 
 use crate::error::Error;
-use crate::protocol::{Millis, Wait, limits};
+use crate::protocol::{Millis, Value, Wait, limits};
 use std::time::{Duration, Instant};
 
 /// Rounds down to whole milliseconds. `option` names the argument in the error.
@@ -31,6 +31,15 @@ pub(super) fn deadline(deadline: Instant) -> Result<Wait, Error> {
         Duration::ZERO => Ok(Wait::No),
         remaining => duration("deadline", Millis::at_least(remaining).duration()).map(Wait::For),
     }
+}
+
+/// An empty value is the same as none.
+pub(super) fn value(bytes: &[u8]) -> Result<Option<Value>, Error> {
+    let value = (!bytes.is_empty()).then(|| Value::encode(bytes));
+    value.transpose().map_err(|_| {
+        let (max, len) = (limits::VALUE_BYTES, bytes.len());
+        Error::invalid_argument(format!("value must be at most {max} bytes long, got {len}"))
+    })
 }
 
 pub(super) fn row_limit(limit: u32) -> Result<u32, Error> {

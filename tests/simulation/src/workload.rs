@@ -143,6 +143,8 @@ impl Workload {
                     Millis(rng.u64(plan.lease_ms.clone()))
                 };
                 let options = AcquireOptions {
+                    mode: Default::default(),
+                    value: None,
                     lease,
                     wait,
                     keep_alive: rng.bool(),
@@ -200,7 +202,10 @@ impl Workload {
                         format!("an acquire exceeded its wait: {result:?}"),
                     );
                 }
-                if let Ok(Outcome::Acquired { lock, key, token }) = result {
+                if let Ok(Outcome::Acquired {
+                    lock, key, token, ..
+                }) = result
+                {
                     let max_hold = match long {
                         true => pick(&mut cx.rng, &[6 * SECOND, 60 * SECOND]),
                         false if one_in(&mut cx.rng, 12) => 15 * SECOND,

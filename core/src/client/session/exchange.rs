@@ -175,7 +175,11 @@ impl Exchange {
         router: &mut Router,
         now: Micros,
     ) {
-        self.urgent = !matches!(request, Request::Acquire { wait, .. } if *wait != Wait::No);
+        self.urgent = match request {
+            Request::Acquire { wait, .. } => *wait == Wait::No,
+            Request::Observe { known, .. } => known.is_none(),
+            _ => true,
+        };
         let connection = &mut router.pool[slot];
         connection.stream.liveness.add_request(self.urgent, now);
         let transmission = connection.send(request, tag, now);
@@ -240,6 +244,12 @@ impl Exchange {
         if let Some(tag) = self.reserved_tag.take() {
             router.unregister_tag(tag);
         }
+    }
+
+    /// Starts over with a request for another key.
+    pub(super) fn restart_with(&mut self, key: Key, router: &mut Router) {
+        self.reset(router);
+        *self = Exchange::new(self.id, self.call, self.opcode, Some(key));
     }
 
     fn unregister(&self, sent: &Transmission, router: &mut Router) {

@@ -78,6 +78,8 @@ impl Inbound<'_> {
             Reply::Free { key, tag, .. } => (Opcode::Inspect, key, tag),
             Reply::Held { ref holder, tag } => (Opcode::Inspect, holder.key, tag),
             Reply::Waiters { key, tag, .. } => (Opcode::Waiters, key, tag),
+            Reply::Holders { key, tag, .. } => (Opcode::Holders, key, tag),
+            Reply::Observed { key, tag, .. } => (Opcode::Observe, key, Some(tag)),
             _ => return self.handle_other(cx),
         };
         self.check_key(key, tag, cx)?;
@@ -98,6 +100,7 @@ impl Inbound<'_> {
             Reply::Pong { tag } => cx.router.pool.handle_pong(self.slot, tag),
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
             Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),
+            Reply::HolderRow { tag, .. } => self.deliver_row(Opcode::Holders, tag, cx),
             Reply::LockRow { tag, .. } => self.deliver_row(Opcode::List, tag, cx),
             Reply::MemberRow { tag, .. } => self.deliver_row(Opcode::Members, tag, cx),
             Reply::Members { tag, .. } => {

@@ -6,6 +6,7 @@ use super::types::{AcquireOptions, LockId, LockStatus, OperationId};
 use crate::error::LostReason;
 use crate::protocol::{Key, Tag, Token};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 const MAX_DETACHED: usize = 100_000;
@@ -29,7 +30,18 @@ pub(super) enum LockState {
     },
 }
 
+/// A lock's relation to a lock set.
+#[derive(Clone)]
+pub(super) enum Membership {
+    Single,
+    /// This operation is acquiring the rest of the set. The lock is renewed until it finishes.
+    Partial(OperationId),
+    /// All locks of the set, in key order.
+    Set(Arc<[LockId]>),
+}
+
 pub(super) struct Lock {
+    pub(super) membership: Membership,
     pub(super) key: Key,
     pub(super) token: Token,
     pub(super) lease: Lease,
@@ -67,6 +79,7 @@ impl Lock {
             key,
             token,
             lease,
+            membership: Membership::Single,
             state: LockState::Held,
             acquired_at: now,
             cancel_tag,
@@ -76,6 +89,14 @@ impl Lock {
             release_called: false,
             renew_until: options.keep_alive.then_some(hold_until),
             maybe_released: false,
+        }
+    }
+
+    /// Adds the lock to a complete set. Its `max_hold` starts now.
+    pub(super) fn join_set(&mut self, set: Arc<[LockId]>, now: Micros) {
+        self.membership = Membership::Set(set);
+        if let Some(until) = &mut self.renew_until {
+            *until = until.saturating_add(now - self.acquired_at);
         }
     }
 
@@ -121,7 +142,9 @@ impl Lock {
             return None;
         }
         let renew_at = self.lease.renew_at();
-        if self.renewals.is_empty() && self.renew_until.is_some_and(|until| renew_at < until) {
+        let renews = matches!(self.membership, Membership::Partial(_))
+            || self.renew_until.is_some_and(|until| renew_at < until);
+        if renews && self.renewals.is_empty() {
             Some(renew_at)
         } else {
             Some(self.lease.lost_at())
@@ -150,6 +173,16 @@ impl Locks {
 
     pub(super) fn get(&self, id: LockId) -> Option<&Lock> {
         self.locks.get(&id)
+    }
+
+    /// Returns the locks of the set that `id` belongs to, or only `id`.
+    pub(super) fn members(&self, id: LockId) -> impl ExactSizeIterator<Item = LockId> + use<> {
+        let set = match self.get(id).map(|lock| &lock.membership) {
+            Some(Membership::Set(set)) => Some(set.clone()),
+            _ => None,
+        };
+        let len = set.as_ref().map_or(1, |set| set.len());
+        (0..len).map(move |index| set.as_ref().map_or(id, |set| set[index]))
     }
 
     pub(super) fn state(&self, id: LockId) -> Option<LockState> {

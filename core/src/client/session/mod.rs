@@ -16,7 +16,7 @@
 //! | `router`, `errors` | Choice of connection, tag lookup, error messages |
 //! | `exchange` | The transmissions and redirects of one request |
 //! | `retry`, `retransmit` | The two delivery policies |
-//! | `lease`, `locks`, `replay` | Held locks and recently released ones |
+//! | `lease`, `locks`, `join`, `replay` | Held locks, calls on sets, and recently released ones |
 //! | `scheduler`, `operation` | Storing and running operations |
 //! | `ops` | The state machines: cancel, release, renew, verify, acquire, query |
 //! | `recovery`, `inbound` | Delivery of connection changes and replies to operations |
@@ -26,6 +26,7 @@ mod errors;
 mod exchange;
 mod identity;
 mod inbound;
+mod join;
 mod lease;
 mod liveness;
 mod locks;
@@ -108,11 +109,13 @@ impl Session {
     }
 
     /// Starts a call. Its [`Event::Completed`] may already be queued when this returns.
-    pub fn submit(&mut self, command: Command, now: Micros) -> CallId {
+    pub fn submit(&mut self, mut command: Command, now: Micros) -> CallId {
         let call = CallId(self.context(now).scheduler.next_id());
-        match self.admit(&command) {
-            Ok(()) => self.execute(command, call),
-            Err(error) => self.cx.complete(call, Err(error)),
+        let members = command.lock_mut().map(|lock| self.cx.locks.members(*lock));
+        match (self.admit(&command), members) {
+            (Err(error), _) => self.cx.complete(call, Err(error)),
+            (Ok(()), Some(set)) if set.len() > 1 => self.execute_for_each(set, command, call),
+            (Ok(()), _) => self.execute(command, call),
         }
         call
     }
@@ -122,34 +125,42 @@ impl Session {
     /// An acquire is withdrawn from the server. A release continues in the background, and `Close`
     /// cannot be cancelled.
     pub fn cancel(&mut self, call: CallId, now: Micros) {
-        self.context(now)
-            .dispatch(call.0, Input::Abort(Error::cancelled()));
+        for part in self.context(now).joins.parts(call) {
+            self.cx.dispatch(part.0, Input::Abort(Error::cancelled()));
+        }
         self.finish_if_done();
     }
 
     /// Returns the state of a lock. If its lease has run out, this also reports the loss.
     pub fn lock_status(&mut self, lock: LockId, now: Micros) -> LockStatus {
         let cx = self.context(now);
-        cx.check_expiry(lock);
         cx.locks
-            .get(lock)
-            .map(|lock| lock.status(now))
+            .members(lock)
+            .for_each(|lock| cx.check_expiry(lock));
+        cx.locks
+            .members(lock)
+            .filter_map(|lock| Some(cx.locks.get(lock)?.status(now)))
+            .min_by_key(|status| status.remaining)
             .unwrap_or_default()
     }
 
     /// Forgets a lock, releasing it in the background if necessary.
     pub fn drop_lock(&mut self, lock: LockId, now: Micros) {
         let cx = self.context(now);
-        Release::implicit(lock, cx);
-        cx.locks.update(lock, |lock| lock.has_handle = false);
+        for lock in cx.locks.members(lock) {
+            Release::implicit(lock, cx);
+            cx.locks.update(lock, |lock| lock.has_handle = false);
+        }
     }
 
     /// Forgets a lock without releasing it. Pending renewals fail with `Cancelled`.
     pub fn detach_lock(&mut self, lock: LockId, now: Micros) {
         let cx = self.context(now);
-        cx.check_expiry(lock);
-        cx.stop_renewals(lock, Error::cancelled);
-        cx.locks.detach(lock);
+        for lock in cx.locks.members(lock) {
+            cx.check_expiry(lock);
+            cx.stop_renewals(lock, Error::cancelled);
+            cx.locks.detach(lock);
+        }
     }
 
     /// Rejects new calls and ends the session once its background operations have finished.
@@ -257,10 +268,10 @@ impl Session {
 
     /// Returns [`LockStatus::held`] without side effects, for the simulator's invariant checks.
     pub fn is_held(&self, lock: LockId, now: Micros) -> bool {
-        self.cx
-            .locks
-            .get(lock)
-            .is_some_and(|lock| lock.is_held(now))
+        let locks = &self.cx.locks;
+        locks
+            .members(lock)
+            .all(|lock| locks.get(lock).is_some_and(|lock| lock.is_held(now)))
     }
 
     fn context(&mut self, now: Micros) -> &mut Context {
@@ -282,13 +293,28 @@ impl Session {
         }
     }
 
+    /// Executes a command once for each lock of a set, and completes `call` with the joint result.
+    fn execute_for_each(
+        &mut self,
+        set: impl ExactSizeIterator<Item = LockId>,
+        mut command: Command,
+        call: CallId,
+    ) {
+        let parts = self.cx.split(call, set.len());
+        for (member, part) in set.zip(parts) {
+            *command.lock_mut().expect("the command names a lock") = member;
+            self.execute(command.clone(), part);
+        }
+    }
+
     fn execute(&mut self, command: Command, call: CallId) {
         let (cx, retry) = (&mut self.cx, self.retry);
         let query = |kind, cx| Query::start(kind, retry, call, cx);
         match command {
             Command::Connect if cx.router.pool.is_any_up() => cx.complete(call, Ok(Outcome::Done)),
             Command::Connect => query(QueryKind::Connect, cx),
-            Command::Acquire { key, options } => Acquire::start(key, options, retry, call, cx),
+            Command::Acquire { key, options } => Acquire::start([key], options, retry, call, cx),
+            Command::AcquireAll { keys, options } => Acquire::start(keys, options, retry, call, cx),
             Command::ReleaseLock { lock } => Release::explicit(lock, call, cx),
             Command::FinishLock { lock } => Release::end_scope(lock, call, cx),
             Command::Attach {
@@ -302,6 +328,12 @@ impl Session {
             Command::Renew { key, token, lease } => Renew::by_token(key, token, lease, call, cx),
             Command::Inspect { key } => query(QueryKind::Inspect { key }, cx),
             Command::Waiters { key, limit } => query(QueryKind::Waiters { key, limit }, cx),
+            Command::Holders { key, limit } => query(QueryKind::Holders { key, limit }, cx),
+            Command::Leader { key } => query(QueryKind::Observe { key, known: None }, cx),
+            Command::Observe { key, known } => {
+                let known = Some(known);
+                Query::start(QueryKind::Observe { key, known }, retry.forever(), call, cx);
+            }
             Command::Locks {
                 prefix,
                 after,
@@ -343,9 +375,15 @@ impl Session {
             cx.dispatch(id, Input::Abort(Error::closed()));
         }
         for lock in cx.locks.ids() {
-            if !cx.locks.is_lost_or_released(lock) {
-                cx.check_expiry(lock);
-                cx.lose_lock(lock, LostReason::Closed);
+            cx.check_expiry(lock);
+            cx.lose_lock(lock, LostReason::Closed);
+            // The other keys of a lost set may still have most of their lease.
+            if cx
+                .locks
+                .get(lock)
+                .is_some_and(|lock| cx.now < lock.lease.expires_at())
+                || !cx.locks.is_lost_or_released(lock)
+            {
                 Release::implicit(lock, cx);
             }
         }

@@ -3,8 +3,9 @@
 use super::connection::Transmission;
 use super::errors::quote_key;
 use super::exchange::{Exchange, RouteState, Trigger};
+use super::join::Joins;
 use super::lease::Lease;
-use super::locks::{LockState, Locks};
+use super::locks::{LockState, Locks, Membership};
 use super::replay::ReplayLog;
 use super::router::Router;
 use super::scheduler::{Scheduler, Task};
@@ -51,6 +52,7 @@ pub(super) struct Context {
     pub(super) now: Micros,
     pub(super) router: Router,
     pub(super) locks: Locks,
+    pub(super) joins: Joins,
     pub(super) replay: ReplayLog,
     pub(super) scheduler: Scheduler<dyn Operation>,
     pub(super) events: VecDeque<Event>,
@@ -62,6 +64,7 @@ impl Context {
             now,
             router,
             locks: Locks::default(),
+            joins: Joins::default(),
             replay: ReplayLog::default(),
             scheduler: Scheduler::new(),
             events: VecDeque::new(),
@@ -116,8 +119,19 @@ impl Context {
         self.scheduler.schedule(task, deadline);
     }
 
+    /// Returns `count` new calls. `call` completes when they all have.
+    pub(super) fn split(&mut self, call: CallId, count: usize) -> Vec<CallId> {
+        let parts: Vec<_> = (0..count)
+            .map(|_| CallId(self.scheduler.next_id()))
+            .collect();
+        self.joins.insert(call, parts.clone());
+        parts
+    }
+
     pub(super) fn complete(&mut self, call: CallId, result: Result<Outcome, Error>) {
-        self.events.push_back(Event::Completed { call, result });
+        if let Some((call, result)) = self.joins.complete(call, result) {
+            self.events.push_back(Event::Completed { call, result });
+        }
     }
 
     /// Logs an event that concerns a lock.
@@ -142,6 +156,10 @@ impl Context {
         exchange.reset(&mut self.router);
         exchange.state = RouteState::Finished;
         if let Some(call) = exchange.call.take() {
+            let result = result.map_err(|error| match exchange.key() {
+                Some(key) if error.key().is_none() => error.with_key(key.decode()),
+                _ => error,
+            });
             self.complete(call, result);
         }
     }
@@ -178,7 +196,7 @@ impl Context {
         }
     }
 
-    /// Reports a held lock as lost. Does nothing in any other state.
+    /// Reports a held lock, and the rest of its set, as lost. Does nothing in any other state.
     pub(super) fn lose_lock(&mut self, id: LockId, reason: LostReason) {
         let Some(lock) = self
             .locks
@@ -191,13 +209,27 @@ impl Context {
             LostReason::Closed => LogLevel::Debug,
             _ => LogLevel::Warn,
         };
-        self.log(level, "lock_lost", &lock.key.clone(), Error::lost(reason));
-        let state = LockState::Lost {
-            reason,
-            needs_release: reason != LostReason::Taken,
-        };
-        self.locks.update(id, |lock| lock.state = state);
-        self.stop_renewals(id, || Error::lost(reason));
-        self.events.push_back(Event::Lost { lock: id, reason });
+        let (key, membership) = (lock.key.clone(), lock.membership.clone());
+        self.log(level, "lock_lost", &key, Error::lost(reason));
+        for member in self.locks.members(id) {
+            if self.locks.state(member) == Some(LockState::Held) {
+                let needs_release = member != id || reason != LostReason::Taken;
+                self.locks.update(member, |lock| {
+                    lock.state = LockState::Lost {
+                        reason,
+                        needs_release,
+                    }
+                });
+                self.stop_renewals(member, || Error::lost(reason));
+                self.events.push_back(Event::Lost {
+                    lock: member,
+                    reason,
+                });
+            }
+        }
+        if let Membership::Partial(acquire) = membership {
+            let error = Error::lost(reason).with_key(key.decode());
+            self.dispatch(acquire, Input::Abort(error));
+        }
     }
 }

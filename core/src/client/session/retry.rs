@@ -35,6 +35,16 @@ pub(super) struct RetryConfig {
     pub(super) retry_for: Micros,
 }
 
+impl RetryConfig {
+    /// Retries until the call is cancelled or every server rejects the client.
+    pub(super) fn forever(self) -> Self {
+        Self {
+            retry_for: Micros::MAX / 4,
+            ..self
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Retry {
     config: RetryConfig,
@@ -331,7 +341,7 @@ impl Retry {
         exchange.redirects = 0;
     }
 
-    fn forget_failures(&mut self) {
+    pub(super) fn forget_failures(&mut self) {
         self.reset_attempts();
         self.retry_deadline = None;
         self.restart_deadline = None;

@@ -70,8 +70,7 @@ impl<T: ?Sized> Scheduler<T> {
         if state != RouteState::Finished {
             self.timers.set(id, deadline);
             self.tasks.insert(id, task);
-        } else if !self.tasks.contains_key(&id) {
-            // Otherwise the task has passed its call, and with it the ID, to a successor.
+        } else {
             self.timers.set(id, None);
         }
     }

@@ -1,10 +1,12 @@
 //! The inputs and outputs of a session.
 
 use crate::client::log::LogRecord;
-use crate::client::types::{FollowRedirects, KeyState, LockPage, Member, Status, Waiters};
+use crate::client::types::{
+    FollowRedirects, Holders, KeyState, Leader, LockPage, Member, Status, Waiters,
+};
 use crate::error::{Error, LostReason};
 use crate::net::Address;
-use crate::protocol::{ClientId, Key, MemberChange, Millis, Token, Wait};
+use crate::protocol::{ClientId, Key, MemberChange, Millis, Mode, Token, Value, Wait};
 use std::time::Duration;
 
 /// Session settings, already validated. Not `Debug`, because they contain the secret.
@@ -46,13 +48,17 @@ pub struct CallId(pub(super) OperationId);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct OperationId(pub(super) u64);
 
-/// Identifies an acquired lock. Never reused.
+/// Identifies an acquired lock. The first lock of a set stands for the whole set. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LockId(pub(super) u64);
 
 /// The options of [`Command::Acquire`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AcquireOptions {
+    /// Which other holders the lock is compatible with.
+    pub mode: Mode,
+    /// The value to publish with the grant.
+    pub value: Option<Value>,
     /// The lease to request.
     pub lease: Millis,
     /// How long to wait for the lock, over all attempts.
@@ -73,6 +79,11 @@ pub enum Command {
     Connect,
     /// Acquires a lock: `Acquired`, or `NotAcquired` with [`Wait::No`].
     Acquire { key: Key, options: AcquireOptions },
+    /// Like `Acquire`, for a lock set. `keys` must be sorted, distinct and not empty.
+    AcquireAll {
+        keys: Vec<Key>,
+        options: AcquireOptions,
+    },
     /// Renews an existing grant and makes it a lock of this session: `Acquired`.
     Attach {
         key: Key,
@@ -87,7 +98,7 @@ pub enum Command {
     RenewLock { lock: LockId, lease: Option<Millis> },
     /// Releases any lock by token: `Confirmed` or `Stale`.
     Release { key: Key, token: Token },
-    /// Releases the current grant of a key, ignoring its minimum hold: `Confirmed` or `Stale`.
+    /// Releases the current grants of a key, ignoring minimum holds: `Confirmed` or `Stale`.
     ForceRelease { key: Key },
     /// Renews any lock by token: `Confirmed` or `Stale`.
     Renew {
@@ -99,6 +110,12 @@ pub enum Command {
     Inspect { key: Key },
     /// Lists the first `limit` waiters for a key: `Waiters`.
     Waiters { key: Key, limit: u32 },
+    /// Lists the first `limit` holders of a key: `Holders`.
+    Holders { key: Key, limit: u32 },
+    /// Looks up the leader of an election: `Leader`.
+    Leader { key: Key },
+    /// Waits until the leader's token differs from `known`, however long an outage lasts: `Leader`.
+    Observe { key: Key, known: Option<Token> },
     /// Lists one page of held locks: `Locks`.
     Locks {
         prefix: Option<Key>,
@@ -123,7 +140,20 @@ impl Command {
             | Command::ForceRelease { key }
             | Command::Renew { key, .. }
             | Command::Inspect { key }
+            | Command::Holders { key, .. }
+            | Command::Leader { key }
+            | Command::Observe { key, .. }
             | Command::Waiters { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Returns the lock of this session that the command applies to, if any.
+    pub(super) fn lock_mut(&mut self) -> Option<&mut LockId> {
+        match self {
+            Command::ReleaseLock { lock }
+            | Command::FinishLock { lock }
+            | Command::RenewLock { lock, .. } => Some(lock),
             _ => None,
         }
     }
@@ -135,11 +165,13 @@ impl Command {
 pub enum Outcome {
     /// The command returns no value.
     Done,
-    /// The lock is held. The receiver must eventually drop or detach `lock`.
+    /// The lock is held. The receiver must eventually drop or detach `lock`. For a set, `others`
+    /// has the keys after the first.
     Acquired {
         lock: LockId,
         key: Key,
         token: Token,
+        others: Vec<(Key, Token)>,
     },
     /// The lock was not available without waiting.
     NotAcquired,
@@ -151,6 +183,10 @@ pub enum Outcome {
     Key(KeyState),
     /// The head of a key's queue.
     Waiters(Waiters),
+    /// The holders of a key.
+    Holders(Holders),
+    /// The leader of an election, if any.
+    Leader(Option<Leader>),
     /// A page of held locks.
     Locks(LockPage),
     /// A server's status.

@@ -1,4 +1,4 @@
-//! Acquires a lock.
+//! Acquires a lock, or the locks of a set one after another.
 //!
 //! All attempts share one tag number, so the server treats them as one request and keeps its place
 //! in the queue. An acquire that ends without a lock leaves nothing behind: unanswered attempts
@@ -11,13 +11,15 @@ use crate::client::session::connection::Transmission;
 use crate::client::session::errors;
 use crate::client::session::exchange::{Action, Exchange, RouteState, Trigger};
 use crate::client::session::lease::Lease;
-use crate::client::session::locks::Lock;
+use crate::client::session::locks::{Lock, Membership};
 use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::{MILLISECOND, Micros, SECOND, earliest, micros};
-use crate::client::session::types::{AcquireOptions, CallId, OperationId, Outcome, Slot};
+use crate::client::session::types::{AcquireOptions, CallId, LockId, OperationId, Outcome, Slot};
 use crate::error::Error;
-use crate::protocol::{Key, Millis, Opcode, Reply, Request, Tag, Token, Wait};
+use crate::protocol::{Key, Millis, Opcode, Reply, Request, Tag, Token, Value, Wait};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// How long after the end of the wait the client still expects the server's own reply.
 const REPLY_GRACE: Micros = SECOND;
@@ -32,6 +34,10 @@ struct UnconfirmedGrant {
 
 pub(crate) struct Acquire {
     key: Key,
+    /// The keys of the set that follow `key`.
+    remaining: VecDeque<Key>,
+    /// The locks of the set that precede `key`.
+    acquired: Vec<LockId>,
     options: AcquireOptions,
     started_at: Micros,
     /// The tag of the current or next transmission.
@@ -47,17 +53,21 @@ pub(crate) struct Acquire {
 
 impl Acquire {
     pub(crate) fn start(
-        key: Key,
+        keys: impl IntoIterator<Item = Key>,
         options: AcquireOptions,
         retry: RetryConfig,
         call: CallId,
         cx: &mut Context,
     ) {
+        let mut keys = keys.into_iter();
+        let key = keys.next().expect("a set is not empty");
         let tag = cx.router.pool.next_tag();
         let mut exchange = cx.new_exchange(Some(call), Opcode::Acquire, Some(&key));
         exchange.reserve_tag(tag, &mut cx.router);
         let acquire = Acquire {
             key,
+            remaining: keys.collect(),
+            acquired: Vec::new(),
             options,
             started_at: cx.now,
             tag,
@@ -144,8 +154,8 @@ impl Acquire {
             lease: self.options.lease,
             wait,
             min_hold: self.options.min_hold,
-            mode: Default::default(),
-            value: None,
+            mode: self.options.mode,
+            value: self.options.value.as_ref().map(Value::as_ref),
             tag: Some(self.tag),
         };
         exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
@@ -205,7 +215,7 @@ impl Acquire {
         exchange.reserve_tag(self.tag, &mut cx.router);
     }
 
-    fn succeed(&self, token: Token, lease: Lease, exchange: &mut Exchange, cx: &mut Context) {
+    fn succeed(&mut self, token: Token, lease: Lease, exchange: &mut Exchange, cx: &mut Context) {
         let key = self.key.clone();
         let lock = Lock::new(
             key.clone(),
@@ -216,7 +226,77 @@ impl Acquire {
             cx.now,
         );
         let lock = cx.locks.insert(lock);
-        cx.finish(exchange, Ok(Outcome::Acquired { lock, key, token }));
+        if self.acquired.is_empty() && self.remaining.is_empty() {
+            let others = Vec::new();
+            return cx.finish(
+                exchange,
+                Ok(Outcome::Acquired {
+                    lock,
+                    key,
+                    token,
+                    others,
+                }),
+            );
+        }
+        self.acquired.push(lock);
+        let Some(next) = self.remaining.pop_front() else {
+            return self.complete_set(exchange, cx);
+        };
+        cx.locks.update(lock, |lock| {
+            lock.membership = Membership::Partial(exchange.id)
+        });
+        self.key = next.clone();
+        self.last_sent_attempt = None;
+        self.retry.forget_failures();
+        exchange.restart_with(next, &mut cx.router);
+        self.restart(exchange, cx);
+    }
+
+    fn complete_set(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+        let mut grants = Vec::new();
+        for &id in &self.acquired {
+            cx.check_expiry(id);
+            let lock = cx.locks.get(id).expect("owned by this operation");
+            if let Some(reason) = lock.status(cx.now).lost {
+                let error = Error::lost(reason).with_key(lock.key.decode());
+                return self.give_up(Err(error), exchange, cx);
+            }
+            grants.push((lock.key.clone(), lock.token));
+        }
+        let (set, now) = (Arc::<[_]>::from(&self.acquired[..]), cx.now);
+        for &id in &self.acquired {
+            cx.locks.update(id, |lock| lock.join_set(set.clone(), now));
+            // The caller expects a full lease on every key.
+            if cx
+                .locks
+                .get(id)
+                .is_some_and(|lock| !lock.lease.is_fresh(now))
+            {
+                Renew::for_lock(id, None, None, cx);
+            }
+        }
+        let (key, token) = grants.remove(0);
+        cx.finish(
+            exchange,
+            Ok(Outcome::Acquired {
+                lock: set[0],
+                key,
+                token,
+                others: grants,
+            }),
+        );
+    }
+
+    /// Releases the locks of an incomplete set.
+    fn roll_back(&mut self, cx: &mut Context) {
+        for id in self.acquired.drain(..) {
+            cx.stop_renewals(id, Error::cancelled);
+            if let Some(lock) = cx.locks.get(id) {
+                let force = self.options.min_hold.is_some();
+                Release::by_token(lock.key.clone(), lock.token, force, None, cx);
+            }
+            cx.locks.remove(id);
+        }
     }
 
     /// Ends the wait without a reply from a server.
@@ -248,6 +328,7 @@ impl Acquire {
         cx: &mut Context,
     ) {
         self.withdraw(None, exchange, cx);
+        self.roll_back(cx);
         cx.finish(exchange, result);
     }
 
@@ -311,6 +392,7 @@ impl Operation for Acquire {
             Input::Refused(error) => self.give_up(Err(error), exchange, cx),
             Input::Abort(error) => {
                 self.withdraw(exchange.sole_transmission(), exchange, cx);
+                self.roll_back(cx);
                 cx.finish(exchange, Err(error));
             }
             Input::Row(_) => {}

@@ -1,4 +1,4 @@
-//! Cancels an abandoned acquire on the server. Always runs in the background.
+//! Cancels an abandoned acquire or observation on the server. Always runs in the background.
 
 use crate::client::session::connection::Transmission;
 use crate::client::session::exchange::{Action, Exchange, Trigger};

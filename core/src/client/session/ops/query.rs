@@ -1,14 +1,19 @@
 //! Queries and membership changes. They are safe to repeat, so each attempt is independent.
 
+use super::cancel::Cancel;
 use super::release::Release;
 use crate::client::session::exchange::{Action, Exchange};
 use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::Micros;
 use crate::client::session::types::{CallId, Outcome, Slot};
-use crate::client::types::{HeldLock, KeyState, LockPage, Member, Status, Waiter, Waiters};
+use crate::client::types::{
+    HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
+};
 use crate::net::Address;
-use crate::protocol::{Holder, Key, MemberChange, Opcode, Prefix, Reply, Request};
+use crate::protocol::{
+    Holder, Key, MemberChange, Opcode, Prefix, Reply, Request, Token, ValueRef, limits,
+};
 
 const MAX_MEMBER_ROWS: usize = 256;
 
@@ -18,13 +23,22 @@ pub(crate) enum QueryKind {
     Inspect {
         key: Key,
     },
-    /// Inspects the key, then passes the call on to a release of the holder's token.
+    /// Lists the key's holders, then releases their tokens.
     ForceRelease {
         key: Key,
     },
     Waiters {
         key: Key,
         limit: u32,
+    },
+    Holders {
+        key: Key,
+        limit: u32,
+    },
+    /// With `known`, the server replies once the leader's token differs from it.
+    Observe {
+        key: Key,
+        known: Option<Option<Token>>,
     },
     Locks {
         prefix: Option<Key>,
@@ -48,10 +62,12 @@ impl Query {
     pub(crate) fn start(kind: QueryKind, retry: RetryConfig, call: CallId, cx: &mut Context) {
         let (opcode, key) = match &kind {
             QueryKind::Connect => (Opcode::Hello, None),
-            QueryKind::Inspect { key } | QueryKind::ForceRelease { key } => {
-                (Opcode::Inspect, Some(key))
-            }
+            QueryKind::Inspect { key } => (Opcode::Inspect, Some(key)),
             QueryKind::Waiters { key, .. } => (Opcode::Waiters, Some(key)),
+            QueryKind::Holders { key, .. } | QueryKind::ForceRelease { key } => {
+                (Opcode::Holders, Some(key))
+            }
+            QueryKind::Observe { key, .. } => (Opcode::Observe, Some(key)),
             QueryKind::Locks { .. } => (Opcode::List, None),
             QueryKind::Status => (Opcode::Status, None),
             QueryKind::Members(_) => (Opcode::Members, None),
@@ -74,7 +90,7 @@ impl Query {
         let tag = cx.router.pool.next_tag();
         let request = match &self.kind {
             QueryKind::Connect => return cx.finish(exchange, Ok(Outcome::Done)),
-            QueryKind::Inspect { key } | QueryKind::ForceRelease { key } => Request::Inspect {
+            QueryKind::Inspect { key } => Request::Inspect {
                 key: key.as_ref(),
                 tag: Some(tag),
             },
@@ -82,6 +98,17 @@ impl Query {
                 key: key.as_ref(),
                 limit: *limit,
                 tag: Some(tag),
+            },
+            QueryKind::Holders { key, .. } | QueryKind::ForceRelease { key } => Request::Holders {
+                key: key.as_ref(),
+                limit: self.row_limit() as u32,
+                after: None,
+                tag: Some(tag),
+            },
+            QueryKind::Observe { key, known } => Request::Observe {
+                key: key.as_ref(),
+                known: *known,
+                tag,
             },
             QueryKind::Locks {
                 prefix,
@@ -105,20 +132,28 @@ impl Query {
     }
 
     fn finish(&self, outcome: Outcome, exchange: &mut Exchange, cx: &mut Context) {
-        match (&self.kind, outcome) {
-            (QueryKind::ForceRelease { key }, Outcome::Key(KeyState::Held(held))) => {
-                let call = exchange.call.take();
-                cx.finish(exchange, Ok(Outcome::Done));
-                Release::by_token(key.clone(), held.token, true, call, cx);
+        let (QueryKind::ForceRelease { key }, Outcome::Holders(holders)) = (&self.kind, &outcome)
+        else {
+            return cx.finish(exchange, Ok(outcome));
+        };
+        if let Some(call) = exchange.call.take_if(|_| !holders.first.is_empty()) {
+            for (held, part) in holders
+                .first
+                .iter()
+                .zip(cx.split(call, holders.first.len()))
+            {
+                Release::by_token(key.clone(), held.token, true, Some(part), cx);
             }
-            (QueryKind::ForceRelease { .. }, _) => cx.finish(exchange, Ok(Outcome::Stale)),
-            (_, outcome) => cx.finish(exchange, Ok(outcome)),
         }
+        cx.finish(exchange, Ok(Outcome::Stale));
     }
 
     fn row_limit(&self) -> usize {
         match self.kind {
-            QueryKind::Waiters { limit, .. } | QueryKind::Locks { limit, .. } => limit as usize,
+            QueryKind::Waiters { limit, .. }
+            | QueryKind::Holders { limit, .. }
+            | QueryKind::Locks { limit, .. } => limit as usize,
+            QueryKind::ForceRelease { .. } => limits::ROWS_MAX as usize,
             _ => 0,
         }
     }
@@ -128,12 +163,14 @@ impl Query {
             Reply::WaiterRow {
                 position,
                 waited,
+                mode,
                 name,
                 address,
                 ..
             } if self.waiters.len() < self.row_limit() => {
                 self.waiters.push(Waiter {
                     position: *position,
+                    mode: *mode,
                     waited: waited.duration(),
                     name: name.decode(),
                     address: (*address).to_owned(),
@@ -153,7 +190,9 @@ impl Query {
                 health,
                 lag,
             }),
-            Reply::LockRow { holder, .. } if self.locks.len() < self.row_limit() => {
+            Reply::LockRow { holder, .. } | Reply::HolderRow { holder, .. }
+                if self.locks.len() < self.row_limit() =>
+            {
                 self.locks.push(held_lock(holder))
             }
             _ => {}
@@ -168,6 +207,15 @@ impl Query {
                 count: *count,
                 first: std::mem::take(&mut self.waiters),
             }),
+            Reply::Holders { count, .. } => Outcome::Holders(Holders {
+                count: *count,
+                first: std::mem::take(&mut self.locks),
+            }),
+            Reply::Observed { leader, .. } => Outcome::Leader(leader.map(|leader| Leader {
+                value: leader.value.map(ValueRef::decode).unwrap_or_default(),
+                token: leader.token,
+                name: leader.name.decode(),
+            })),
             Reply::Listed { .. } => {
                 let locks = std::mem::take(&mut self.locks);
                 let full = locks.len() == self.row_limit();
@@ -210,7 +258,13 @@ impl Operation for Query {
                     self.finish(outcome, exchange, cx);
                 }
             }
-            Input::Refused(error) | Input::Abort(error) => cx.finish(exchange, Err(error)),
+            Input::Refused(error) | Input::Abort(error) => {
+                let pending = exchange.current();
+                cx.finish(exchange, Err(error));
+                if let (QueryKind::Observe { key, .. }, Some(sent)) = (&self.kind, pending) {
+                    Cancel::start(key.clone(), sent.tag, pending, cx);
+                }
+            }
             Input::Confirmation(_) => {}
         }
     }
@@ -224,6 +278,9 @@ fn held_lock(holder: &Holder<'_>) -> HeldLock {
     HeldLock {
         key: holder.key.decode(),
         token: holder.token,
+        mode: holder.mode,
+        holders: holder.holders,
+        value: holder.value.map(ValueRef::decode),
         remaining: holder.remaining.duration(),
         waiters: holder.waiters,
         name: holder.name.decode(),

@@ -13,7 +13,7 @@ use crate::protocol::{Key, Millis, Opcode, Reply, Request, Token};
 /// Keeps a very short lease from flooding an unresponsive server with retransmissions.
 const MIN_INTERVAL: Micros = 25 * MILLISECOND;
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Target {
     /// A grant that need not belong to this session.
     Token,
@@ -136,7 +136,7 @@ impl Renew {
 
     /// `renewed` is `None` if the token is stale.
     fn handle_reply(&mut self, renewed: Option<Lease>, exchange: &mut Exchange, cx: &mut Context) {
-        match (self.target, renewed) {
+        match (self.target.clone(), renewed) {
             (Target::Token, _) => {
                 self.finish(Ok(Outcome::confirmed_if(renewed.is_some())), exchange, cx)
             }
@@ -157,7 +157,16 @@ impl Renew {
                 let (key, token) = (self.key.clone(), self.token);
                 let lock = Lock::new(key.clone(), token, lease, None, &options, cx.now);
                 let lock = cx.locks.insert(lock);
-                self.finish(Ok(Outcome::Acquired { lock, key, token }), exchange, cx);
+                self.finish(
+                    Ok(Outcome::Acquired {
+                        lock,
+                        key,
+                        token,
+                        others: Vec::new(),
+                    }),
+                    exchange,
+                    cx,
+                );
             }
             (Target::Attach(_), None) => {
                 self.finish(Err(Error::lost(LostReason::Taken)), exchange, cx)

@@ -15,6 +15,7 @@ mod reconnect;
 mod release;
 mod restart;
 mod scope;
+mod sets;
 
 use super::time::{MILLISECOND as MS, SECOND};
 use super::types::Slot;
@@ -314,6 +315,8 @@ fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
     Command::Acquire {
         key: Key::encode(key.as_bytes()).expect("a key"),
         options: AcquireOptions {
+            mode: Default::default(),
+            value: None,
             lease: Millis(lease_ms),
             wait,
             keep_alive: false,

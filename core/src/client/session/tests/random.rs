@@ -168,6 +168,8 @@ impl Simulation {
         let command = Command::Acquire {
             key: Key::encode(key.as_bytes()).expect("a key"),
             options: AcquireOptions {
+                mode: Default::default(),
+                value: None,
                 lease: Millis(match self.rng.below(2) {
                     0 => 1000 + self.rng.below(3000),
                     _ => 8_000,
@@ -261,6 +263,7 @@ impl Simulation {
             lock,
             key: held,
             token,
+            ..
         }) = result
         {
             self.granted += 1;

@@ -39,7 +39,10 @@ fn forced_release_retries_same_token() {
     let key = Key::encode(b"k").unwrap();
     let call = h.submit(Command::ForceRelease { key });
     let (slot, line) = h.all_lines().remove(0);
-    h.reply(slot, &format!("I k held 7 10 0 - h:1 {}", tag(&line)));
+    h.reply(
+        slot,
+        &format!("b k 7 10 0 - h:1 {0}\nB k 1 {0}", tag(&line)),
+    );
     h.advance(200 * MS);
     let lines = h.all_lines();
     assert_eq!(lines.len(), 2);

@@ -1,0 +1,122 @@
+//! Leader election.
+
+use super::acquire::Acquire;
+use super::api::Client;
+use super::call::Call;
+use super::session::{Command, Outcome};
+use super::types::Leader;
+use crate::error::Error;
+use crate::protocol::{Key, Token};
+
+/// A leader election, created by [`Client::election`].
+///
+/// The leader is the holder of an exclusive lock, and the other candidates wait in its queue. A
+/// leader can be deposed like any holder, so it must watch [`Lock::lost`](crate::Lock::lost) and
+/// fence its writes. See "Elections" under "Clients" in `docs/semantics.md`.
+///
+/// ```
+/// # async fn schedule_jobs() {}
+/// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+/// let term = client.election("scheduler").campaign("10.0.0.5:80").await?;
+/// tokio::select! {
+///     () = schedule_jobs() => {}
+///     _ = term.lost() => eprintln!("no longer the leader"),
+/// }
+/// term.resign().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Election {
+    client: Client,
+    key: Vec<u8>,
+}
+
+impl Election {
+    pub(super) fn new(client: Client, key: Vec<u8>) -> Self {
+        Self { client, key }
+    }
+
+    /// Waits to become the leader, and then publishes `value` (up to 512 bytes).
+    ///
+    /// The leadership is renewed automatically. Its lease (30 s by default, at least 1 s) bounds
+    /// how long a crashed leader goes unreplaced. Dropping the future withdraws the candidacy.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Client::acquire`].
+    pub fn campaign(&self, value: impl AsRef<[u8]>) -> Acquire {
+        self.client.acquire(&self.key).value(value).keep_alive()
+    }
+
+    /// Returns the current leader, if any. This needs the `inspect` permission.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Client#errors).
+    pub fn leader(&self) -> Call<Option<Leader>> {
+        self.call(|key| Command::Leader { key })
+    }
+
+    /// Waits until the leader's token differs from `known`, and returns the new leader, if any.
+    ///
+    /// The call keeps retrying through failovers and outages until it is cancelled.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Client#errors) other than `ConnectionFailed`.
+    pub fn changed(&self, known: Option<Token>) -> Call<Option<Leader>> {
+        self.call(|key| Command::Observe { key, known })
+    }
+
+    /// Returns an observer that yields the current leader and then each change.
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let mut observer = client.election("scheduler").observe();
+    /// loop {
+    ///     println!("leader: {:?}", observer.recv().await?);
+    /// }
+    /// # }
+    /// ```
+    pub fn observe(&self) -> Observer {
+        Observer {
+            election: self.clone(),
+            known: None,
+        }
+    }
+
+    fn call(&self, command: impl FnOnce(Key) -> Command) -> Call<Option<Leader>> {
+        let command = self.client.key(&self.key).map(command);
+        Call::new(self.client.handle(), command, |outcome, _| match outcome {
+            Outcome::Leader(leader) => leader,
+            other => unreachable!("observe returned {other:?}"),
+        })
+    }
+}
+
+/// Follows the leader of an election. Created by [`Election::observe`].
+#[derive(Debug)]
+pub struct Observer {
+    election: Election,
+    /// The token of the last result, once there is one.
+    known: Option<Option<Token>>,
+}
+
+impl Observer {
+    /// Returns the current leader on the first call, and waits for a change on later ones.
+    ///
+    /// `None` means that there is no leader. Leaders that come and go between two calls are skipped.
+    /// This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Election::leader`], and later those of [`Election::changed`].
+    pub async fn recv(&mut self) -> Result<Option<Leader>, Error> {
+        let leader = match self.known {
+            None => self.election.leader().await?,
+            Some(known) => self.election.changed(known).await?,
+        };
+        self.known = Some(leader.as_ref().map(|leader| leader.token));
+        Ok(leader)
+    }
+}

@@ -1,0 +1,108 @@
+//! Lock sets and observers.
+
+use super::*;
+
+impl Harness {
+    /// Requests the set `a`, `b` with a 3 s lease and a 4 s wait.
+    fn acquire_set(&mut self) -> CallId {
+        let Command::Acquire { key, options } = acquire("a", 3_000, wait_ms(4_000)) else {
+            unreachable!()
+        };
+        let keys = vec![key, Key::encode(b"b").unwrap()];
+        self.submit(Command::AcquireAll { keys, options })
+    }
+
+    /// Takes the unread request that starts with `prefix`.
+    #[track_caller]
+    fn request(&mut self, prefix: &str) -> (Slot, String) {
+        let found = self.sockets.iter_mut().find_map(|(slot, socket)| {
+            let index = socket
+                .lines
+                .iter()
+                .position(|line| line.starts_with(prefix))?;
+            Some((*slot, socket.lines.remove(index)))
+        });
+        found.expect(prefix)
+    }
+
+    #[track_caller]
+    fn respond(&mut self, prefix: &str, reply: &str) {
+        let (slot, line) = self.request(prefix);
+        self.reply(slot, &format!("{reply} {}", tag(&line)));
+    }
+
+    fn hold_set(&mut self) -> LockId {
+        let call = self.acquire_set();
+        self.respond("A a", "A a 1");
+        self.respond("A b", "A b 2");
+        self.grant(call).lock
+    }
+}
+
+#[test]
+fn renews_earlier_keys_and_rolls_back() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire_set();
+    h.advance(250 * MS);
+    h.respond("A a 3 4 ", "A a 1");
+    h.advance(750 * MS);
+    h.respond("K a 1 3 ", "K a ok");
+    h.respond("A b 3 3.75 ", "T b");
+    let error = h.result(call).unwrap().unwrap_err();
+    assert_eq!(
+        (error.kind(), error.key()),
+        (&ErrorKind::WaitTimeout, Some(&b"b"[..]))
+    );
+    h.respond("R a 1", "R a ok");
+    assert_eq!((h.session.lock_count(), h.session.in_flight()), (0, 0));
+}
+
+#[test]
+fn loss_while_waiting_fails_set() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire_set();
+    h.respond("A a", "A a 1");
+    h.advance(SECOND);
+    h.respond("K a", "K a stale");
+    assert!(matches!(h.error(call), ErrorKind::LockLost { .. }));
+    h.request("C b");
+}
+
+#[test]
+fn losing_one_key_loses_set() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold_set();
+    let renew = h.submit(Command::RenewLock { lock, lease: None });
+    h.respond("K b 2", "K b stale");
+    assert!(matches!(h.error(renew), ErrorKind::LockLost { .. }));
+    assert_eq!(h.status(lock).lost, Some(LostReason::Taken));
+    h.submit(Command::Close);
+    h.request("R a 1");
+}
+
+#[test]
+fn release_waits_for_every_key() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold_set();
+    let release = h.submit(Command::ReleaseLock { lock });
+    h.respond("R a 1", "R a ok");
+    assert_eq!(h.result(release), None);
+    h.respond("R b 2", "R b stale");
+    assert_eq!(h.result(release), Some(Ok(Outcome::Stale)));
+}
+
+#[test]
+fn observer_survives_outage() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (key, known) = (Key::encode(b"e").unwrap(), Some(token(7)));
+    let call = h.submit(Command::Observe { key, known });
+    h.advance(600 * SECOND);
+    assert_eq!(h.result(call), None);
+    while h.sockets.is_empty() {
+        h.advance(MS);
+    }
+    h.accept_all();
+    let (slot, line) = h.request("O e 7");
+    h.cancel(call);
+    assert_eq!(h.line(slot), format!("C e {}", tag(&line)));
+}
