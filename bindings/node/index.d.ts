@@ -6,6 +6,21 @@
 /** A lock key of 1 to 512 bytes. A string and its UTF-8 encoding are the same key. */
 export type Key = string | Uint8Array
 
+/**
+ * One key, or a lock set of 1 to 1,024 keys.
+ *
+ * The keys of a set are sorted, deduplicated and acquired in that order within one `waitMs`, so sets
+ * cannot deadlock with each other. Earlier keys are renewed during the wait and released on failure.
+ * Losing one key loses the set. See docs/semantics.md, "Lock sets".
+ *
+ * @example
+ * await client.withLock([from, to], (set) => transfer(set.tokenFor(from), set.tokenFor(to)))
+ */
+export type Keys = Key | readonly Key[]
+
+/** How a key is held or requested. A `'permit'` belongs to a semaphore. */
+export type Mode = 'exclusive' | 'shared' | 'permit'
+
 /** A fencing token, or its decimal string. `toJSON()` methods return tokens as strings. */
 export type Token = bigint | string
 
@@ -75,6 +90,17 @@ export interface TryAcquireOptions extends AttachOptions {
    * expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: 0.
    */
   minHoldMs?: number
+  /**
+   * Shared locks can be held together. All requests wait in one FIFO queue, so a reader never
+   * overtakes a waiting writer. A shared lock cannot be upgraded. Default: `'exclusive'`.
+   */
+  mode?: 'exclusive' | 'shared'
+  /**
+   * Requests one permit of a semaphore that admits this many holders. While the key is in use, a
+   * request with another limit, or with none, is {@link Refused} with the reason `conflict`. Permits
+   * are held concurrently, so their tokens cannot fence a single resource.
+   */
+  limit?: number
 }
 
 export interface AcquireOptions extends TryAcquireOptions {
@@ -126,7 +152,7 @@ export class Client implements AsyncDisposable {
    *   await lock.release()
    * }
    */
-  acquire(key: Key, options?: AcquireOptions): Promise<Lock>
+  acquire(key: Keys, options?: AcquireOptions): Promise<Lock>
 
   /**
    * Like {@link Client.acquire}, but resolves to `null` instead of waiting in the queue.
@@ -135,7 +161,7 @@ export class Client implements AsyncDisposable {
    * await using lock = await client.tryAcquire('report')
    * if (lock !== null) await buildReport()
    */
-  tryAcquire(key: Key, options?: TryAcquireOptions): Promise<Lock | null>
+  tryAcquire(key: Keys, options?: TryAcquireOptions): Promise<Lock | null>
 
   /**
    * Acquires `key`, runs `body`, releases the lock and resolves to the result of `body`.
@@ -149,9 +175,9 @@ export class Client implements AsyncDisposable {
    * @example
    * await client.withLock('order:42', { waitMs: 5_000 }, (lock) => updateOrder(lock.token))
    */
-  withLock<T>(key: Key, body: (lock: Lock) => T | PromiseLike<T>): Promise<T>
+  withLock<T>(key: Keys, body: (lock: Lock) => T | PromiseLike<T>): Promise<T>
   withLock<T>(
-    key: Key,
+    key: Keys,
     options: AcquireOptions | undefined,
     body: (lock: Lock) => T | PromiseLike<T>,
   ): Promise<T>
@@ -170,12 +196,18 @@ export class Client implements AsyncDisposable {
   locked(key: Key, options?: CallOptions): Promise<boolean>
 
   /**
-   * Releases the current grant of `key`, ignoring its `minHoldMs`. Resolves to `false` if there is
+   * Releases all current grants of `key`, ignoring `minHoldMs`. Resolves to `false` if there are
    * none. The holder keeps running until its next renewal or release. Cannot be aborted.
    */
   forceRelease(key: Key): Promise<boolean>
 
-  /** Returns the holder of `key` and the number of waiters. */
+  /** Returns a handle to the leader election on `key`, without contacting a server. */
+  election(key: Key): Election
+
+  /** Returns the first `limit` holders of `key` (default: 1,000) and their number. */
+  holders(key: Key, options?: CallOptions & { limit?: number }): Promise<Holders>
+
+  /** Returns the latest holder of `key` and the number of waiters. */
   inspect(key: Key, options?: CallOptions): Promise<KeyState>
 
   /** Returns the first `limit` waiters for `key` (default: 1,000) and the length of the queue. */
@@ -219,16 +251,65 @@ export class Client implements AsyncDisposable {
 }
 
 /**
- * An acquired lock. It is held until it is released or lost, or the process exits. Garbage
+ * A leader election. The leader holds an exclusive lock, and the other candidates wait in its queue.
+ * Calls fail like those of {@link Client}. See docs/semantics.md, "Elections".
+ */
+export class Election {
+  private constructor()
+
+  /**
+   * Waits to become the leader, and then publishes `value` (up to 512 bytes). The leadership is
+   * renewed automatically; `leaseMs` bounds how long a crashed leader goes unreplaced. Aborting
+   * withdraws the candidacy.
+   *
+   * @example
+   * await using term = await client.election('scheduler').campaign('10.0.0.5:80')
+   * await scheduleJobs({ signal: term.lostSignal })
+   */
+  campaign(
+    value: string | Uint8Array,
+    options?: Pick<AcquireOptions, 'leaseMs' | 'waitMs' | 'maxHoldMs' | 'onLost' | 'signal'>,
+  ): Promise<Lock>
+
+  /** Returns the current leader, or `null`. */
+  leader(options?: CallOptions): Promise<Leader | null>
+
+  /**
+   * Yields the current leader, or `null`, and then each change. Leaders that come and go between two
+   * iterations are skipped. After the first result it survives outages; stop it with `break` or `signal`.
+   *
+   * @example
+   * for await (const leader of election.observe({ signal })) console.log(leader?.value)
+   */
+  observe(options?: CallOptions): AsyncGenerator<Leader | null, never, void>
+}
+
+export interface Leader {
+  /** The value that the leader campaigned with, as a string if it is valid UTF-8. */
+  value: string | Uint8Array
+  /** The fencing token of this leadership. */
+  token: bigint
+  /** The leader's client name. */
+  name: string | null
+}
+
+/**
+ * An acquired lock, permit, lock set or leadership.
+ *
+ * It is held until it is released or lost, or the process exits. Garbage
  * collection only logs a warning. See docs/semantics.md, "Leases".
  */
 export class Lock implements AsyncDisposable {
   private constructor()
 
-  /** The key, as a string or as bytes, depending on how it was passed. */
+  /** The key, as it was passed. For a set, this is the first of {@link Lock.keys}. */
   readonly key: Key
   /** The fencing token to pass to the protected resource. See {@link Fence}. */
   readonly token: bigint
+  /** All keys that the lock covers, sorted, as strings if they are valid UTF-8. */
+  readonly keys: Key[]
+  /** Returns the fencing token of one key of a set. Throws `RangeError` for any other key. */
+  tokenFor(key: Key): bigint
   /** The lease of the acquire, or of the latest renewal that extended it. */
   readonly leaseMs: number
   /** A lower bound on the time until the lease expires; 0 once the lock is lost or released. */
@@ -262,6 +343,9 @@ export class Lock implements AsyncDisposable {
    * @throws {@link ReleaseUnconfirmed} if no server confirms the release within 5 s.
    */
   release(): Promise<boolean>
+
+  /** Gives up the leadership of an {@link Election}. The same as {@link Lock.release}. */
+  resign(): Promise<boolean>
 
   /**
    * Asserts that the lock is held, without contacting the server.
@@ -317,20 +401,25 @@ export interface LogRecord {
 
 /** The result of {@link Client.inspect}. The fields are those of {@link HeldLock}. */
 export type KeyState =
+  | ({ held: true } & Omit<HeldLock, 'key' | 'keyBytes'>)
   | {
-      held: true
+      held: false
       waiters: number
-      token: bigint
-      remainingMs: number
-      name: string | null
-      address: string
+      token: null
+      remainingMs: null
+      name: null
+      address: null
+      mode: null
+      limit: null
+      holders: 0
+      value: null
     }
-  | { held: false; waiters: number; token: null; remainingMs: null; name: null; address: null }
 
 export interface Waiter {
   /** Position in the queue, starting at 1. */
   position: number
   waitedMs: number
+  mode: Mode
   /** The waiter's client name. */
   name: string | null
   /** The waiter's network address. */
@@ -349,6 +438,13 @@ export interface HeldLock {
   key: string
   /** The exact key. */
   keyBytes: Uint8Array
+  mode: Mode
+  /** The limit of a semaphore. */
+  limit: number | null
+  /** The number of holders of the key. */
+  holders: number
+  /** The value that a leader published. */
+  value: string | Uint8Array | null
   token: bigint
   /** Time until the lease expires. */
   remainingMs: number
@@ -358,6 +454,12 @@ export interface HeldLock {
   name: string | null
   /** The holder's network address. */
   address: string
+}
+
+export interface Holders {
+  count: number
+  /** The first holders, in token order. */
+  first: HeldLock[]
 }
 
 export interface LockPage {
@@ -501,11 +603,12 @@ export class Fence {
   constructor()
 
   /**
-   * Records `token` as the highest token of `key`.
+   * Records `token` as the highest token of `key`. With `mode: 'shared'`, it is compared only with
+   * the tokens of writers, so readers do not reject each other.
    *
    * @throws {@link StaleToken} if a higher token is already recorded.
    */
-  check(key: Key, token: Token): void
+  check(key: Key, token: Token, options?: { mode?: 'exclusive' | 'shared' }): void
   /** Returns the highest token recorded for `key`, or `null`. */
   highest(key: Key): bigint | null
   /** Removes the entry for `key`, after which any token is accepted. */

@@ -3,6 +3,7 @@
 module.exports = {
   Client: require('./lib/client').Client,
   Lock: require('./lib/lock').Lock,
+  Election: require('./lib/election').Election,
   Server: require('./lib/server').Server,
   Fence: require('./lib/fence').Fence,
   ...require('./lib/errors').classes,

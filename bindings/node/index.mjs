@@ -3,6 +3,7 @@ import fairlock from './index.js'
 export const {
   Client,
   Lock,
+  Election,
   Server,
   Fence,
   FairlockError,

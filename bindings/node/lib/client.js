@@ -1,6 +1,7 @@
 'use strict'
 
 const { throwIfAborted } = require('./abort')
+const { Election } = require('./election')
 const { convertErrors, rangeError, typeError } = require('./errors')
 const { Lock, RENEW_OPTIONS } = require('./lock')
 const native = require('./native')
@@ -31,14 +32,19 @@ const ATTACH_OPTIONS = {
   maxHoldMs: validate.number,
   onLost: validate.callback,
 }
-const TRY_ACQUIRE_OPTIONS = { ...ATTACH_OPTIONS, minHoldMs: validate.number }
+const TRY_ACQUIRE_OPTIONS = {
+  ...ATTACH_OPTIONS,
+  minHoldMs: validate.number,
+  mode: validate.mode,
+  limit: validate.number,
+}
 const ACQUIRE_OPTIONS = {
   ...TRY_ACQUIRE_OPTIONS,
   waitMs: validate.number,
   blocking: validate.boolean,
 }
-const WAITERS_OPTIONS = { ...CALL_OPTIONS, limit: validate.number }
-const LOCKS_OPTIONS = { ...WAITERS_OPTIONS, prefix: validate.bytes, after: validate.bytes }
+const LISTING_OPTIONS = { ...CALL_OPTIONS, limit: validate.number }
+const LOCKS_OPTIONS = { ...LISTING_OPTIONS, prefix: validate.bytes, after: validate.bytes }
 
 /** Documented in index.d.ts. */
 class Client {
@@ -84,7 +90,7 @@ class Client {
   }
 
   async #acquire(key, options, scoped) {
-    key = ownedKey(key)
+    key = ownedKeys(key)
     const { blocking, waitMs, onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
     if (blocking === false && waitMs !== undefined) {
       throw rangeError(`waitMs cannot be combined with blocking: false, got ${waitMs}`)
@@ -94,7 +100,7 @@ class Client {
   }
 
   async tryAcquire(key, options = {}) {
-    key = ownedKey(key)
+    key = ownedKeys(key)
     const { onLost, signal } = validate.options(options, TRY_ACQUIRE_OPTIONS)
     const nativeLock = await call((id) => this.#native.tryAcquire(id, key, options), signal)
     return nativeLock === null ? null : new Lock(internal, nativeLock, key, onLost)
@@ -127,6 +133,10 @@ class Client {
     return result
   }
 
+  election(key) {
+    return new Election(internal, this.#native, ownedKey(key))
+  }
+
   async inspect(key, options) {
     validate.bytes(key, 'key')
     const { signal } = validate.options(options, CALL_OPTIONS)
@@ -139,9 +149,17 @@ class Client {
     return await call((id) => this.#native.locked(id, key), signal)
   }
 
+  async holders(key, options) {
+    validate.bytes(key, 'key')
+    const { limit, signal } = validate.options(options, LISTING_OPTIONS)
+    const holders = await call((id) => this.#native.holders(id, key, limit), signal)
+    holders.first.forEach(serializable)
+    return holders
+  }
+
   async waiters(key, options) {
     validate.bytes(key, 'key')
-    const { limit, signal } = validate.options(options, WAITERS_OPTIONS)
+    const { limit, signal } = validate.options(options, LISTING_OPTIONS)
     return await call((id) => this.#native.waiters(id, key, limit), signal)
   }
 
@@ -198,6 +216,11 @@ class Client {
 function ownedKey(key) {
   validate.bytes(key, 'key')
   return typeof key === 'string' ? key : new Uint8Array(key)
+}
+
+/** Like `ownedKey`, but also accepts the array of a lock set. */
+function ownedKeys(keys) {
+  return Array.isArray(keys) ? Array.from(keys, ownedKey) : ownedKey(keys)
 }
 
 module.exports = { Client }

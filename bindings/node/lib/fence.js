@@ -8,10 +8,12 @@ const validate = require('./validate')
 class Fence {
   #native = new (native().Fence)()
 
-  check(key, token) {
+  check(key, token, options) {
     validate.bytes(key, 'key')
     token = validate.token(token)
-    convertErrors(() => this.#native.check(key, token), key)
+    const { mode } = validate.options(options, { mode: validate.mode })
+    const check = mode === 'shared' ? 'checkShared' : 'check'
+    convertErrors(() => this.#native[check](key, token), key)
   }
 
   highest(key) {

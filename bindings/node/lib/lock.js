@@ -1,6 +1,6 @@
 'use strict'
 
-const { fromNative, typeError } = require('./errors')
+const { fromNative, rangeError, typeError } = require('./errors')
 const { call, submit } = require('./queue')
 const { asyncDispose, customInspect, formatObject, internal, toJSON } = require('./util')
 const validate = require('./validate')
@@ -17,7 +17,7 @@ class Lock {
   constructor(guard, nativeLock, key, onLost) {
     if (guard !== internal) throw typeError('illegal constructor; use client.acquire()')
     this.#native = nativeLock
-    this.#key = key
+    this.#key = Array.isArray(key) ? nativeLock.keys()[0] : key
     if (onLost === undefined) return
     const signal = this.lostSignal
     // If the lock is already lost, let the caller receive it before `onLost` runs.
@@ -31,6 +31,17 @@ class Lock {
 
   get token() {
     return this.#native.token()
+  }
+
+  get keys() {
+    return this.#native.keys()
+  }
+
+  tokenFor(key) {
+    validate.bytes(key, 'key')
+    const token = this.#native.tokenFor(key)
+    if (token === null) throw rangeError(`the lock does not cover key "${key}"`)
+    return token
   }
 
   get leaseMs() {
@@ -71,6 +82,10 @@ class Lock {
 
   release() {
     return call((id) => this.#native.release(id))
+  }
+
+  resign() {
+    return this.release()
   }
 
   async [asyncDispose]() {

@@ -57,6 +57,13 @@ function token(value) {
   return number
 }
 
+function mode(value, name) {
+  string(value, name)
+  if (value !== 'exclusive' && value !== 'shared') {
+    throw rangeError(`${name} must be 'exclusive' or 'shared', got ${JSON.stringify(value)}`)
+  }
+}
+
 function scalar(value, name) {
   if (!['string', 'number', 'boolean'].includes(typeof value)) {
     throw invalidType(value, name, 'a string, a number or a boolean')
@@ -93,6 +100,7 @@ module.exports = {
   boolean: ofType('boolean'),
   bytes,
   callback: ofType('function'),
+  mode,
   number: ofType('number'),
   options,
   scalar,

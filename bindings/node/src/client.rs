@@ -1,10 +1,10 @@
 //! The native half of `lib/client.js`.
 
-use crate::convert::{Key, key_bytes, to_duration, to_limit, to_token};
+use crate::convert::{Key, Keys, key_bytes, owned_key_bytes, to_duration, to_limit, to_token};
 use crate::error::{ErrorInfo, Result};
 use crate::lock::Lock;
 use crate::queue::{CallId, CompletionQueue};
-use crate::types::{KeyState, LockPage, Status, Waiters};
+use crate::types::{Holders, KeyState, Leader, LockPage, Status, Waiters};
 use fairlock::{Acquire, DEFAULT_LEASE, FollowRedirects};
 use napi::bindgen_prelude::{BigInt, Either, Uint8Array};
 use napi_derive::napi;
@@ -59,18 +59,16 @@ impl Client {
     pub fn acquire(
         &self,
         id: CallId,
-        key: Key<'_>,
+        keys: Keys<'_>,
         options: Option<AcquireOptions>,
         scoped: bool,
     ) -> Result<()> {
         let options = options.unwrap_or_default();
-        let mut acquire = options.apply(self.inner.acquire(key_bytes(&key)))?;
-        if let Some(millis) = options.wait_ms.filter(|millis| *millis != f64::INFINITY) {
-            acquire = acquire.wait(to_duration("waitMs", millis)?);
-        }
-        if options.blocking == Some(false) {
-            acquire = acquire.deadline(Instant::now());
-        }
+        let mut acquire = options.apply_with_wait(match &keys {
+            Keys::A(text) => self.inner.acquire(text),
+            Keys::B(bytes) => self.inner.acquire(&bytes[..]),
+            Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
+        })?;
         if scoped && options.keep_alive.is_none() {
             acquire = acquire.scoped();
         }
@@ -79,8 +77,12 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
-    pub fn try_acquire(&self, id: CallId, key: Key<'_>, options: AcquireOptions) -> Result<()> {
-        let acquire = options.apply(self.inner.try_acquire(key_bytes(&key)))?;
+    pub fn try_acquire(&self, id: CallId, keys: Keys<'_>, options: AcquireOptions) -> Result<()> {
+        let acquire = options.apply(match &keys {
+            Keys::A(text) => self.inner.try_acquire(text),
+            Keys::B(bytes) => self.inner.try_acquire(&bytes[..]),
+            Keys::C(set) => self.inner.try_acquire_all(set.iter().map(owned_key_bytes)),
+        })?;
         let wrap = self.wrap_lock();
         self.queue
             .submit(id, acquire.into(), |lock: Option<_>| lock.map(wrap));
@@ -97,6 +99,43 @@ impl Client {
     ) -> Result<()> {
         let attach = options.apply(self.inner.attach(key_bytes(&key), to_token(&token)?))?;
         self.queue.submit(id, attach.into(), self.wrap_lock());
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn campaign(
+        &self,
+        id: CallId,
+        key: Key<'_>,
+        value: Key<'_>,
+        options: AcquireOptions,
+    ) -> Result<()> {
+        let election = self.inner.election(key_bytes(&key));
+        let campaign = options.apply_with_wait(election.campaign(key_bytes(&value)))?;
+        self.queue.submit(id, campaign.into(), self.wrap_lock());
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn leader(&self, id: CallId, key: Key<'_>) {
+        let call = self.inner.election(key_bytes(&key)).leader();
+        self.queue
+            .submit(id, call, |leader| leader.map(Leader::from));
+    }
+
+    #[napi(catch_unwind)]
+    pub fn leader_changed(&self, id: CallId, key: Key<'_>, known: Option<BigInt>) -> Result<()> {
+        let known = known.as_ref().map(to_token).transpose()?;
+        let call = self.inner.election(key_bytes(&key)).changed(known);
+        self.queue
+            .submit(id, call, |leader| leader.map(Leader::from));
+        Ok(())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn holders(&self, id: CallId, key: Key<'_>, limit: Option<f64>) -> Result<()> {
+        let call = self.inner.holders(key_bytes(&key), to_limit(limit)?);
+        self.queue.submit(id, call, Holders::from);
         Ok(())
     }
 
@@ -189,14 +228,32 @@ pub(crate) struct AcquireOptions {
     pub min_hold_ms: Option<f64>,
     pub max_hold_ms: Option<f64>,
     pub wait_ms: Option<f64>,
+    pub mode: Option<String>,
+    pub limit: Option<f64>,
     pub blocking: Option<bool>,
 }
 
 impl AcquireOptions {
+    fn apply_with_wait(&self, mut acquire: Acquire) -> Result<Acquire> {
+        if let Some(millis) = self.wait_ms.filter(|millis| *millis != f64::INFINITY) {
+            acquire = acquire.wait(to_duration("waitMs", millis)?);
+        }
+        if self.blocking == Some(false) {
+            acquire = acquire.deadline(Instant::now());
+        }
+        self.apply(acquire)
+    }
+
     /// Applies the options that do not concern waiting.
     fn apply<T: Send + 'static>(&self, mut acquire: Acquire<T>) -> Result<Acquire<T>> {
         if let Some(millis) = self.lease_ms {
             acquire = acquire.lease(to_duration("leaseMs", millis)?);
+        }
+        if self.mode.as_deref() == Some("shared") {
+            acquire = acquire.shared();
+        }
+        if self.limit.is_some() {
+            acquire = acquire.limit(to_limit(self.limit)?);
         }
         if self.keep_alive == Some(true) {
             acquire = acquire.keep_alive();

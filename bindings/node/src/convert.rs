@@ -3,7 +3,7 @@
 use crate::error::{ErrorInfo, Result};
 use fairlock::__internal::DEFAULT_ROWS;
 use fairlock::Token;
-use napi::bindgen_prelude::{BigInt, Either, Uint8Array, Uint8ArraySlice};
+use napi::bindgen_prelude::{BigInt, Either, Either3, Uint8Array, Uint8ArraySlice};
 use std::time::Duration;
 
 /// A string or bytes. `lib/validate.js` has already rejected strings with lone surrogates.
@@ -16,8 +16,18 @@ pub(crate) fn key_bytes<'a>(key: &'a Key<'_>) -> &'a [u8] {
     }
 }
 
-/// A key in an error or log record: a string if it is valid UTF-8, and bytes otherwise.
+/// A key or value. The addon returns a string if it is valid UTF-8, and bytes otherwise.
 pub(crate) type OwnedKey = Either<String, Uint8Array>;
+
+/// One key, or the keys of a lock set.
+pub(crate) type Keys<'a> = Either3<String, Uint8ArraySlice<'a>, Vec<OwnedKey>>;
+
+pub(crate) fn owned_key_bytes(key: &OwnedKey) -> &[u8] {
+    match key {
+        Either::A(text) => text.as_bytes(),
+        Either::B(bytes) => bytes,
+    }
+}
 
 pub(crate) fn to_owned_key(key: &[u8]) -> OwnedKey {
     String::from_utf8(key.to_vec()).map_or_else(
@@ -50,7 +60,7 @@ pub(crate) fn to_token(value: &BigInt) -> Result<Token> {
         .ok_or_else(|| ErrorInfo::range_error("token must be between 1 and 2^63 - 1".to_owned()))
 }
 
-/// Converts the row limit of a listing. The core checks its range.
+/// Converts the limit of a listing or semaphore. The core checks its range.
 pub(crate) fn to_limit(limit: Option<f64>) -> Result<u32> {
     match limit {
         None => Ok(DEFAULT_ROWS),

@@ -25,6 +25,13 @@ impl Fence {
     }
 
     #[napi(catch_unwind)]
+    pub fn check_shared(&self, key: Key<'_>, token: BigInt) -> Result<()> {
+        Ok(self
+            .inner
+            .check_shared(key_bytes(&key), to_token(&token)?)?)
+    }
+
+    #[napi(catch_unwind)]
     pub fn highest(&self, key: Key<'_>) -> Option<BigInt> {
         Some(self.inner.highest(key_bytes(&key))?.get().into())
     }

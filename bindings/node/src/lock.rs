@@ -1,6 +1,6 @@
 //! The native half of `lib/lock.js`.
 
-use crate::convert::{to_duration, to_millis, to_owned_key};
+use crate::convert::{Key, OwnedKey, key_bytes, to_duration, to_millis, to_owned_key};
 use crate::error::{ErrorInfo, Result};
 use crate::queue::{CallId, Completer, CompletionQueue};
 use crate::types::LogRecord;
@@ -26,6 +26,19 @@ impl Lock {
     #[napi(catch_unwind)]
     pub fn token(&self) -> BigInt {
         self.inner.token().get().into()
+    }
+
+    #[napi(catch_unwind)]
+    pub fn keys(&self) -> Vec<OwnedKey> {
+        self.inner
+            .tokens()
+            .map(|(key, _)| to_owned_key(key))
+            .collect()
+    }
+
+    #[napi(catch_unwind)]
+    pub fn token_for(&self, key: Key<'_>) -> Option<BigInt> {
+        Some(self.inner.token_for(key_bytes(&key))?.get().into())
     }
 
     #[napi(catch_unwind)]

@@ -14,6 +14,10 @@ pub(crate) struct KeyState {
     pub remaining_ms: Option<f64>,
     pub name: Option<String>,
     pub address: Option<String>,
+    pub mode: Option<&'static str>,
+    pub limit: Option<u32>,
+    pub holders: f64,
+    pub value: Option<OwnedKey>,
 }
 
 #[napi(object, object_from_js = false, use_nullable = true)]
@@ -22,9 +26,26 @@ pub(crate) struct HeldLock {
     pub key_bytes: Uint8Array,
     pub token: BigInt,
     pub remaining_ms: f64,
+    pub mode: &'static str,
+    pub limit: Option<u32>,
+    pub holders: f64,
+    pub value: Option<OwnedKey>,
     pub waiters: f64,
     pub name: Option<String>,
     pub address: String,
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub(crate) struct Holders {
+    pub count: f64,
+    pub first: Vec<HeldLock>,
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub(crate) struct Leader {
+    pub value: OwnedKey,
+    pub token: BigInt,
+    pub name: Option<String>,
 }
 
 #[napi(object, object_from_js = false, use_nullable = true)]
@@ -37,6 +58,7 @@ pub(crate) struct LockPage {
 pub(crate) struct Waiter {
     pub position: f64,
     pub waited_ms: f64,
+    pub mode: &'static str,
     pub name: Option<String>,
     pub address: String,
 }
@@ -84,6 +106,10 @@ impl From<fairlock::KeyState> for KeyState {
             },
             fairlock::KeyState::Held(lock) => Self {
                 held: true,
+                mode: Some(lock.mode.as_str()),
+                limit: lock.mode.limit().map(u32::from),
+                holders: lock.holders as f64,
+                value: lock.value.as_deref().map(to_owned_key),
                 waiters: lock.waiters as f64,
                 token: Some(BigInt::from(lock.token.get())),
                 remaining_ms: Some(to_millis(lock.remaining)),
@@ -102,9 +128,32 @@ impl From<fairlock::HeldLock> for HeldLock {
             key_bytes: Uint8Array::new(lock.key),
             token: BigInt::from(lock.token.get()),
             remaining_ms: to_millis(lock.remaining),
+            mode: lock.mode.as_str(),
+            limit: lock.mode.limit().map(u32::from),
+            holders: lock.holders as f64,
+            value: lock.value.as_deref().map(to_owned_key),
             waiters: lock.waiters as f64,
             name: lock.name.map(lossy_string),
             address: lock.address,
+        }
+    }
+}
+
+impl From<fairlock::Holders> for Holders {
+    fn from(holders: fairlock::Holders) -> Self {
+        Self {
+            count: holders.count as f64,
+            first: holders.first.into_iter().map(HeldLock::from).collect(),
+        }
+    }
+}
+
+impl From<fairlock::Leader> for Leader {
+    fn from(leader: fairlock::Leader) -> Self {
+        Self {
+            value: to_owned_key(&leader.value),
+            token: leader.token.get().into(),
+            name: leader.name.map(lossy_string),
         }
     }
 }
@@ -123,6 +172,7 @@ impl From<fairlock::Waiter> for Waiter {
         Self {
             position: waiter.position as f64,
             waited_ms: to_millis(waiter.waited),
+            mode: waiter.mode.as_str(),
             name: waiter.name.map(lossy_string),
             address: waiter.address,
         }

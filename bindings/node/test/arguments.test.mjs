@@ -26,7 +26,7 @@ const badKeys = {
     1n,
     true,
     {},
-    ['k'],
+    [1],
     new Uint16Array(2),
     new ArrayBuffer(2),
     new DataView(new ArrayBuffer(2)),
@@ -317,8 +317,7 @@ test('invalid fence arguments throw', () => {
     assert.throws(() => fence.check(key, 1n), { name: 'TypeError' })
   for (const token of [0n, -1n, 2n ** 63n, 2n ** 64n + 1n])
     assert.throws(() => fence.check('k', token), { name: 'RangeError' })
-  for (const token of [1, null])
-    assert.throws(() => fence.check('k', token), { name: 'TypeError' })
+  for (const token of [1, null]) assert.throws(() => fence.check('k', token), { name: 'TypeError' })
 })
 
 test('private constructors throw', () => {

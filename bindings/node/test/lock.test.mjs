@@ -50,6 +50,10 @@ test('acquire, inspect, release', async (t) => {
     remainingMs: null,
     name: null,
     address: null,
+    mode: null,
+    limit: null,
+    holders: 0,
+    value: null,
   })
 })
 

@@ -1,0 +1,55 @@
+'use strict'
+
+const { typeError } = require('./errors')
+const { Lock } = require('./lock')
+const { call } = require('./queue')
+const { internal, serializable } = require('./util')
+const validate = require('./validate')
+
+const CALL_OPTIONS = { signal: validate.signal }
+const CAMPAIGN_OPTIONS = {
+  ...CALL_OPTIONS,
+  leaseMs: validate.number,
+  waitMs: validate.number,
+  maxHoldMs: validate.number,
+  onLost: validate.callback,
+}
+
+/** Documented in index.d.ts. */
+class Election {
+  #client
+  #key
+
+  constructor(guard, nativeClient, key) {
+    if (guard !== internal) throw typeError('illegal constructor; use client.election()')
+    this.#client = nativeClient
+    this.#key = key
+  }
+
+  async campaign(value, options = {}) {
+    validate.bytes(value, 'value')
+    const { onLost, signal } = validate.options(options, CAMPAIGN_OPTIONS)
+    const start = (id) => this.#client.campaign(id, this.#key, value, options)
+    return new Lock(internal, await call(start, signal), this.#key, onLost)
+  }
+
+  leader(options) {
+    return this.#query((id) => this.#client.leader(id, this.#key), options)
+  }
+
+  async *observe(options) {
+    let leader = await this.leader(options)
+    for (;;) {
+      const known = leader?.token
+      yield leader
+      leader = await this.#query((id) => this.#client.leaderChanged(id, this.#key, known), options)
+    }
+  }
+
+  async #query(start, options) {
+    const leader = await call(start, validate.options(options, CALL_OPTIONS).signal)
+    return leader && serializable(leader)
+  }
+}
+
+module.exports = { Election }

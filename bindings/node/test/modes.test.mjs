@@ -1,0 +1,83 @@
+// Shared locks, semaphores, lock sets and elections.
+
+import assert from 'node:assert/strict'
+import test from 'node:test'
+import { Fence } from '../index.mjs'
+import { eventually, newClient, newKey, startServer, waiterCount } from './helpers.mjs'
+
+const server = await startServer()
+const shared = { mode: 'shared' }
+
+test('readers share a key but do not overtake a writer', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const readers = [await client.acquire(key, shared), await client.acquire(key, shared)]
+  const writer = client.acquire(key)
+  assert.equal(await client.tryAcquire(key, shared), null)
+  const { first } = await client.holders(key)
+  assert.deepEqual(
+    first.map(({ token, mode }) => [token, mode]),
+    readers.map(({ token }) => [token, 'shared']),
+  )
+
+  const fence = new Fence()
+  for (const reader of readers.toReversed()) {
+    fence.check(key, reader.token, shared)
+    await reader.release()
+  }
+  fence.check(key, (await writer).token)
+  assert.throws(() => fence.check(key, readers[1].token, shared), { name: 'StaleToken' })
+})
+
+test('a semaphore enforces one limit', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const permits = await Promise.all([1, 2, 3].map(() => client.tryAcquire(key, { limit: 2 })))
+  assert.deepEqual(permits.map(Boolean), [true, true, false])
+  await assert.rejects(client.acquire(key, { limit: 3 }), { name: 'Refused', reason: 'conflict' })
+  for (const options of [{ limit: 0 }, { limit: 1.5 }, { limit: 2, ...shared }, { mode: 'read' }]) {
+    await assert.rejects(client.acquire(key, options), RangeError)
+  }
+  const { mode, limit, holders } = await client.inspect(key)
+  assert.deepEqual([mode, limit, holders], ['permit', 2, 2])
+  assert.equal(await client.forceRelease(key), true)
+  assert.equal(await client.locked(key), false)
+})
+
+test('a lock set is released as a whole', async (t) => {
+  const client = newClient(t, server, { namespace: `${newKey()}:` })
+  const body = async (set) => {
+    assert.deepEqual(set.keys, ['a', 'b'])
+    assert.equal(set.tokenFor('b'), (await client.inspect('b')).token)
+    assert.throws(() => set.tokenFor('c'), RangeError)
+    await client.forceRelease('b')
+  }
+  await assert.rejects(client.withLock(['b', 'a', Buffer.from('b')], body), {
+    name: 'LockLost',
+    key: 'b',
+  })
+  await client.withLock('b', async () => assert.equal(await client.tryAcquire(['a', 'b']), null))
+  assert.equal(await client.locked('a'), false)
+  await assert.rejects(client.acquire([]), /1 to 1024 keys, got 0/)
+})
+
+test('an observer follows the leader', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const election = client.election(key)
+  const stop = new AbortController()
+  const observer = election.observe({ signal: stop.signal })
+  const next = async () => (await observer.next()).value?.value
+  assert.equal(await next(), undefined)
+
+  const [value, first] = await Promise.all([next(), election.campaign('first')])
+  assert.equal(value, 'first')
+  const second = election.campaign('second')
+  await eventually(() => waiterCount(client, key))
+  assert.deepEqual(await Promise.all([next(), first.resign()]), ['second', true])
+  assert.equal((await election.leader()).token, (await second).token)
+
+  setImmediate(() => stop.abort())
+  await assert.rejects(next(), { name: 'AbortError' })
+  await assert.rejects(election.campaign('x'.repeat(513)), /at most 512 bytes long, got 513/)
+})
