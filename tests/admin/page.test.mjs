@@ -84,6 +84,26 @@ test('shows live locks and queues', { timeout: TIMEOUT }, async (t) => {
   holder.close()
 })
 
+test('pages through the holders of a semaphore', { timeout: TIMEOUT }, async (t) => {
+  const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'])
+  t.after(() => server.kill())
+  const client = await Client.connect(server.address, 'trainer')
+  t.after(() => client.close())
+  for (let job = 1; job <= 51; job++) await client.request(`A gpu 600 - limit=51 value=<i>${job}</i>`)
+  client.send('A gpu 600 0 limit=51')
+  const { page, problems } = await open(server)
+  await page.locator('#search button').click()
+  await waitForText(page, 'locks', '51 holders')
+  await page.locator('#locks button').click()
+  await waitForText(page, 'waiters', 'permit (limit 51)')
+  assert.equal(await page.locator('#holders tr').count(), 50)
+  await page.getByText('Next page').click()
+  await waitForText(page, 'holders', '<i>51</i>')
+  await page.getByText('First page').click()
+  await waitForText(page, 'holders', '<i>1</i>')
+  assert.deepEqual(problems, [])
+})
+
 test('renders hostile keys and names as text', { timeout: TIMEOUT }, async (t) => {
   const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'])
   t.after(() => server.kill())

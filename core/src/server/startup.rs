@@ -199,6 +199,10 @@ fn node_config(
             max_waiters_per_key: settings.max_waiters_per_key,
             max_waiters: settings.max_waiters,
             max_waiters_per_connection: settings.max_waiters_per_connection,
+            max_holders_per_key: settings.max_holders_per_key,
+            max_holders: settings.max_holders,
+            max_observers: settings.max_observers,
+            max_observers_per_connection: settings.max_observers_per_connection,
             reconnect_grace: Millis::at_least(settings.reconnect_grace),
             ..EngineConfig::default()
         },

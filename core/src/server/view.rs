@@ -5,7 +5,7 @@
 use super::clock;
 use super::command::{Command, CommandSender};
 use crate::net::tls::Acceptor;
-use fairlock_protocol::{Key, Prefix, Role};
+use fairlock_protocol::{Key, Prefix, Role, Token};
 use fairlock_state::Node;
 use fairlock_state::engine::{ListCursor, TopKeysScan};
 use fairlock_state::view::{LockView, Status, WaiterView};
@@ -30,6 +30,17 @@ pub struct LocksView {
     pub locks: Vec<LockView>,
     /// The cursor for the next page, or `None` on the last page.
     pub next: Option<Vec<u8>>,
+}
+
+/// A page of the holders of a key.
+#[derive(Debug, Default)]
+pub struct HoldersView {
+    /// The number of holders.
+    pub count: u64,
+    /// The holders, in token order.
+    pub holders: Vec<LockView>,
+    /// The cursor for the next page, or `None` on the last page.
+    pub next: Option<Token>,
 }
 
 /// The queue of a key.
@@ -140,6 +151,23 @@ impl ServerView {
                 more && locks.len() < limit
             },
         )?;
+        Some(page)
+    }
+
+    /// Returns up to `limit` holders of `key` whose tokens exceed `after`.
+    pub fn holders(&self, key: &[u8], after: Option<Token>, limit: usize) -> Option<HoldersView> {
+        let Ok(key) = Key::encode(key) else {
+            return Some(HoldersView::default());
+        };
+        let (page, _) = self.scan((HoldersView::default(), key), move |(page, key), node| {
+            let (table, holders) = (node.engine().table(), &mut page.holders);
+            page.count = table.holder_count(Key::as_ref(key));
+            let mut rows = table.holders(clock::time(), Key::as_ref(key), page.next.or(after));
+            let count = ROWS_PER_STEP.min(limit - holders.len());
+            holders.extend(rows.by_ref().take(count).map(LockView::from));
+            page.next = rows.next().and(holders.last()).map(|holder| holder.token);
+            page.next.is_some() && holders.len() < limit
+        })?;
         Some(page)
     }
 

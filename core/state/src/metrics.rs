@@ -49,6 +49,12 @@ pub enum Limit {
     Waiters,
     /// Waiting or deferred requests of one connection (`max_waiters_per_connection`).
     WaitersPerConnection,
+    /// Holders of all keys (`max_holders`).
+    Holders,
+    /// Observers of all connections (`max_observers`).
+    Observers,
+    /// Observers of one connection (`max_observers_per_connection`).
+    ObserversPerConnection,
     /// Total size of the requests waiting for an active node.
     PendingBytes,
     /// Open connections (`max_connections`).
@@ -69,11 +75,14 @@ pub enum Limit {
 
 impl Limit {
     /// All limits, in declaration order.
-    pub const ALL: [Limit; 12] = [
+    pub const ALL: [Limit; 15] = [
         Limit::Keys,
         Limit::WaitersPerKey,
         Limit::Waiters,
         Limit::WaitersPerConnection,
+        Limit::Holders,
+        Limit::Observers,
+        Limit::ObserversPerConnection,
         Limit::PendingBytes,
         Limit::Connections,
         Limit::OutputBuffer,
@@ -92,6 +101,9 @@ impl Limit {
             Limit::WaitersPerKey => "max_waiters_per_key",
             Limit::Waiters => "max_waiters",
             Limit::WaitersPerConnection => "max_waiters_per_connection",
+            Limit::Holders => "max_holders",
+            Limit::Observers => "max_observers",
+            Limit::ObserversPerConnection => "max_observers_per_connection",
             Limit::PendingBytes => "pending_bytes",
             Limit::Connections => "max_connections",
             Limit::OutputBuffer => "max_output_buffer",
@@ -206,7 +218,13 @@ impl Counters {
             RejectReason::MaxWaitersPerKey => Limit::WaitersPerKey,
             RejectReason::MaxWaiters => Limit::Waiters,
             RejectReason::MaxWaitersPerConnection => Limit::WaitersPerConnection,
-            RejectReason::TokensExhausted | RejectReason::ShuttingDown | RejectReason::Denied => {
+            RejectReason::MaxHolders => Limit::Holders,
+            RejectReason::MaxObservers => Limit::Observers,
+            RejectReason::MaxObserversPerConnection => Limit::ObserversPerConnection,
+            RejectReason::Conflict(_)
+            | RejectReason::TokensExhausted
+            | RejectReason::ShuttingDown
+            | RejectReason::Denied => {
                 return;
             }
         });

@@ -5,7 +5,7 @@
 //! local to a node: times are durations, relative to the creation of the record.
 
 use blake2::{Blake2s256, Digest};
-use fairlock_protocol::{ClientId, Key, KeyRef, Millis, NameRef, Tag, Token, limits};
+use fairlock_protocol::{ClientId, Key, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, limits};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::num::NonZeroU64;
@@ -26,7 +26,7 @@ pub enum Record {
     LeasesRestarted,
     /// A request acquired a key without waiting, or a grant was merged from another node.
     Granted(Grant),
-    /// The first waiter acquired a free key. Its lease starts now.
+    /// The first waiter acquired the key. Its lease starts now.
     WaiterGranted {
         key: Key,
         waiter: WaiterId,
@@ -86,6 +86,29 @@ pub enum Record {
 }
 
 impl Record {
+    /// Returns the key whose holders or waiters the record changes.
+    pub fn key(&self) -> Option<&Key> {
+        match self {
+            Record::Granted(Grant { key, .. })
+            | Record::Enqueued(Waiter { key, .. })
+            | Record::WaiterGranted { key, .. }
+            | Record::Renewed { key, .. }
+            | Record::Released { key, .. }
+            | Record::Expired { key, .. }
+            | Record::Retained { key, .. }
+            | Record::Dequeued { key, .. }
+            | Record::GrantRetried { key, .. }
+            | Record::WaiterRetried { key, .. } => Some(key),
+            Record::Seeded { .. }
+            | Record::TermStarted { .. }
+            | Record::LeasesRestarted
+            | Record::DedupInserted { .. }
+            | Record::DedupRemoved { .. }
+            | Record::TokensReleased { .. }
+            | Record::ReleaseRemembered { .. } => None,
+        }
+    }
+
     /// Appends the encoded record to `payload`.
     pub fn encode(&self, payload: &mut Vec<u8>) {
         postcard::serialize_with_flavor(self, Append(payload)).expect("records are serializable");
@@ -142,6 +165,10 @@ pub struct Grant {
     pub min_hold: Millis,
     /// Set if the token is stale, and only `min_hold` keeps the key held.
     pub retained: Option<EndReason>,
+    /// Which other holders the key may have.
+    pub mode: Mode,
+    /// The value that the holder publishes.
+    pub value: Option<Value>,
 }
 
 /// How a retained grant ended.
@@ -173,6 +200,10 @@ pub struct Waiter {
     pub age: Millis,
     /// The requested minimum hold time, or zero.
     pub min_hold: Millis,
+    /// Which other holders the key may have.
+    pub mode: Mode,
+    /// The value that the holder publishes.
+    pub value: Option<Value>,
 }
 
 /// The conditions under which a remembered release applies (Authorization 7).

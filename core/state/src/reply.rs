@@ -86,9 +86,9 @@ pub(crate) fn holder<'a>(row: &LockRow<'a>) -> Holder<'a> {
         waiters: row.waiters,
         name: row.owner.name(),
         address: row.owner.address(),
-        mode: Default::default(),
-        holders: 1,
-        value: None,
+        mode: row.mode,
+        holders: row.holders,
+        value: row.value,
     }
 }
 

@@ -4,7 +4,7 @@ pub use crate::cluster::NodeView;
 use crate::engine::{Histogram, LockRow, Stats, WaiterRow};
 use crate::metrics::Counters;
 pub use crate::raft::{MemberStatus, RaftStatus};
-use fairlock_protocol::{Role, Token};
+use fairlock_protocol::{Mode, Role, Token, ValueRef};
 use std::time::Duration;
 
 /// A point-in-time copy of a node's status and counters.
@@ -43,7 +43,7 @@ pub struct Status {
     pub raft: Option<RaftStatus>,
 }
 
-/// A held key.
+/// A held key and one of its holders.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LockView {
@@ -61,6 +61,12 @@ pub struct LockView {
     pub name: Option<Vec<u8>>,
     /// The holder's remote address.
     pub address: String,
+    /// The mode of the grant.
+    pub mode: Mode,
+    /// The number of holders of the key.
+    pub holders: u64,
+    /// The value that the holder published.
+    pub value: Option<Vec<u8>>,
 }
 
 impl From<LockRow<'_>> for LockView {
@@ -71,6 +77,9 @@ impl From<LockRow<'_>> for LockView {
             remaining: row.remaining.duration(),
             held_for: row.held_for.duration(),
             waiters: row.waiters,
+            mode: row.mode,
+            holders: row.holders,
+            value: row.value.map(ValueRef::decode),
             name: row.owner.name().decode(),
             address: row.owner.address().to_owned(),
         }
@@ -85,6 +94,8 @@ pub struct WaiterView {
     pub position: u64,
     /// Time spent in the queue.
     pub waited: Duration,
+    /// The requested mode.
+    pub mode: Mode,
     /// The client name.
     pub name: Option<Vec<u8>>,
     /// The client's remote address.
@@ -96,6 +107,7 @@ impl From<WaiterRow<'_>> for WaiterView {
         Self {
             position: row.position,
             waited: row.waited.duration(),
+            mode: row.mode,
             name: row.owner.name().decode(),
             address: row.owner.address().to_owned(),
         }

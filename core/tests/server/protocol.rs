@@ -175,7 +175,9 @@ fn hello_describes_node() {
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(
         client.request("H 1 id=00112233445566778899aabbccddeeff name=x seen=1 auth=ignored"),
-        format!("H 1 role=active node={address} active={address} peers={address} server={version}")
+        format!(
+            "H 1 role=active node={address} active={address} peers={address} server={version} features=modes,observe"
+        )
     );
 }
 

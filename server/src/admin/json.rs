@@ -2,7 +2,7 @@
 //! are in seconds. Scripts depend on the field names.
 
 use crate::commands::{Key, seconds, text};
-use fairlock::__internal::server::{LocksView, QueueView, TopKeys};
+use fairlock::__internal::server::{HoldersView, LocksView, QueueView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::Outcome;
 use fairlock::__internal::state::view::{LockView, NodeView, Status, WaiterView};
@@ -23,6 +23,8 @@ pub(super) struct StatusBody {
     journal_healthy: bool,
     uptime: f64,
     held: u64,
+    holders: u64,
+    observers: u64,
     keys: u64,
     waiting: u64,
     detached: u64,
@@ -93,6 +95,10 @@ pub(super) struct Lock {
     #[serde(flatten)]
     key: Key,
     token: String,
+    mode: &'static str,
+    limit: Option<u32>,
+    holders: u64,
+    value: Option<String>,
     held: f64,
     remaining: f64,
     waiters: u64,
@@ -108,6 +114,15 @@ pub(super) struct Locks {
     next: Option<Key>,
 }
 
+/// `/holders.json`
+#[derive(Serialize)]
+pub(super) struct Holders {
+    count: u64,
+    holders: Vec<Lock>,
+    /// The `after` parameter for the next page.
+    next: Option<String>,
+}
+
 /// `/waiters.json`, with the fields of `fairlock waiters --json`.
 #[derive(Serialize)]
 pub(super) struct Queue {
@@ -121,6 +136,8 @@ pub(super) struct Queue {
 struct Waiter {
     position: u64,
     waited: f64,
+    mode: &'static str,
+    limit: Option<u32>,
     name: Option<String>,
     address: String,
 }
@@ -147,6 +164,8 @@ impl StatusBody {
             journal_healthy: node.journal_healthy,
             uptime: seconds(uptime),
             held: node.stats.held,
+            holders: node.stats.holders.total(),
+            observers: node.stats.observers,
             keys: node.stats.keys,
             waiting: node.stats.waiting,
             detached: node.stats.detached,
@@ -226,6 +245,10 @@ impl From<&LockView> for Lock {
         Lock {
             key: lock.key.as_slice().into(),
             token: lock.token.to_string(),
+            mode: lock.mode.as_str(),
+            limit: lock.mode.limit().map(u32::from),
+            holders: lock.holders,
+            value: text(lock.value.as_deref()),
             held: seconds(lock.held_for),
             remaining: seconds(lock.remaining),
             waiters: lock.waiters,
@@ -240,6 +263,16 @@ impl From<LocksView> for Locks {
         Locks {
             locks: page.locks.iter().map(Lock::from).collect(),
             next: page.next.as_deref().map(Key::from),
+        }
+    }
+}
+
+impl From<HoldersView> for Holders {
+    fn from(page: HoldersView) -> Holders {
+        Holders {
+            count: page.count,
+            holders: page.holders.iter().map(Lock::from).collect(),
+            next: page.next.map(|token| token.to_string()),
         }
     }
 }
@@ -259,6 +292,8 @@ impl From<&WaiterView> for Waiter {
         Waiter {
             position: waiter.position,
             waited: seconds(waiter.waited),
+            mode: waiter.mode.as_str(),
+            limit: waiter.mode.limit().map(u32::from),
             name: text(waiter.name.as_deref()),
             address: waiter.address.clone(),
         }

@@ -164,7 +164,21 @@ impl Metrics {
 
     fn state(&self, out: &mut Writer<'_>) -> Result<(), Error> {
         let stats = &self.node.stats;
+        out.gauges(
+            "fairlock_holders",
+            "Grants that hold a key, by mode. A standby reports its replica.",
+            [
+                ([("mode", "exclusive")], stats.holders.exclusive),
+                ([("mode", "shared")], stats.holders.shared),
+                ([("mode", "permit")], stats.holders.permit),
+            ],
+        )?;
         for (name, help, value) in [
+            (
+                "fairlock_observers",
+                "Requests waiting for the leader of a key to change.",
+                stats.observers,
+            ),
             (
                 "fairlock_keys_held",
                 "Held keys. A standby reports its replica.",

@@ -1,6 +1,7 @@
 //! Query string parsing. Keys may be arbitrary bytes, given percent-encoded (`key=`) or in
 //! hexadecimal (`key_hex=`).
 
+use fairlock::Token;
 use percent_encoding::percent_decode;
 
 /// Decoded query parameters.
@@ -51,6 +52,22 @@ impl Query {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the required key.
+    pub(super) fn key(&self) -> Result<Vec<u8>, String> {
+        self.bytes("key")?
+            .ok_or_else(|| "missing parameter key or key_hex".to_owned())
+    }
+
+    /// Returns the value of `name` as a fencing token.
+    pub(super) fn token(&self, name: &str) -> Result<Option<Token>, String> {
+        let parse = |value: Vec<u8>| {
+            let text = String::from_utf8_lossy(&value);
+            let token = text.parse().ok().and_then(Token::new);
+            token.ok_or_else(|| format!("{name} must be a token, got {text:?}"))
+        };
+        self.bytes(name)?.map(parse).transpose()
     }
 
     /// Returns the page size.

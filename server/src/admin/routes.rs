@@ -1,7 +1,7 @@
 //! Routes and handlers. Only GET and HEAD are supported.
 
 use super::auth::Auth;
-use super::json::{ErrorBody, Locks, Queue, StatusBody};
+use super::json::{ErrorBody, Holders, Locks, Queue, StatusBody};
 use super::metrics::{self, Format};
 use super::query::Query;
 use axum::extract::{RawQuery, Request, State};
@@ -74,6 +74,7 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
         .route("/metrics", get(metrics))
         .route("/status.json", get(status))
         .route("/locks.json", get(locks))
+        .route("/holders.json", get(holders))
         .route("/waiters.json", get(waiters))
         .fallback(not_found)
         .layer(middleware::from_fn_with_state(app.clone(), authenticate));
@@ -188,11 +189,17 @@ async fn locks(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json
     Ok(Json(page.into()))
 }
 
+async fn holders(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Holders>> {
+    let query = Query::parse(query.as_deref(), &["key", "after", "limit"])?;
+    let (key, after, limit) = (query.key()?, query.token("after")?, query.limit()?);
+    let list = move |view: &ServerView| view.holders(&key, after, limit);
+    let page = app.lists.run(&app.view, list).await?;
+    Ok(Json(page.into()))
+}
+
 async fn waiters(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Queue>> {
     let query = Query::parse(query.as_deref(), &["key", "limit"])?;
-    let key = query.bytes("key")?;
-    let key = key.ok_or_else(|| "missing parameter key or key_hex".to_owned())?;
-    let limit = query.limit()?;
+    let (key, limit) = (query.key()?, query.limit()?);
     let list = move |view: &ServerView| Some(Queue::new(&key, &view.waiters(&key, limit)?));
     app.lists.run(&app.view, list).await.map(Json)
 }
@@ -200,7 +207,8 @@ async fn waiters(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Js
 async fn not_found() -> HttpError {
     HttpError::new(
         StatusCode::NOT_FOUND,
-        "not found; try /, /metrics, /healthz, /readyz, /status.json, /locks.json or /waiters.json",
+        "not found; try /, /metrics, /healthz, /readyz, /status.json, /locks.json, /holders.json \
+         or /waiters.json",
     )
 }
 

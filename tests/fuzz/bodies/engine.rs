@@ -3,14 +3,16 @@
 #[path = "engine_model.rs"]
 mod model;
 
-use fairlock_protocol::{ClientId, Key, Millis, NameRef, Prefix, Tag, Token, Wait};
+use fairlock_protocol::{ClientId, Key, Millis, Mode, NameRef, Prefix, Tag, Token, Value, Wait};
 use fairlock_state::engine::{
-    AcquireResult, ConnectionId, Engine, EngineConfig, GrantId, LeaseTerms, Leases, ListCursor,
+    AcquireResult, ConnectionId, Engine, EngineConfig, GrantId, GrantTerms, Leases, ListCursor,
     Outcome, Term,
 };
 use fairlock_state::record::{self, Record};
 use fairlock_state::time::Time;
 use model::{Event, MAX_COUNTER, Model, Reply, Request};
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 
 /// Interprets `data` as a sequence of operations, and returns their number.
 pub(crate) fn check(data: &[u8]) -> usize {
@@ -54,6 +56,17 @@ impl Input<'_> {
         Key::encode(names[self.below(6) as usize]).expect("valid key")
     }
 
+    /// Mostly uses one key for a semaphore and one for a mutex, so that conflicts are rare.
+    fn mode(&mut self, key: &Key) -> Mode {
+        let permit = |extra| Mode::Permit(NonZeroU32::MIN.saturating_add(extra));
+        match (self.below(32), key.encoded()) {
+            (0, _) => permit(self.below(6) as u32),
+            (2.., b"a") => permit(1),
+            (1..=10, _) | (_, b"b") => Mode::Exclusive,
+            _ => Mode::Shared,
+        }
+    }
+
     fn tag(&mut self) -> Tag {
         Tag {
             number: self.below(6),
@@ -76,6 +89,8 @@ impl Harness {
     fn new(input: &mut Input<'_>) -> Self {
         let config = EngineConfig {
             max_keys: 4,
+            max_holders: 8,
+            max_holders_per_key: 4,
             max_waiters_per_key: 5,
             max_waiters: 9,
             max_waiters_per_connection: 3,
@@ -156,23 +171,29 @@ impl Harness {
             0 => input.duration(),
             _ => Millis(0),
         };
-        let terms = LeaseTerms { lease, min_hold };
+        let terms = GrantTerms {
+            lease,
+            min_hold,
+            mode: input.mode(&key),
+            value: Value::encode(&b"v 1"[..input.below(4) as usize]).ok(),
+        };
         let wait = match input.below(6) {
             0 => Wait::No,
             1..=2 => Wait::Forever,
             _ => Wait::For(input.duration()),
         };
         let tag = (input.below(5) > 0).then(|| input.tag());
-        let reply = match self
-            .engine
-            .acquire(now, connection, key.as_ref(), terms, wait, tag)
-        {
-            AcquireResult::Granted(grant) => self.track(connection, grant),
-            AcquireResult::Queued => Reply::Queued,
-            AcquireResult::WouldBlock => Reply::NotAcquired,
-            AcquireResult::StaleRetry => Reply::Dropped,
-            AcquireResult::Rejected(reason) => Reply::Rejected(reason),
-        };
+        let reply =
+            match self
+                .engine
+                .acquire(now, connection, key.as_ref(), terms.clone(), wait, tag)
+            {
+                AcquireResult::Granted(grant) => self.track(connection, grant),
+                AcquireResult::Queued => Reply::Queued,
+                AcquireResult::WouldBlock => Reply::NotAcquired,
+                AcquireResult::StaleRetry => Reply::Dropped,
+                AcquireResult::Rejected(reason) => Reply::Rejected(reason),
+            };
         assert_eq!(
             reply,
             self.model.acquire(connection, &key, terms, wait, tag)
@@ -213,8 +234,13 @@ impl Harness {
         self.model.disconnect(connection, &unsent);
         // The order in which a connection's waiters leave is unspecified.
         self.replicate();
-        self.events.sort();
-        self.model.events.sort();
+        while let Some(&event) = self.events.get(self.model.events.len()) {
+            let index = self
+                .model
+                .position(|r| r.is_lost() && r.timeout_event(now) == event);
+            self.model.expire(index.expect("event without a cause"));
+        }
+        assert_eq!(self.model.position(Request::is_lost), None);
     }
 
     fn advance_time(&mut self, input: &mut Input<'_>) {
@@ -284,23 +310,34 @@ impl Harness {
     fn compare_key(&self, key: &Key) {
         let (now, table) = (self.model.now, self.engine.table());
         let queue = self.model.waiters().filter(|r| r.key == *key);
-        let queue: Vec<_> = (1..).zip(queue.map(|r| now.since(r.since))).collect();
+        let queue: Vec<_> = (1..)
+            .zip(queue.map(|r| (now.since(r.since), r.mode)))
+            .collect();
         let rows = table.waiters(now, key.as_ref(), None);
-        let rows: Vec<_> = rows.map(|row| (row.position, row.waited)).collect();
+        let rows: Vec<_> = rows
+            .map(|row| (row.position, (row.waited, row.mode)))
+            .collect();
         assert_eq!(rows, queue);
         let waiters = queue.len() as u64;
         assert_eq!(table.queue_length(key.as_ref()), waiters);
 
-        let holder = self.model.holders().find(|r| r.key == *key);
-        let row = table.inspect(now, key.as_ref());
+        let holders: Vec<_> = self.model.holders().filter(|r| r.key == *key).collect();
+        let rows: Vec<_> = table.holders(now, key.as_ref(), None).collect();
+        assert_eq!(rows.len(), holders.len());
+        for (row, holder) in rows.iter().zip(&holders) {
+            assert_eq!((Some(row.token), row.mode), (holder.token, holder.mode));
+            assert_eq!(row.remaining, holder.deadline.since(now));
+            assert_eq!(row.owner.client, holder.client);
+            assert_eq!(row.value, holder.value.as_ref().map(Value::as_ref));
+            assert_eq!((row.waiters, row.holders), (waiters, holders.len() as u64));
+        }
+        assert_eq!(table.inspect(now, key.as_ref()).as_ref(), rows.last());
+        let leader = holders
+            .iter()
+            .find(|r| r.mode == Mode::Exclusive && r.retained.is_none());
         assert_eq!(
-            row.map(|row| (
-                Some(row.token),
-                row.remaining,
-                row.owner.client,
-                row.waiters
-            )),
-            holder.map(|r| (r.token, r.deadline.since(now), r.client, waiters)),
+            table.leader(key.as_ref()).map(|leader| leader.token),
+            leader.and_then(|r| r.token)
         );
     }
 
@@ -322,6 +359,7 @@ impl Harness {
         let mut expected: Vec<_> = self.model.holders().map(|r| r.key.clone()).collect();
         expected.retain(|key| key.encoded().starts_with(prefix));
         expected.sort();
+        expected.dedup();
         listed.sort();
         assert_eq!(listed, expected);
     }
@@ -346,7 +384,12 @@ impl Harness {
         let detached = model.waiters().filter(|r| r.connection.is_none());
         assert_eq!(stats.detached, detached.count() as u64);
         assert_eq!(stats.waiting, model.waiters().count() as u64);
-        assert_eq!(stats.held, model.holders().count() as u64);
+        assert_eq!(stats.holders.total(), model.holders().count() as u64);
+        let held: BTreeSet<_> = model.holders().map(|r| &r.key).collect();
+        assert_eq!(stats.held, held.len() as u64);
+        for key in held {
+            check_exclusion(&self.engine, model.now, key);
+        }
         assert_eq!(stats.dedup_entries, model.dedup.len() as u64);
         assert_eq!(stats.term, model.term);
         self.engine.check_invariants();
@@ -388,6 +431,18 @@ impl Harness {
         }
         let recent = self.grants.last().map(|(_, grant)| grant.token);
         Some((input.key(), recent.or(Token::new(1))?))
+    }
+}
+
+/// Checks, independently of the model, that a writer is alone and permits are within their limit.
+fn check_exclusion(engine: &Engine, now: Time, key: &Key) {
+    let holders = engine.table().holders(now, key.as_ref(), None);
+    let modes: Vec<_> = holders.map(|row| row.mode).collect();
+    assert!(modes.iter().all(|&mode| mode == modes[0]), "{modes:?}");
+    match modes[0] {
+        Mode::Exclusive => assert_eq!(modes.len(), 1),
+        Mode::Shared => {}
+        Mode::Permit(limit) => assert!(modes.len() <= limit.get() as usize),
     }
 }
 

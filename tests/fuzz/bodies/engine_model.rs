@@ -1,7 +1,7 @@
 //! A reference model of the lock rules: one list of requests, searched linearly.
 
-use fairlock_protocol::{ClientId, Key, Millis, Tag, Token, Wait};
-use fairlock_state::engine::{ConnectionId, EngineConfig, LeaseTerms, RejectReason};
+use fairlock_protocol::{ClientId, Key, Millis, Mode, Tag, Token, Value, Wait};
+use fairlock_state::engine::{ConnectionId, EngineConfig, GrantTerms, RejectReason};
 use fairlock_state::record::EndReason;
 use fairlock_state::time::Time;
 use std::collections::BTreeSet;
@@ -37,10 +37,12 @@ pub(crate) struct Request {
     pub(crate) since: Time,
     pub(crate) deadline: Time,
     pub(crate) token: Option<Token>,
+    pub(crate) mode: Mode,
+    pub(crate) value: Option<Value>,
     lease: Millis,
     min_hold: Millis,
     min_hold_end: Time,
-    retained: Option<EndReason>,
+    pub(crate) retained: Option<EndReason>,
     grace_end: Time,
     waiter: u64,
 }
@@ -58,6 +60,11 @@ impl Request {
             }
             _ => self.end_event(Event::Expired),
         }
+    }
+
+    /// Returns whether the request waits without a connection, and cannot be retried.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.token.is_none() && self.connection.is_none() && self.id().is_none()
     }
 
     fn end_event(&self, if_held: fn(Token) -> Event) -> Event {
@@ -112,7 +119,12 @@ impl Model {
         &mut self,
         connection: ConnectionId,
         key: &Key,
-        LeaseTerms { lease, min_hold }: LeaseTerms,
+        GrantTerms {
+            lease,
+            min_hold,
+            mode,
+            value,
+        }: GrantTerms,
         wait: Wait,
         tag: Option<Tag>,
     ) -> Reply {
@@ -123,6 +135,8 @@ impl Model {
             tag,
             lease,
             min_hold,
+            mode,
+            value,
             min_hold_end: Time(0),
             retained: None,
             since: self.now,
@@ -138,6 +152,9 @@ impl Model {
                 return Reply::Dropped;
             }
             if let Some(index) = existing {
+                if self.requests[index].mode != mode {
+                    return Reply::Rejected(RejectReason::Conflict(self.requests[index].mode));
+                }
                 if self.requests[index].retained.is_none() {
                     return self.retry(index, &new);
                 }
@@ -145,10 +162,18 @@ impl Model {
             }
         }
         let keys: BTreeSet<_> = self.requests.iter().map(|r| &r.key).collect();
-        if !keys.contains(key) {
-            if keys.len() >= self.config.max_keys as usize {
-                return Reply::Rejected(RejectReason::MaxKeys);
-            }
+        if let Some(last) = self.requests.iter().rfind(|r| r.key == *key)
+            && last.mode.limit() != mode.limit()
+        {
+            return Reply::Rejected(RejectReason::Conflict(last.mode));
+        }
+        if !keys.contains(key) && keys.len() >= self.config.max_keys as usize {
+            return Reply::Rejected(RejectReason::MaxKeys);
+        }
+        if mode != Mode::Exclusive && self.holders().count() >= self.config.max_holders as usize {
+            return Reply::Rejected(RejectReason::MaxHolders);
+        }
+        if self.has_turn(&new, self.requests.len()) {
             let Some(token) = self.next_token() else {
                 return Reply::Rejected(RejectReason::TokensExhausted);
             };
@@ -190,14 +215,16 @@ impl Model {
             old.renew(self.now, new.lease);
             return Reply::Granted(token);
         }
-        if self.position(|r| r.key == new.key) != Some(index) {
+        if !self.has_turn(new, index) {
             return Reply::Queued;
         }
         let Some(token) = self.next_token() else {
             self.finish(index, Event::Expired);
             return Reply::Rejected(RejectReason::TokensExhausted);
         };
-        self.grant(index, token)
+        let reply = self.grant(index, token);
+        self.serve(&new.key);
+        reply
     }
 
     pub(crate) fn release(&mut self, key: &Key, token: Token) -> bool {
@@ -255,10 +282,6 @@ impl Model {
                 }
             }
         }
-        let lost = |r: &Request| r.token.is_none() && r.connection.is_none() && r.id().is_none();
-        while let Some(index) = self.position(lost) {
-            self.finish(index, Event::Expired);
-        }
     }
 
     pub(crate) fn expire(&mut self, index: usize) {
@@ -290,20 +313,41 @@ impl Model {
         }
     }
 
-    /// Removes a request, and grants the key to the oldest remaining one if that is attached.
+    /// Removes a request and serves its key.
     fn finish(&mut self, index: usize, if_held: fn(Token) -> Event) {
         let ended = self.requests.remove(index);
         self.events.push(ended.end_event(if_held));
         self.remember(ended.id(), ended.attempt());
-        let Some(next) = self.position(|r| r.key == ended.key) else {
+        self.serve(&ended.key);
+    }
+
+    /// Returns whether all requests for the key before `index` hold it, and leave room for another.
+    fn has_turn(&self, request: &Request, index: usize) -> bool {
+        let earlier = self.requests[..index]
+            .iter()
+            .filter(|r| r.key == request.key);
+        let count = earlier.clone().count() as u32;
+        let fits = match request.mode {
+            Mode::Exclusive => count == 0,
+            Mode::Shared => earlier.clone().all(|r| r.mode == Mode::Shared),
+            Mode::Permit(limit) => count < limit.get(),
+        };
+        fits && count < self.config.max_holders_per_key
+            && earlier.clone().all(|r| r.token.is_some())
+    }
+
+    /// Grants a key to its oldest waiter, as long as that is attached and has its turn.
+    fn serve(&mut self, key: &Key) {
+        let Some(next) = self.position(|r| r.key == *key && r.token.is_none()) else {
             return;
         };
-        if self.requests[next].token.is_some() || self.requests[next].connection.is_none() {
+        if !self.has_turn(&self.requests[next], next) || self.requests[next].connection.is_none() {
             return;
         }
         if let Some(token) = self.next_token() {
             let reply = self.grant(next, token);
             self.complete(next, reply);
+            self.serve(key);
         } else {
             self.complete(next, Reply::Rejected(RejectReason::TokensExhausted));
             self.finish(next, Event::Expired);

@@ -86,6 +86,13 @@ impl Settings {
             ("max_waiters", self.max_waiters),
             ("max_connections", self.max_connections),
             ("max_handshakes", self.max_handshakes),
+            ("max_holders_per_key", self.max_holders_per_key),
+            ("max_holders", self.max_holders),
+            ("max_observers", self.max_observers),
+            (
+                "max_observers_per_connection",
+                self.max_observers_per_connection,
+            ),
             (
                 "max_waiters_per_connection",
                 self.max_waiters_per_connection,

@@ -138,6 +138,14 @@ settings! {
     max_connections: u32 = 100_000,
     /// Maximum number of waiting requests on one connection.
     max_waiters_per_connection: u32 = 100_000,
+    /// Maximum number of holders of one key. Further shared locks and permits wait.
+    max_holders_per_key: u32 = 100_000,
+    /// Number of holders across all keys at which shared locks and permits are rejected.
+    max_holders: u32 = 10_000_000,
+    /// Maximum number of election observers.
+    max_observers: u32 = 1_000_000,
+    /// Maximum number of election observers on one connection.
+    max_observers_per_connection: u32 = 10_000,
     /// Maximum size of unsent replies for one client. A client that exceeds it is disconnected.
     max_output_buffer: ByteSize = ByteSize(8 << 20),
     /// Maximum size of unsent replies for all clients. Once half is used, clients with more than an

@@ -7,6 +7,14 @@ use fairlock_protocol::Millis;
 pub struct EngineConfig {
     /// The maximum number of keys that have a holder or a waiter.
     pub max_keys: u32,
+    /// The number of holders at which shared locks and permits are rejected.
+    pub max_holders: u32,
+    /// The number of holders of one key at which further requests wait.
+    pub max_holders_per_key: u32,
+    /// The maximum number of observers.
+    pub max_observers: u32,
+    /// The maximum number of observers of one connection.
+    pub max_observers_per_connection: u32,
     /// The maximum length of one queue.
     pub max_waiters_per_key: u32,
     /// The maximum number of waiters.
@@ -19,7 +27,7 @@ pub struct EngineConfig {
     pub dedup_retention: Millis,
     /// The capacity of the deduplication cache.
     pub max_dedup_entries: u32,
-    /// How many waiters one call processes when a connection closes or the tokens run out.
+    /// How many waiters one call processes when a connection closes or a queue is served.
     pub cleanup_batch_size: u32,
 }
 
@@ -27,6 +35,10 @@ impl Default for EngineConfig {
     fn default() -> Self {
         Self {
             max_keys: 10_000_000,
+            max_holders: 10_000_000,
+            max_holders_per_key: 100_000,
+            max_observers: 1_000_000,
+            max_observers_per_connection: 10_000,
             max_waiters_per_key: 100_000,
             max_waiters: 10_000_000,
             max_waiters_per_connection: 100_000,

@@ -1,9 +1,9 @@
 //! The lock rules. Comments cite them by section and number in `docs/semantics.md`.
 //!
 //! [`LockTable`] is the replicated state, and changes only by applying [`Record`]s. [`Engine`] adds
-//! the parts that are local to a node: connections, timers and token allocation. An active engine
-//! decides, applies the resulting records to its table and buffers them for the log. An inactive
-//! engine applies the records of another node.
+//! the parts that are local to a node: connections, observers, timers and token allocation. An
+//! active engine decides, applies the resulting records to its table and buffers them for the log.
+//! An inactive engine applies the records of another node.
 //!
 //! ```
 //! use fairlock_protocol::{KeyRef, Millis, Wait};
@@ -26,6 +26,7 @@
 mod collections;
 mod config;
 mod connections;
+mod observers;
 mod outcome;
 mod paging;
 mod snapshot;
@@ -37,10 +38,11 @@ mod wheel;
 
 pub use config::EngineConfig;
 pub use connections::ConnectionId;
+pub(crate) use observers::{Observer, Observers};
 pub use outcome::{AcquireResult, Completion, Outcome, RejectReason};
 pub use paging::ListCursor;
 pub use snapshot::{SnapshotCursor, SnapshotLoader};
-pub use stats::{Histogram, Stats};
+pub use stats::{Histogram, HolderCounts, Stats};
 pub use table::{GrantId, LockRow, LockTable, QueueCursor, WaiterRow};
 pub use tokens::{Term, TermError, node_of, term_of};
 pub use top_keys::TopKeysScan;
@@ -50,10 +52,10 @@ use crate::record::{
 };
 use crate::time::Time;
 use bytes::Bytes;
-use collections::Slot;
+use collections::{KeyQueue, Slot};
 use connections::Connections;
-use fairlock_protocol::{ClientId, Key, KeyRef, Millis, NameRef, Tag, Token, Wait};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use fairlock_protocol::{ClientId, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use table::State;
 use tokens::TokenAllocator;
@@ -72,20 +74,24 @@ pub enum Leases {
     Exact,
 }
 
-/// How long a grant holds its key. Both durations count from the grant.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeaseTerms {
+/// How a grant holds its key. Both durations count from the grant.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct GrantTerms {
     /// The time until the grant expires, unless it is renewed.
     pub lease: Millis,
     /// The time for which the key stays held even after a release or expiry, or zero.
     pub min_hold: Millis,
+    /// Which other holders the key may have.
+    pub mode: Mode,
+    /// The value that the holder publishes.
+    pub value: Option<Value>,
 }
 
-impl From<Millis> for LeaseTerms {
+impl From<Millis> for GrantTerms {
     fn from(lease: Millis) -> Self {
         Self {
             lease,
-            min_hold: Millis(0),
+            ..Self::default()
         }
     }
 }
@@ -111,8 +117,7 @@ struct Acquire<'a> {
     connection: ConnectionId,
     owner: Arc<Owner>,
     key: KeyRef<'a>,
-    lease: Millis,
-    min_hold: Millis,
+    terms: GrantTerms,
     wait: Wait,
     tag: Option<Tag>,
 }
@@ -124,12 +129,13 @@ pub struct Engine {
     seed: u64,
     table: LockTable,
     connections: Connections,
+    observers: Observers,
     tokens: TokenAllocator,
     timers: TimingWheel,
     /// The undelivered grants and when to revoke them.
     revocations: BTreeMap<Slot, Time>,
-    /// Keys whose queues are served later, because a merge freed them or the tokens ran out.
-    stalled: BTreeSet<Key>,
+    /// Keys whose queues are served later, because a merge freed them or a batch was full.
+    stalled: KeyQueue,
     paused: bool,
     records: Vec<u8>,
     completions: VecDeque<Completion>,
@@ -146,10 +152,11 @@ impl Engine {
             seed,
             table: LockTable::default(),
             connections: Connections::default(),
+            observers: Observers::default(),
             tokens: TokenAllocator::default(),
             timers: TimingWheel::default(),
             revocations: BTreeMap::new(),
-            stalled: BTreeSet::new(),
+            stalled: KeyQueue::default(),
             paused: false,
             records: Vec::new(),
             completions: VecDeque::new(),
@@ -166,13 +173,13 @@ impl Engine {
 
     // Requests.
 
-    /// Grants a free key, or queues the request (Locks 1, 2, 4 and 10).
+    /// Grants a key, or queues the request (Locks 1, 2, 4 and 10).
     pub fn acquire(
         &mut self,
         now: Time,
         connection: ConnectionId,
         key: KeyRef<'_>,
-        terms: impl Into<LeaseTerms>,
+        terms: impl Into<GrantTerms>,
         wait: Wait,
         tag: Option<Tag>,
     ) -> AcquireResult {
@@ -182,13 +189,11 @@ impl Engine {
         if !self.is_active() {
             return AcquireResult::Rejected(RejectReason::TokensExhausted);
         }
-        let LeaseTerms { lease, min_hold } = terms.into();
         let acquire = Acquire {
             connection,
             owner,
             key,
-            lease,
-            min_hold,
+            terms: terms.into(),
             wait,
             tag,
         };
@@ -201,7 +206,7 @@ impl Engine {
         now: Time,
         acquire: Acquire<'_>,
     ) -> Result<AcquireResult, RejectReason> {
-        let lock = self.table.find_lock(acquire.key);
+        let (lock, mode) = (self.table.find_lock(acquire.key), acquire.terms.mode);
         let id = acquire.owner.request_id(acquire.tag);
         let attempt = acquire.tag.map_or(0, |tag| tag.attempt);
         if let Some(id) = id {
@@ -212,7 +217,11 @@ impl Engine {
                 return Ok(AcquireResult::StaleRetry);
             }
             if let Some(slot) = existing {
-                if self.table.request(slot).retained.is_some() || self.is_contested(slot) {
+                let request = self.table.request(slot);
+                if request.mode != mode {
+                    return Err(RejectReason::Conflict(request.mode));
+                }
+                if request.retained.is_some() || self.table.is_contested(slot) {
                     // It is too late to deliver this grant (Minimum hold time 4, Clustering 17).
                     self.finish(now, slot, EndedBy::Node);
                     return self.execute_acquire(now, acquire);
@@ -220,10 +229,21 @@ impl Engine {
                 return self.retry(now, acquire, slot, attempt);
             }
         }
-        match lock {
-            None => self
-                .grant_free_key(now, acquire)
-                .map(AcquireResult::Granted),
+        if let Some(used) = lock.map(|lock| self.table.latest_mode(lock))
+            && used.limit() != mode.limit()
+        {
+            return Err(RejectReason::Conflict(used));
+        }
+        if lock.is_none() && self.table.locks().len() >= self.config.max_keys as usize {
+            return Err(RejectReason::MaxKeys);
+        }
+        if mode != Mode::Exclusive
+            && self.table.holder_counts().total() >= u64::from(self.config.max_holders)
+        {
+            return Err(RejectReason::MaxHolders);
+        }
+        match lock.filter(|&lock| self.must_wait(lock, mode)) {
+            None => self.grant_at_once(now, acquire).map(AcquireResult::Granted),
             Some(_) if acquire.wait == Wait::No => {
                 self.remember_attempt(now, id, attempt);
                 Ok(AcquireResult::WouldBlock)
@@ -234,27 +254,38 @@ impl Engine {
         }
     }
 
-    /// Returns whether a request holds its key together with a grant from another node.
-    fn is_contested(&self, slot: Slot) -> bool {
-        let request = self.table.request(slot);
-        request.token().is_some() && self.table.locks()[request.lock].holders.len() > 1
+    /// Returns whether a new request has to queue. It never overtakes a waiter (Locks 3).
+    fn must_wait(&self, lock: Slot, mode: Mode) -> bool {
+        !self.table.locks()[lock].queue.is_empty()
+            || !self.table.admits(lock, mode)
+            || self.is_full(lock)
     }
 
-    fn grant_free_key(&mut self, now: Time, acquire: Acquire<'_>) -> Result<GrantId, RejectReason> {
-        if self.table.locks().len() >= self.config.max_keys as usize {
-            return Err(RejectReason::MaxKeys);
-        }
+    /// Returns the first waiter of a lock, if its turn has come.
+    fn next_in_line(&self, lock: Slot) -> Option<Slot> {
+        self.table
+            .next_in_line(lock)
+            .filter(|_| !self.is_full(lock))
+    }
+
+    fn is_full(&self, lock: Slot) -> bool {
+        self.table.locks()[lock].holders.len() >= self.config.max_holders_per_key
+    }
+
+    fn grant_at_once(&mut self, now: Time, acquire: Acquire<'_>) -> Result<GrantId, RejectReason> {
         let token = self.allocate_token(now)?;
         let grant = Grant {
             key: acquire.key.to_key(),
             token,
             owner: acquire.owner,
             tag: acquire.tag,
-            lease: acquire.lease,
-            remaining: acquire.lease,
+            lease: acquire.terms.lease,
+            remaining: acquire.terms.lease,
             age: Millis(0),
-            min_hold: acquire.min_hold,
+            min_hold: acquire.terms.min_hold,
             retained: None,
+            mode: acquire.terms.mode,
+            value: acquire.terms.value,
         };
         let slot = self.add_request(now, Record::Granted(grant));
         self.counters.granted += 1;
@@ -277,13 +308,15 @@ impl Engine {
                 .ok_or(RejectReason::MaxWaiters)?,
             owner: acquire.owner,
             tag: acquire.tag,
-            lease: acquire.lease,
+            lease: acquire.terms.lease,
             remaining: match acquire.wait {
                 Wait::For(wait) => Some(wait),
                 Wait::No | Wait::Forever => None,
             },
             age: Millis(0),
-            min_hold: acquire.min_hold,
+            min_hold: acquire.terms.min_hold,
+            mode: acquire.terms.mode,
+            value: acquire.terms.value,
         };
         let slot = self.add_request(now, Record::Enqueued(waiter));
         self.connections.attach(slot, acquire.connection);
@@ -301,7 +334,7 @@ impl Engine {
         let Acquire {
             connection,
             owner,
-            lease,
+            terms: GrantTerms { lease, .. },
             ..
         } = acquire;
         let key = acquire.key.to_key();
@@ -336,12 +369,14 @@ impl Engine {
                         lease,
                     },
                 );
-                if self.table.next_in_line(self.table.request(slot).lock) != Some(slot) {
+                let lock = self.table.request(slot).lock;
+                if self.next_in_line(lock) != Some(slot) {
                     return Ok(AcquireResult::Queued);
                 }
                 // The key was reserved for this waiter (Locks 8).
                 self.grant_to_waiter(now, slot)
                     .map(AcquireResult::Granted)
+                    .inspect(|_| self.serve_queue(now, lock))
                     .inspect_err(|_| self.finish(now, slot, EndedBy::Node))
             }
         }
@@ -435,6 +470,22 @@ impl Engine {
         self.completions.pop_front()
     }
 
+    // Observers.
+
+    pub(crate) fn observers(&self) -> &Observers {
+        &self.observers
+    }
+
+    pub(crate) fn observers_mut(&mut self) -> &mut Observers {
+        &mut self.observers
+    }
+
+    /// Removes an observer whose leader has changed. The work is bounded, so the result can be
+    /// `None` while [`Observers::has_changes`] is still true.
+    pub(crate) fn pop_outdated_observer(&mut self) -> Option<Observer> {
+        self.observers.pop_outdated(&self.table)
+    }
+
     // Connections.
 
     /// Registers a connection from `address`, given as `host:port`.
@@ -460,6 +511,7 @@ impl Engine {
     pub fn disconnect(&mut self, now: Time, connection: ConnectionId) -> Option<Arc<Owner>> {
         let grace_end = now.after(self.config.reconnect_grace);
         let owner = self.connections.close(connection, grace_end)?;
+        self.observers.remove_if(connection, |_| true);
         if self.is_running() {
             self.detach_orphans(now, self.config.cleanup_batch_size as usize);
         }
@@ -570,7 +622,7 @@ impl Engine {
         }
         // Closed connections get only half of the budget, so that they cannot delay expiry.
         budget -= self.detach_orphans(now, budget.div_ceil(2));
-        if let Some(key) = self.stalled.pop_first()
+        if let Some(key) = self.stalled.pop()
             && let Some(lock) = self.table.find_lock(key.as_ref())
         {
             self.serve_queue(now, lock);
@@ -633,6 +685,7 @@ impl Engine {
     fn commit(&mut self, now: Time, record: Record) -> Option<Slot> {
         debug_assert!(self.is_active());
         record.encode(&mut self.records);
+        self.observers.mark_changed(&record);
         self.table
             .apply(now, record)
             .expect("the record was derived from this table")
@@ -678,7 +731,7 @@ impl Engine {
         }
     }
 
-    /// Removes a holder or waiter regardless of `min_hold`, and passes the key on if it is free.
+    /// Removes a holder or waiter regardless of `min_hold`, and serves the queue.
     fn finish(&mut self, now: Time, slot: Slot, by: EndedBy) {
         let lock = self.table.request(slot).lock;
         self.remove_request(now, slot, by);
@@ -704,24 +757,28 @@ impl Engine {
         self.remember_attempt(now, id, attempt);
     }
 
-    /// Grants a free key to its first waiter, unless that waiter is detached (Locks 3 and 8).
+    /// Grants a key from the head of its queue, up to the first waiter that is incompatible or
+    /// detached (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
     fn serve_queue(&mut self, now: Time, lock: Slot) {
-        let mut rejected = 0;
-        while let Some(slot) = self.table.next_in_line(lock)
+        while let Some(slot) = self.next_in_line(lock)
             && let Some(connection) = self.connections.of_waiter(slot)
         {
             match self.grant_to_waiter(now, slot) {
                 Ok(grant) => self.reply(connection, slot, Outcome::Granted(grant)),
-                Err(_) if rejected >= self.config.cleanup_batch_size.max(1) => {
-                    self.stalled.insert(self.table.key(slot).clone());
-                    return;
-                }
                 Err(reason) => {
                     self.reply(connection, slot, Outcome::Rejected(reason));
                     self.remove_request(now, slot, EndedBy::Node);
-                    rejected += 1;
                 }
             }
+            if self.completions.len() >= self.config.cleanup_batch_size as usize {
+                return self.serve_queue_later(lock);
+            }
+        }
+    }
+
+    fn serve_queue_later(&mut self, lock: Slot) {
+        if let Some(waiter) = self.next_in_line(lock) {
+            self.stalled.push(self.table.key(waiter));
         }
     }
 
@@ -853,6 +910,8 @@ impl Engine {
     ) -> Result<(), TermError> {
         self.tokens.start(term, self.highest_term())?;
         self.paused = false;
+        // The table may have changed while the engine was inactive.
+        self.observers.mark_all_changed();
         if self.table.needs_seed() {
             self.commit(now, Record::Seeded { seed: self.seed });
         }
@@ -888,7 +947,7 @@ impl Engine {
         self.tokens = TokenAllocator::default();
         self.timers = TimingWheel::default();
         self.revocations.clear();
-        self.stalled.clear();
+        self.stalled = KeyQueue::default();
         self.paused = false;
     }
 
@@ -1024,7 +1083,8 @@ impl Engine {
                 self.remove_request(now, slot, EndedBy::Node);
             }
         }
-        self.add_request(now, Record::Granted(foreign));
+        let slot = self.add_request(now, Record::Granted(foreign));
+        self.serve_queue_later(self.table.request(slot).lock);
     }
 
     /// Combines two copies of a grant. A release on either side ends it, but an expiry does not,
@@ -1091,9 +1151,7 @@ impl Engine {
             } else {
                 self.retain_grant(now, grant, EndReason::Released);
             }
-            if let Some(waiter) = self.table.next_in_line(lock) {
-                self.stalled.insert(self.table.key(waiter).clone());
-            }
+            self.serve_queue_later(lock);
         }
         released.len() < limit
     }
@@ -1113,6 +1171,8 @@ impl Engine {
     pub fn stats(&self) -> Stats {
         Stats {
             held: self.table.held() as u64,
+            holders: self.table.holder_counts(),
+            observers: self.observers.len() as u64,
             keys: self.table.locks().len() as u64,
             waiting: self.table.waiting() as u64,
             detached: (self.table.waiting() - self.connections.attached_count()) as u64,
@@ -1152,7 +1212,7 @@ impl Engine {
                 "{key:?} would expire late"
             );
             timers += usize::from(self.timers.is_set(slot));
-            let grantable = self.table.next_in_line(request.lock) == Some(slot)
+            let grantable = self.next_in_line(request.lock) == Some(slot)
                 && self.connections.of_waiter(slot).is_some();
             assert!(
                 !grantable || self.stalled.contains(key),

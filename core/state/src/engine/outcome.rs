@@ -2,7 +2,7 @@
 
 use super::connections::ConnectionId;
 use super::table::GrantId;
-use fairlock_protocol::{ErrorCode, Key, Tag};
+use fairlock_protocol::{ErrorCode, Key, Mode, Tag};
 
 /// The immediate result of an acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,7 +45,7 @@ pub enum Outcome {
     Redirected,
 }
 
-/// The reason why an acquire failed.
+/// The reason why an acquire or an observer failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RejectReason {
     /// `max_keys` is reached.
@@ -56,6 +56,14 @@ pub enum RejectReason {
     MaxWaiters,
     /// `max_waiters_per_connection` is reached.
     MaxWaitersPerConnection,
+    /// `max_holders` is reached.
+    MaxHolders,
+    /// `max_observers` is reached.
+    MaxObservers,
+    /// `max_observers_per_connection` is reached.
+    MaxObserversPerConnection,
+    /// The key, or an earlier attempt of the request, has this conflicting mode.
+    Conflict(Mode),
     /// The node has no term with unused tokens.
     TokensExhausted,
     /// The node is shutting down.
@@ -71,7 +79,11 @@ impl RejectReason {
             Self::MaxKeys
             | Self::MaxWaitersPerKey
             | Self::MaxWaiters
-            | Self::MaxWaitersPerConnection => ErrorCode::Busy,
+            | Self::MaxWaitersPerConnection
+            | Self::MaxHolders
+            | Self::MaxObservers
+            | Self::MaxObserversPerConnection => ErrorCode::Busy,
+            Self::Conflict(_) => ErrorCode::Conflict,
             Self::TokensExhausted => ErrorCode::Internal,
             Self::ShuttingDown => ErrorCode::Unavailable,
             Self::Denied => ErrorCode::Denied,
@@ -85,6 +97,10 @@ impl RejectReason {
             Self::MaxWaitersPerKey => "max_waiters_per_key reached",
             Self::MaxWaiters => "max_waiters reached",
             Self::MaxWaitersPerConnection => "max_waiters_per_connection reached",
+            Self::MaxHolders => "max_holders reached",
+            Self::MaxObservers => "max_observers reached",
+            Self::MaxObserversPerConnection => "max_observers_per_connection reached",
+            Self::Conflict(_) => "key is in use in another mode",
             Self::TokensExhausted => "fencing tokens exhausted for this term",
             Self::ShuttingDown => "server is shutting down",
             Self::Denied => "no permission to lock this key",

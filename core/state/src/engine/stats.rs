@@ -1,10 +1,42 @@
 //! Gauges, counters and histograms.
 
+use fairlock_protocol::Mode;
+
+/// The number of holders in each mode, over all keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct HolderCounts {
+    /// Exclusive locks.
+    pub exclusive: u64,
+    /// Shared locks.
+    pub shared: u64,
+    /// Semaphore permits.
+    pub permit: u64,
+}
+
+impl HolderCounts {
+    /// Returns the number of holders in all modes.
+    pub fn total(self) -> u64 {
+        self.exclusive + self.shared + self.permit
+    }
+
+    pub(super) fn of(&mut self, mode: Mode) -> &mut u64 {
+        match mode {
+            Mode::Exclusive => &mut self.exclusive,
+            Mode::Shared => &mut self.shared,
+            Mode::Permit(_) => &mut self.permit,
+        }
+    }
+}
+
 /// The engine's gauges and counters. Counters exclude changes replicated from other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stats {
     /// Keys that are held.
     pub held: u64,
+    /// Grants that hold a key.
+    pub holders: HolderCounts,
+    /// Requests that wait for a change of leader.
+    pub observers: u64,
     /// Keys that have a holder or a waiter.
     pub keys: u64,
     /// Waiters, including detached ones.

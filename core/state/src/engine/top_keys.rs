@@ -74,7 +74,7 @@ impl TopKeysScan {
             if !lock.queue.is_empty() {
                 self.queues.offer(Reverse(lock.queue.len()), &lock.key);
             }
-            for grant in table.holders(slot) {
+            if let Some(grant) = table.grants_of(slot, None).next() {
                 let since = table.request(grant.slot).since;
                 self.grants.offer((since, grant.token), &lock.key);
             }

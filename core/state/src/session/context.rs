@@ -4,7 +4,7 @@ use super::deferred::DeferredQueue;
 use crate::acl::Acl;
 use crate::commit::{CommitGate, Delivery, LeaseReply};
 use crate::config::Config;
-use crate::engine::{ConnectionId, Outcome};
+use crate::engine::{ConnectionId, Outcome, RejectReason};
 use crate::io::{Output, SocketId};
 use crate::metrics::Counters;
 use crate::reply::Subject;
@@ -65,12 +65,24 @@ impl Context<'_> {
                 self.gate.push_lease(self.store, socket, reply);
             }
             Outcome::TimedOut => self.reply(socket, &Reply::TimedOut { key, tag }),
-            Outcome::Rejected(reason) => {
-                self.counters.record_rejection(reason);
-                self.reply(socket, &subject.error(reason.code(), reason.text()));
-            }
+            Outcome::Rejected(reason) => self.reject(socket, subject, reason),
             Outcome::Redirected => self.redirect(socket, subject),
         }
+    }
+
+    pub(super) fn reply_with_leader(&mut self, socket: SocketId, key: KeyRef<'_>, tag: Tag) {
+        let leader = self.store.engine.table().leader(key);
+        let reply = Reply::Observed { key, leader, tag };
+        self.gate.push(self.store, self.counters, socket, &reply);
+    }
+
+    pub(super) fn reject(&mut self, socket: SocketId, subject: Subject<'_>, reason: RejectReason) {
+        self.counters.record_rejection(reason);
+        let text = match reason {
+            RejectReason::Conflict(mode) => &format!("{}: {mode}", reason.text()),
+            _ => reason.text(),
+        };
+        self.reply(socket, &subject.error(reason.code(), text));
     }
 
     pub(super) fn redirect(&mut self, socket: SocketId, subject: Subject<'_>) {

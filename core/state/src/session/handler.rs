@@ -7,13 +7,13 @@ use super::members;
 use crate::acl::{Permission, User};
 use crate::cluster;
 use crate::commit::LeaseReply;
-use crate::engine::{AcquireResult, ConnectionId, LeaseTerms, Outcome, RejectReason};
+use crate::engine::{AcquireResult, ConnectionId, GrantTerms, Observer, Outcome, RejectReason};
 use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
 use fairlock_protocol::{
-    AddressList, ErrorCode, EscapedText, Features, Hello, HelloReply, KeyRef, Millis, Mode,
-    NameRef, Reply, Request, StatusReply, Tag, Token, Wait,
+    AddressList, ErrorCode, EscapedText, Features, Hello, HelloReply, KeyRef, Millis, NameRef,
+    Opcode, Reply, Request, StatusReply, Tag, Token, ValueRef, Wait,
 };
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ pub(super) struct Endpoint {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UserChange {
     None,
-    Updated { waiters_examined: usize },
+    Updated { examined: usize },
     Revoked,
 }
 
@@ -104,7 +104,7 @@ impl Handler {
             active: cx.store.active_address(Some(&node)),
             peers: AddressList(peers.as_ref().unwrap_or(&node)),
             server: env!("CARGO_PKG_VERSION"),
-            features: Features::default(),
+            features: Features::ALL,
         });
         cx.gate
             .push(cx.store, cx.counters, self.endpoint.socket, &reply);
@@ -234,13 +234,15 @@ impl Handler {
                 lease,
                 wait,
                 min_hold,
-                mode: Mode::Exclusive,
-                value: None,
+                mode,
+                value,
                 tag,
             } => {
-                let terms = LeaseTerms {
+                let terms = GrantTerms {
                     lease,
                     min_hold: min_hold.unwrap_or_default(),
+                    mode,
+                    value: value.map(ValueRef::to_value),
                 };
                 let result = engine.acquire(now, self.connection, key, terms, wait, tag);
                 cx.reply_to_waiters();
@@ -278,7 +280,10 @@ impl Handler {
                 }
             }
             Request::Cancel { key, tag } => {
-                let found = engine.cancel(now, self.connection, key, tag);
+                let observer = engine
+                    .observers_mut()
+                    .remove(self.connection, key, tag.number);
+                let found = observer.is_some() || engine.cancel(now, self.connection, key, tag);
                 cx.reply_to_waiters();
                 self.reply(cx, &Reply::Cancelled { key, found, tag });
             }
@@ -294,10 +299,15 @@ impl Handler {
             } => self
                 .listings
                 .push_back(Listing::locks(prefix, after, limit, tag)),
-            Request::Acquire { .. } | Request::Holders { .. } | Request::Observe { .. } => {
-                let text = "unsupported feature";
-                self.reply(cx, &Subject::of(request).error(ErrorCode::Syntax, text));
-            }
+            Request::Holders {
+                key,
+                limit,
+                after,
+                tag,
+            } => self
+                .listings
+                .push_back(Listing::holders(key, after, limit, tag)),
+            Request::Observe { key, known, tag } => self.observe(cx, key, known, tag),
             Request::Hello(_) => {
                 let text = "hello is only allowed as the first request";
                 self.reply(cx, &Subject::HELLO.error(ErrorCode::Syntax, text));
@@ -367,6 +377,41 @@ impl Handler {
             .push(cx.store, cx.counters, self.endpoint.socket, &reply);
     }
 
+    /// Replies with the leader of a key, unless the client knows it already (Observers 2).
+    fn observe(
+        &self,
+        cx: &mut Context<'_>,
+        key: KeyRef<'_>,
+        known: Option<Option<Token>>,
+        tag: Tag,
+    ) {
+        let (connection, socket) = (self.connection, self.endpoint.socket);
+        let leader = cx
+            .store
+            .engine
+            .table()
+            .leader(key)
+            .map(|leader| leader.token);
+        let observers = cx.store.engine.observers_mut();
+        observers.remove(connection, key, tag.number);
+        if known != Some(leader) {
+            return cx.reply_with_leader(socket, key, tag);
+        }
+        let observer = Observer {
+            connection,
+            key: key.to_key(),
+            tag,
+            known: leader,
+        };
+        if let Err(reason) = observers.insert(observer, &cx.config.engine) {
+            cx.reject(
+                socket,
+                Subject::new(Opcode::Observe, key, Some(tag)),
+                reason,
+            );
+        }
+    }
+
     fn status(&self, cx: &mut Context<'_>) {
         let node = self.node_address(cx);
         let stats = cx.store.engine.stats();
@@ -427,9 +472,18 @@ impl Handler {
                 *user = current;
                 let allowed = |key: KeyRef<'_>| user.can(Permission::Lock, key);
                 let engine = &mut cx.store.engine;
-                let waiters_examined = engine.deny_waiters(cx.now.time, self.connection, allowed);
+                let examined = engine.deny_waiters(cx.now.time, self.connection, allowed)
+                    + engine.observers().count_of(self.connection);
+                let denied = |key: KeyRef<'_>| !user.can(Permission::Inspect, key);
+                for Observer { key, tag, .. } in
+                    engine.observers_mut().remove_if(self.connection, denied)
+                {
+                    let subject = Subject::new(Opcode::Observe, key.as_ref(), Some(tag));
+                    let text = "no permission to inspect this key";
+                    self.reply(cx, &subject.error(ErrorCode::Denied, text));
+                }
                 cx.reply_to_waiters();
-                UserChange::Updated { waiters_examined }
+                UserChange::Updated { examined }
             }
         }
     }

@@ -1,10 +1,10 @@
-//! Multi-row replies (`L` and `W`), which are produced as fast as the client reads them.
+//! Multi-row replies (`L`, `W` and `B`), which are produced as fast as the client reads them.
 
 use crate::acl::{Permission, User};
 use crate::engine::{ListCursor, LockTable, QueueCursor};
 use crate::reply::{Subject, holder};
 use crate::time::Time;
-use fairlock_protocol::{ErrorCode, Key, KeyRef, Prefix, Reply, Request, Tag};
+use fairlock_protocol::{ErrorCode, Key, KeyRef, Prefix, Reply, Request, Tag, Token};
 
 const ROWS_PER_STEP: u32 = 64;
 
@@ -20,6 +20,10 @@ enum Source {
     Locks {
         encoded_prefix: Box<[u8]>,
         cursor: ListCursor,
+    },
+    Holders {
+        key: Key,
+        after: Option<Token>,
     },
     Waiters {
         key: Key,
@@ -53,6 +57,21 @@ impl Listing {
         };
         Self {
             source,
+            limit,
+            rows: 0,
+            tag,
+        }
+    }
+
+    pub(super) fn holders(
+        key: KeyRef<'_>,
+        after: Option<Token>,
+        limit: u32,
+        tag: Option<Tag>,
+    ) -> Self {
+        let key = key.to_key();
+        Self {
+            source: Source::Holders { key, after },
             limit,
             rows: 0,
             tag,
@@ -97,6 +116,18 @@ impl Listing {
                 let (prefix, count) = (Prefix::from_encoded(encoded_prefix), self.rows.into());
                 (more, Reply::Listed { prefix, count, tag })
             }
+            Source::Holders { key, after } => {
+                let key = Key::as_ref(key);
+                let mut holders = table.holders(now, key, *after);
+                for row in holders.by_ref().take(batch) {
+                    self.rows += 1;
+                    *after = Some(row.token);
+                    let holder = holder(&row);
+                    emit(&Reply::HolderRow { holder, tag });
+                }
+                let count = table.holder_count(key);
+                (holders.next().is_some(), Reply::Holders { key, count, tag })
+            }
             Source::Waiters { key, cursor } => {
                 let key = Key::as_ref(key);
                 let mut waiters = table.waiters(now, key, *cursor);
@@ -109,7 +140,7 @@ impl Listing {
                         waited: row.waited,
                         name: row.owner.name(),
                         address: row.owner.address(),
-                        mode: Default::default(),
+                        mode: row.mode,
                         tag,
                     });
                 }
@@ -131,6 +162,12 @@ impl Listing {
                 prefix: Prefix::from_encoded(encoded_prefix),
                 limit,
                 after: None,
+                tag,
+            },
+            Source::Holders { key, after } => Request::Holders {
+                key: key.as_ref(),
+                limit,
+                after: *after,
                 tag,
             },
             Source::Waiters { key, .. } => Request::Waiters {

@@ -1,5 +1,6 @@
 //! Work that concerns all sessions, done in bounded steps and in this order: applying reloaded
-//! users, resuming deferred requests, and announcing a new active node or a shutdown.
+//! users, resuming deferred requests, answering observers, and announcing a new active node or a
+//! shutdown.
 
 use super::connection::Session;
 use super::context::Context;
@@ -8,11 +9,11 @@ use super::handler::UserChange;
 use super::table::Sessions;
 use crate::cluster::ServingMode;
 use crate::replication::Replication;
-use crate::reply::connection_error;
+use crate::reply::{Subject, connection_error};
 use crate::socket::SocketId;
 use crate::store::Store;
 use crate::time::Time;
-use fairlock_protocol::ErrorCode;
+use fairlock_protocol::{ErrorCode, Opcode};
 
 /// The number of sessions or requests per step.
 const BATCH: usize = 512;
@@ -56,7 +57,8 @@ impl Sweeper {
 
     pub(crate) fn poll_timeout(&self, store: &Store, deferred: &DeferredQueue) -> Option<Time> {
         let pending = !deferred.is_empty() || self.announce_cursor.is_some();
-        if self.can_reload(store) || (pending && !store.is_deferring()) {
+        let observers = must_notify_observers(store) || must_redirect_observers(store);
+        if self.can_reload(store) || observers || (pending && !store.is_deferring()) {
             Some(Time::IMMEDIATELY)
         } else {
             deferred.next_deadline()
@@ -68,7 +70,9 @@ impl Sweeper {
             return self.reload_users(cx, sessions);
         }
         self.resume_deferred(cx, sessions);
-        if cx.deferred.is_empty() && !cx.store.is_deferring() {
+        answer_observers(cx);
+        if cx.deferred.is_empty() && !cx.store.is_deferring() && !must_redirect_observers(cx.store)
+        {
             self.announce(cx, sessions);
         }
     }
@@ -97,9 +101,9 @@ impl Sweeper {
             work += 1;
             sessions.update(socket, |session| {
                 match session.handler().map(|handler| handler.refresh_user(cx)) {
-                    Some(UserChange::Updated { waiters_examined }) => {
+                    Some(UserChange::Updated { examined }) => {
                         reload.updated += 1;
-                        work += waiters_examined;
+                        work += examined;
                     }
                     Some(UserChange::Revoked) => {
                         reload.closed += 1;
@@ -168,5 +172,39 @@ impl Sweeper {
             session.drain(cx);
         }
         true
+    }
+}
+
+fn must_notify_observers(store: &Store) -> bool {
+    store.engine.observers().has_changes() && store.is_serving()
+}
+
+fn must_redirect_observers(store: &Store) -> bool {
+    store.engine.observers().len() > 0
+        && (!store.engine.is_active() || store.is_leaving())
+        && !store.cluster.delays_redirects()
+}
+
+/// Answers a batch of observers (Observers 2 and 5).
+fn answer_observers(cx: &mut Context<'_>) {
+    for _ in 0..BATCH {
+        let redirect = must_redirect_observers(cx.store);
+        let observer = if redirect {
+            cx.store.engine.observers_mut().pop()
+        } else if must_notify_observers(cx.store) {
+            cx.store.engine.pop_outdated_observer()
+        } else {
+            return;
+        };
+        if let Some(observer) = observer
+            && let Some(&socket) = cx.sockets.get(&observer.connection)
+        {
+            let (key, tag) = (observer.key.as_ref(), observer.tag);
+            if redirect {
+                cx.redirect(socket, Subject::new(Opcode::Observe, key, Some(tag)));
+            } else {
+                cx.reply_with_leader(socket, key, tag);
+            }
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! An active engine with a manual clock, and the imports that all tests need.
 
-pub(crate) use fairlock_protocol::{ClientId, Key, KeyRef, Millis, NameRef, Tag, Token, Wait};
+pub(crate) use fairlock_protocol::{
+    ClientId, Key, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
+};
 pub(crate) use fairlock_state::engine::AcquireResult::{
     Granted, Queued, Rejected, StaleRetry, WouldBlock,
 };
@@ -259,6 +261,8 @@ pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
         age: Millis(10_000),
         min_hold: Millis(0),
         retained: None,
+        mode: Mode::Exclusive,
+        value: None,
     }
 }
 

@@ -7,6 +7,7 @@ mod fuzz;
 mod locks;
 mod merge;
 mod min_hold;
+mod modes;
 mod replication;
 mod retries;
 mod snapshots;

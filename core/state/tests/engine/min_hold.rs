@@ -6,9 +6,10 @@ const MIN_HOLD: u64 = 10_000;
 const SHORT_LEASE: u64 = 1000;
 
 fn request(f: &mut Fixture, from: ConnectionId, lease: u64, attempt: u32) -> AcquireResult {
-    let terms = LeaseTerms {
+    let terms = GrantTerms {
         lease: Millis(lease),
         min_hold: Millis(MIN_HOLD),
+        ..GrantTerms::default()
     };
     f.engine
         .acquire(f.now, from, key("k"), terms, Wait::Forever, tag(1, attempt))

@@ -181,5 +181,5 @@ fn format_is_stable() {
         f.cancel(a, "k0", tag(number, 1));
     }
     let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
-    assert_eq!(crc32fast::hash(&chunk.unwrap()), 998_171_357);
+    assert_eq!(crc32fast::hash(&chunk.unwrap()), 2_827_259_136);
 }

@@ -145,6 +145,10 @@ fn counters_and_histograms() {
     f.hold(a, "other");
     let expected = Stats {
         held: 1,
+        holders: HolderCounts {
+            exclusive: 1,
+            ..HolderCounts::default()
+        },
         keys: 1,
         connections: 2,
         term: 1,

@@ -361,3 +361,34 @@ fn binary_keys_round_trip() {
         }
     }
 }
+
+#[test]
+fn modes_and_holders() {
+    let server = AdminServer::single();
+    let mut client = server.client();
+    for number in 0..70 {
+        client.request(&format!("A k 600 - limit=70 value=v%20{number}"));
+    }
+    assert_eq!(client.request("A k 600 0 limit=70\nO k - #1\nP"), "P");
+    let lock = &server.json("/locks.json")["locks"][0];
+    assert_eq!(
+        json!([lock["mode"], lock["limit"], lock["holders"]]),
+        json!(["permit", 70, 70])
+    );
+    assert_eq!(
+        server.json("/waiters.json?key=k")["waiters"][0]["mode"],
+        "permit"
+    );
+
+    let page = server.json("/holders.json?key=k&limit=69");
+    assert_eq!(page["count"], 70);
+    assert_eq!(page["holders"][68]["value"], "v 68");
+    let next = page["next"].as_str().expect("a token");
+    let page = server.json(&format!("/holders.json?key=k&after={next}"));
+    assert_eq!(page["holders"][0]["value"], "v 69");
+    assert_eq!(page["next"], Value::Null);
+
+    let scrape = server.scrape();
+    assert_eq!(scrape.value("fairlock_holders{mode=\"permit\"}"), 70.0);
+    assert_eq!(scrape.value("fairlock_observers"), 1.0);
+}

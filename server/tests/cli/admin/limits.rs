@@ -38,6 +38,19 @@ fn request_limits() {
     for (limit, held, fill, above) in [
         ("max_keys", "", "A a 30 -\nA b 30 -", "A c 30 -"),
         (
+            "max_holders",
+            "A a 30 - limit=3",
+            "A a 30 - limit=3",
+            "A a 30 - limit=3",
+        ),
+        ("max_observers", "", "O a - #1\nO b - #2", "O a - #3"),
+        (
+            "max_observers_per_connection",
+            "",
+            "O a - #1\nO a - #2\nO a - #2.1",
+            "O a - #3",
+        ),
+        (
             "max_waiters_per_key",
             "A a 30 -",
             "A a 30 0\nA a 30 0",
@@ -62,8 +75,8 @@ fn request_limits() {
             assert!(holder.request(line).starts_with("A "), "{limit}");
         }
         client.send(fill);
-        if limit == "max_keys" {
-            assert!((0..2).all(|_| client.receive().starts_with("A ")));
+        if matches!(limit, "max_keys" | "max_holders") {
+            assert!(fill.lines().all(|_| client.receive().starts_with("A ")));
         }
         assert_eq!(
             client.request("P"),
@@ -71,10 +84,10 @@ fn request_limits() {
             "{limit}: requests within the limit are accepted"
         );
         assert_eq!(server.reached(), [], "{limit}");
-        let key = above.split(' ').nth(1).expect("a key");
+        let (subject, tag) = (&above[..3], above.find(" #").map_or("", |at| &above[at..]));
         assert_eq!(
             client.request(above),
-            format!("E A {key} busy {limit} reached")
+            format!("E {subject} busy{tag} {limit} reached")
         );
         server.assert_reached_once(limit);
         assert_eq!(client.request("P"), "P");

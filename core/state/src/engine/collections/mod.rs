@@ -5,10 +5,12 @@
 
 mod bitset;
 mod index;
+mod key_queue;
 mod list;
 mod slab;
 
 pub(super) use bitset::BitSet;
 pub(super) use index::{HashIndex, SHARDS, shard_of};
+pub(super) use key_queue::KeyQueue;
 pub(super) use list::{Linked, Links, List};
 pub(super) use slab::{Slab, Slot, SparseVec};

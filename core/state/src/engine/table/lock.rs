@@ -1,19 +1,19 @@
 //! The entries of the lock table.
 
+use super::holders::Holders;
 use crate::engine::collections::{Linked, Links, List, Slot};
 use crate::record::{EndReason, WaiterId};
 use crate::time::Time;
-use fairlock_protocol::{Key, Millis, Tag, Token};
+use fairlock_protocol::{Key, Millis, Mode, Tag, Token};
 
 // A held key costs one of each, an index entry and a timer.
 const _: () = assert!(size_of::<Option<Lock>>() <= 56);
-const _: () = assert!(size_of::<Option<LockRequest>>() <= 64);
+const _: () = assert!(size_of::<Option<LockRequest>>() <= 72);
 
 /// A key with at least one holder or waiter.
 pub(crate) struct Lock {
     pub(crate) key: Key,
-    /// Has several members only after a split brain (Clustering 13).
-    pub(crate) holders: List,
+    pub(crate) holders: Holders,
     pub(crate) queue: List,
 }
 
@@ -28,6 +28,7 @@ pub(crate) enum State {
 pub(crate) struct LockRequest {
     pub(crate) lock: Slot,
     pub(super) owner: Slot,
+    pub(crate) mode: Mode,
     pub(crate) lease: Millis,
     /// The start of the wait, or the time of the grant.
     pub(crate) since: Time,
@@ -46,6 +47,7 @@ pub(crate) struct LockRequest {
 impl LockRequest {
     pub(super) fn new(
         state: State,
+        mode: Mode,
         tag: Option<Tag>,
         lease: Millis,
         since: Time,
@@ -54,6 +56,7 @@ impl LockRequest {
         let Tag { number, attempt } = tag.unwrap_or(Tag::first(0));
         let tagged = tag.is_some();
         let mut request = Self {
+            mode,
             lease,
             since,
             deadline,

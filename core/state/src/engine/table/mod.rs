@@ -2,6 +2,7 @@
 
 mod dedup;
 mod hasher;
+mod holders;
 mod lock;
 mod min_hold;
 mod owners;
@@ -12,16 +13,19 @@ pub(super) use lock::{Lock, LockRequest, State};
 pub use rows::{GrantId, LockRow, QueueCursor, WaiterRow};
 
 use super::collections::{HashIndex, List, SHARDS, Slab, Slot, shard_of};
+use super::stats::HolderCounts;
 use super::tokens::{TERM_END, term_of};
 use crate::record::RecordError::{self, Inconsistent};
 use crate::record::{Grant, Owner, Record, RequestId, Waiter, WaiterId};
 use crate::time::Time;
 use dedup::{DedupCache, DedupEntry};
-use fairlock_protocol::{Key, KeyRef, Millis, Token};
+use fairlock_protocol::{Key, KeyRef, Leader, Millis, Mode, Token, Value};
 use hasher::SeededHasher;
+use holders::{HolderKey, Holders};
 use min_hold::MinHolds;
 use owners::Owners;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use tombstones::Tombstones;
@@ -49,12 +53,14 @@ pub struct LockTable {
     requests: Slab<LockRequest>,
     owners: Owners,
     min_holds: MinHolds,
+    values: BTreeMap<Slot, Value>,
     dedup: DedupCache,
     tombstones: Tombstones,
     locks_by_key: HashIndex,
     waiters_by_id: HashIndex,
     waiters_by_request: HashIndex,
     held: usize,
+    holder_counts: HolderCounts,
 }
 
 // Changes.
@@ -82,6 +88,7 @@ impl LockTable {
                 let lock = self.find_lock(key.as_ref()).ok_or(Inconsistent)?;
                 let slot = self.next_in_line(lock).ok_or(Inconsistent)?;
                 ensure(self.requests[slot].waiter_id() == Some(waiter))?;
+                ensure(self.find_by_state(lock, State::Holding(token)).is_none())?;
                 self.unlink(slot);
                 let request = &mut self.requests[slot];
                 request.set_state(State::Holding(token));
@@ -106,7 +113,10 @@ impl LockTable {
             }
             Record::Retained { key, token, reason } => {
                 let slot = self.resolve(&key, State::Holding(token))?;
+                // The request may lose the tag under which it is indexed.
+                self.unlink(slot);
                 self.requests[slot].retain(reason, self.min_holds.end(slot));
+                self.link(slot);
             }
             Record::TokensReleased { first, last } => {
                 ensure(first <= last)?;
@@ -202,9 +212,10 @@ impl LockTable {
         let lock = self.find_or_add_lock(grant.key);
         ensure(self.find_by_state(lock, state).is_none())?;
         let (since, deadline) = (before(now, grant.age), now.after(grant.remaining));
-        let mut request = LockRequest::new(state, grant.tag, grant.lease, since, deadline);
+        let mut request =
+            LockRequest::new(state, grant.mode, grant.tag, grant.lease, since, deadline);
         request.retained = grant.retained;
-        let slot = self.add_request(lock, grant.owner, request);
+        let slot = self.add_request(lock, grant.owner, grant.value, request);
         self.min_holds.add_holder(now, slot, grant.min_hold);
         Ok(slot)
     }
@@ -218,8 +229,15 @@ impl LockTable {
         }
         let (state, since) = (State::Waiting(waiter.id), before(now, waiter.age));
         let deadline = waiter.remaining.map_or(Time::NEVER, |wait| now.after(wait));
-        let request = LockRequest::new(state, waiter.tag, waiter.lease, since, deadline);
-        let slot = self.add_request(lock, waiter.owner, request);
+        let request = LockRequest::new(
+            state,
+            waiter.mode,
+            waiter.tag,
+            waiter.lease,
+            since,
+            deadline,
+        );
+        let slot = self.add_request(lock, waiter.owner, waiter.value, request);
         self.min_holds.add_waiter(slot, waiter.min_hold);
         Ok(slot)
     }
@@ -229,7 +247,7 @@ impl LockTable {
         self.find_hashed(hash, key.as_ref()).unwrap_or_else(|| {
             let lock = self.locks.insert(Lock {
                 key,
-                holders: List::default(),
+                holders: Holders::default(),
                 queue: List::default(),
             });
             self.locks_by_key.insert(hash, lock);
@@ -237,10 +255,17 @@ impl LockTable {
         })
     }
 
-    fn add_request(&mut self, lock: Slot, owner: Arc<Owner>, mut request: LockRequest) -> Slot {
+    fn add_request(
+        &mut self,
+        lock: Slot,
+        owner: Arc<Owner>,
+        value: Option<Value>,
+        mut request: LockRequest,
+    ) -> Slot {
         request.lock = lock;
         request.owner = self.owners.intern(self.hasher(), owner);
         let slot = self.requests.insert(request);
+        self.values.extend(value.map(|value| (slot, value)));
         self.link(slot);
         slot
     }
@@ -252,6 +277,7 @@ impl LockTable {
         let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
         self.unlink(slot);
         self.min_holds.remove(slot);
+        self.values.remove(&slot);
         self.owners.release(self.requests.remove(slot).owner);
         if self.locks[lock].holders.is_empty() && self.locks[lock].queue.is_empty() {
             self.locks_by_key.remove(hash, lock);
@@ -296,7 +322,8 @@ impl LockTable {
                 self.metadata.highest_token = self.metadata.highest_token.max(Some(token));
                 let holders = &mut self.locks[lock].holders;
                 self.held += usize::from(holders.is_empty());
-                holders.push_back(&mut self.requests, slot);
+                holders.insert(slot, holder_keys(&self.requests, &self.owners));
+                *self.holder_counts.of(self.requests[slot].mode) += 1;
             }
             State::Waiting(waiter) => {
                 self.metadata.last_waiter = self.metadata.last_waiter.max(waiter);
@@ -315,7 +342,8 @@ impl LockTable {
         match self.requests[slot].state() {
             State::Holding(_) => {
                 let holders = &mut self.locks[lock].holders;
-                holders.remove(&mut self.requests, slot);
+                holders.remove(slot, holder_keys(&self.requests, &self.owners));
+                *self.holder_counts.of(self.requests[slot].mode) -= 1;
                 self.held -= usize::from(holders.is_empty());
             }
             State::Waiting(waiter) => {
@@ -407,10 +435,39 @@ impl LockTable {
 
     /// Describes the holder with the highest token, or returns `None` if the key is free.
     pub fn inspect(&self, now: Time, key: KeyRef<'_>) -> Option<LockRow<'_>> {
-        let grant = self
-            .holders(self.find_lock(key)?)
-            .max_by_key(|grant| grant.token)?;
+        let grant = self.grants_of(self.find_lock(key)?, None).next_back()?;
         Some(self.row(now, grant))
+    }
+
+    /// Lists the holders of a key in token order, from the start or after a token.
+    pub fn holders<'a>(
+        &'a self,
+        now: Time,
+        key: KeyRef<'_>,
+        after: Option<Token>,
+    ) -> impl Iterator<Item = LockRow<'a>> + use<'a> {
+        let grants = self.find_lock(key).map(|lock| self.grants_of(lock, after));
+        grants
+            .into_iter()
+            .flatten()
+            .map(move |grant| self.row(now, grant))
+    }
+
+    /// Returns the number of holders of a key.
+    pub fn holder_count(&self, key: KeyRef<'_>) -> u64 {
+        self.find_lock(key)
+            .map_or(0, |lock| self.locks[lock].holders.len().into())
+    }
+
+    /// Returns the leader of a key (Observers 1).
+    pub fn leader(&self, key: KeyRef<'_>) -> Option<Leader<'_>> {
+        let GrantId { token, slot } = self.grants_of(self.find_lock(key)?, None).next_back()?;
+        let request = &self.requests[slot];
+        (request.mode == Mode::Exclusive && request.retained.is_none()).then(|| Leader {
+            token,
+            name: self.owner(slot).name(),
+            value: self.values.get(&slot).map(Value::as_ref),
+        })
     }
 
     /// Returns the number of waiters for a key.
@@ -439,6 +496,7 @@ impl LockTable {
                 position,
                 waited: now.since(self.requests[slot].since),
                 owner: self.owner(slot),
+                mode: self.requests[slot].mode,
                 cursor: QueueCursor { waiter, position },
             })
     }
@@ -475,11 +533,11 @@ impl LockTable {
         {
             assert_eq!(self.find_lock(key.as_ref()), Some(lock));
             assert!(!holders.is_empty() || !queue.is_empty(), "{key:?} is idle");
-            holders.check_invariants(&self.requests);
+            holders.check_invariants(self.holder_keys());
             queue.check_invariants(&self.requests);
             held += usize::from(!holders.is_empty());
             for slot in holders
-                .iter(&self.requests)
+                .iter(None, self.holder_keys())
                 .chain(queue.iter(&self.requests))
             {
                 let request = &self.requests[slot];
@@ -504,6 +562,12 @@ impl LockTable {
         assert_eq!(self.locks_by_key.len(), self.locks.len());
         assert_eq!((self.held, self.waiting()), (held, waiting));
         assert_eq!(self.requests.len(), linked);
+        assert_eq!(self.holder_counts.total(), (linked - waiting) as u64);
+        assert!(
+            self.values
+                .keys()
+                .all(|&slot| self.requests.get(slot).is_some())
+        );
         assert_eq!(self.waiters_by_request.len(), identified);
         self.owners
             .check_invariants(self.requests.iter().map(|(_, request)| request.owner));
@@ -559,17 +623,43 @@ impl LockTable {
             .map(|token| GrantId { token, slot })
     }
 
-    pub(super) fn holders(&self, lock: Slot) -> impl Iterator<Item = GrantId> {
-        self.locks[lock]
-            .holders
-            .iter(&self.requests)
-            .filter_map(|slot| self.grant_at(slot))
+    pub(super) fn holder_counts(&self) -> HolderCounts {
+        self.holder_counts
     }
 
-    /// Returns the first waiter of a lock that still exists and is free.
+    /// Returns the grants of a lock whose tokens exceed `after`, in token order.
+    pub(super) fn grants_of(
+        &self,
+        lock: Slot,
+        after: Option<Token>,
+    ) -> impl DoubleEndedIterator<Item = GrantId> {
+        let holders = self.locks[lock].holders.iter(after, self.holder_keys());
+        holders.filter_map(|slot| self.grant_at(slot))
+    }
+
+    /// Returns whether a new holder with `mode` is compatible with the holders of a lock.
+    pub(super) fn admits(&self, lock: Slot, mode: Mode) -> bool {
+        self.locks[lock].holders.allow(mode, 1, self.holder_keys())
+    }
+
+    /// Returns whether a merge has left a request holding its key beside incompatible holders.
+    pub(super) fn is_contested(&self, slot: Slot) -> bool {
+        let request = &self.requests[slot];
+        let holders = &self.locks[request.lock].holders;
+        request.token().is_some() && !holders.allow(request.mode, 0, self.holder_keys())
+    }
+
+    /// Returns the mode of the last waiter of a lock, or else of its last holder.
+    pub(super) fn latest_mode(&self, lock: Slot) -> Mode {
+        let waiter = self.locks[lock].queue.last(&self.requests);
+        let slot = waiter.or_else(|| Some(self.grants_of(lock, None).next_back()?.slot));
+        self.requests[slot.expect("idle locks are removed")].mode
+    }
+
+    /// Returns the first waiter of a lock that still exists, if it is compatible with the holders.
     pub(super) fn next_in_line(&self, lock: Slot) -> Option<Slot> {
-        let lock = self.locks.get(lock)?;
-        lock.queue.first().filter(|_| lock.holders.is_empty())
+        let slot = self.locks.get(lock)?.queue.first()?;
+        self.admits(lock, self.requests[slot].mode).then_some(slot)
     }
 
     pub(super) fn find_lock(&self, key: KeyRef<'_>) -> Option<Slot> {
@@ -580,8 +670,8 @@ impl LockTable {
     pub(super) fn find_request(&self, lock: Slot, id: RequestId) -> Option<Slot> {
         let matches =
             |slot: Slot| self.requests[slot].lock == lock && self.request_id(slot) == Some(id);
-        let mut holders = self.locks[lock].holders.iter(&self.requests);
-        holders.find(|&slot| matches(slot)).or_else(|| {
+        let holders = &self.locks[lock].holders;
+        holders.find_request(id, self.holder_keys()).or_else(|| {
             self.waiters_by_request
                 .find(self.hasher().local((lock, id)), matches)
         })
@@ -613,6 +703,9 @@ impl LockTable {
             held_for: now.since(request.since),
             waiters: self.locks[request.lock].queue.len().into(),
             owner: self.owner(slot),
+            mode: request.mode,
+            holders: self.locks[request.lock].holders.len().into(),
+            value: self.values.get(&slot).map(Value::as_ref),
         }
     }
 
@@ -623,23 +716,13 @@ impl LockTable {
     /// Returns the shard that a record changes, or `None` if it concerns the whole table.
     pub(super) fn shard_of_record(&self, record: &Record) -> Option<usize> {
         match record {
-            Record::Seeded { .. } | Record::TermStarted { .. } | Record::LeasesRestarted => None,
             Record::TokensReleased { .. } | Record::ReleaseRemembered { .. } => {
                 Some(TOMBSTONE_SHARD)
             }
-            Record::Granted(Grant { key, .. })
-            | Record::Enqueued(Waiter { key, .. })
-            | Record::WaiterGranted { key, .. }
-            | Record::Renewed { key, .. }
-            | Record::Released { key, .. }
-            | Record::Expired { key, .. }
-            | Record::Retained { key, .. }
-            | Record::Dequeued { key, .. }
-            | Record::GrantRetried { key, .. }
-            | Record::WaiterRetried { key, .. } => Some(self.shard_of_key(key.as_ref())),
             Record::DedupInserted { request, .. } | Record::DedupRemoved { request } => {
                 Some(shard_of(self.hasher().request(*request)))
             }
+            _ => record.key().map(|key| self.shard_of_key(key.as_ref())),
         }
     }
 
@@ -655,8 +738,10 @@ impl LockTable {
         let dedup = self.dedup.shard(shard).into_iter();
         let tombstones = (shard == TOMBSTONE_SHARD).then(|| self.tombstones.records());
         self.shard_locks(shard)
-            .flat_map(|lock| [lock.holders, lock.queue])
-            .flat_map(|list| list.iter(&self.requests))
+            .flat_map(|lock| {
+                let holders = lock.holders.iter(None, self.holder_keys());
+                holders.chain(lock.queue.iter(&self.requests))
+            })
             .map(move |slot| self.to_record(now, slot))
             .chain(dedup.map(move |entry| Record::DedupInserted {
                 request: entry.request,
@@ -679,6 +764,8 @@ impl LockTable {
                 remaining: (request.deadline != Time::NEVER).then(|| request.deadline.since(now)),
                 age: now.since(request.since),
                 min_hold: self.min_holds.requested(slot),
+                mode: request.mode,
+                value: self.values.get(&slot).cloned(),
             }),
         }
     }
@@ -695,7 +782,13 @@ impl LockTable {
             age: now.since(request.since),
             min_hold: self.min_holds.end(slot).since(now),
             retained: request.retained,
+            mode: request.mode,
+            value: self.values.get(&slot).cloned(),
         }
+    }
+
+    fn holder_keys(&self) -> impl Fn(Slot) -> HolderKey {
+        holder_keys(&self.requests, &self.owners)
     }
 
     fn hasher(&self) -> SeededHasher {
@@ -711,10 +804,9 @@ impl LockTable {
         let matches =
             |slot: Slot| self.requests[slot].lock == lock && self.requests[slot].state() == state;
         match state {
-            State::Holding(_) => self.locks[lock]
+            State::Holding(token) => self.locks[lock]
                 .holders
-                .iter(&self.requests)
-                .find(|&slot| matches(slot)),
+                .find_token(token, self.holder_keys()),
             State::Waiting(id) => self.waiters_by_id.find(self.hasher().local(id), matches),
         }
     }
@@ -733,6 +825,17 @@ impl fmt::Debug for LockTable {
             .field("held", &self.held)
             .field("waiting", &self.waiting())
             .finish_non_exhaustive()
+    }
+}
+
+fn holder_keys(requests: &Slab<LockRequest>, owners: &Owners) -> impl Fn(Slot) -> HolderKey {
+    move |slot| {
+        let request = &requests[slot];
+        HolderKey {
+            token: request.token().expect("the request holds its key"),
+            request: owners.get(request.owner).request_id(request.tag()),
+            mode: request.mode,
+        }
     }
 }
 

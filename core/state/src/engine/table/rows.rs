@@ -2,7 +2,7 @@
 
 use crate::engine::collections::Slot;
 use crate::record::{Owner, WaiterId};
-use fairlock_protocol::{KeyRef, Millis, Token};
+use fairlock_protocol::{KeyRef, Millis, Mode, Token, ValueRef};
 
 /// A node-local handle to a grant. It is safe to use after the grant has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,7 +12,7 @@ pub struct GrantId {
     pub(in crate::engine) slot: Slot,
 }
 
-/// A held key.
+/// A held key and one of its holders.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockRow<'a> {
     /// The key.
@@ -27,6 +27,12 @@ pub struct LockRow<'a> {
     pub waiters: u64,
     /// The holder.
     pub owner: &'a Owner,
+    /// The mode of the grant.
+    pub mode: Mode,
+    /// The number of holders of the key.
+    pub holders: u64,
+    /// The value that the holder published.
+    pub value: Option<ValueRef<'a>>,
 }
 
 /// A waiting request.
@@ -38,6 +44,8 @@ pub struct WaiterRow<'a> {
     pub waited: Millis,
     /// The sender of the request.
     pub owner: &'a Owner,
+    /// The requested mode.
+    pub mode: Mode,
     /// Resumes the listing after this row.
     pub cursor: QueueCursor,
 }

@@ -178,3 +178,17 @@ fn membership_needs_unrestricted_user() {
         assert_prefix(&server.request(client, "G remove a:1"), reply);
     }
 }
+
+#[test]
+fn observers_need_inspect() {
+    let mut server = start();
+    let [app, root] = ["auth=app:pw", "auth=root:pw"].map(|auth| login(&mut server, auth));
+    assert_prefix(&server.request(app, "O k #1"), "E O k denied #1 ");
+    assert_prefix(&server.request(app, "B k 1"), "E B k denied ");
+    assert_eq!(server.request(root, "O k - #1"), "");
+    let users = ["app", "root"].map(|name| user(name, "pw", &[Permission::Lock]));
+    server.input(Input::UsersReloaded(users.into()));
+    assert_prefix(&server.read(root), "E O k denied #1 ");
+    server.acquire(app, "A k 30 -");
+    assert_eq!(server.read(root), "");
+}

@@ -4,6 +4,8 @@ mod acl;
 mod gate;
 mod harness;
 mod merge;
+mod modes;
+mod observers;
 mod peers;
 mod raft;
 mod sessions;

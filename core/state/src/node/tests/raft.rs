@@ -112,3 +112,18 @@ fn handoff_commits_then_redirects() {
     node.input(Input::Raft(Event::Follow));
     assert_eq!(node.read(client), "M A k b:1\nM I k b:1");
 }
+
+#[test]
+fn observers_see_only_committed_leaders() {
+    let mut node = leader();
+    let (client, observer) = (node.connect(), node.connect());
+    node.request(observer, "O k - #1\nO other - #2");
+    node.request(client, "A k 30 0 value=v");
+    assert_eq!(node.read(observer), "");
+    while !node.raft.is_empty() {
+        commit(&mut node);
+    }
+    assert!(node.read(observer).ends_with(" value=v #1"));
+    node.input(Input::Raft(Event::Follow));
+    assert!(node.read(observer).starts_with("E O other unavailable #2 "));
+}

@@ -1,0 +1,135 @@
+//! Requests that wait for the leader of a key to change.
+//!
+//! An observer names the leader that its client knows, so it needs no history and is not replicated.
+
+use super::collections::KeyQueue;
+use super::{ConnectionId, EngineConfig, LockTable, RejectReason};
+use crate::record::Record;
+use fairlock_protocol::{Key, KeyRef, Tag, Token};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A pending `O` request.
+pub(crate) struct Observer {
+    pub(crate) connection: ConnectionId,
+    pub(crate) key: Key,
+    pub(crate) tag: Tag,
+    /// The token of the leader that the client knows.
+    pub(crate) known: Option<Token>,
+}
+
+/// The known token, connection and tag number. In this order, if any observer of a key is
+/// outdated, then the first or the last one is.
+type Entry = (Option<Token>, ConnectionId, u64);
+
+/// The observers of this node.
+#[derive(Default)]
+pub(crate) struct Observers {
+    by_connection: BTreeMap<ConnectionId, BTreeMap<(Key, u64), Observer>>,
+    by_key: BTreeMap<Key, BTreeSet<Entry>>,
+    /// Observed keys whose leader may have changed.
+    changed: KeyQueue,
+    len: usize,
+}
+
+impl Observers {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn count_of(&self, connection: ConnectionId) -> usize {
+        self.by_connection.get(&connection).map_or(0, BTreeMap::len)
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Adds an observer that knows the current leader. Remove its earlier attempt first.
+    pub(crate) fn insert(
+        &mut self,
+        observer: Observer,
+        config: &EngineConfig,
+    ) -> Result<(), RejectReason> {
+        let (connection, number) = (observer.connection, observer.tag.number);
+        if self.count_of(connection) >= config.max_observers_per_connection as usize {
+            return Err(RejectReason::MaxObserversPerConnection);
+        }
+        if self.len >= config.max_observers as usize {
+            return Err(RejectReason::MaxObservers);
+        }
+        let entries = self.by_key.entry(observer.key.clone()).or_default();
+        entries.insert((observer.known, connection, number));
+        let observers = self.by_connection.entry(connection).or_default();
+        observers.insert((observer.key.clone(), number), observer);
+        self.len += 1;
+        Ok(())
+    }
+
+    pub(crate) fn remove(
+        &mut self,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        number: u64,
+    ) -> Option<Observer> {
+        let observers = self.by_connection.get_mut(&connection)?;
+        let observer = observers.remove(&(key.to_key(), number))?;
+        if observers.is_empty() {
+            self.by_connection.remove(&connection);
+        }
+        let entries = self.by_key.get_mut(&observer.key).expect("indexed by key");
+        entries.remove(&(observer.known, connection, number));
+        if entries.is_empty() {
+            self.by_key.remove(&observer.key);
+        }
+        self.len -= 1;
+        Some(observer)
+    }
+
+    /// Removes a connection's observers of the `selected` keys.
+    pub(crate) fn remove_if(
+        &mut self,
+        connection: ConnectionId,
+        selected: impl Fn(KeyRef<'_>) -> bool,
+    ) -> Vec<Observer> {
+        let ids = self
+            .by_connection
+            .get(&connection)
+            .map(BTreeMap::keys)
+            .unwrap_or_default();
+        let ids: Vec<_> = ids
+            .filter(|(key, _)| selected(key.as_ref()))
+            .cloned()
+            .collect();
+        ids.into_iter()
+            .filter_map(|(key, number)| self.remove(connection, key.as_ref(), number))
+            .collect()
+    }
+
+    /// Removes any observer.
+    pub(crate) fn pop(&mut self) -> Option<Observer> {
+        let (&connection, observers) = self.by_connection.first_key_value()?;
+        let (key, number) = observers.keys().next()?.clone();
+        self.remove(connection, key.as_ref(), number)
+    }
+
+    /// Examines one changed key, and removes an observer that does not know its leader.
+    pub(super) fn pop_outdated(&mut self, table: &LockTable) -> Option<Observer> {
+        let key = self.changed.pop()?;
+        let entries = self.by_key.get(&key)?;
+        let leader = table.leader(key.as_ref()).map(|leader| leader.token);
+        let mut ends = entries.first().into_iter().chain(entries.last());
+        let &(_, connection, number) = ends.find(|(known, ..)| *known != leader)?;
+        self.changed.push(&key);
+        self.remove(connection, key.as_ref(), number)
+    }
+
+    pub(super) fn mark_changed(&mut self, record: &Record) {
+        if let Some(key) = record.key().filter(|&key| self.by_key.contains_key(key)) {
+            self.changed.push(key);
+        }
+    }
+
+    pub(super) fn mark_all_changed(&mut self) {
+        self.by_key.keys().for_each(|key| self.changed.push(key));
+    }
+}

@@ -1,0 +1,101 @@
+//! Shared locks and semaphores across restarts and changes of the active node.
+
+use super::harness::{Harness, Pair, assert_prefix};
+use crate::journal::{self, JournalConfig};
+use crate::{Config, Input, Node};
+
+const HELLO: &str = "H 1 id=00112233445566778899aabbccddeeff";
+
+/// Gives a read-write lock and a semaphore two holders each, and waiters. Returns the first token.
+fn populate(server: &mut Harness) -> u64 {
+    let client = server.connect();
+    server.request(client, HELLO);
+    let first = server.acquire(client, "A rw 60 0 mode=shared #1");
+    for line in [
+        "A rw 60 0 mode=shared #2",
+        "A sem 60 0 limit=2 #3",
+        "A sem 60 0 limit=2 #4",
+        "A rw 60 0 value=writer #5",
+        "A rw 60 0 mode=shared #6",
+        "A sem 60 0 limit=2 #7",
+    ] {
+        server.request(client, line);
+    }
+    first
+}
+
+fn verify(server: &mut Harness, first: u64) {
+    let client = server.connect();
+    let mut request = |line: &str| server.request(client, line);
+    request(HELLO);
+    assert_eq!(
+        request("A rw 60 0 mode=shared #1.1"),
+        format!("A rw {first} #1.1")
+    );
+    assert_eq!(request("A rw 60 0 mode=shared #6.1"), "");
+    assert_eq!(request("A rw 60 0 #5.1\nA sem 60 0 limit=2 #7.1"), "");
+    assert_prefix(&request("A sem 60 0 limit=3"), "E A sem conflict ");
+    assert_eq!(request(&format!("R rw {first}")), "R rw ok");
+    assert!(request(&format!("R rw {}", first + 1)).ends_with(" #5.1\nR rw ok"));
+    assert!(request("O rw #8").ends_with(" value=writer #8"));
+    assert!(request(&format!("R sem {}", first + 2)).ends_with(" #7.1\nR sem ok"));
+    assert!(request("I sem").ends_with(" limit=2 holders=2"));
+    server.node.engine().check_invariants();
+}
+
+#[test]
+fn survive_restart() {
+    let mut server = Harness::start(|_| {});
+    let first = populate(&mut server);
+    // The first restart replays the log, and the second loads a snapshot.
+    for seed in [1, 2] {
+        let recovered =
+            journal::recover(JournalConfig::default(), server.now, &server.disk.files());
+        server.node = Node::new(
+            Config::default(),
+            server.now,
+            recovered.expect("valid journal"),
+            [seed; 32],
+        );
+        server.sockets.clear();
+        server.advance(100);
+    }
+    verify(&mut server, first);
+}
+
+#[test]
+fn survive_handoff_and_failover() {
+    for graceful in [true, false] {
+        let mut pair = Pair::new(|_| {});
+        pair.run(500);
+        let first = populate(&mut pair.nodes[0]);
+        pair.run(50);
+        if graceful {
+            pair.nodes[0].input(Input::Shutdown);
+        } else {
+            pair.isolate(0);
+        }
+        pair.run(1800);
+        verify(&mut pair.nodes[1], first);
+    }
+}
+
+#[test]
+fn grants_and_lists_many_readers() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    let writer = server.acquire(client, "A k 60 0");
+    for _ in 0..1000 {
+        server.request(client, "A k 60 0 mode=shared");
+    }
+    let replies = server.request(client, &format!("R k {writer}"));
+    assert_eq!(replies.lines().position(|line| line == "R k ok"), Some(256));
+    assert_eq!(replies.lines().count(), 1001);
+
+    let rows = server.request(client, &format!("B k 200 after={}", writer + 10));
+    let rows = rows.strip_suffix("B k 1000").expect("last line");
+    assert_eq!(rows.lines().count(), 200);
+    for (row, token) in rows.lines().zip(writer + 11..) {
+        assert_prefix(row, &format!("b k {token} "));
+    }
+}

@@ -1,0 +1,99 @@
+//! Requests that wait for a change of leader.
+
+use super::harness::{Harness, Pair, assert_prefix};
+use crate::Input;
+
+#[test]
+fn reports_handover_and_expiry() {
+    let mut server = Harness::start(|_| {});
+    let (client, observer) = (server.connect(), server.connect());
+    assert_eq!(server.request(observer, "O k #1\nO k - #2"), "O k - #1");
+    let first = server.acquire(client, "A k 1 0 value=a");
+    assert_eq!(server.read(observer), format!("O k {first} - value=a #2"));
+
+    server.request(observer, &format!("O k {first} #3"));
+    server.request(client, &format!("A k 1 0 min_hold=60\nK k {first} 5"));
+    assert_eq!(server.read(observer), "");
+    server.request(client, &format!("R k {first}"));
+    let second = first + 1;
+    assert_eq!(server.read(observer), format!("O k {second} - #3"));
+    assert_eq!(
+        server.request(observer, "O k - #4"),
+        format!("O k {second} - #4")
+    );
+
+    server.request(observer, &format!("O k {second} #5"));
+    server.advance(1000);
+    assert_eq!(server.read(observer), "O k - #5");
+}
+
+#[test]
+fn answers_only_outdated_observers() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    let token = server.acquire(client, "A k 1 0");
+    for tag in 1..=600 {
+        server.request(client, &format!("O k {token} #{tag}"));
+    }
+    let replies = server.request(
+        client,
+        &format!("R k {token}\nO k - #0\nA k 1 0 mode=shared"),
+    );
+    assert_eq!(replies.matches("O k - #").count(), 600);
+    assert_eq!(server.node.status().stats.observers, 1);
+}
+
+#[test]
+fn cancel_retry_and_disconnect() {
+    let mut server = Harness::start(|_| {});
+    let [client, observer, closed] = [(); 3].map(|()| server.connect());
+    server.request(closed, "O k - #1");
+    server.input(Input::Closed(closed));
+    let lines = "O k - #1\nO k - #1.1\nO k - #2\nC k #2.1";
+    assert_eq!(server.request(observer, lines), "C k ok #2.1");
+    assert_eq!(server.request(client, "C k #1"), "C k none #1");
+    assert_eq!(server.node.status().stats.observers, 1);
+    let token = server.acquire(client, "A k 1 0");
+    assert_eq!(server.read(observer), format!("O k {token} - #1.1"));
+}
+
+#[test]
+fn shutdown_fails_observers() {
+    let mut server = Harness::start(|_| {});
+    let observer = server.connect();
+    server.request(observer, "O k - #1");
+    server.input(Input::Shutdown);
+    assert_prefix(&server.read(observer), "E O k unavailable #1 ");
+}
+
+#[test]
+fn handoff_redirects_observers() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    let observer = pair.nodes[0].connect();
+    for tag in 0..600 {
+        pair.nodes[0].request(observer, &format!("O k - #{tag}"));
+    }
+    pair.nodes[0].input(Input::Shutdown);
+    pair.run(500);
+    assert_eq!(
+        pair.nodes[0].read(observer).matches("M O k b:1 #").count(),
+        600
+    );
+}
+
+#[test]
+fn merge_notifies_and_redirects() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    pair.isolate(0);
+    pair.run(4000);
+    let [a, b] = pair.nodes.each_mut().map(Harness::connect);
+    let token = pair.nodes[1].acquire(b, "A k 60 0 value=b");
+    assert_eq!(pair.nodes[0].request(a, "O k - #1"), "");
+    assert_eq!(pair.nodes[1].request(b, &format!("O k {token} #1")), "");
+    pair.blocked.clear();
+    pair.run(4000);
+    assert_eq!(pair.nodes[0].read(a), format!("O k {token} - value=b #1"));
+    assert_eq!(pair.nodes[1].read(b), "M O k a:1 #1");
+}
