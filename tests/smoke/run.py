@@ -1,6 +1,7 @@
 """Smoke tests of the server, the CLI and the clients. Runs on Linux, macOS and Windows."""
 
 import argparse
+import ctypes
 import json
 import os
 import re
@@ -98,7 +99,9 @@ class Case(unittest.TestCase):
         self.env = {name: os.environ[name] for name in os.environ if not name.startswith(excluded)}
 
     def spawn(self, *command, cwd=None, **env):
-        process = Process(command, Path(tempfile.mkdtemp(dir=self.dir)), cwd=cwd, env=self.env | env)
+        process = Process(
+            command, Path(tempfile.mkdtemp(dir=self.dir)), cwd=cwd, env=self.env | env
+        )
         self.addCleanup(process.crash)
         return process
 
@@ -287,6 +290,9 @@ if __name__ == "__main__":
     OPTIONS, rest = parser.parse_known_args()
     if OPTIONS.build_dir:
         OPTIONS.fairlock = OPTIONS.build_dir / ("fairlock.exe" if WINDOWS else "fairlock")
+    if WINDOWS:
+        # The parent may have disabled Ctrl+C, and child processes would inherit that.
+        ctypes.windll.kernel32.SetConsoleCtrlHandler(None, False)
     result = unittest.main(argv=[sys.argv[0], *rest], exit=False, verbosity=2).result
     failed = len(result.failures) + len(result.errors)
     print(f"{result.testsRun - len(result.skipped) - failed} passed, {failed} failed")
