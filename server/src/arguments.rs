@@ -35,6 +35,9 @@ pub(crate) enum Command {
     /// Show the status of every cluster node
     #[command(after_long_help = STATUS_HELP)]
     Status(Status),
+    /// List, add or remove the members of a Raft cluster
+    #[command(after_long_help = MEMBER_HELP)]
+    Member(Members),
     /// Show a lock's holder
     #[command(after_long_help = KEYS_HELP)]
     Inspect(KeyQuery),
@@ -77,6 +80,7 @@ impl Command {
         match self {
             Command::Run(_)
             | Command::Status(_)
+            | Command::Member(_)
             | Command::Inspect(_)
             | Command::Locks(_)
             | Command::Acquire(_)
@@ -110,14 +114,21 @@ shutdown, and a second signal exits immediately.\n\n\
 To form a cluster, give every node the same --peers and its own --node, for example \
 `fairlock serve --peers a:7420,b:7420,c:7420 --node a:7420`. The first available node in the list \
 is active and replicates to the others. Nodes on different hosts need --secret-file or \
---cluster-secret-file. There is no quorum: during a network partition, both sides may grant the \
-same lock.";
+--cluster-secret-file. By default there is no quorum: during a network partition, both sides may \
+grant the same lock. With --cluster-mode raft, only a majority grants.";
 
 const STATUS_HELP: &str = "\
 Queries the given servers and all their peers. STANDBYS lists the synchronized replicas. \
 A node that cannot be queried is shown as `down`, with the error.\n\n\
-Exits with 69 if no node is reachable, and with 1 if more than one node is active (split brain) \
-or a node is misconfigured.";
+Exits with 69 if no node is reachable, and with 1 if more than one node is active (split brain), \
+a node is misconfigured, or a Raft cluster has no quorum.";
+
+const MEMBER_HELP: &str = "\
+Prints the members in priority order. LAG counts log entries. Requires the shared secret, or a user \
+with every permission on every key.\n\n\
+Before `add`, start the node with an empty data directory and with itself and the current members \
+in --peers. `add` also replaces a member that has lost its data directory. After `remove`, stop the \
+node.";
 
 const RUN_HELP: &str = "\
 COMMAND runs in its own process group, with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \
@@ -365,6 +376,31 @@ pub(crate) struct Locks {
     /// Print JSON [default: off]
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Members {
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    /// Print JSON [default: off]
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Operation to perform
+    #[arg(value_enum)]
+    pub(crate) action: MemberAction,
+    /// The --node value of the node to add or remove
+    #[arg(value_name = "HOST:PORT", value_parser = values::addresses)]
+    pub(crate) address: Option<String>,
+}
+
+#[derive(ValueEnum, Debug, Clone, Copy)]
+pub(crate) enum MemberAction {
+    /// List the members
+    List,
+    /// Add a running node, and wait until it votes
+    Add,
+    /// Remove a member
+    Remove,
 }
 
 #[derive(Args, Debug)]

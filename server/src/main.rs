@@ -52,6 +52,7 @@ fn execute(command: Command) -> Result<u8, Failure> {
         Command::Serve(options) => serve::serve(&options),
         Command::Run(arguments) => run::run(arguments),
         Command::Status(arguments) => commands::status(&arguments),
+        Command::Member(arguments) => commands::member(&arguments),
         Command::Inspect(arguments) => commands::inspect(&arguments),
         Command::Locks(arguments) => commands::locks(&arguments),
         Command::Acquire(arguments) => commands::acquire(&arguments),

@@ -21,6 +21,7 @@ from conftest import ROOT, TIMEOUT, blocks, wait_until
 
 PAGES = [
     "README.md",
+    "docs/cluster-modes.md",
     "docs/clustering.md",
     "docs/fencing.md",
     "docs/getting-started.md",

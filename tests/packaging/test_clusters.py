@@ -5,11 +5,15 @@ import socket
 import urllib.error
 import urllib.request
 
+import pytest
 import yaml
 from conftest import BINARY, TIMEOUT, PACKAGING, command_of, dockerfile, loopback, succeed, wait_for, wait_for_cluster
 
 COMPOSE = PACKAGING / "compose.yaml"
 KUBERNETES = PACKAGING / "kubernetes/fairlock.yaml"
+COMPOSE_RAFT = PACKAGING / "compose.raft.yaml"
+KUBERNETES_RAFT = PACKAGING / "kubernetes-raft/kustomization.yaml"
+BOTH_MODES = pytest.mark.parametrize("raft", [False, True], ids=["priority", "raft"])
 
 
 def start_cluster(tmp_path, start, environments, hosts, secrets):
@@ -48,7 +52,7 @@ def start_cluster(tmp_path, start, environments, hosts, secrets):
 
 
 def test_compose_is_valid():
-    succeed("check-jsonschema", "--builtin-schema", "vendor.compose-spec", COMPOSE)
+    succeed("check-jsonschema", "--builtin-schema", "vendor.compose-spec", COMPOSE, COMPOSE_RAFT)
     compose = yaml.safe_load(COMPOSE.read_text())
     instructions, _ = dockerfile()
     for service in compose["services"].values():
@@ -67,7 +71,8 @@ def test_compose_is_valid():
     assert len(set(volumes)) == len(volumes), "two nodes share a volume"
 
 
-def test_compose_forms_cluster(tmp_path, start):
+@BOTH_MODES
+def test_compose_forms_cluster(tmp_path, start, raft):
     compose = yaml.safe_load(COMPOSE.read_text())
     environments, hosts = {}, {}
     for name, service in compose["services"].items():
@@ -80,7 +85,10 @@ def test_compose_forms_cluster(tmp_path, start):
         assert service["environment"]["FAIRLOCK_ADVERTISE"] == host and container == "7420"
         hosts[host] = f"{address}:{container}"
         environments[name] = service["environment"]
+        if raft:
+            environments[name] |= yaml.safe_load(COMPOSE_RAFT.read_text())["services"][name]["environment"]
     known = start_cluster(tmp_path, start, environments, hosts, ["/run/secrets/fairlock_secret", "/run/secrets/fairlock_cluster_secret"])
+    assert (tmp_path / "node-1/raft").is_dir() == raft
     for name, service in compose["services"].items():
         kind, *health = service["healthcheck"]["test"]
         assert kind == "CMD" and health[0] == "/usr/bin/fairlock"
@@ -138,11 +146,17 @@ def test_kubernetes_resources_are_consistent():
     assert container["resources"]["limits"]["memory"] == "2Gi" and worst_case < 0.75 * (2 << 30)
 
 
-def test_kubernetes_forms_cluster(tmp_path, start):
+@BOTH_MODES
+def test_kubernetes_forms_cluster(tmp_path, start, raft):
     (stateful,) = of_kind("StatefulSet")
     spec = stateful["spec"]
     (container,) = spec["template"]["spec"]["containers"]
     assert "command" not in container and "args" not in container
+    if raft:
+        patch = yaml.safe_load(yaml.safe_load(KUBERNETES_RAFT.read_text())["patches"][0]["patch"])
+        (patched,) = patch["spec"]["template"]["spec"]["containers"]
+        assert (patch["metadata"]["name"], patched["name"]) == (stateful["metadata"]["name"], container["name"])
+        container["env"] += patched["env"]
     environments, hosts = {}, {}
     for ordinal in range(spec["replicas"]):
         name = f"{stateful['metadata']['name']}-{ordinal}"
@@ -163,6 +177,7 @@ def test_kubernetes_forms_cluster(tmp_path, start):
     for command in ["from-file=secret", "from-file=cluster_secret", "from-file=admin_secret"]:
         assert command in KUBERNETES.read_text()
     known = start_cluster(tmp_path, start, environments, hosts, secrets)
+    assert (tmp_path / "fairlock-0/raft").is_dir() == raft
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     paths = {"startupProbe": "/healthz", "livenessProbe": "/healthz", "readinessProbe": "/readyz"}
     for node, env, _ in known:

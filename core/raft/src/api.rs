@@ -137,6 +137,8 @@ pub struct Status {
     pub snapshot_index: u64,
     /// Whether this node leads a majority or is in contact with a leader.
     pub has_quorum: bool,
+    /// Whether it also has all but the most recent commits.
+    pub synced: bool,
     /// The advertised address of the leader, if it is another node.
     pub leader: Option<String>,
     /// The members in priority order.

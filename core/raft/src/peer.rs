@@ -26,6 +26,7 @@ struct Contact {
     leader: u64,
     advertise: String,
     term: u64,
+    committed: Option<LogId>,
     time: Instant,
     /// The task of the connection that delivered it.
     task: Option<task::Id>,
@@ -121,11 +122,18 @@ impl Peer {
         Ok(*self.network.cluster.get_or_try_init(store).await? == cluster)
     }
 
-    pub(crate) fn record_leader(&self, leader: u64, advertise: String, term: u64) {
+    pub(crate) fn record_leader(
+        &self,
+        leader: u64,
+        advertise: String,
+        term: u64,
+        committed: Option<LogId>,
+    ) {
         let contact = Contact {
             leader,
             advertise,
             term,
+            committed,
             time: Instant::now(),
             task: task::try_id(),
         };
@@ -142,7 +150,7 @@ impl Peer {
         if time.elapsed() >= self.config().failure_timeout / 4 {
             (*samples, *time) = ([samples[1], committed], Instant::now());
         }
-        samples[0]
+        samples[0].or(committed)
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -159,7 +167,9 @@ impl Peer {
             contact.term >= metrics.current_term + u64::from(is_leader)
                 && recent(contact.time.elapsed())
         });
-        let sync_point = self.sync_point(metrics.last_applied);
+        let has_quorum = leads_quorum || contact.is_some();
+        let reported = contact.as_ref().and_then(|contact| contact.committed);
+        let sync_point = self.sync_point(reported.max(metrics.last_applied).filter(|_| has_quorum));
         let progress = |id| {
             let matched = metrics.replication.as_ref()?.get(&id).copied().flatten();
             let acknowledged = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
@@ -192,7 +202,8 @@ impl Peer {
             term: metrics.current_term,
             commit_index: metrics.last_applied.map_or(0, |id| id.index),
             snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
-            has_quorum: leads_quorum || contact.is_some(),
+            has_quorum,
+            synced: has_quorum && metrics.last_applied >= sync_point,
             members: members.collect(),
             leader: contact.map(|contact| contact.advertise),
         }
@@ -244,10 +255,10 @@ impl Peer {
         }
         Ok(match call {
             Call::Append(request) => {
-                let term = request.vote.leader_id.term;
+                let (term, committed) = (request.vote.leader_id.term, request.leader_commit);
                 let response = self.raft.append_entries(request).await?;
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                    self.record_leader(header.from, header.advertise, term);
+                    self.record_leader(header.from, header.advertise, term, committed);
                 }
                 encode(&response)
             }

@@ -218,7 +218,12 @@ impl Replica {
         if self.is_removed() {
             // The new leader will not contact this node.
             sleep(self.ticks.period()).await;
-            peer.record_leader(successor.id, successor.advertise, self.status.term + 1);
+            peer.record_leader(
+                successor.id,
+                successor.advertise,
+                self.status.term + 1,
+                None,
+            );
         }
         while self.status.leader.is_none() && Instant::now() < deadline {
             self.next_request().await?;

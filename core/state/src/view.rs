@@ -37,7 +37,8 @@ pub struct Status {
     pub wait_times: Histogram,
     /// Time from grant to release or expiry.
     pub hold_times: Histogram,
-    /// All cluster members in priority order. Empty without peers.
+    /// All cluster members in priority order. Empty without peers. A Raft follower omits the other
+    /// followers.
     pub nodes: Vec<NodeView>,
     /// Set in Raft mode.
     pub raft: Option<RaftStatus>,

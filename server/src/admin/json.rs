@@ -1,7 +1,7 @@
 //! JSON response bodies. Keys and tokens are encoded as in the CLI's `--json` output, and durations
 //! are in seconds. Scripts depend on the field names.
 
-use crate::commands::{Key, seconds, text};
+use crate::commands::{Key, cluster_mode, seconds, text};
 use fairlock::__internal::server::{HoldersView, LocksView, QueueView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::Outcome;
@@ -30,6 +30,8 @@ pub(super) struct StatusBody {
     detached: u64,
     pending: u64,
     connections: u64,
+    cluster_mode: &'static str,
+    raft: Option<Raft>,
     nodes: Vec<Node>,
     totals: Totals,
     histograms: Histograms,
@@ -49,6 +51,15 @@ struct Node {
     term: u32,
     synced: bool,
     lag: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Raft {
+    has_quorum: bool,
+    voters: u64,
+    term: u64,
+    commit_index: u64,
+    snapshot_index: u64,
 }
 
 /// Counters since startup.
@@ -171,6 +182,14 @@ impl StatusBody {
             detached: node.stats.detached,
             pending: node.deferred,
             connections: node.connections,
+            cluster_mode: cluster_mode(node.raft.is_some()),
+            raft: node.raft.as_ref().map(|raft| Raft {
+                has_quorum: raft.has_quorum,
+                voters: raft.voters(),
+                term: raft.term,
+                commit_index: raft.commit_index,
+                snapshot_index: raft.snapshot_index,
+            }),
             nodes: node.nodes.iter().map(Node::from).collect(),
             totals: Totals::new(node),
             histograms: Histograms {

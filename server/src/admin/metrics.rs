@@ -1,5 +1,6 @@
 //! Prometheus metrics.
 
+use crate::commands::cluster_mode;
 use crate::sys::stats::ProcessStats;
 use fairlock::__internal::protocol::Role;
 use fairlock::__internal::server::{ServerView, TopKeys};
@@ -119,6 +120,7 @@ impl Collector for Metrics {
         self.connections(&mut out)?;
         self.histograms(&mut out)?;
         self.cluster(&mut out)?;
+        self.raft(&mut out)?;
         self.process(&mut out)
     }
 }
@@ -377,6 +379,11 @@ impl Metrics {
     }
 
     fn cluster(&self, out: &mut Writer<'_>) -> Result<(), Error> {
+        out.gauges(
+            "fairlock_cluster_mode",
+            "Cluster mode, as a label. Always 1.",
+            [([("mode", cluster_mode(self.node.raft.is_some()))], 1)],
+        )?;
         let peers = || self.node.nodes.iter().filter(|node| !node.is_self);
         out.gauges(
             "fairlock_peer_up",
@@ -392,6 +399,29 @@ impl Metrics {
             "fairlock_replication_lag_entries",
             "Log entries that a standby has not acknowledged. Reported by the active node.",
             peers().filter_map(|peer| Some(([("peer", &*peer.address)], peer.lag?))),
+        )
+    }
+
+    fn raft(&self, out: &mut Writer<'_>) -> Result<(), Error> {
+        let Some(raft) = &self.node.raft else {
+            return Ok(());
+        };
+        out.gauge(
+            "fairlock_raft_has_quorum",
+            "1 if the node leads a majority or is in contact with a leader.",
+            u64::from(raft.has_quorum),
+        )?;
+        out.gauge("fairlock_raft_voters", "Voting members.", raft.voters())?;
+        out.gauge("fairlock_raft_term", "Current Raft term.", raft.term)?;
+        out.gauge(
+            "fairlock_raft_commit_index",
+            "Index of the last committed log entry.",
+            raft.commit_index,
+        )?;
+        out.gauge(
+            "fairlock_raft_snapshot_index",
+            "Index of the last compacted log entry.",
+            raft.snapshot_index,
         )
     }
 

@@ -118,6 +118,9 @@ pub(super) enum NodeState {
         connections: u64,
         standbys: Vec<String>,
         peers: Vec<String>,
+        cluster_mode: &'static str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        voters: Option<u64>,
         #[serde(skip_serializing_if = "Option::is_none")]
         config_error: Option<String>,
     },
@@ -138,9 +141,41 @@ impl From<Status> for NodeState {
             connections: status.connections,
             standbys: status.standbys,
             peers: status.peers,
+            cluster_mode: cluster_mode(status.voters.is_some()),
+            voters: status.voters,
             config_error: status.config_error,
         }
     }
+}
+
+#[derive(Serialize)]
+pub(super) struct Members {
+    pub(super) members: Vec<Member>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Member {
+    address: String,
+    id: u64,
+    role: &'static str,
+    health: &'static str,
+    lag: u64,
+}
+
+impl From<fairlock::Member> for Member {
+    fn from(member: fairlock::Member) -> Member {
+        Member {
+            address: member.address,
+            id: member.id,
+            role: member.role.as_str(),
+            health: member.health.as_str(),
+            lag: member.lag,
+        }
+    }
+}
+
+pub(crate) fn cluster_mode(is_raft: bool) -> &'static str {
+    if is_raft { "raft" } else { "priority" }
 }
 
 pub(crate) fn seconds(time: Duration) -> f64 {

@@ -2,12 +2,14 @@
 
 mod acquire;
 mod json;
+mod member;
 mod query;
 mod renew_release;
 mod status;
 
 pub(crate) use acquire::acquire;
-pub(crate) use json::{Key, seconds, text};
+pub(crate) use json::{Key, cluster_mode, seconds, text};
+pub(crate) use member::member;
 pub(crate) use query::{inspect, locks, waiters};
 pub(crate) use renew_release::{release, renew};
 pub(crate) use status::status;

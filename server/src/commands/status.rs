@@ -60,6 +60,7 @@ pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
         }
         let mut warnings: Vec<_> = responses.iter().filter_map(config_warning).collect();
         warnings.extend(split_brain_warning(&responses));
+        warnings.extend(quorum_warning(&responses));
         let code = if warnings.is_empty() {
             exit::OK
         } else {
@@ -122,12 +123,16 @@ fn query_cluster(
     Ok(responses)
 }
 
+fn statuses(responses: &[Response]) -> impl Iterator<Item = &fairlock::Status> {
+    responses
+        .iter()
+        .filter_map(|response| response.result.as_ref().ok())
+}
+
 fn peer_names(responses: &[Response]) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
-    let statuses = responses
-        .iter()
-        .filter_map(|response| response.result.as_ref().ok());
-    for name in statuses.flat_map(|status| &status.peers) {
+
+    for name in statuses(responses).flat_map(|status| &status.peers) {
         if !names.contains(name) {
             names.push(name.clone());
         }
@@ -214,10 +219,9 @@ fn config_warning(response: &Response) -> Option<String> {
 }
 
 fn split_brain_warning(responses: &[Response]) -> Option<String> {
-    let statuses = responses
-        .iter()
-        .filter_map(|response| response.result.as_ref().ok());
-    let active = statuses.filter(|status| status.role == Role::Active);
+    // A deposed Raft leader can still report `active`, but cannot grant.
+    let active =
+        statuses(responses).filter(|status| status.role == Role::Active && status.voters.is_none());
     let mut nodes: Vec<&str> = active.map(|status| &*status.node).collect();
     nodes.sort_unstable();
     // A node may have been queried under two addresses.
@@ -228,6 +232,30 @@ fn split_brain_warning(responses: &[Response]) -> Option<String> {
             nodes.join(", ")
         )
     })
+}
+
+fn quorum_warning(responses: &[Response]) -> Option<String> {
+    let voters = statuses(responses)
+        .filter_map(|status| status.voters)
+        .max()?;
+    let leaderless = statuses(responses).all(|status| status.active.is_none());
+    leaderless.then(|| match voters {
+        0 => "no quorum: waiting for all peers to start, or for `fairlock member add`".to_owned(),
+        _ => format!(
+            "no quorum: {} of {voters} voters must be connected",
+            voters / 2 + 1
+        ),
+    })
+}
+
+fn quorum_summary(responses: &[Response]) -> Option<String> {
+    let active = statuses(responses).filter(|status| status.role == Role::Active);
+    let leader = active.max_by_key(|status| status.term)?;
+    let (synced, voters) = (leader.standbys.len() + 1, leader.voters?);
+    let quorum = voters / 2 + 1;
+    Some(format!(
+        "raft: {synced} of {voters} voters synced, quorum {quorum}"
+    ))
 }
 
 fn json_lines(responses: Vec<Response>) -> io::Result<Vec<u8>> {
@@ -288,5 +316,8 @@ fn table_lines(responses: &[Response]) -> io::Result<Vec<u8>> {
     }
     let mut lines = Vec::new();
     table.write(&mut lines)?;
+    if let Some(summary) = quorum_summary(responses) {
+        writeln!(lines, "{summary}")?;
+    }
     Ok(lines)
 }

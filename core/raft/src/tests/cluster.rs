@@ -77,6 +77,7 @@ async fn leader_changes_during_snapshot() {
             .until(|world| lock(&world.network).chunks_sent >= chunks)
             .await;
         assert!(world.nodes[2].app.status.snapshot_index < 30);
+        assert!(!world.nodes[2].app.status.synced && world.nodes[1].app.status.synced);
         world.isolate(0);
         world.settle(1, 2).await;
         world.heal();

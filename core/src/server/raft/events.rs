@@ -25,6 +25,7 @@ pub(super) async fn convert(event: log::Event) -> io::Result<Event> {
             commit_index: status.commit_index,
             snapshot_index: status.snapshot_index,
             has_quorum: status.has_quorum,
+            synced: status.synced,
             leader: status.leader,
             members: status.members.into_iter().map(member).collect(),
         }),

@@ -426,11 +426,13 @@ impl Node {
             Vec::new()
         };
         let synced = nodes.iter().any(|node| node.is_self && node.synced);
+        let raft = cluster.raft().map(Raft::status);
         let not_ready = match self.role() {
             _ if self.lifecycle == Lifecycle::Failed => Some("stopping after a fatal error"),
             Role::Starting => Some("starting, no active node found yet"),
             Role::Active if journal.rejects_grants() => Some(JOURNAL_FAILING),
             Role::Active => cluster.is_handing_off().then_some("handoff in progress"),
+            Role::Standby if raft.is_some_and(|raft| !raft.has_quorum) => Some("no quorum"),
             Role::Standby => (!synced).then_some("standby is not synced yet"),
             _ => Some("shutting down"),
         };
@@ -456,7 +458,7 @@ impl Node {
             wait_times,
             hold_times: engine.hold_times().clone(),
             nodes,
-            raft: cluster.raft().map(|raft| raft.status().clone()),
+            raft: raft.cloned(),
         }
     }
 

@@ -297,23 +297,23 @@ impl Raft {
         Vec::from_iter(members.map(|member| member.advertise.as_str())).join(",")
     }
 
-    /// A follower has no contact with other followers, so it reports only itself and the leader
-    /// as alive.
+    /// A follower has no contact with other followers, so it omits them.
     pub(crate) fn nodes(&self, engine: &Engine) -> Vec<NodeView> {
         let view = |member: &MemberStatus| {
             let active = member.role == MemberRole::Leader;
             let (alive, synced) = match member.health {
                 _ if member.is_self => (
                     true,
-                    self.status.has_quorum && member.role != MemberRole::Learner,
+                    self.status.synced && member.role != MemberRole::Learner,
                 ),
                 Some(health) => (
                     health != MemberHealth::Unreachable,
                     health == MemberHealth::Synced,
                 ),
-                None => (active, active),
+                None if active => (true, true),
+                None => return None,
             };
-            NodeView {
+            Some(NodeView {
                 address: member.advertise.clone(),
                 is_self: member.is_self,
                 alive,
@@ -326,9 +326,9 @@ impl Raft {
                 term: engine.term(),
                 synced,
                 lag: member.lag.filter(|_| !member.is_self),
-            }
+            })
         };
-        self.status.members.iter().map(view).collect()
+        self.status.members.iter().filter_map(view).collect()
     }
 }
 

@@ -4,6 +4,7 @@ mod endpoints;
 mod exposition;
 mod http;
 mod limits;
+mod raft;
 mod rules;
 
 use crate::support::{Process, Server, TempDir, eventually, fairlock, outcome};

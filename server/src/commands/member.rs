@@ -1,0 +1,65 @@
+//! `fairlock member`: lists and changes the members of a cluster in Raft mode.
+
+use super::json;
+use crate::arguments::{MemberAction, Members};
+use crate::exit::{self, Failure};
+use crate::text::{self, Table};
+use fairlock::__internal::Block;
+use fairlock::{Client, Member, MemberHealth, MemberRole};
+use std::io;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long `add` waits for a learner that does not respond.
+const LEARNER_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) fn member(arguments: &Members) -> Result<u8, Failure> {
+    let client = arguments.connection.client()?;
+    let members = match (arguments.action, &arguments.address) {
+        (MemberAction::List, None) => client.members().block()?,
+        (MemberAction::Add, Some(address)) => add(&client, address)?,
+        (MemberAction::Remove, Some(address)) => client.remove_member(address).block()?,
+        _ => {
+            return Err(Failure::usage(
+                "expected `list`, `add HOST:PORT` or `remove HOST:PORT`",
+            ));
+        }
+    };
+    let mut out = io::stdout().lock();
+    if arguments.json {
+        let members = members.into_iter().map(json::Member::from).collect();
+        json::print(&mut out, &json::Members { members })?;
+        return Ok(exit::OK);
+    }
+    let mut table = Table::new(["ADDRESS", "ID", "ROLE", "HEALTH", ">LAG"]);
+    for member in members {
+        table.push([
+            text::escape(member.address.as_bytes()),
+            member.id.to_string(),
+            member.role.to_string(),
+            member.health.to_string(),
+            member.lag.to_string(),
+        ]);
+    }
+    table.write(&mut out)?;
+    Ok(exit::OK)
+}
+
+/// Adds a node and waits until it votes.
+fn add(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
+    let mut members = client.add_member(address).block()?;
+    let mut responded = Instant::now();
+    let is_learner =
+        |member: &&Member| member.address == address && member.role == MemberRole::Learner;
+    while let Some(learner) = members.iter().find(is_learner) {
+        if learner.health != MemberHealth::Unreachable {
+            responded = Instant::now();
+        } else if responded.elapsed() > LEARNER_TIMEOUT {
+            let message = format!("{address} is unreachable, and stays a learner until it returns");
+            return Err(Failure::new(exit::FAILED, message));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+        members = client.members().block()?;
+    }
+    Ok(members)
+}

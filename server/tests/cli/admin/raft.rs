@@ -1,0 +1,54 @@
+//! Raft mode through `member`, `status` and the admin endpoint.
+
+use super::AdminServer;
+use crate::support::{Process, TempDir, eventually, fairlock, outcome};
+use rustix::process::Signal;
+use serde_json::Value;
+
+#[test]
+fn shows_members_and_quorum() {
+    let dir = TempDir::new("raft");
+    let names = [(); 2].map(|()| fairlock::Server::free_address().unwrap().to_string());
+    let [first, second] = [0, 1].map(|index| {
+        let mut command = fairlock(["--cluster-mode", "raft", "--admin", "127.0.0.1:0"]);
+        command.args([
+            "--peers",
+            &names[..=index].join(","),
+            "--node",
+            &names[index],
+        ]);
+        command.args(["--data-dir", &dir.file(&index.to_string())]);
+        AdminServer::from_process(Process::start(command))
+    });
+    let run = |line: &str| outcome(fairlock(line.split(' ').chain(["--servers", &names[0]])));
+    let gauge = |name: &str| first.scrape().samples[&format!("fairlock_raft_{name}")];
+    eventually("a leader", || first.get("/readyz").status == 200);
+    assert_eq!(second.get("/readyz").status, 503);
+    assert_eq!(run("member add").code, 64);
+    assert_eq!(run(&format!("member remove {}", names[0])).code, 77);
+
+    let added = run(&format!("member add --json {}", names[1]));
+    let added: Value = serde_json::from_str(&added.out).expect(&added.err);
+    assert_eq!(added["members"][1]["role"], "follower");
+    eventually("a synced follower", || second.get("/readyz").status == 200);
+    assert!(run("member list").out.contains(" leader "));
+    assert!(
+        run("status")
+            .out
+            .contains("raft: 2 of 2 voters synced, quorum 2")
+    );
+    assert_eq!(second.json("/status.json")["raft"]["voters"], 2);
+    assert_eq!(["has_quorum", "voters"].map(gauge), [1.0, 2.0]);
+
+    second.process.signal(Signal::KILL);
+    eventually("the loss of the quorum", || {
+        first.get("/readyz").status == 503
+    });
+    assert_eq!(gauge("has_quorum"), 0.0);
+    assert_eq!(first.json("/status.json")["not_ready_reason"], "no quorum");
+    let status = run("status");
+    assert!(
+        status.code == 1 && status.err.contains("no quorum"),
+        "{status:?}"
+    );
+}
