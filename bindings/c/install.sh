@@ -1,12 +1,16 @@
 #!/bin/sh
-# Builds and installs fairlock.h, libfairlock.so, libfairlock.a and fairlock.pc on Linux.
+# Builds and installs the header, the shared and static libraries, and the pkg-config and CMake
+# files. On Windows, run it in Git Bash with the MSVC toolchain.
 #
 # PREFIX            installation prefix (default: /usr/local)
 # LIBDIR            library directory (default: $PREFIX/lib)
 # INCLUDEDIR        header directory (default: $PREFIX/include)
 # DESTDIR           staging directory for packagers
+# RELOCATABLE=yes   make fairlock.pc relative to its own location (needs the default LIBDIR)
 # FAIRLOCK_PROFILE  Cargo profile: release (default) or dev
 # BUILD=no          install an existing build
+# BUILD_DIR         Cargo's output directory (default: that of the profile)
+# SYSTEM            system of that build: Linux, Darwin or Windows (default: this one)
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -15,24 +19,54 @@ libdir=${LIBDIR:-$prefix/lib}
 includedir=${INCLUDEDIR:-$prefix/include}
 destdir=${DESTDIR:-}
 profile=${FAIRLOCK_PROFILE:-release}
-target=${CARGO_TARGET_DIR:-$here/../../target}
 
 if [ "${BUILD:-yes}" = yes ]; then
     cargo build --manifest-path "$here/Cargo.toml" --profile "$profile"
 fi
-build_dir=$target/$profile
-[ "$profile" != dev ] || build_dir=$target/debug
+[ "$profile" != dev ] || profile=debug
+build_dir=${BUILD_DIR:-${CARGO_TARGET_DIR:-$here/../../target}/$profile}
 
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$here/../../Cargo.toml")
 major=${version%%.*}
 
-install -d "$destdir$libdir/pkgconfig" "$destdir$includedir"
+lib=$destdir$libdir
+install -d "$lib/pkgconfig" "$lib/cmake/fairlock" "$destdir$includedir"
 install -m 644 "$here/include/fairlock.h" "$destdir$includedir/fairlock.h"
-install -m 644 "$build_dir/libfairlock_c.a" "$destdir$libdir/libfairlock.a"
-install -m 755 "$build_dir/libfairlock_c.so" "$destdir$libdir/libfairlock.so.$version"
-ln -sf "libfairlock.so.$version" "$destdir$libdir/libfairlock.so.$major"
-ln -sf "libfairlock.so.$major" "$destdir$libdir/libfairlock.so"
-sed -e "s|@PREFIX@|$prefix|" -e "s|@LIBDIR@|$libdir|" -e "s|@INCLUDEDIR@|$includedir|" \
-    -e "s|@VERSION@|$version|" "$here/fairlock.pc.in" >"$destdir$libdir/pkgconfig/fairlock.pc"
-chmod 644 "$destdir$libdir/pkgconfig/fairlock.pc"
+case ${SYSTEM:-$(uname -s)} in
+Darwin)
+    shared=libfairlock.$major.dylib static=libfairlock.a
+    system_libs="-Wl,-framework,Security -Wl,-framework,CoreFoundation -liconv"
+    install -m 644 "$build_dir/libfairlock_c.a" "$lib/$static"
+    install -m 755 "$build_dir/libfairlock_c.dylib" "$lib/$shared"
+    ln -sf "$shared" "$lib/libfairlock.dylib"
+    ;;
+Windows | MINGW* | MSYS*)
+    # The DLL keeps its name, because the import library refers to it.
+    shared=../bin/fairlock_c.dll static=fairlock_static.lib
+    system_libs="-ladvapi32 -lbcrypt -lcrypt32 -ldbghelp -lntdll -lsecur32 -luserenv -lws2_32"
+    install -d "$lib/../bin"
+    install -m 644 "$build_dir/fairlock_c.lib" "$lib/$static"
+    install -m 755 "$build_dir/fairlock_c.dll" "$lib/$shared"
+    install -m 644 "$build_dir/fairlock_c.dll.lib" "$lib/fairlock.lib"
+    ;;
+*)
+    shared=libfairlock.so.$major static=libfairlock.a
+    system_libs="-lgcc_s -lutil -lrt -lpthread -lm -ldl -lc"
+    install -m 644 "$build_dir/libfairlock_c.a" "$lib/$static"
+    install -m 755 "$build_dir/libfairlock_c.so" "$lib/libfairlock.so.$version"
+    ln -sf "libfairlock.so.$version" "$lib/$shared"
+    ln -sf "$shared" "$lib/libfairlock.so"
+    ;;
+esac
+
+configure() { # file, directory under LIBDIR, replacement for the prefix
+    sed -e "s|@PREFIX@|$prefix|" -e "s|@LIBDIR@|$libdir|" -e "s|@INCLUDEDIR@|$includedir|" \
+        -e "s|@VERSION@|$version|" -e "s|@SHARED@|$shared|" -e "s|@STATIC@|$static|" \
+        -e "s|@SYSTEM_LIBS@|$system_libs|" -e "${RELOCATABLE:+s|$prefix|$3|g}" \
+        "$here/$1.in" >"$lib/$2/$1"
+    chmod 644 "$lib/$2/$1"
+}
+configure fairlock.pc pkgconfig "\${pcfiledir}/../.."
+configure fairlock-config.cmake cmake/fairlock ""
+configure fairlock-config-version.cmake cmake/fairlock ""
 echo "installed fairlock $version to $destdir$prefix"

@@ -2,52 +2,47 @@
 # Installs the library to a temporary prefix, then builds and runs the C and C++ tests and the
 # examples against it. `cargo test` covers the Rust tests, including the header check.
 #
-# Usage: test.sh [REGEX]   runs only the jobs whose names match
+# Usage: test.sh [--valgrind] [REGEX]
 #
-# FAIRLOCK_PROFILE  Cargo profile of the library: release (default) or dev
+# --valgrind        run the test programs under valgrind instead
+# REGEX             run only the jobs whose names match
+# FAIRLOCK_PROFILE  Cargo profile of the library: dev (default) or release
 # BUILD=no          use the existing Cargo artifacts
 # JOBS              number of parallel jobs (default: 2)
 set -uo pipefail
 cd "$(dirname "$0")" || exit
+# shellcheck source=packaging/common.sh
+. ../../packaging/common.sh
+
+valgrind=
+# The suppressions need symbols, and release builds are stripped.
+[ "${1:-}" != --valgrind ] || { valgrind=yes FAIRLOCK_PROFILE=dev && shift; }
 filter=${1:-.}
 
-for tool in cc c++ pkg-config valgrind readelf nm cargo; do
-    command -v "$tool" >/dev/null || { echo "bindings/c/test.sh requires $tool" >&2 && exit 69; }
-done
-
-export FAIRLOCK_PROFILE=${FAIRLOCK_PROFILE:-release}
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/fairlock/target}
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=line-tables-only RUST_BACKTRACE=0
+export RUST_BACKTRACE=0
 unset FAIRLOCK_SERVERS FAIRLOCK_SECRET FAIRLOCK_SECRET_FILE
 
-if [ "${BUILD:-yes}" = yes ]; then
-    # Select the workspace so that features, and thus cached artifacts, match the other suites.
-    cargo build --quiet --workspace --exclude fairlock-python --exclude fairlock-simulation \
-        --lib --example test_certificates || exit
-    [ "$FAIRLOCK_PROFILE" = dev ] || cargo build --quiet --profile "$FAIRLOCK_PROFILE" || exit
-fi
+build_binding -p fairlock-c || exit
 
 tmp=$(mktemp -d) || exit
 trap 'rm -rf "$tmp"' EXIT
 prefix=$tmp/prefix
 export FAIRLOCK_TEST_CERTIFICATES=$tmp/certificates
-export PKG_CONFIG_PATH=$prefix/lib/pkgconfig LD_LIBRARY_PATH=$prefix/lib
+export LD_LIBRARY_PATH=$prefix/lib
 mkdir "$FAIRLOCK_TEST_CERTIFICATES"
 "$CARGO_TARGET_DIR/debug/examples/test_certificates" "$FAIRLOCK_TEST_CERTIFICATES" || exit
 BUILD=no PREFIX=$prefix ./install.sh >/dev/null || exit
-# Valgrind uses the dev library, because its suppressions need symbols and releases are stripped.
-BUILD=no PREFIX=$tmp/dev FAIRLOCK_PROFILE=dev ./install.sh >/dev/null || exit
 
 version=$(sed -n 's/^#define FAIRLOCK_VERSION "\(.*\)"/\1/p' include/fairlock.h)
 soname=libfairlock.so.${version%%.*}
-read -ra cflags <<<"-Wall -Wextra -Werror -pedantic -g -O1 -pthread $(pkg-config --cflags fairlock)"
-read -ra libs <<<"$(pkg-config --libs fairlock)"
+cflags=(-Wall -Wextra -Werror -pedantic -g -O1 -pthread "-I$prefix/include")
+libs=("-L$prefix/lib" -lfairlock)
 
 # Each job runs in a subshell with `set -e`, and builds its executable at $exe.
 
 installed_files() {
     ls -L "$prefix"/lib/{libfairlock.{a,so,"so.$version"},"$soname"} "$prefix/include/fairlock.h"
-    [ "$(pkg-config --modversion fairlock)" = "$version" ]
+    grep -x "Version: $version" "$prefix/lib/pkgconfig/fairlock.pc"
     readelf -d "$prefix/lib/libfairlock.so" | grep "SONAME.*\[$soname\]"
 }
 
@@ -78,7 +73,8 @@ native() {
 }
 
 static_link() {
-    read -ra libs <<<"$(pkg-config --static --libs fairlock | sed 's/-lfairlock/-l:libfairlock.a/')"
+    read -ra libs < <(sed -n 's/^Libs.private://p' "$prefix/lib/pkgconfig/fairlock.pc")
+    libs=("$prefix/lib/libfairlock.a" "${libs[@]}")
     LD_LIBRARY_PATH='' native tests/programs/locks.c
 }
 
@@ -91,7 +87,7 @@ memcheck() {
     */tls.c) options+=(--undef-value-errors=no) ;;
     esac
     compile "$1"
-    LD_LIBRARY_PATH=$tmp/dev/lib timeout 600 valgrind --quiet --error-exitcode=9 --fair-sched=yes \
+    timeout 600 valgrind --quiet --error-exitcode=9 --fair-sched=yes \
         --num-callers=30 --suppressions=tests/valgrind.supp "${options[@]}" "$exe"
 }
 
@@ -125,6 +121,11 @@ bench() {
 names=()
 job() { # NAME COMMAND...
     [[ $1 =~ $filter ]] || return 0
+    if [ "$2" = memcheck ]; then [ -n "$valgrind" ]; else [ -z "$valgrind" ]; fi || return 0
+    if [[ ${3:-} == *.cpp ]] && ! command -v c++ >/dev/null; then
+        echo "$1: c++ not found" | tee -a "${FAIRLOCK_SKIPPED:-/dev/null}"
+        return
+    fi
     while [ "$(jobs -rp | wc -l)" -ge "${JOBS:-2}" ]; do wait -n; done
     names+=("$1")
     (

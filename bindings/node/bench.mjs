@@ -1,7 +1,7 @@
 // Compares acquire-release pairs per second with a Redis lock (ioredis, SET NX PX, Lua release).
 // Both servers run in memory, in their own processes, on loopback. Rounds are interleaved.
 //
-// Requires redis-server on PATH, and the release addon and tools that test.sh installs.
+// Requires redis-server on PATH, and a previous run of `FAIRLOCK_PROFILE=release ./test.sh`.
 // Usage: node bench.mjs [--rounds 9] [--seconds 1]
 
 import { spawn } from 'node:child_process'

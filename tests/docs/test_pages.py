@@ -47,10 +47,15 @@ def test_summary_lists_every_page():
     assert set(links(ROOT / "docs/SUMMARY.md")) == pages
 
 
+@pytest.mark.timeout(1200)
 def test_book_builds(tmp_path):
-    command = ["mdbook", "build", ROOT / "docs", "--dest-dir", tmp_path]
+    command = [ROOT / "packaging/build-docs", tmp_path]
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 0 and "WARN" not in result.stderr, result.stderr
+    references = re.findall(r'href="(api/[^"]+)"', (tmp_path / "api.html").read_text())
+    names = ['id="AsyncLock.token"', "Client.html", "struct.Server.html", "fairlock_acquire"]
+    for reference, name in zip(references, names, strict=True):
+        assert name in (tmp_path / reference).read_text()
 
 
 def test_architecture_paths_exist():

@@ -1,33 +1,57 @@
 'use strict'
 
-// Loads the addon on first use: from FAIRLOCK_NODE_ADDON, this package, or the platform package.
+// Loads the addon on first use: from FAIRLOCK_NODE_ADDON, a source build, or a platform package.
+//
+// Paths and package names are literals so that file tracers find the addon. It is loaded with
+// `dlopen` because bundlers fail to parse a required .node file.
 
 const path = require('node:path')
 
 const { platform, arch } = process
-// Instead of detecting the C library, use whichever build loads.
-const targets =
-  platform === 'linux' ? [`linux-${arch}-gnu`, `linux-${arch}-musl`] : [`${platform}-${arch}`]
+
+/** Returns the path of the addon in a platform package, if that is installed. */
+function packaged(target) {
+  // Bundlers accept a missing package only if it is required directly within `try`.
+  try {
+    if (target === 'darwin-arm64') return require('@fairlock/darwin-arm64')
+    if (target === 'darwin-x64') return require('@fairlock/darwin-x64')
+    if (target === 'linux-arm64-gnu') return require('@fairlock/linux-arm64-gnu')
+    if (target === 'linux-arm64-musl') return require('@fairlock/linux-arm64-musl')
+    if (target === 'linux-x64-gnu') return require('@fairlock/linux-x64-gnu')
+    if (target === 'linux-x64-musl') return require('@fairlock/linux-x64-musl')
+    if (target === 'win32-x64-msvc') return require('@fairlock/win32-x64-msvc')
+  } catch {}
+}
+
+function candidates() {
+  if (process.env.FAIRLOCK_NODE_ADDON) return [path.resolve(process.env.FAIRLOCK_NODE_ADDON)]
+  // An ES module bundle has no __dirname.
+  if (typeof __dirname === 'undefined') return []
+  // Instead of detecting the C library, use whichever build loads.
+  const targets = ['', '-gnu', '-musl', '-msvc'].map((abi) => `${platform}-${arch}${abi}`)
+  return [path.join(__dirname, '../build/fairlock.node'), ...targets.map(packaged).filter(Boolean)]
+}
 
 function load() {
-  const override = process.env.FAIRLOCK_NODE_ADDON
-  if (override) return require(path.resolve(override))
-  const failures = []
-  for (const target of targets) {
-    for (const candidate of [`../fairlock.${target}.node`, `@fairlock/${target}`]) {
-      try {
-        return require(candidate)
-      } catch (error) {
-        failures.push(`  ${candidate}: ${error.message.split('\n')[0]}`)
-      }
+  let failures = ''
+  for (const filename of candidates()) {
+    try {
+      const addon = { exports: {}, filename }
+      process.dlopen(addon, path.toNamespacedPath(filename))
+      return addon
+    } catch (error) {
+      failures += `  ${filename}: ${error.message.replace(`${filename}: `, '').split('\n')[0]}\n`
     }
   }
   throw new Error(
     `cannot load the fairlock addon for ${platform}-${arch} on Node ${process.version}; tried:\n` +
-      `${failures.join('\n')}\n` +
-      'to build it, install Rust and run `npm run build` in bindings/node of the source tree',
+      failures +
+      'if this program is bundled, mark "fairlock" as external in the bundler\n' +
+      'otherwise reinstall it with optional dependencies, or run `npm run build` in a source tree',
   )
 }
 
-let addon
-module.exports = () => (addon ??= load())
+let loaded
+module.exports = () => (loaded ??= load()).exports
+/** Returns the directory of the addon, which also contains the `fairlock` executable. */
+module.exports.directory = () => path.dirname((loaded ??= load()).filename)

@@ -1,48 +1,50 @@
 'use strict'
 
-// Builds the addon with cargo and copies it to where lib/native.js loads it from.
+// Builds the addon and the server with cargo, in FAIRLOCK_PROFILE (default: release), and copies
+// them to build/.
 //
 //   --if-missing   do nothing if the addon exists or FAIRLOCK_NODE_ADDON is set
-//   --from DIR     copy the library from this cargo output directory instead of building it
+//   --from DIR     copy them from this cargo output directory instead of building them
 
 const { execFileSync } = require('node:child_process')
 const fs = require('node:fs')
 const path = require('node:path')
 
-const packageDir = path.join(__dirname, '..')
-const { platform, arch } = process
-const musl = platform === 'linux' && !process.report.getReport().header.glibcVersionRuntime
-const target =
-  platform === 'linux' ? `linux-${arch}-${musl ? 'musl' : 'gnu'}` : `${platform}-${arch}`
-const addon = path.join(packageDir, `fairlock.${target}.node`)
-const library =
-  { win32: 'fairlock_node.dll', darwin: 'libfairlock_node.dylib' }[platform] ??
-  'libfairlock_node.so'
-
-function cargo(...args) {
+/** Builds the binaries and returns their directory. */
+function compile() {
+  const args = ['build', '--locked', '--profile', process.env.FAIRLOCK_PROFILE ?? 'release']
+  args.push('-p', 'fairlock-node', '-p', 'fairlock-server')
+  args.push('--message-format=json-render-diagnostics')
   try {
-    return execFileSync('cargo', args, { cwd: packageDir, stdio: ['ignore', 'pipe', 'inherit'] })
+    const options = { cwd: __dirname, stdio: ['ignore', 'pipe', 'inherit'], maxBuffer: 1 << 26 }
+    const lines = execFileSync('cargo', args, options).toString().trim().split('\n')
+    return path.dirname(lines.map((line) => JSON.parse(line).executable).find(Boolean))
   } catch (error) {
-    if (error.code !== 'ENOENT') throw error
-    console.error(`fairlock: cannot build the addon for ${target}: cargo not found; install Rust`)
+    const reason = error.code === 'ENOENT' ? 'cargo not found; install Rust' : error.message
+    console.error(`fairlock: cannot build from source: ${reason}`)
     process.exit(1)
   }
 }
 
-/** Builds the library and returns its directory. */
-function build() {
-  cargo('build', '--release', '--package', 'fairlock-node')
-  const metadata = JSON.parse(cargo('metadata', '--format-version', '1', '--no-deps'))
-  return path.join(metadata.target_directory, 'release')
+/** Copies the binaries for `os` out of a cargo output directory. */
+function copyBinaries(from, to, os = process.platform) {
+  const server = os === 'win32' ? 'fairlock.exe' : 'fairlock'
+  const library =
+    { win32: 'fairlock_node.dll', darwin: 'libfairlock_node.dylib' }[os] ?? 'libfairlock_node.so'
+  fs.mkdirSync(to, { recursive: true })
+  for (const [source, name] of Object.entries({ [server]: server, [library]: 'fairlock.node' })) {
+    // Replace the file by renaming, because a running process may have mapped it.
+    fs.copyFileSync(path.join(from, source), path.join(to, `${name}.new`))
+    fs.renameSync(path.join(to, `${name}.new`), path.join(to, name))
+  }
 }
 
-/** Replaces the addon by renaming, because a running process may have mapped the old file. */
-function install(dir) {
-  fs.copyFileSync(path.join(dir, library), `${addon}.new`)
-  fs.renameSync(`${addon}.new`, addon)
+if (require.main === module) {
+  const output = path.join(__dirname, '../build')
+  const [option, dir] = process.argv.slice(2)
+  const exists = process.env.FAIRLOCK_NODE_ADDON || fs.existsSync(`${output}/fairlock.node`)
+  if (option === '--from') copyBinaries(dir, output)
+  else if (option !== '--if-missing' || !exists) copyBinaries(compile(), output)
 }
 
-const [option, dir] = process.argv.slice(2)
-const exists = process.env.FAIRLOCK_NODE_ADDON || fs.existsSync(addon)
-if (option === '--from') install(dir)
-else if (option !== '--if-missing' || !exists) install(build())
+module.exports = { copyBinaries }

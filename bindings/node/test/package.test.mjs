@@ -11,14 +11,7 @@ import { packageDir, startServer } from './helpers.mjs'
 
 const run = promisify(execFile)
 const server = await startServer()
-const addon = fs.readdirSync(packageDir).find((name) => name.endsWith('.node'))
-
-const skip = process.env.FAIRLOCK_PROFILE === 'release' ? false : 'requires a release build'
-test('the addon is at most 6 MB', { skip }, (t) => {
-  const { size } = fs.statSync(path.join(packageDir, addon))
-  t.diagnostic(`${addon}: ${(size / 1e6).toFixed(2)} MB`)
-  assert.ok(size <= 6_000_000)
-})
+const addon = 'build/fairlock.node'
 
 test('the packed package works without cargo', async (t) => {
   const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-pack-'))
@@ -49,6 +42,7 @@ test('the packed package works without cargo', async (t) => {
     [
       'README.md',
       addon,
+      'build/fairlock',
       'index.d.mts',
       'index.d.ts',
       'index.js',
@@ -92,7 +86,7 @@ test('the packed package works without cargo', async (t) => {
   }
 })
 
-test('the loader tries the override and the platform package', async (t) => {
+test('the loader tries the override', async (t) => {
   const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'fairlock-loader-'))
   t.after(() => fs.rmSync(dir, { recursive: true }))
   for (const name of ['index.js', 'package.json', 'lib'])
@@ -103,23 +97,15 @@ test('the loader tries the override and the platform package', async (t) => {
       ['--eval', "new (require('./index.js').Fence)(); console.log('loaded')"],
       { cwd: dir, env: { ...process.env, ...env } },
     )
-  await assert.rejects(use(), /cannot load the fairlock addon for .*tried:[^]*fairlock\..*\.node/)
+  await assert.rejects(use(), /cannot load the fairlock addon for .*tried:[^]*fairlock\.node/)
   assert.equal(
     (await use({ FAIRLOCK_NODE_ADDON: path.join(packageDir, addon) })).stdout,
     'loaded\n',
   )
+})
 
-  await run(process.execPath, [
-    path.join(packageDir, 'scripts/platform-package.js'),
-    path.join(dir, 'node_modules'),
-  ])
-  assert.equal((await use()).stdout, 'loaded\n')
-  const target = addon.slice('fairlock.'.length, -'.node'.length)
-  const manifest = JSON.parse(
-    fs.readFileSync(path.join(dir, `node_modules/@fairlock/${target}/package.json`), 'utf8'),
-  )
-  assert.deepEqual(
-    [manifest.name, manifest.os, manifest.cpu],
-    [`@fairlock/${target}`, [process.platform], [process.arch]],
-  )
+test('the command relays output and the exit code', async () => {
+  const cli = path.join(packageDir, 'lib/cli.js')
+  const args = ['run', '--servers', server.address, 'cli', '--', 'sh', '-c', 'echo ran; exit 7']
+  await assert.rejects(run(cli, args), { code: 7, stdout: 'ran\n' })
 })

@@ -76,7 +76,10 @@ def test_wheel_contents() -> None:
         names = archive.namelist()
     assert {"fairlock/py.typed", "fairlock/_native.pyi", "fairlock/_native.abi3.so"} <= set(names)
     assert not [name for name in names if name.split("/")[-1].startswith(("test_", "conftest"))]
-    assert wheel.stat().st_size <= 4 << 20
+
+
+def test_module_runs_the_command() -> None:
+    assert run_python("-m", "fairlock", "--version").startswith(f"fairlock {fairlock.__version__}")
 
 
 def test_pytest_plugin(tmp_path: pathlib.Path) -> None:

@@ -594,7 +594,7 @@ static void status_strings(void)
         {101, "FAIRLOCK_WOULD_DEADLOCK"},
         {102, "FAIRLOCK_INTERNAL"},
         {-1, "FAIRLOCK_UNKNOWN"},
-        {11, "FAIRLOCK_UNKNOWN"},
+        {99, "FAIRLOCK_UNKNOWN"},
     };
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         CHECK_STR(names[i].name, fairlock_status_string(names[i].status));

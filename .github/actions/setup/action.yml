@@ -1,0 +1,25 @@
+name: Set up
+description: Installs Rust, Python and Node.js
+
+inputs:
+  cache-key:
+    description: Caches compiled dependencies under this key, if given
+
+runs:
+  using: composite
+  steps:
+    - shell: bash
+      run: |
+        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --no-self-update
+        rustup default 1.95.0
+        echo "CARGO_TARGET_DIR=$GITHUB_WORKSPACE/target" >>"$GITHUB_ENV"
+    - uses: actions/setup-python@v5
+      with:
+        python-version: "3.11"
+    - uses: actions/setup-node@v4
+      with:
+        node-version: 20
+    - if: inputs.cache-key
+      uses: Swatinem/rust-cache@v2
+      with:
+        key: ${{ inputs.cache-key }}

@@ -1,0 +1,66 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  linux:
+    name: ${{ matrix.suites }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - suites: default
+          - suites: style docs simulation valgrind admin
+          - suites: release cross-check
+          - suites: sources variants
+          # Network namespaces and the image tests need root.
+          - suites: processes chaos packaging integration
+            root: true
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+        with:
+          cache-key: ${{ matrix.suites }}
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: taiki-e/install-action@nextest
+      - if: ${{ !matrix.root }}
+        run: tests/run ${{ matrix.suites }}
+      - if: ${{ matrix.root }}
+        run: sudo --preserve-env env "PATH=$PATH" tests/run ${{ matrix.suites }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs-${{ strategy.job-index }}
+          path: target/test-logs
+
+  packages:
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, windows-2025, ubuntu-24.04-arm]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+        with:
+          cache-key: ${{ matrix.runner }}
+      - run: tests/release/run artifacts
+        env:
+          FAIRLOCK_PROFILE: dev

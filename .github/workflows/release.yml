@@ -1,0 +1,70 @@
+# Builds and tests the artifacts, and attaches them to a draft release. Uploads nothing to package
+# registries.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  target:
+    name: ${{ matrix.target }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04 }
+          - { target: x86_64-unknown-linux-musl, runner: ubuntu-24.04 }
+          - { target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm }
+          - { target: aarch64-unknown-linux-musl, runner: ubuntu-24.04-arm }
+          - { target: x86_64-apple-darwin, runner: macos-15-intel }
+          - { target: aarch64-apple-darwin, runner: macos-15 }
+          - { target: x86_64-pc-windows-msvc, runner: windows-2025 }
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: rustup target add ${{ matrix.target }}
+      - run: packaging/build --target ${{ matrix.target }} server c npm wheel wheel-ft
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.target }}
+          path: dist/*fairlock*
+      - run: packaging/build universal
+      # The runners cannot load musl libraries, but they can run the static server.
+      - run: tests/release/run artifacts -k "$TESTS"
+        env:
+          FAIRLOCK_DIST: dist
+          TESTS: ${{ endsWith(matrix.target, 'musl') && 'test_server or test_licenses' || '' }}
+
+  draft:
+    needs: target
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - uses: actions/download-artifact@v4
+        with:
+          path: dist
+          merge-multiple: true
+      - run: packaging/build-docs target/book && tar -czf dist/fairlock-book.tar.gz -C target book
+      - run: packaging/build universal
+      - if: github.ref_type == 'tag'
+        run: |
+          test -e "dist/fairlock-${GITHUB_REF_NAME#v}.crate"
+          gh release create "$GITHUB_REF_NAME" --draft --notes-file CHANGELOG.md dist/*
+        env:
+          GH_TOKEN: ${{ github.token }}

@@ -1,0 +1,63 @@
+#!/usr/bin/env bash
+# Shared by the build and test scripts. Works with macOS's Bash 3.2 and with Git Bash on Windows.
+
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/fairlock"
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CACHE/target}" CARGO_INCREMENTAL=0
+# The stable ABI needs no interpreter. Searching for one rebuilds pyo3 whenever PATH changes.
+export PYO3_NO_PYTHON=1
+export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
+
+# Cargo unifies features across the selected packages, so another selection recompiles dependencies.
+WORKSPACE=(--workspace --exclude fairlock-simulation)
+
+# Builds the server, the bindings and the test helpers in the dev profile, unless BUILD=no.
+build_workspace() {
+    export FAIRLOCK_BIN="${FAIRLOCK_BIN:-$CARGO_TARGET_DIR/debug/fairlock}"
+    [ "${BUILD:-yes}" = no ] || (cd "$ROOT" && cargo build --quiet "${WORKSPACE[@]}" --lib --bins --examples)
+}
+
+# Also builds the packages in FAIRLOCK_PROFILE, if that is not dev, and sets BUILD_DIR to the output.
+build_binding() { # cargo argument…
+    local profile=${FAIRLOCK_PROFILE:-dev}
+    export BUILD_DIR=$CARGO_TARGET_DIR/${profile/#dev/debug}
+    build_workspace && { [ "$profile" = dev ] || cargo build --quiet --profile "$profile" "$@"; }
+}
+
+# Creates or updates a virtual environment, and prints the path of its interpreter.
+python_tools() { # directory, requirements file
+    local python=$1/bin/python
+    [ "${OS:-}" != Windows_NT ] || python=$1/Scripts/python.exe
+    if ! cmp -s "$2" "$1/requirements.txt"; then
+        [ -x "$python" ] || "${FAIRLOCK_PYTHON:-python3}" -m venv "$1" >&2 || return
+        "$python" -m pip install --quiet --no-compile --requirement "$2" >&2 || return
+        cp "$2" "$1/requirements.txt"
+    fi
+    echo "$python"
+}
+
+# Installs npm packages in the cache, and prints their node_modules directory.
+node_tools() { # name, package@version…
+    local directory=$CACHE/npm-$1
+    shift
+    if [ "$(cat "$directory/installed" 2>/dev/null)" != "$*" ]; then
+        mkdir -p "$directory"
+        npm install --loglevel error --no-audit --no-fund --no-package-lock --prefix "$directory" "$@" >&2 || return
+        echo "$*" >"$directory/installed"
+    fi
+    echo "$directory/node_modules"
+}
+
+# Puts a program on PATH, from conda-forge if it is not installed.
+conda_tool() { # program, version
+    local prefix=$CACHE/tools/$1-$2
+    export PATH="$PATH:$prefix/bin"
+    command -v "$1" >/dev/null && return
+    command -v micromamba >/dev/null || { echo "install $1 or micromamba" >&2 && return 69; }
+    micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1=$2" >&2
+}
+
+use_mdbook() {
+    conda_tool mdbook 0.5.2 ||
+        cargo install --quiet --locked --root "$CACHE/tools/mdbook-0.5.2" --version 0.5.2 mdbook
+}

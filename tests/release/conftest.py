@@ -1,0 +1,76 @@
+"""Helpers for installing packages and running the smoke tests against them."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+SMOKE = ROOT / "tests/smoke"
+WINDOWS = sys.platform == "win32"
+EXE = ".exe" if WINDOWS else ""
+
+
+def run(program, *arguments, code=0, **options):
+    """Check the exit code and return the output."""
+    result = subprocess.run(
+        [shutil.which(str(program)) or program, *arguments],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        encoding="utf-8",
+        errors="replace",
+        timeout=2400,
+        **options,
+    )
+    assert result.returncode == code, result.stdout
+    return result.stdout
+
+
+def build(directory, *arguments):
+    run("bash", ROOT / "packaging/build", "--out", directory, *arguments)
+    return directory
+
+
+def only(directory, pattern):
+    (path,) = directory.glob(pattern)
+    return path
+
+
+def unpack(archive, directory):
+    shutil.unpack_archive(archive, directory)
+    return only(directory, "*")
+
+
+def smoke(server, language, client):
+    """Start the server executable and take locks with the client."""
+    options = ["--fairlock", server, f"--{language}", client, f"Clients.test_{language}"]
+    assert "1 passed, 0 failed" in run(sys.executable, SMOKE / "run.py", *options)
+
+
+def check_pip_install(*arguments, interpreter=sys.executable):
+    """Install into a new environment, test the client and the commands, and return its Python."""
+    run(interpreter, "-m", "venv", "--without-pip", "venv")
+    scripts = Path("venv", "Scripts" if WINDOWS else "bin").absolute()
+    python = scripts / f"python{EXE}"
+    run(sys.executable, "-m", "pip", "--python", python, "install", *arguments)
+    smoke(scripts / f"fairlock{EXE}", "python", python)
+    assert run(python, "-m", "fairlock", "--version").startswith("fairlock ")
+    run(python, "-m", "fairlock", "--no-such-option", code=64)
+    return python
+
+
+def npm_install(*packages):
+    Path("package.json").write_text("{}")
+    return run("npm", "install", "--offline", "--no-audit", "--no-fund", *packages)
+
+
+@pytest.fixture(autouse=True)
+def empty_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in list(os.environ):
+        if name.startswith("FAIRLOCK_") and name != "FAIRLOCK_PROFILE":
+            monkeypatch.delenv(name)

@@ -1,0 +1,212 @@
+"""Installs the host's release artifacts with no Rust on PATH."""
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tarfile
+import zipfile
+from pathlib import Path
+
+import pytest
+from conftest import (
+    EXE,
+    ROOT,
+    SMOKE,
+    WINDOWS,
+    build,
+    check_pip_install,
+    npm_install,
+    only,
+    run,
+    smoke,
+    unpack,
+)
+
+VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
+ARCHIVE = f"fairlock-{VERSION}-*.{'zip' if WINDOWS else 'tar.gz'}"
+WHEEL = f"fairlock-{VERSION}-cp310-abi3-*.whl"
+SDIST = f"fairlock-{VERSION}.tar.gz"
+NPM_ROOT = f"fairlock-{VERSION}.tgz"
+NPM_PLATFORM = f"fairlock-*-{VERSION}.tgz"
+NODE_TOOLS = Path(os.environ["RELEASE_NODE_TOOLS"])
+
+linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+
+
+def members(archive):
+    """Return the size of each regular file by its base name."""
+    if archive.suffix in (".whl", ".zip"):
+        with zipfile.ZipFile(archive) as files:
+            return {Path(file.filename).name: file.file_size for file in files.infolist()}
+    with tarfile.open(archive) as files:
+        return {Path(file.name).name: file.size for file in files if file.isfile()}
+
+
+@pytest.fixture(scope="session")
+def dist(tmp_path_factory):
+    if directory := os.environ.get("FAIRLOCK_DIST"):
+        return Path(directory).absolute()
+    return build(tmp_path_factory.mktemp("dist"), "server", "c", "npm", "wheel", "universal")
+
+
+@pytest.fixture(autouse=True)
+def without_rust(dist, monkeypatch, tmp_path_factory):
+    path = [str(Path(sys.executable).parent), str(NODE_TOOLS / ".bin")]
+    for directory in os.get_exec_path():
+        if shutil.which("cargo", path=directory) or shutil.which("rustc", path=directory):
+            # Rust may share its directory with programs that the tests need.
+            programs, directory = Path(directory).iterdir(), tmp_path_factory.mktemp("bin")
+            for program in programs:
+                if not program.name.startswith(("cargo", "rust")):
+                    (directory / program.name).symlink_to(program)
+        path.append(str(directory))
+    monkeypatch.setenv("PATH", os.pathsep.join(path))
+    assert not shutil.which("cargo") and not shutil.which("rustc")
+
+
+def test_checksums(dist):
+    listed = re.findall(r"(\w+) [ *](.+)", (dist / "SHA256SUMS").read_text())
+    files = dist.glob("*fairlock*")
+    assert set(listed) == {(hashlib.sha256(f.read_bytes()).hexdigest(), f.name) for f in files}
+
+
+def test_licenses(dist):
+    for archive in dist.glob("*fairlock*"):
+        sizes = members(archive)
+        for name in ("LICENSE-APACHE", "LICENSE-MIT"):
+            assert sizes.get(name) == (ROOT / name).stat().st_size, archive
+        if archive.suffix != ".crate" and archive.name not in (SDIST, NPM_ROOT):
+            assert sizes.get("THIRD-PARTY-LICENSES", 0) > sizes["LICENSE-APACHE"], archive
+
+
+@linux
+@pytest.mark.skipif(os.environ.get("FAIRLOCK_PROFILE") == "dev", reason="needs a release build")
+def test_library_sizes(dist):
+    assert members(only(dist, NPM_PLATFORM))["fairlock.node"] <= 6_000_000
+    with zipfile.ZipFile(only(dist, WHEEL)) as wheel:
+        client = [file for file in wheel.infolist() if file.filename.startswith("fairlock/")]
+    assert sum(file.compress_size for file in client) <= 4 << 20
+
+
+def test_server(dist, tmp_path):
+    server = unpack(only(dist, ARCHIVE), tmp_path) / f"fairlock{EXE}"
+    run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
+
+
+class TestPython:
+    def test_install(self, dist):
+        check_pip_install("--no-index", only(dist, WHEEL))
+
+    def test_install_to_directory(self, dist):
+        run(sys.executable, "-m", "pip", "install", "--no-index", "--target=.", only(dist, WHEEL))
+        assert VERSION in run(sys.executable, "-m", "fairlock", "--version")
+
+    def test_twine(self, dist):
+        run("twine", "check", "--strict", *dist.glob("*.whl"), dist / SDIST)
+
+    @linux
+    def test_auditwheel(self, dist):
+        report = " ".join(run("auditwheel", "show", only(dist, WHEEL)).split())
+        assert 'consistent with the following platform tag: "manylinux_2_17_' in report
+
+
+class TestNode:
+    @pytest.fixture(autouse=True)
+    def server(self, dist, empty_directory, tmp_path):
+        assert "warn" not in npm_install(dist / NPM_ROOT, only(dist, NPM_PLATFORM))
+        Path("main.cjs").write_text("new (require('fairlock').Fence)(); console.log('loaded')")
+        return only(tmp_path, f"node_modules/@fairlock/*/fairlock{EXE}")
+
+    def test_manifests(self, server):
+        root = json.loads(Path("node_modules/fairlock/package.json").read_text())
+        platform = json.loads(server.with_name("package.json").read_text())
+        assert root["optionalDependencies"][platform["name"]] == platform["version"]
+        host = run("node", "--print", "process.platform + ' ' + process.arch").split()
+        assert platform["os"] + platform["cpu"] == host
+        assert "scripts" not in root and not Path("node_modules/fairlock/build").exists()
+
+    def test_client(self, server):
+        smoke(server, "node", "node")
+
+    def test_npx(self):
+        run("npx", "--offline", "fairlock", "demo", "--fast")
+
+    @pytest.mark.skipif(WINDOWS, reason="needs signals")
+    @pytest.mark.parametrize("runtime", ["node", "bun", "deno run --allow-all"])
+    def test_command_and_client(self, runtime, monkeypatch):
+        monkeypatch.setenv("DENO_NO_UPDATE_CHECK", "1")
+        monkeypatch.setenv("DO_NOT_TRACK", "1")
+        command = (
+            f"{runtime} node_modules/fairlock/lib/cli.js serve --ephemeral --listen 127.0.0.1:0"
+        )
+        with subprocess.Popen(command.split(), stdout=subprocess.PIPE, text=True) as server:
+            try:
+                monkeypatch.setenv("FAIRLOCK_SERVERS", server.stdout.readline().split()[-1])
+                assert run(*runtime.split(), shutil.copy(SMOKE / "client.mjs", ".")) == "ok\n"
+            finally:
+                server.send_signal(signal.SIGTERM)
+            assert server.wait(60) == 0
+
+    def test_file_tracing(self, tmp_path_factory):
+        run("nft", "build", "main.cjs")
+        deployment = Path(shutil.move("dist", tmp_path_factory.mktemp("deployment")))
+        assert run("node", "main.cjs", cwd=deployment) == "loaded\n"
+        assert not list(deployment.glob(f"node_modules/@fairlock/*/fairlock{EXE}"))
+
+    @pytest.mark.parametrize(
+        ("bundler", "external"),
+        [
+            ("esbuild --bundle --platform=node --outdir=dist", "--external:fairlock"),
+            ("webpack --target=node --mode=none --externals-type=commonjs", "--externals=fairlock"),
+        ],
+        ids=["esbuild", "webpack"],
+    )
+    def test_bundler(self, bundler, external):
+        program, *options = bundler.split()
+        run(program, "./main.cjs", *options)
+        assert 'mark "fairlock" as external' in run("node", "dist/main.js", code=1)
+        run(program, "./main.cjs", *options, external)
+        assert run("node", "dist/main.js") == "loaded\n"
+
+
+class TestC:
+    @pytest.fixture
+    def prefix(self, dist, tmp_path, monkeypatch):
+        prefix = unpack(only(dist, f"lib{ARCHIVE}"), tmp_path)
+        # Windows searches PATH for the DLL.
+        monkeypatch.setenv("PATH", str(prefix / "bin"), prepend=os.pathsep)
+        monkeypatch.setenv("PKG_CONFIG_PATH", str(prefix / "lib/pkgconfig"))
+        return prefix
+
+    @linux
+    @pytest.mark.parametrize("static", [False, True])
+    def test_pkg_config(self, prefix, static):
+        query = ["pkg-config", "--cflags", "--libs", f"fairlock = {VERSION}"]
+        if static:
+            flags = run(*query, "--static").replace("-lfairlock", "-l:libfairlock.a").split()
+        else:
+            flags = [*run(*query).split(), f"-Wl,-rpath,{prefix}/lib"]
+        run("cc", SMOKE / "client.c", "-o", "client", *flags)
+        smoke(prefix / "bin/fairlock", "c", "./client")
+
+    @pytest.mark.parametrize("target", ["fairlock::fairlock", "fairlock::static"])
+    def test_cmake(self, prefix, target, tmp_path):
+        Path("CMakeLists.txt").write_text(f"""
+            cmake_minimum_required(VERSION 3.16)
+            project(client C)
+            find_package(fairlock 999 QUIET)
+            if(fairlock_FOUND)
+              message(FATAL_ERROR "accepted an incompatible version")
+            endif()
+            find_package(fairlock {VERSION} REQUIRED)
+            add_executable(client "{SMOKE.as_posix()}/client.c")
+            target_link_libraries(client {target})
+        """)
+        run("cmake", "-B", "build", f"-DCMAKE_PREFIX_PATH={prefix}")
+        run("cmake", "--build", "build", "--config", "Release")
+        smoke(prefix / f"bin/fairlock{EXE}", "c", only(tmp_path, f"build/**/client{EXE}"))

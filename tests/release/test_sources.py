@@ -1,0 +1,40 @@
+"""Builds the source packages. The builds share CARGO_TARGET_DIR."""
+
+import shutil
+
+import pytest
+from conftest import ROOT, build, check_pip_install, npm_install, only, run, smoke
+
+
+@pytest.fixture(scope="session")
+def dist(tmp_path_factory):
+    return build(tmp_path_factory.mktemp("dist"), "universal")
+
+
+def test_sdist(dist, tmp_path):
+    # The archive's timestamps are fixed, so Cargo would reuse the build of an earlier sdist.
+    run("tar", "-xmf", only(dist, "*.tar.gz"))
+    check_pip_install(only(tmp_path, "fairlock-*"))
+
+
+def test_pip_from_clone():
+    check_pip_install(ROOT / "bindings/python")
+
+
+def test_npm_from_clone():
+    output = ROOT / "bindings/node/build"
+    shutil.rmtree(output, ignore_errors=True)
+    npm_install(ROOT / "bindings/node")
+    smoke(output / "fairlock", "node", "node")
+    assert run("npx", "--offline", "fairlock", "--version").startswith("fairlock ")
+
+
+def test_crates(dist, tmp_path):
+    """Compile the packaged crates in one build; `cargo package` would use one for each."""
+    patches = []
+    for crate in dist.glob("*.crate"):
+        run("tar", "-xmf", crate)
+        name = crate.stem.rpartition("-")[0]
+        if name != "fairlock-server":
+            patches.append(f"--config=patch.crates-io.{name}.path='{tmp_path / crate.stem}'")
+    run("cargo", "check", *patches, cwd=only(tmp_path, "fairlock-server-*"))

@@ -1,0 +1,21 @@
+"""Artifacts that need a build of their own."""
+
+import os
+import platform
+import sys
+
+from conftest import SMOKE, build, check_pip_install, only, run, unpack
+
+
+def test_free_threaded_wheel(tmp_path):
+    wheel = only(build(tmp_path, "wheel-ft"), "*-cp314-cp314t-*.whl")
+    python = check_pip_install("--no-index", wheel, interpreter=os.environ["RELEASE_FREE_THREADED"])
+    assert run(python, "-c", "import fairlock, sys; print(sys._is_gil_enabled())") == "False\n"
+
+
+def test_static_server(tmp_path):
+    build(tmp_path, "--target", f"{platform.machine()}-unknown-linux-musl", "server")
+    server = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked") / "fairlock"
+    headers = run("readelf", "--program-headers", "--dynamic", server)
+    assert "INTERP" not in headers and "NEEDED" not in headers
+    run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
