@@ -84,7 +84,8 @@
 
 /** Initializes a fairlock_options with the defaults. */
 #define FAIRLOCK_OPTIONS_INIT \
-  { sizeof(fairlock_options), FAIRLOCK_DEFAULT_LEASE_MS, 0, 0, 0, NULL, NULL, 0 }
+  { sizeof(fairlock_options), FAIRLOCK_DEFAULT_LEASE_MS, 0, 0, 0, NULL, NULL, 0, \
+    FAIRLOCK_EXCLUSIVE, 0 }
 
 /**
  * The default of `lease_ms`.
@@ -120,6 +121,22 @@
  * Never use TLS.
  */
 #define FAIRLOCK_TLS_OFF 2
+
+/**
+ * A lock with one holder.
+ */
+#define FAIRLOCK_EXCLUSIVE 0
+
+/**
+ * A read lock, which can be held together with other shared locks. It never overtakes a waiting
+ * writer, and cannot be upgraded.
+ */
+#define FAIRLOCK_SHARED 1
+
+/**
+ * One permit of a semaphore. Permits are held concurrently, so they cannot fence one resource.
+ */
+#define FAIRLOCK_PERMIT 2
 
 /**
  * The size of the buffer for fairlock_server_reserve_address(), including the NUL.
@@ -233,7 +250,7 @@ typedef enum fairlock_lost_reason {
 } fairlock_lost_reason;
 
 /**
- * Cancels an asynchronous acquire. It stays valid after the call completes or the client closes.
+ * Cancels an asynchronous call. It stays valid after the call completes or the client closes.
  */
 typedef struct fairlock_cancel_handle fairlock_cancel_handle;
 
@@ -410,6 +427,15 @@ typedef struct fairlock_options {
    * expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: 0.
    */
   uint64_t min_hold_ms;
+  /**
+   * FAIRLOCK_EXCLUSIVE (the default), FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
+   */
+  int mode;
+  /**
+   * The number of permits with FAIRLOCK_PERMIT, and 0 otherwise. While the key is in use, a
+   * request with another limit or mode fails with FAIRLOCK_REFUSED and the reason "conflict".
+   */
+  uint32_t limit;
 } fairlock_options;
 
 /**
@@ -425,6 +451,49 @@ typedef void (*fairlock_acquire_callback)(void *data,
  * Receives the result of an asynchronous release or renewal.
  */
 typedef void (*fairlock_done_callback)(void *data, enum fairlock_status status);
+
+/**
+ * One key of a lock set.
+ */
+typedef struct fairlock_key {
+  /**
+   * The bytes of the key.
+   */
+  const void *data;
+  /**
+   * Their number, or FAIRLOCK_NUL_TERMINATED.
+   */
+  size_t length;
+} fairlock_key;
+
+/**
+ * The leader of an election.
+ */
+typedef struct fairlock_leader {
+  /**
+   * The fencing token of this leadership, or 0 if there is no leader.
+   */
+  uint64_t token;
+  /**
+   * The length of `value` in bytes, without the NUL.
+   */
+  size_t value_length;
+  /**
+   * The value that the leader campaigned with, followed by a NUL.
+   */
+  char value[513];
+  /**
+   * The leader's client name, or "" if it sent none.
+   */
+  char name[129];
+} fairlock_leader;
+
+/**
+ * Receives the result of fairlock_observe_async(). `leader` is valid until the callback returns.
+ */
+typedef void (*fairlock_leader_callback)(void *data,
+                                         enum fairlock_status status,
+                                         const struct fairlock_leader *leader);
 
 /**
  * A held lock, as reported by the server.
@@ -458,6 +527,18 @@ typedef struct fairlock_held_lock {
    * The holder's "ip:port", as seen by the server.
    */
   const char *address;
+  /**
+   * FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
+   */
+  int mode;
+  /**
+   * The limit of a semaphore, or 0.
+   */
+  uint32_t limit;
+  /**
+   * The number of holders of the key.
+   */
+  uint64_t holders;
 } fairlock_held_lock;
 
 /**
@@ -480,6 +561,10 @@ typedef struct fairlock_waiter {
    * The waiter's "ip:port", as seen by the server.
    */
   const char *address;
+  /**
+   * FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
+   */
+  int mode;
 } fairlock_waiter;
 
 /**
@@ -677,7 +762,7 @@ enum fairlock_status fairlock_try_acquire_async(const struct fairlock_client *cl
                                                 struct fairlock_cancel_handle **cancel);
 
 /**
- * Cancels an acquire, unless it has already completed. Does not block or free the handle, and may
+ * Cancels an acquire or observation, unless it has already completed. Does not block or free the handle, and may
  * be called repeatedly.
  *
  * The callback receives FAIRLOCK_CANCELLED. The request leaves the server's queue, and a grant
@@ -704,6 +789,14 @@ const char *fairlock_lock_key(const struct fairlock_lock *lock, size_t *length);
  * lower token. See "Fencing tokens" in docs/semantics.md.
  */
 uint64_t fairlock_lock_token(const struct fairlock_lock *lock);
+
+/**
+ * Returns the fencing token of one key of a lock set, or 0 if the lock does not cover `key`.
+ * fairlock_lock_key() and fairlock_lock_token() describe only the first key of a set.
+ */
+uint64_t fairlock_lock_token_for(const struct fairlock_lock *lock,
+                                 const void *key,
+                                 size_t key_length);
 
 /**
  * Returns the length of the lease: the one acquired, or the last one that extended the lock.
@@ -790,7 +883,118 @@ enum fairlock_status fairlock_release_async(struct fairlock_lock *lock,
 uint64_t fairlock_lock_detach(struct fairlock_lock *lock);
 
 /**
- * Queries the state of a key. fairlock_result_lock() returns its holder, if any, at index 0, and
+ * Acquires 1 to 1,024 keys as one lock. The options apply to every key, and `wait_ms` to all
+ * together. fairlock_lock_token_for() returns the token of each key.
+ *
+ * The keys are sorted, deduplicated and acquired in that order, so sets cannot deadlock with each
+ * other. Earlier keys are renewed during the wait and released on failure. Losing one key loses the
+ * set. See "Lock sets" in docs/semantics.md.
+ *
+ * Errors: those of fairlock_acquire(), and FAIRLOCK_LOCK_LOST if a key is lost during the wait.
+ */
+enum fairlock_status fairlock_acquire_all(const struct fairlock_client *client,
+                                          const struct fairlock_key *keys,
+                                          size_t count,
+                                          const struct fairlock_options *options,
+                                          struct fairlock_lock **lock);
+
+/**
+ * Like fairlock_acquire_all(), but fails with FAIRLOCK_WOULD_BLOCK instead of waiting for a key.
+ */
+enum fairlock_status fairlock_try_acquire_all(const struct fairlock_client *client,
+                                              const struct fairlock_key *keys,
+                                              size_t count,
+                                              const struct fairlock_options *options,
+                                              struct fairlock_lock **lock);
+
+/**
+ * The asynchronous form of fairlock_acquire_all(). See fairlock_acquire_async() for `cancel`.
+ */
+enum fairlock_status fairlock_acquire_all_async(const struct fairlock_client *client,
+                                                const struct fairlock_key *keys,
+                                                size_t count,
+                                                const struct fairlock_options *options,
+                                                fairlock_acquire_callback callback,
+                                                void *data,
+                                                struct fairlock_cancel_handle **cancel);
+
+/**
+ * Blocks until this client is the leader of the election on `key`, and publishes `value` (up to 512
+ * bytes). End the leadership with fairlock_resign(). See "Elections" in docs/semantics.md.
+ *
+ * The leadership is a lock that is always renewed automatically. `lease_ms` bounds how long a
+ * crashed leader goes unreplaced, and `on_lost` reports that this one was deposed.
+ *
+ * Errors: those of fairlock_acquire().
+ */
+enum fairlock_status fairlock_campaign(const struct fairlock_client *client,
+                                       const void *key,
+                                       size_t key_length,
+                                       const void *value,
+                                       size_t value_length,
+                                       const struct fairlock_options *options,
+                                       struct fairlock_lock **lock);
+
+/**
+ * The asynchronous form of fairlock_campaign(). See fairlock_acquire_async() for `cancel`.
+ */
+enum fairlock_status fairlock_campaign_async(const struct fairlock_client *client,
+                                             const void *key,
+                                             size_t key_length,
+                                             const void *value,
+                                             size_t value_length,
+                                             const struct fairlock_options *options,
+                                             fairlock_acquire_callback callback,
+                                             void *data,
+                                             struct fairlock_cancel_handle **cancel);
+
+/**
+ * Gives up a leadership to the next candidate. This is the same as fairlock_release().
+ */
+enum fairlock_status fairlock_resign(struct fairlock_lock *lock);
+
+/**
+ * Stores the current leader of the election on `key` in `leader`.
+ *
+ * Errors: the "Request errors" at the top of this header.
+ */
+enum fairlock_status fairlock_get_leader(const struct fairlock_client *client,
+                                         const void *key,
+                                         size_t key_length,
+                                         struct fairlock_leader *leader);
+
+/**
+ * Blocks until the leader's token differs from `known_token` (0 for no leader), and stores the new
+ * leader. The server notifies the client, which keeps retrying through failovers and outages.
+ *
+ * ```c
+ * fairlock_leader leader = {0};
+ * while (fairlock_observe(client, "scheduler", 9, leader.token, &leader) == FAIRLOCK_OK)
+ *     puts(leader.token != 0 ? leader.value : "no leader");
+ * ```
+ *
+ * Errors: the "Request errors" at the top of this header.
+ */
+enum fairlock_status fairlock_observe(const struct fairlock_client *client,
+                                      const void *key,
+                                      size_t key_length,
+                                      uint64_t known_token,
+                                      struct fairlock_leader *leader);
+
+/**
+ * The asynchronous form of fairlock_observe(). To keep observing, call it again from the callback.
+ * See fairlock_acquire_async() for `cancel`.
+ */
+enum fairlock_status fairlock_observe_async(const struct fairlock_client *client,
+                                            const void *key,
+                                            size_t key_length,
+                                            uint64_t known_token,
+                                            fairlock_leader_callback callback,
+                                            void *data,
+                                            struct fairlock_cancel_handle **cancel);
+
+/**
+ * Queries the state of a key. fairlock_result_lock() returns its latest holder at index 0, and
  * fairlock_result_waiting() returns the length of its queue.
  *
  * Errors: the "Request errors" at the top of this header.
@@ -798,6 +1002,18 @@ uint64_t fairlock_lock_detach(struct fairlock_lock *lock);
 enum fairlock_status fairlock_inspect(const struct fairlock_client *client,
                                       const void *key,
                                       size_t key_length,
+                                      struct fairlock_result **result);
+
+/**
+ * Lists the first `limit` holders (1 to 100,000) of a key. fairlock_result_lock() returns them in
+ * token order.
+ *
+ * Errors: the "Request errors" at the top of this header.
+ */
+enum fairlock_status fairlock_holders(const struct fairlock_client *client,
+                                      const void *key,
+                                      size_t key_length,
+                                      uint32_t limit,
                                       struct fairlock_result **result);
 
 /**
@@ -882,7 +1098,7 @@ enum fairlock_status fairlock_locked(const struct fairlock_client *client,
                                      int *locked);
 
 /**
- * Releases the current grant of `key`, ignoring its `min_hold_ms`. Unless `released` is NULL, it
+ * Releases all current grants of `key`, ignoring `min_hold_ms`. Unless `released` is NULL, it
  * receives 1, or 0 if there was no grant. The holder keeps running until its next renewal or
  * release.
  *
@@ -932,6 +1148,15 @@ enum fairlock_status fairlock_fence_check(const struct fairlock_fence *fence,
                                           const void *key,
                                           size_t key_length,
                                           uint64_t token);
+
+/**
+ * Like fairlock_fence_check(), for the holder of a shared lock. The token is compared only with
+ * those of writers, so readers do not reject each other.
+ */
+enum fairlock_status fairlock_fence_check_shared(const struct fairlock_fence *fence,
+                                                 const void *key,
+                                                 size_t key_length,
+                                                 uint64_t token);
 
 /**
  * Returns the highest token recorded for `key`, or 0 if there is none.

@@ -5,7 +5,9 @@ use crate::callback::{CallbackGuard, LossListener, UserData, WaitGroup, block_on
 use crate::client::fairlock_client;
 use crate::error::{Error, Result, catch};
 use crate::lock::fairlock_lock;
-use crate::options::{acquire_options, fairlock_options};
+use crate::options::{
+    FAIRLOCK_EXCLUSIVE, FAIRLOCK_PERMIT, FAIRLOCK_SHARED, acquire_options, fairlock_options,
+};
 use crate::types::fairlock_status;
 use fairlock::{Acquire, CancelHandle, Client, Lock, TryAcquire};
 use std::ffi::c_void;
@@ -21,7 +23,7 @@ pub type fairlock_acquire_callback = Option<
     unsafe extern "C" fn(data: *mut c_void, status: fairlock_status, lock: *mut fairlock_lock),
 >;
 
-/// Cancels an asynchronous acquire. It stays valid after the call completes or the client closes.
+/// Cancels an asynchronous call. It stays valid after the call completes or the client closes.
 pub struct fairlock_cancel_handle(Arc<Cancellation>);
 
 /// Acquires the lock on `key`, blocking in FIFO order if it is held. `options` may be NULL. Free
@@ -42,7 +44,7 @@ pub unsafe extern "C" fn fairlock_acquire(
     // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
     // `options` is NULL or initialized, and `lock` is NULL or writable.
     catch(|| unsafe {
-        let request = Request::new(client, key, key_length, options, waiting);
+        let request = Request::new(client, bytes(key, key_length, "key"), options, waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -62,7 +64,7 @@ pub unsafe extern "C" fn fairlock_try_acquire(
     // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
     // `options` is NULL or initialized, and `lock` is NULL or writable.
     catch(|| unsafe {
-        let request = Request::new(client, key, key_length, options, immediate);
+        let request = Request::new(client, bytes(key, key_length, "key"), options, immediate);
         acquire_blocking(request, output(lock))
     })
 }
@@ -84,9 +86,12 @@ pub unsafe extern "C" fn fairlock_attach(
     // SAFETY: as in `fairlock_acquire`.
     catch(|| unsafe {
         let (lock, token) = (output(lock), args::token(token)?);
-        let request = Request::new(client, key, key_length, options, |client, key, wait| {
-            client.attach(key, token).wait(wait)
-        });
+        let request = Request::new(
+            client,
+            bytes(key, key_length, "key"),
+            options,
+            |client, key, wait| client.attach(key, token).wait(wait),
+        );
         acquire_blocking(request, lock)
     })
 }
@@ -109,7 +114,7 @@ pub unsafe extern "C" fn fairlock_acquire_async(
     // `options` is NULL or initialized, and `cancel` is NULL or writable. `data` outlives the
     // callback.
     catch(|| unsafe {
-        let request = Request::new(client, key, key_length, options, waiting);
+        let request = Request::new(client, bytes(key, key_length, "key"), options, waiting);
         acquire_async(request, callback, UserData(data), cancel)
     })
 }
@@ -129,12 +134,12 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
     // `options` is NULL or initialized, and `cancel` is NULL or writable. `data` outlives the
     // callback.
     catch(|| unsafe {
-        let request = Request::new(client, key, key_length, options, immediate);
+        let request = Request::new(client, bytes(key, key_length, "key"), options, immediate);
         acquire_async(request, callback, UserData(data), cancel)
     })
 }
 
-/// Cancels an acquire, unless it has already completed. Does not block or free the handle, and may
+/// Cancels an acquire or observation, unless it has already completed. Does not block or free the handle, and may
 /// be called repeatedly.
 ///
 /// The callback receives FAIRLOCK_CANCELLED. The request leaves the server's queue, and a grant
@@ -157,7 +162,7 @@ pub extern "C" fn fairlock_cancel_handle_free(handle: Option<Box<fairlock_cancel
 }
 
 /// An acquire that has not started yet. `T` is `Lock` or `Option<Lock>`.
-struct Request<T> {
+pub(crate) struct Request<T> {
     acquire: Acquire<T>,
     listener: LossListener,
     callbacks: WaitGroup,
@@ -166,20 +171,18 @@ struct Request<T> {
 impl<T: Send + 'static> Request<T> {
     /// # Safety
     ///
-    /// Unless NULL, `client` must be a live handle, `key` readable for `key_length` bytes, and
-    /// `options` initialized.
-    unsafe fn new(
+    /// Unless NULL, `client` must be a live handle and `options` initialized.
+    pub(crate) unsafe fn new<K>(
         client: *const fairlock_client,
-        key: *const c_void,
-        key_length: usize,
+        key: Result<K>,
         options: *const fairlock_options,
-        build: impl FnOnce(&Client, &[u8], Duration) -> Acquire<T>,
+        build: impl FnOnce(&Client, K, Duration) -> Acquire<T>,
     ) -> Result<Self> {
         // SAFETY: guaranteed by the caller.
         let (client, key, options) = unsafe {
             (
                 required(client.as_ref(), "client")?,
-                bytes(key, key_length, "key")?,
+                key?,
                 acquire_options(options)?,
             )
         };
@@ -191,6 +194,20 @@ impl<T: Send + 'static> Request<T> {
             .lease(Duration::from_millis(options.lease_ms))
             .min_hold(Duration::from_millis(options.min_hold_ms))
             .on_lost(move |reason| notifier.notify(reason));
+        acquire = match (options.mode, options.limit) {
+            (FAIRLOCK_EXCLUSIVE, 0) => acquire,
+            (FAIRLOCK_SHARED, 0) => acquire.shared(),
+            (FAIRLOCK_PERMIT, limit) => acquire.limit(limit),
+            (mode, 0) => {
+                return Err(Error::invalid_argument(format!(
+                    "invalid mode value {mode}"
+                )));
+            }
+            (mode, limit) => {
+                let message = format!("limit {limit} requires mode FAIRLOCK_PERMIT, got {mode}");
+                return Err(Error::invalid_argument(message));
+            }
+        };
         if options.keep_alive != 0 {
             acquire = acquire.keep_alive();
         }
@@ -223,7 +240,7 @@ fn granted(lock: impl Into<Option<Lock>>) -> Result<Lock> {
     lock.into().ok_or_else(would_block)
 }
 
-fn acquire_blocking<T: Into<Option<Lock>> + Send + 'static>(
+pub(crate) fn acquire_blocking<T: Into<Option<Lock>> + Send + 'static>(
     request: Result<Request<T>>,
     out: Option<&mut *mut fairlock_lock>,
 ) -> Result<()> {
@@ -240,7 +257,7 @@ fn acquire_blocking<T: Into<Option<Lock>> + Send + 'static>(
 /// # Safety
 ///
 /// `cancel` must be NULL or writable, and `callback` safe to call with `data` on any thread.
-unsafe fn acquire_async<T: Into<Option<Lock>> + Send + 'static>(
+pub(crate) unsafe fn acquire_async<T: Into<Option<Lock>> + Send + 'static>(
     request: Result<Request<T>>,
     callback: fairlock_acquire_callback,
     data: UserData,
@@ -249,10 +266,7 @@ unsafe fn acquire_async<T: Into<Option<Lock>> + Send + 'static>(
     // SAFETY: guaranteed by the caller. The borrow ends before the callback can run.
     let cancel = unsafe { output(cancel) };
     let (request, callback) = (request?, required(callback, "callback")?);
-    let cancellation = Arc::<Cancellation>::default();
-    if let Some(cancel) = cancel {
-        *cancel = Box::into_raw(Box::new(fairlock_cancel_handle(cancellation.clone())));
-    }
+    let cancellation = Cancellation::new(cancel);
     let mut guard = CallbackGuard::new(&request.callbacks, move |status, lock: Option<_>| {
         let lock = lock.map_or(ptr::null_mut(), Box::into_raw);
         // SAFETY: guaranteed by the caller.
@@ -273,14 +287,23 @@ unsafe fn acquire_async<T: Into<Option<Lock>> + Send + 'static>(
 
 /// C receives its handle before the call is submitted, so `cancel` may precede `attach`.
 #[derive(Default)]
-struct Cancellation {
+pub(crate) struct Cancellation {
     handle: OnceLock<CancelHandle>,
     /// Both methods swap this flag, so whichever runs second sees the other's writes.
     requested: AtomicBool,
 }
 
 impl Cancellation {
-    fn attach(&self, handle: CancelHandle) {
+    /// Stores a handle to the new cancellation in `out`, if given.
+    pub(crate) fn new(out: Option<&mut *mut fairlock_cancel_handle>) -> Arc<Self> {
+        let cancellation = Arc::<Self>::default();
+        if let Some(out) = out {
+            *out = Box::into_raw(Box::new(fairlock_cancel_handle(cancellation.clone())));
+        }
+        cancellation
+    }
+
+    pub(crate) fn attach(&self, handle: CancelHandle) {
         let handle = self.handle.get_or_init(|| handle);
         if self.requested.swap(false, AcqRel) {
             handle.cancel();

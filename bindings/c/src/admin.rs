@@ -4,8 +4,9 @@ use crate::args::{self, bytes, output, required};
 use crate::callback::block_on;
 use crate::client::fairlock_client;
 use crate::error::{Result, catch, catch_or_default};
+use crate::options::{FAIRLOCK_EXCLUSIVE, FAIRLOCK_PERMIT, FAIRLOCK_SHARED};
 use crate::types::{fairlock_status, millis, nul_terminated};
-use fairlock::{HeldLock, KeyState, LostReason, Status, Waiter};
+use fairlock::{HeldLock, KeyState, LostReason, Mode, Status, Waiter};
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr;
 use std::time::Duration;
@@ -27,6 +28,12 @@ pub struct fairlock_held_lock {
     pub name: *const c_char,
     /// The holder's "ip:port", as seen by the server.
     pub address: *const c_char,
+    /// FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
+    pub mode: c_int,
+    /// The limit of a semaphore, or 0.
+    pub limit: u32,
+    /// The number of holders of the key.
+    pub holders: u64,
 }
 
 /// A queued acquire request.
@@ -40,6 +47,8 @@ pub struct fairlock_waiter {
     pub name: *const c_char,
     /// The waiter's "ip:port", as seen by the server.
     pub address: *const c_char,
+    /// FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
+    pub mode: c_int,
 }
 
 /// The status of a node.
@@ -95,6 +104,9 @@ impl fairlock_result {
             waiters: lock.waiters,
             name: lock.name.map_or(ptr::null(), |name| self.store(name)),
             address: self.store(lock.address),
+            mode: mode(lock.mode),
+            limit: lock.mode.limit().map_or(0, u32::from),
+            holders: lock.holders,
         };
         self.locks.push(lock);
     }
@@ -105,6 +117,7 @@ impl fairlock_result {
             waited_ms: millis(waiter.waited),
             name: waiter.name.map_or(ptr::null(), |name| self.store(name)),
             address: self.store(waiter.address),
+            mode: mode(waiter.mode),
         };
         self.waiters.push(waiter);
     }
@@ -124,6 +137,14 @@ impl fairlock_result {
     }
 }
 
+fn mode(mode: Mode) -> c_int {
+    match mode {
+        Mode::Exclusive => FAIRLOCK_EXCLUSIVE,
+        Mode::Shared => FAIRLOCK_SHARED,
+        Mode::Permit(_) => FAIRLOCK_PERMIT,
+    }
+}
+
 /// Lets `fill` populate a new result, and stores it in `out` on success.
 fn query(
     out: Option<&mut *mut fairlock_result>,
@@ -136,7 +157,7 @@ fn query(
     Ok(())
 }
 
-/// Queries the state of a key. fairlock_result_lock() returns its holder, if any, at index 0, and
+/// Queries the state of a key. fairlock_result_lock() returns its latest holder at index 0, and
 /// fairlock_result_waiting() returns the length of its queue.
 ///
 /// Errors: the "Request errors" at the top of this header.
@@ -166,6 +187,38 @@ pub unsafe extern "C" fn fairlock_inspect(
                     result.push_lock(lock);
                 }
                 other => unreachable!("unsupported key state {other:?}"),
+            }
+            Ok(())
+        })
+    })
+}
+
+/// Lists the first `limit` holders (1 to 100,000) of a key. fairlock_result_lock() returns them in
+/// token order.
+///
+/// Errors: the "Request errors" at the top of this header.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_holders(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    limit: u32,
+    result: *mut *mut fairlock_result,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: `result` is NULL or writable, `client` is NULL or a live handle, and `key` is NULL
+        // or readable for `key_length` bytes.
+        let (result, client, key) = unsafe {
+            (
+                output(result),
+                client.as_ref(),
+                bytes(key, key_length, "key")?,
+            )
+        };
+        let call = required(client, "client")?.inner.holders(key, limit);
+        query(result, |result| {
+            for holder in block_on(call)?.first {
+                result.push_lock(holder);
             }
             Ok(())
         })
@@ -348,7 +401,7 @@ pub unsafe extern "C" fn fairlock_locked(
     })
 }
 
-/// Releases the current grant of `key`, ignoring its `min_hold_ms`. Unless `released` is NULL, it
+/// Releases all current grants of `key`, ignoring `min_hold_ms`. Unless `released` is NULL, it
 /// receives 1, or 0 if there was no grant. The holder keeps running until its next renewal or
 /// release.
 ///

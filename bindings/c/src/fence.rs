@@ -43,6 +43,23 @@ pub unsafe extern "C" fn fairlock_fence_check(
     })
 }
 
+/// Like fairlock_fence_check(), for the holder of a shared lock. The token is compared only with
+/// those of writers, so readers do not reject each other.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_fence_check_shared(
+    fence: Option<&fairlock_fence>,
+    key: *const c_void,
+    key_length: usize,
+    token: u64,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: `key` is NULL or readable for `key_length` bytes.
+        let key = unsafe { bytes(key, key_length, "key") }?;
+        let fence = required(fence, "fence")?;
+        Ok(fence.0.check_shared(key, args::token(token)?)?)
+    })
+}
+
 /// Returns the highest token recorded for `key`, or 0 if there is none.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_fence_highest(

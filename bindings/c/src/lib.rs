@@ -21,6 +21,7 @@
 mod args;
 mod callback;
 mod error;
+mod log;
 mod options;
 mod types;
 
@@ -29,7 +30,9 @@ mod client;
 
 mod acquire;
 mod lock;
-mod log;
+mod set;
+
+mod election;
 
 mod admin;
 mod fence;

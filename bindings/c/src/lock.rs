@@ -1,13 +1,13 @@
 //! The lock handle: accessors, renewal, loss notification and release.
 
-use crate::args::{output, required};
+use crate::args::{bytes, output, required};
 use crate::callback::{CallbackGuard, LossListener, UserData, WaitGroup, block_on, in_callback};
 use crate::error::{Result, catch, catch_or_default};
 use crate::types::{
     fairlock_done_callback, fairlock_lost_callback, fairlock_status, millis, nul_terminated,
 };
 use fairlock::__internal::{Block, fork_generation};
-use fairlock::{Call, Lock, LostReason};
+use fairlock::{Call, Lock, LostReason, Token};
 use std::ffi::{c_char, c_int, c_void};
 use std::time::Duration;
 
@@ -96,6 +96,22 @@ pub unsafe extern "C" fn fairlock_lock_key(
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_lock_token(lock: Option<&fairlock_lock>) -> u64 {
     catch_or_default(|| Ok(required(lock, "lock")?.inner.token().get()))
+}
+
+/// Returns the fencing token of one key of a lock set, or 0 if the lock does not cover `key`.
+/// fairlock_lock_key() and fairlock_lock_token() describe only the first key of a set.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_lock_token_for(
+    lock: Option<&fairlock_lock>,
+    key: *const c_void,
+    key_length: usize,
+) -> u64 {
+    catch_or_default(|| {
+        // SAFETY: `key` is NULL or readable for `key_length` bytes.
+        let key = unsafe { bytes(key, key_length, "key") }?;
+        let token = required(lock, "lock")?.inner.token_for(key);
+        Ok(token.map_or(0, Token::get))
+    })
 }
 
 /// Returns the length of the lease: the one acquired, or the last one that extended the lock.

@@ -30,6 +30,14 @@ pub const FAIRLOCK_TLS_ON: c_int = 1;
 /// Never use TLS.
 pub const FAIRLOCK_TLS_OFF: c_int = 2;
 
+/// A lock with one holder.
+pub const FAIRLOCK_EXCLUSIVE: c_int = 0;
+/// A read lock, which can be held together with other shared locks. It never overtakes a waiting
+/// writer, and cannot be upgraded.
+pub const FAIRLOCK_SHARED: c_int = 1;
+/// One permit of a semaphore. Permits are held concurrently, so they cannot fence one resource.
+pub const FAIRLOCK_PERMIT: c_int = 2;
+
 /// A larger `size` is assumed to be uninitialized.
 const MAX_SIZE: usize = 4096;
 
@@ -104,6 +112,11 @@ pub struct fairlock_options {
     /// Keeps the key locked for at least this long after the grant, even if the lock is released or
     /// expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: 0.
     pub min_hold_ms: u64,
+    /// FAIRLOCK_EXCLUSIVE (the default), FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
+    pub mode: c_int,
+    /// The number of permits with FAIRLOCK_PERMIT, and 0 otherwise. While the key is in use, a
+    /// request with another limit or mode fails with FAIRLOCK_REFUSED and the reason "conflict".
+    pub limit: u32,
 }
 
 /// # Safety

@@ -439,6 +439,65 @@ static void min_hold(void)
     OK(fairlock_server_stop(server));
 }
 
+static void permits_in_a_set(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    const fairlock_key keys[] = {{KEY("b")}, {"a", FAIRLOCK_NUL_TERMINATED}};
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lock *set, *permit, *none;
+    options.mode = FAIRLOCK_PERMIT;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire_all(client, keys, 0, NULL, &none));
+
+    options.limit = 2;
+    OK(fairlock_acquire_all(client, keys, 2, &options, &set));
+    OK(fairlock_acquire(client, KEY("b"), &options, &permit));
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire_all(client, keys, 2, &options, &none));
+    CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("b"), NULL, &none));
+    CHECK_STR("conflict", fairlock_last_reason());
+
+    fairlock_result *result;
+    OK(fairlock_holders(client, KEY("b"), 10, &result));
+    const fairlock_held_lock *first = fairlock_result_lock(result, 0);
+    CHECK(first->token == fairlock_lock_token_for(set, KEY("b")));
+    CHECK(first->mode == FAIRLOCK_PERMIT && first->limit == 2 && first->holders == 2);
+    fairlock_result_free(result);
+
+    OK(fairlock_release(set));
+    OK(fairlock_release(permit));
+    CHECK(is_free(client, KEY("a")) && is_free(client, KEY("b")));
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void on_leader(void *data, fairlock_status status, const fairlock_leader *leader)
+{
+    OK(status);
+    CHECK_STR("10.0.0.5", leader->value);
+    event_signal(data);
+}
+
+static void election(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    struct event elected = EVENT_INIT;
+    OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected, NULL));
+    fairlock_lock *term;
+    OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &term));
+    event_wait(&elected, 1);
+
+    fairlock_leader leader;
+    OK(fairlock_get_leader(client, KEY("e"), &leader));
+    CHECK(leader.token == fairlock_lock_token(term) && leader.value_length == 8);
+    OK(fairlock_resign(term));
+    OK(fairlock_observe(client, KEY("e"), leader.token, &leader));
+    CHECK(leader.token == 0);
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
 static void fence_rejects_stale_tokens(void)
 {
     fairlock_fence *fence = fairlock_fence_new();
@@ -470,6 +529,8 @@ int main(int argc, char **argv)
         TEST(detach),
         TEST(attach_in_namespace),
         TEST(min_hold),
+        TEST(permits_in_a_set),
+        TEST(election),
         TEST(queries),
         TEST(fence_rejects_stale_tokens),
         {NULL, NULL},
