@@ -1,6 +1,6 @@
 //! Forming a cluster and changing its members.
 
-use crate::api::{Change, ChangeError, Status};
+use crate::api::{Change, ChangeError, MemberStatus, Status};
 use crate::network::Identity;
 use crate::peer::Peer;
 use crate::types::Member;
@@ -102,7 +102,7 @@ pub(crate) async fn change(peer: &Peer, change: Change) -> Result<(), ChangeErro
     }
     let changes = match change {
         Change::Add(address) => addition(peer, address).await,
-        Change::Remove(address) => removal(&peer.status(), &address),
+        Change::Remove(address) => removal(peer, &address).await,
     };
     commit(peer, changes.map_err(ChangeError::Refused)?).await
 }
@@ -125,7 +125,7 @@ async fn addition(peer: &Peer, address: String) -> Result<Changes, String> {
     {
         Some((&previous, member)) => {
             if previous != id {
-                changes.push(removal(&peer.status(), &address)?);
+                changes.push(removal(peer, &address).await?);
             }
             member.rank
         }
@@ -147,7 +147,8 @@ async fn addition(peer: &Peer, address: String) -> Result<Changes, String> {
     Ok(Changes::Batch(changes))
 }
 
-fn removal(status: &Status, address: &str) -> Result<Changes, String> {
+async fn removal(peer: &Peer, address: &str) -> Result<Changes, String> {
+    let status = peer.status();
     let members = status.members.iter();
     let Some(member) = members.clone().find(|member| member.address == address) else {
         return Err(format!("{address} is not a member"));
@@ -155,9 +156,18 @@ fn removal(status: &Status, address: &str) -> Result<Changes, String> {
     if !member.is_voter {
         return Ok(Changes::RemoveNodes([member.id].into()));
     }
-    let voters = members.filter(|other| other.is_voter && other.id != member.id);
-    let synced = voters.clone().filter(|voter| voter.is_synced()).count();
-    match voters.count() {
+    let remains = |other: &&MemberStatus| other.is_voter && other.id != member.id;
+    let mut synced = 0;
+    for voter in &status.members {
+        // A voter that has only just failed still looks synced.
+        if remains(&voter)
+            && voter.is_synced()
+            && let Ok(node) = identify(peer, &voter.address).await
+        {
+            synced += usize::from(node.id == voter.id && !node.leaving);
+        }
+    }
+    match members.filter(remains).count() {
         count if synced * 2 > count => Ok(Changes::RemoveVoters([member.id].into())),
         count => Err(format!(
             "removing {address} would lose the quorum: {synced} of {count} other voters are synced"

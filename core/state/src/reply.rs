@@ -116,7 +116,10 @@ pub(crate) fn request_opcode(reply: &Reply<'_>) -> Option<Opcode> {
 
 /// Returns whether `reply` is the result of an operation on the lock table.
 pub(crate) fn is_table_result(reply: &Reply<'_>) -> bool {
-    !matches!(reply, Reply::Error { .. } | Reply::Redirect { .. })
+    if let Reply::Error { code, .. } = reply {
+        return *code == ErrorCode::Conflict.as_str();
+    }
+    !matches!(reply, Reply::Redirect { .. })
         && !matches!(
             request_opcode(reply),
             None | Some(Opcode::Hello | Opcode::Ping | Opcode::Status | Opcode::Members)

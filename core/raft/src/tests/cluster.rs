@@ -1,6 +1,8 @@
-use super::world::{World, empty_files};
+use super::world::{World, empty_files, failing_files};
 use crate::types::lock;
 use crate::{Change, ChangeError, Request};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 fn assert_refused(result: Result<(), ChangeError>, text: &str) {
     let refused = matches!(&result, Err(ChangeError::Refused(reason)) if reason.contains(text));
@@ -133,7 +135,6 @@ async fn grows_and_shrinks() {
 async fn refuses_unsafe_changes() {
     let mut world = World::running(3, 0).await;
     world.kill(2).await;
-    world.settle(0, 2).await;
     world.add_node();
     world.nodes[3]
         .files
@@ -147,6 +148,21 @@ async fn refuses_unsafe_changes() {
         (Change::Add("3".into()), "another cluster"),
     ] {
         assert_refused(world.change(0, change).await, text);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_fsync_stops_node() {
+    for (node, file) in [(0, 0), (0, 1), (1, 0)] {
+        let flags: [Arc<AtomicBool>; 2] = Default::default();
+        let mut world = World::new(3, 0);
+        world.nodes[node].files = failing_files(flags.clone());
+        (0..3).for_each(|index| world.start(index));
+        world.settle(0, 3).await;
+        flags[file].store(true, Ordering::Relaxed);
+        let error = world.failure(node).await.to_string();
+        assert!(error.contains("disk is full"), "{error}");
+        world.settle(1 - node, 2).await;
     }
 }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use redb::backends::InMemoryBackend;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
@@ -20,16 +21,49 @@ use tokio::time::{Instant, sleep};
 /// Pads snapshot chunks, so that the network can recognize them.
 const CHUNK_MARKER: &[u8] = b"snapshot chunk";
 
+/// A file whose fsync fails once the flag is set.
+#[derive(Debug)]
+struct File(InMemoryBackend, Arc<AtomicBool>);
+
+impl redb::StorageBackend for File {
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.0.read(offset, len)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write(offset, data)
+    }
+
+    fn sync_data(&self, _: bool) -> io::Result<()> {
+        match self.1.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("disk is full")),
+            false => Ok(()),
+        }
+    }
+}
+
 pub(super) fn empty_files() -> Arc<Files> {
-    let create = || {
+    failing_files(Default::default())
+}
+
+pub(super) fn failing_files([log, snapshot]: [Arc<AtomicBool>; 2]) -> Arc<Files> {
+    let create = |failing| {
         redb::Builder::new()
             .create_with_file_format_v3(true)
-            .create_with_backend(InMemoryBackend::new())
+            .create_with_backend(File(InMemoryBackend::new(), failing))
             .unwrap()
     };
     Arc::new(Files {
-        log: create(),
-        snapshot: create(),
+        log: create(log),
+        snapshot: create(snapshot),
     })
 }
 
@@ -218,6 +252,22 @@ impl World {
         sleep(Duration::from_millis(1)).await;
     }
 
+    /// Waits for a node to stop with an error.
+    pub(super) async fn failure(&mut self, index: usize) -> io::Error {
+        self.until(|world| {
+            world.nodes[index]
+                .process
+                .as_ref()
+                .unwrap()
+                .task
+                .is_finished()
+        })
+        .await;
+        let process = self.nodes[index].process.take().unwrap();
+        self.kill(index).await;
+        process.task.await.unwrap().unwrap_err()
+    }
+
     pub(super) fn isolate(&self, index: usize) {
         let directions = (0..self.nodes.len()).flat_map(|other| [(index, other), (other, index)]);
         lock(&self.network).cut.extend(directions);
@@ -282,7 +332,7 @@ impl Node {
         let (Some(process), app) = (&mut self.process, &mut self.app) else {
             return;
         };
-        assert!(!process.task.is_finished(), "the replica has stopped");
+
         while let Ok(event) = process.events.try_recv() {
             let is_committed = matches!(
                 event,
@@ -315,7 +365,7 @@ impl Node {
                 app.list.push(epoch);
                 Request::Propose(epoch, payload.into())
             };
-            process.requests.send(request).unwrap();
+            let _ = process.requests.send(request);
         }
     }
 }

@@ -49,7 +49,15 @@ fn reads_confirm_leadership() {
     commit(&mut node);
     let grant = node.read(client);
     let shorter_renewal = format!("K{} 1", &grant[1..]);
-    for line in [&shorter_renewal, "I k", "A k 30 -", "R k 1", "L - 1"] {
+    for line in [
+        &shorter_renewal,
+        "I k",
+        "A k 30 -",
+        "R k 1",
+        "L - 1",
+        "O k #1",
+        "A k 30 - limit=2",
+    ] {
         assert_eq!(node.request(client, line), "");
         assert_eq!(commit(&mut node), "");
         assert_ne!(node.read(client), "");
