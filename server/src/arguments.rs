@@ -32,13 +32,19 @@ pub(crate) enum Command {
     /// Run a command while holding a lock
     #[command(after_long_help = RUN_HELP)]
     Run(Run),
+    /// Campaign in an election, and run a command as the leader
+    #[command(after_long_help = RUN_HELP)]
+    Elect(Elect),
+    /// Show or follow the leader of an election
+    #[command(after_long_help = LEADER_HELP)]
+    Leader(Leader),
     /// Show the status of every cluster node
     #[command(after_long_help = STATUS_HELP)]
     Status(Status),
     /// List, add or remove the members of a Raft cluster
     #[command(after_long_help = MEMBER_HELP)]
     Member(Members),
-    /// Show a lock's holder
+    /// Show a lock's holders
     #[command(after_long_help = KEYS_HELP)]
     Inspect(KeyQuery),
     /// List held locks
@@ -79,6 +85,8 @@ impl Command {
     pub(crate) fn is_client(&self) -> bool {
         match self {
             Command::Run(_)
+            | Command::Elect(_)
+            | Command::Leader(_)
             | Command::Status(_)
             | Command::Member(_)
             | Command::Inspect(_)
@@ -132,6 +140,7 @@ node.";
 
 const RUN_HELP: &str = "\
 COMMAND runs in its own process group, with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \
+With several keys, FAIRLOCK_TOKENS has their tokens in argument order. \
 Signals are forwarded to the group. The lock is released when the whole group has exited. \
 If `fairlock run` is killed, the group is killed too.\n\n\
 If the lease is not renewed in time, the group receives SIGTERM with 1/8 of the lease left and \
@@ -141,6 +150,10 @@ FAIRLOCK_TOKEN at the resource before reading, and check it atomically with the 
 Exits with the exit code of COMMAND, or: 64 invalid arguments, 69 server unreachable, \
 74 lock lost, 75 lock not acquired, 77 request refused, 126 COMMAND not executable, \
 127 COMMAND not found, 128+N terminated by signal N.";
+
+const LEADER_HELP: &str = "\
+Prints the leader's value, and exits with 1 if there is no leader. With --watch, prints one line \
+per change until interrupted; an empty line means that there is no leader.";
 
 const ACQUIRE_HELP: &str = "\
 The lock stays held until `fairlock release KEY TOKEN` or until its lease expires. \
@@ -215,7 +228,7 @@ pub(crate) struct Connection {
     pub(crate) tls: bool,
 }
 
-/// Options shared by `run` and `acquire`.
+/// Options shared by `run`, `elect` and `acquire`.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct AcquireOptions {
     /// Time until the lock expires unless renewed
@@ -251,12 +264,75 @@ impl AcquireOptions {
     }
 }
 
+/// Selects the kind of lock.
+#[derive(Args, Debug, Default)]
+pub(crate) struct ModeOptions {
+    /// Take a shared (read) lock [default: exclusive]
+    #[arg(short, long, conflicts_with = "limit")]
+    pub(crate) shared: bool,
+    /// Take one permit of a semaphore that admits N holders [default: none]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) limit: Option<u32>,
+    /// The value that `elect` publishes.
+    #[arg(skip)]
+    pub(crate) value: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Elect {
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    acquire: AcquireOptions,
+    /// Key of the election
+    #[arg(value_parser = key_parser())]
+    key: Key,
+    /// Value to publish as the leader, such as an address; 1 to 512 bytes
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    value: String,
+    /// Command to run, with its arguments
+    #[arg(last = true, required = true, value_names = ["COMMAND", "ARG"])]
+    command: Vec<OsString>,
+}
+
+impl From<Elect> for Run {
+    fn from(elect: Elect) -> Run {
+        Run {
+            connection: elect.connection,
+            acquire: elect.acquire,
+            mode: ModeOptions {
+                value: elect.value,
+                ..ModeOptions::default()
+            },
+            keep_alive: true,
+            no_keep_alive: false,
+            max_hold: None,
+            on_lost: OnLost::Stop,
+            lost_code: exit::LOST,
+            keys: vec![elect.key],
+            command: elect.command,
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Leader {
+    #[command(flatten)]
+    pub(crate) query: KeyQuery,
+    /// Print every change until interrupted [default: off]
+    #[arg(long)]
+    pub(crate) watch: bool,
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct Run {
     #[command(flatten)]
     pub(crate) connection: Connection,
     #[command(flatten)]
     pub(crate) acquire: AcquireOptions,
+    #[command(flatten)]
+    pub(crate) mode: ModeOptions,
     /// Renew the lease while COMMAND runs; requires a lease of at least 1 second [default: on]
     #[arg(long, overrides_with = "no_keep_alive")]
     keep_alive: bool,
@@ -273,9 +349,9 @@ pub(crate) struct Run {
     /// Exit code if the lock is lost
     #[arg(long, value_name = "CODE", default_value_t = exit::LOST, allow_hyphen_values = true)]
     pub(crate) lost_code: u8,
-    /// Lock key
-    #[arg(value_parser = key_parser())]
-    pub(crate) key: Key,
+    /// Lock key; several keys are locked together, in sorted order
+    #[arg(value_parser = key_parser(), value_name = "KEY", required = true)]
+    pub(crate) keys: Vec<Key>,
     /// Command to run, with its arguments
     #[arg(last = true, required = true, value_names = ["COMMAND", "ARG"])]
     pub(crate) command: Vec<OsString>,
@@ -317,6 +393,8 @@ pub(crate) struct Acquire {
     pub(crate) connection: Connection,
     #[command(flatten)]
     pub(crate) acquire: AcquireOptions,
+    #[command(flatten)]
+    pub(crate) mode: ModeOptions,
     /// Lock key
     #[arg(value_parser = key_parser())]
     pub(crate) key: Key,
@@ -349,7 +427,7 @@ pub(crate) struct Release {
     #[arg(value_parser = values::token, allow_negative_numbers = true)]
     #[arg(required_unless_present = "force")]
     pub(crate) token: Option<Token>,
-    /// Release the current holder's lock without its token, ignoring --min-hold [default: off]
+    /// Release all current holders without their tokens, ignoring --min-hold [default: off]
     #[arg(long, conflicts_with = "token")]
     force: bool,
 }
@@ -692,7 +770,7 @@ mod tests {
         for (line, expected) in [
             ("acquire --leese 1 k", "'--lease'"),
             ("acquier k", "'acquire'"),
-            ("run k true", "<KEY> -- <COMMAND>"),
+            ("run k true", "<KEY>... -- <COMMAND>"),
             ("--watch status", "'status --watch'"),
             ("--servers a:1 stauts", "'status'"),
             ("run -w 0 k -- true", "-n to fail immediately, or --wait 0"),

@@ -1,13 +1,14 @@
 //! Builds clients and acquire requests from command-line options.
 
-use crate::arguments::{AcquireOptions, Connection, Renewal};
+use crate::arguments::{AcquireOptions, Connection, ModeOptions, Renewal};
 use crate::exit::{self, Failure, report};
 use crate::text;
-use crate::values::{self, Wait};
+use crate::values::{self, Key, Wait};
 use fairlock::__internal::protocol::limits;
 use fairlock::__internal::{Block, ServerList, parse_servers};
 use fairlock::{
-    Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, KeyState, Lock,
+    Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, HeldLock, KeyState, Lock,
+    Mode,
 };
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -115,18 +116,33 @@ impl Connection {
 
 impl AcquireOptions {
     /// Rejects an unlimited wait for a lock that an enclosing `fairlock run` holds.
-    pub(crate) fn check_self_deadlock(&self, client: &Client, key: &[u8]) -> Result<(), Failure> {
-        let is_outer_key = || {
-            std::env::var_os("FAIRLOCK_KEY").is_some_and(|outer| outer.as_encoded_bytes() == key)
-        };
-        if self.no_wait || self.wait() != Wait::Forever || !is_outer_key() {
+    pub(crate) fn check_self_deadlock(
+        &self,
+        client: &Client,
+        key: &[u8],
+        mode: &ModeOptions,
+    ) -> Result<(), Failure> {
+        if self.no_wait
+            || self.wait() != Wait::Forever
+            || std::env::var_os("FAIRLOCK_KEY").is_none()
+        {
             return Ok(());
         }
-        let token = std::env::var("FAIRLOCK_TOKEN").ok();
-        let token = token.and_then(|text| values::token(&text).ok());
         // Compare tokens, because the outer command may hold the same key on another cluster.
-        match client.inspect(key).block() {
-            Ok(KeyState::Held(lock)) if Some(lock.token) == token => {
+        let tokens = std::env::var("FAIRLOCK_TOKENS").unwrap_or_default();
+        let blocks_us = |holder: &HeldLock| {
+            let compatible = match holder.mode {
+                Mode::Exclusive => false,
+                Mode::Shared => mode.shared,
+                Mode::Permit(limit) => limit.get() > 1,
+            };
+            !compatible
+                && tokens
+                    .split(' ')
+                    .any(|text| values::token(text) == Ok(holder.token))
+        };
+        match client.holders(key, limits::ROWS_MAX).block() {
+            Ok(holders) if holders.first.iter().any(blocks_us) => {
                 let key = text::key(key);
                 Err(Failure::usage(format_args!(
                     "deadlock: an enclosing `fairlock run` holds lock {key}; use --wait or \
@@ -137,28 +153,43 @@ impl AcquireOptions {
         }
     }
 
-    /// Starts acquiring `key`. With `--no-wait`, `done` receives `None` if the lock is held.
+    /// Starts acquiring `keys`. With `--no-wait`, `done` receives `None` if the lock is held.
     pub(crate) fn submit(
         &self,
         client: &Client,
-        key: &[u8],
+        keys: &[Key],
+        mode: &ModeOptions,
         renewal: Renewal,
         done: impl FnOnce(Result<Option<Lock>, Error>) + Send + 'static,
     ) -> CancelHandle {
+        let keys = keys.iter().map(Key::bytes);
         if self.no_wait {
             return self
-                .configure(client.try_acquire(key), renewal)
+                .configure(client.try_acquire_all(keys), mode, renewal)
                 .submit(done);
         }
-        let mut acquire = self.configure(client.acquire(key), renewal);
+        let mut acquire = self.configure(client.acquire_all(keys), mode, renewal);
         if let Wait::For(time) = self.wait() {
             acquire = acquire.wait(time);
         }
         acquire.submit(|result| done(result.map(Some)))
     }
 
-    fn configure<T: Send + 'static>(&self, acquire: Acquire<T>, renewal: Renewal) -> Acquire<T> {
-        let acquire = acquire.lease(self.lease).min_hold(self.min_hold);
+    fn configure<T: Send + 'static>(
+        &self,
+        acquire: Acquire<T>,
+        mode: &ModeOptions,
+        renewal: Renewal,
+    ) -> Acquire<T> {
+        let acquire = acquire
+            .lease(self.lease)
+            .min_hold(self.min_hold)
+            .value(&mode.value);
+        let acquire = match mode.limit {
+            Some(limit) => acquire.limit(limit),
+            None if mode.shared => acquire.shared(),
+            None => acquire,
+        };
         match renewal {
             Renewal::Off => acquire,
             Renewal::Unlimited => acquire.keep_alive(),
@@ -174,9 +205,15 @@ impl AcquireOptions {
     }
 }
 
+/// Formats the keys of a lock for a message about one of them.
+pub(crate) fn any_of(keys: &[Key]) -> String {
+    let keys: Vec<_> = keys.iter().map(|key| text::key(key.bytes())).collect();
+    keys.join(" or ")
+}
+
 /// The failure of an acquire with `--no-wait`.
-pub(crate) fn already_held(key: &[u8]) -> Failure {
-    let message = format!("lock {} is already held", text::key(key));
+pub(crate) fn already_held(keys: &[Key]) -> Failure {
+    let message = format!("lock {} is already held", any_of(keys));
     Failure::new(exit::NOT_ACQUIRED, message)
 }
 
@@ -186,14 +223,19 @@ pub(crate) fn wait_notice_delay() -> Option<Duration> {
 }
 
 /// Prints the awaited key, and its holder if the user may inspect it.
-pub(crate) fn report_wait(client: &Client, key: &[u8]) {
-    let quoted = text::key(key);
-    client.inspect(key).submit(move |state| match state {
-        Ok(KeyState::Held(lock)) => report(format_args!(
-            "waiting for lock {quoted}, held by {} at {}",
-            text::name(lock.name.as_deref()),
-            text::escape(lock.address.as_bytes())
-        )),
-        _ => report(format_args!("waiting for lock {quoted}")),
-    });
+pub(crate) fn report_wait(client: &Client, keys: &[Key]) {
+    let quoted = any_of(keys);
+    let [key] = keys else {
+        return report(format_args!("waiting for lock {quoted}"));
+    };
+    client
+        .inspect(key.bytes())
+        .submit(move |state| match state {
+            Ok(KeyState::Held(lock)) => report(format_args!(
+                "waiting for lock {quoted}, held by {} at {}",
+                text::name(lock.name.as_deref()),
+                text::escape(lock.address.as_bytes())
+            )),
+            _ => report(format_args!("waiting for lock {quoted}")),
+        });
 }

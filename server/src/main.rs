@@ -51,6 +51,8 @@ fn execute(command: Command) -> Result<u8, Failure> {
     match command {
         Command::Serve(options) => serve::serve(&options),
         Command::Run(arguments) => run::run(arguments),
+        Command::Elect(arguments) => run::run(arguments.into()),
+        Command::Leader(arguments) => commands::leader(&arguments),
         Command::Status(arguments) => commands::status(&arguments),
         Command::Member(arguments) => commands::member(&arguments),
         Command::Inspect(arguments) => commands::inspect(&arguments),

@@ -106,6 +106,14 @@ pub(crate) fn redact(input: &str) -> String {
     output
 }
 
+/// Returns printable text unchanged, and percent-encodes anything else.
+pub(crate) fn line(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if text.chars().all(|c| is_printable(c) || " %".contains(c)) => text.to_owned(),
+        _ => escape(bytes),
+    }
+}
+
 /// Formats a client name, or `-` if there is none.
 pub(crate) fn name(name: Option<&[u8]>) -> String {
     name.map_or_else(|| "-".to_owned(), escape)

@@ -47,19 +47,23 @@ fn acquire_interruptibly(
     arguments: &Acquire,
 ) -> Result<Lock, Failure> {
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
-    let key = arguments.key.bytes();
-    arguments.acquire.check_self_deadlock(&client, key)?;
+    let (keys, mode) = (std::slice::from_ref(&arguments.key), &arguments.mode);
+    arguments
+        .acquire
+        .check_self_deadlock(&client, arguments.key.bytes(), mode)?;
     let done = inbox.sender();
     let pending = arguments
         .acquire
-        .submit(&client, key, Renewal::Off, move |result| done.send(result));
+        .submit(&client, keys, mode, Renewal::Off, move |result| {
+            done.send(result)
+        });
     let mut notice_at = connect::wait_notice_delay().map(|time| Instant::now() + time);
     loop {
         let timeout = notice_at.map(|time| time.saturating_duration_since(Instant::now()));
         match inbox.next(timeout) {
             None => {
                 if notice_at.take_if(|time| *time <= Instant::now()).is_some() {
-                    connect::report_wait(&client, key);
+                    connect::report_wait(&client, keys);
                 }
             }
             Some(Received::Signal(signal)) => {
@@ -69,7 +73,7 @@ fn acquire_interruptibly(
                 return Err(Failure::signal(signal.number));
             }
             Some(Received::Message(result)) => {
-                return result?.ok_or_else(|| connect::already_held(key));
+                return result?.ok_or_else(|| connect::already_held(keys));
             }
         }
     }

@@ -38,6 +38,12 @@ pub(super) struct Lock {
     waiters: u64,
     name: Option<String>,
     address: String,
+    mode: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<u32>,
+    holder_count: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
 }
 
 impl From<&HeldLock> for Lock {
@@ -49,6 +55,10 @@ impl From<&HeldLock> for Lock {
             waiters: lock.waiters,
             name: text(lock.name.as_deref()),
             address: lock.address.clone(),
+            mode: lock.mode.as_str(),
+            limit: lock.mode.limit().map(u32::from),
+            holder_count: lock.holders,
+            value: text(lock.value.as_deref()),
         }
     }
 }
@@ -68,7 +78,28 @@ pub(super) enum KeyDetails {
         key: Key,
         waiters: u64,
     },
-    Held(Lock),
+    Held {
+        #[serde(flatten)]
+        latest: Lock,
+        holders: Vec<Lock>,
+    },
+}
+
+#[derive(Serialize)]
+pub(super) struct Leader {
+    value: Option<String>,
+    token: String,
+    name: Option<String>,
+}
+
+impl From<&fairlock::Leader> for Leader {
+    fn from(leader: &fairlock::Leader) -> Leader {
+        Leader {
+            value: text(Some(&leader.value)),
+            token: leader.token.to_string(),
+            name: text(leader.name.as_deref()),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -83,6 +114,7 @@ pub(super) struct Queue {
 pub(super) struct QueueRow {
     position: u64,
     waited: f64,
+    mode: &'static str,
     name: Option<String>,
     address: String,
 }
@@ -92,6 +124,7 @@ impl From<&Waiter> for QueueRow {
         QueueRow {
             position: waiter.position,
             waited: seconds(waiter.waited),
+            mode: waiter.mode.as_str(),
             name: text(waiter.name.as_deref()),
             address: waiter.address.clone(),
         }
@@ -214,7 +247,7 @@ mod tests {
         let encode = |held: &HeldLock| serde_json::to_string(&Lock::from(held)).unwrap();
         assert_eq!(
             encode(&held),
-            r#"{"key":"café bar","token":"123695058124800001","remaining":1.5,"waiters":2,"name":null,"address":"127.0.0.1:5"}"#
+            r#"{"key":"café bar","token":"123695058124800001","remaining":1.5,"waiters":2,"name":null,"address":"127.0.0.1:5","mode":"exclusive","holder_count":1}"#
         );
         held.key = vec![0xff, 0];
         assert!(encode(&held).starts_with(r#"{"key":null,"key_hex":"ff00","token":"#));

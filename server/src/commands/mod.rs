@@ -10,6 +10,6 @@ mod status;
 pub(crate) use acquire::acquire;
 pub(crate) use json::{Key, cluster_mode, seconds, text};
 pub(crate) use member::member;
-pub(crate) use query::{inspect, locks, waiters};
+pub(crate) use query::{inspect, leader, locks, waiters};
 pub(crate) use renew_release::{release, renew};
 pub(crate) use status::status;

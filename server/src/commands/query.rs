@@ -1,20 +1,25 @@
-//! The read-only commands `inspect`, `waiters` and `locks`.
+//! The read-only commands `inspect`, `leader`, `waiters` and `locks`.
 
 use super::json::{self, Inspection, KeyDetails, Queue};
-use crate::arguments::{KeyQuery, Locks};
+use crate::arguments::{KeyQuery, Leader, Locks};
 use crate::exit::{self, Failure};
 use crate::text::{self, Table};
 use crate::values::format_seconds;
 use fairlock::__internal::Block;
 use fairlock::__internal::DEFAULT_ROWS;
 use fairlock::__internal::protocol::limits;
-use fairlock::{Client, HeldLock, KeyState};
+use fairlock::{Client, HeldLock, KeyState, Mode, blocking};
 use std::io::{self, BufWriter, Write};
 
 pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let key = arguments.key.bytes();
     let state = client.inspect(key).block()?;
+    let holders = match &state {
+        KeyState::Held(lock) if lock.holders == 1 => vec![lock.clone()],
+        KeyState::Held(_) => client.holders(key, limits::ROWS_MAX).block()?.first,
+        _ => Vec::new(),
+    };
     let mut out = io::stdout().lock();
     if arguments.json {
         let inspection = match &state {
@@ -27,7 +32,10 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
             },
             KeyState::Held(lock) => Inspection {
                 state: "held",
-                details: KeyDetails::Held(lock.into()),
+                details: KeyDetails::Held {
+                    latest: lock.into(),
+                    holders: holders.iter().map(Into::into).collect(),
+                },
             },
             other => unreachable!("unhandled key state {other:?}"),
         };
@@ -48,19 +56,55 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
         }
         KeyState::Held(lock) => {
             writeln!(out, "{key} is held")?;
-            writeln!(out, "token    {}", lock.token)?;
-            writeln!(out, "expires  in {} s", format_seconds(lock.remaining))?;
+            writeln!(out, "mode     {}", describe_mode(&lock))?;
             writeln!(out, "waiters  {}", lock.waiters)?;
-            writeln!(
-                out,
-                "holder   {} at {}",
-                text::name(lock.name.as_deref()),
-                text::escape(lock.address.as_bytes())
-            )?;
+            for lock in holders {
+                writeln!(out, "\ntoken    {}", lock.token)?;
+                writeln!(out, "expires  in {} s", format_seconds(lock.remaining))?;
+                writeln!(
+                    out,
+                    "holder   {} at {}",
+                    text::name(lock.name.as_deref()),
+                    text::escape(lock.address.as_bytes())
+                )?;
+                if let Some(value) = &lock.value {
+                    writeln!(out, "value    {}", text::line(value))?;
+                }
+            }
         }
         other => unreachable!("unhandled key state {other:?}"),
     }
     Ok(exit::OK)
+}
+
+/// Formats a key's mode and its number of holders as one word.
+fn describe_mode(lock: &HeldLock) -> String {
+    match (lock.mode, lock.holders) {
+        (Mode::Exclusive, 1) => "exclusive".to_owned(),
+        (Mode::Permit(limit), holders) => format!("permit({holders}/{limit})"),
+        (mode, holders) => format!("{}({holders})", mode.as_str()),
+    }
+}
+
+pub(crate) fn leader(Leader { query, watch }: &Leader) -> Result<u8, Failure> {
+    let client = blocking::Client::from(query.connection.client()?);
+    let mut out = io::stdout().lock();
+    for leader in client.election(query.key.bytes()).observe() {
+        let leader = leader?;
+        match &leader {
+            _ if query.json => json::print(&mut out, &leader.as_ref().map(json::Leader::from))?,
+            Some(leader) => writeln!(out, "{}", text::line(&leader.value))?,
+            None if *watch => writeln!(out)?,
+            None => exit::report(format_args!(
+                "{} has no leader",
+                text::key(query.key.bytes())
+            )),
+        }
+        if !watch {
+            return Ok(leader.map_or(exit::FAILED, |_| exit::OK));
+        }
+    }
+    unreachable!("an observer ends only with an error")
 }
 
 /// Prints a hint if `key` is the percent-encoded form of a held key, as copied from a log.
@@ -95,11 +139,12 @@ pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
         };
         json::print(&mut out, &queue)?;
     } else {
-        let mut table = Table::new([">POSITION", ">WAITED", "ADDRESS", "NAME"]);
+        let mut table = Table::new([">POSITION", ">WAITED", "MODE", "ADDRESS", "NAME"]);
         for waiter in &queue.first {
             table.push([
                 waiter.position.to_string(),
                 format!("{:.1} s", waiter.waited.as_secs_f64()),
+                waiter.mode.as_str().to_owned(),
                 text::escape(waiter.address.as_bytes()),
                 text::name(waiter.name.as_deref()),
             ]);
@@ -134,6 +179,7 @@ pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
             ">TOKEN",
             ">REMAINING",
             ">WAITERS",
+            "MODE",
             "ADDRESS",
             "NAME",
             "KEY",
@@ -164,7 +210,7 @@ pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
 
 enum Printer {
     Json { rows: u64 },
-    Table(Table<6>),
+    Table(Table<7>),
 }
 
 impl Printer {
@@ -186,6 +232,7 @@ impl Printer {
                 lock.token.to_string(),
                 format!("{:.1} s", lock.remaining.as_secs_f64()),
                 lock.waiters.to_string(),
+                describe_mode(lock),
                 text::escape(lock.address.as_bytes()),
                 text::name(lock.name.as_deref()),
                 text::key(&lock.key),

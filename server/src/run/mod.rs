@@ -31,8 +31,11 @@ pub(crate) fn run(arguments: Run) -> Result<u8, Failure> {
         )));
     }
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
-    let key = arguments.key.bytes();
-    arguments.acquire.check_self_deadlock(&client, key)?;
+    for key in &arguments.keys {
+        arguments
+            .acquire
+            .check_self_deadlock(&client, key.bytes(), &arguments.mode)?;
+    }
     let inbox = Inbox::new();
     let group = sys::Group::new(inbox.signal_sender())?;
     let mut supervisor = Supervisor::new(arguments, inbox, client, group);

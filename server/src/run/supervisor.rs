@@ -9,7 +9,6 @@ use crate::connect;
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
 use crate::sys::signal::SIGCONT;
-use crate::text;
 use fairlock::__internal::Block;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
 use std::collections::VecDeque;
@@ -102,7 +101,8 @@ impl Supervisor {
         let done = self.inbox.sender();
         let pending = self.arguments.acquire.submit(
             &self.client,
-            self.arguments.key.bytes(),
+            &self.arguments.keys,
+            &self.arguments.mode,
             self.arguments.renewal(),
             move |result| done.send(Message::Acquired(result)),
         );
@@ -113,7 +113,7 @@ impl Supervisor {
     fn report_wait(&mut self) {
         let is_due = self.wait_notice_at.take_if(|time| *time <= now());
         if is_due.is_some() && self.pending.is_some() {
-            connect::report_wait(&self.client, self.arguments.key.bytes());
+            connect::report_wait(&self.client, &self.arguments.keys);
         }
     }
 
@@ -156,7 +156,7 @@ impl Supervisor {
                 Event::Granted
             }
             Ok(None) => {
-                let failure = connect::already_held(self.arguments.key.bytes());
+                let failure = connect::already_held(&self.arguments.keys);
                 self.arguments.acquire.report_failure(&failure);
                 Event::NotAcquired {
                     code: exit::NOT_ACQUIRED,
@@ -185,7 +185,7 @@ impl Supervisor {
 
     fn report_loss(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.loss_reported, true) {
-            let key = text::key(self.arguments.key.bytes());
+            let key = connect::any_of(&self.arguments.keys);
             report(format_args!("lost lock {key}: {reason}"));
         }
     }
@@ -216,18 +216,24 @@ impl Supervisor {
     }
 
     fn start(&mut self) -> Event {
-        let Some(token) = self.lock.as_ref().map(|lock| lock.token().get()) else {
+        let Some(lock) = &self.lock else {
             return Event::NotStarted { code: exit::FAILED };
         };
         let Some((program, arguments)) = self.arguments.command.split_first() else {
             return Event::NotStarted { code: exit::USAGE };
         };
         let name = program.display().to_string();
+        let keys = &self.arguments.keys;
+        let tokens: Vec<_> = keys
+            .iter()
+            .filter_map(|key| Some(lock.token_for(key.bytes())?.to_string()))
+            .collect();
         let mut command = Command::new(program);
         command
             .args(arguments)
-            .env("FAIRLOCK_KEY", self.arguments.key.os_str())
-            .env("FAIRLOCK_TOKEN", token.to_string());
+            .env("FAIRLOCK_KEY", keys[0].os_str())
+            .env("FAIRLOCK_TOKEN", &tokens[0])
+            .env("FAIRLOCK_TOKENS", tokens.join(" "));
         // Arm the watchdog before the command starts.
         self.update_watchdog();
         match self.group.spawn(command) {

@@ -89,8 +89,8 @@ fn rejects_invalid_arguments() {
         &["status", "--servers=fairlock://a", "--tls"],
         "fairlocks://",
     );
-    invalid(&["run", "k"], "<KEY> -- <COMMAND>");
-    invalid(&["run", "k", "true"], "<KEY> -- <COMMAND>");
+    invalid(&["run", "k"], "<KEY>... -- <COMMAND>");
+    invalid(&["run", "k", "true"], "<KEY>... -- <COMMAND>");
     invalid(&["run", "", "--", "true"], "KEY");
     invalid(
         &["run", "--lease", "0.5", "k", "--", "true"],

@@ -7,6 +7,7 @@ mod cluster;
 mod commands;
 mod guide;
 mod job_control;
+mod modes;
 mod options;
 mod run;
 mod run_lost;
