@@ -725,7 +725,13 @@ impl Cluster {
                 self.replica.step_down();
                 self.replica.follow(now, to);
             }
-            Effect::Retire => self.demote(cx),
+            Effect::Retire { to, confirmed } => {
+                self.demote(cx);
+                if !confirmed {
+                    self.replica.require_confirmation();
+                    self.replica.follow(now, to);
+                }
+            }
             Effect::Freeze => {
                 self.seal(cx);
                 self.election.handle(cx.now, Event::Frozen(cx.log.last()));

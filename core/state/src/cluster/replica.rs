@@ -68,8 +68,8 @@ pub(super) struct Replica {
     failure_timeout: Millis,
     /// Until when clients wait for a new source to confirm that it has this node's grants.
     confirm_by: Option<Time>,
-    /// This node has stepped down, and no source has confirmed that yet.
-    stepped_down: bool,
+    /// This node was active, and no source has confirmed that yet.
+    unconfirmed: bool,
     /// The earliest time for the next request or acknowledgement.
     next_send: Time,
 }
@@ -96,7 +96,7 @@ impl Replica {
             merge_bytes: config.snapshot_chunk_bytes.clamp(1, MAX_MERGE_BYTES),
             failure_timeout: config.timing.failure_timeout,
             confirm_by: None,
-            stepped_down: false,
+            unconfirmed: false,
             next_send: Time(0),
         }
     }
@@ -116,11 +116,11 @@ impl Replica {
 
     /// Returns whether clients may be sent to the source (Clustering 18).
     pub(super) fn allows_redirects(&self, now: Time) -> bool {
-        !self.stepped_down && !self.awaits_confirmation(now)
+        !self.unconfirmed && !self.awaits_confirmation(now)
     }
 
     pub(super) fn follow(&mut self, now: Time, source: NodeId) {
-        if self.source.replace(source) != Some(source) && (self.is_synced() || self.stepped_down) {
+        if self.source.replace(source) != Some(source) && (self.is_synced() || self.unconfirmed) {
             self.confirm_by = Some(now.after(self.failure_timeout));
         }
         self.restart();
@@ -135,14 +135,19 @@ impl Replica {
 
     pub(super) fn promote(&mut self) {
         self.source = None;
-        (self.confirm_by, self.stepped_down) = (None, false);
+        (self.confirm_by, self.unconfirmed) = (None, false);
         self.state = State::Requesting;
         self.condition = Condition::Synced;
     }
 
     pub(super) fn step_down(&mut self) {
         self.condition = Condition::Stale;
-        self.stepped_down = true;
+        self.require_confirmation();
+    }
+
+    /// Withholds redirects until a source has this node's grants, however long that takes.
+    pub(super) fn require_confirmation(&mut self) {
+        self.unconfirmed = true;
     }
 
     /// Handles the source's request for the next part of the table.
@@ -164,7 +169,7 @@ impl Replica {
         if start.round != self.round {
             return;
         }
-        (self.confirm_by, self.stepped_down) = (None, false);
+        (self.confirm_by, self.unconfirmed) = (None, false);
         if self.condition == Condition::Recovered && !start.in_history {
             let held = cx.engine.table().held();
             tracing::warn!(

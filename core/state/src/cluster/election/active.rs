@@ -42,7 +42,7 @@ struct Probe {
 
 /// Why a node stops being active.
 pub(super) enum Demotion {
-    HandedOff(NodeId),
+    HandedOff(Outgoing),
     SteppedDown(NodeId),
     ShutdownWithoutSuccessor,
 }
@@ -68,7 +68,7 @@ impl Active {
         if let Some(handoff) = self.handoff
             && handoff.is_complete(cx)
         {
-            return Some(Demotion::HandedOff(handoff.successor()));
+            return Some(Demotion::HandedOff(handoff));
         }
         // No probe is needed, and during one the peer could replace its replica with this table.
         if self.leadership_check.is_some()

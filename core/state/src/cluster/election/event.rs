@@ -120,7 +120,12 @@ pub enum Effect {
         to: NodeId,
     },
     /// Stop being active, because the handoff is complete.
-    Retire,
+    Retire {
+        /// The successor.
+        to: NodeId,
+        /// Whether it is known to have the whole log. If not, it may have taken over by failover.
+        confirmed: bool,
+    },
     /// Stop changing the lock table, flush the log to the standbys, and report [`Event::Frozen`].
     Freeze,
     /// Switch to this serving mode.

@@ -553,8 +553,9 @@ impl Election {
             peer.synced_since = None;
         }
         let (successor, reason) = match demotion {
-            Demotion::HandedOff(to) => {
-                self.cx.emit(Effect::Retire);
+            Demotion::HandedOff(handoff) => {
+                let (to, confirmed) = (handoff.successor(), handoff.is_confirmed());
+                self.cx.emit(Effect::Retire { to, confirmed });
                 (to, "handed off to a higher-priority node")
             }
             Demotion::SteppedDown(to) => {

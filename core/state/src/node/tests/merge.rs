@@ -141,3 +141,25 @@ fn failed_journal_causes_handoff() {
     pair.run(SETTLE);
     assert_eq!(pair.nodes[0].node.role(), Role::Active);
 }
+
+#[test]
+fn failover_during_handoff_merges() {
+    let mut pair = start::<2>();
+    // The offer arrives. Its answer is late, and nothing else arrives before the failover.
+    pair.blocked = vec![(1, 0)];
+    pair.nodes[0].input(Input::Shutdown);
+    pair.run(1);
+    pair.isolate(0);
+    let token = acquire(&mut pair.nodes[0], "k");
+    pair.run(300);
+    pair.blocked = vec![(0, 1)];
+    let replaced = (0..SETTLE).any(|_| {
+        pair.run(1);
+        pair.nodes[1].node.role() == Role::Active
+    });
+    assert!(replaced);
+    pair.blocked.clear();
+    pair.run(SETTLE);
+    assert_eq!(held(&pair.nodes[1]), [token]);
+    assert_eq!(pair.nodes[0].exit, Some(Ok(())));
+}

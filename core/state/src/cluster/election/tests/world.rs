@@ -535,7 +535,7 @@ impl World {
                 node.source = Some(active.index());
                 self.request_sync(index);
             }
-            Effect::Retire => node.standbys = 0,
+            Effect::Retire { .. } => node.standbys = 0,
             Effect::StepDown { .. } => {
                 node.standbys = 0;
                 node.synced = false;
