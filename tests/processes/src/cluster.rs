@@ -100,6 +100,12 @@ impl Cluster {
         self.nodes[index].as_ref().expect("process is running")
     }
 
+    /// Returns whether a node was started and has not been killed or stopped since.
+    #[must_use]
+    pub fn is_started(&self, index: usize) -> bool {
+        self.nodes[index].is_some()
+    }
+
     /// Returns the command that starts a node.
     #[must_use]
     pub fn command(&self, index: usize) -> Command {

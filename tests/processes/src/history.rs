@@ -1,10 +1,11 @@
-//! Checks a history of client calls for mutual exclusion, token order, fairness and timeouts.
+//! Checks a history of client calls for mutual exclusion, token order, fencing, fairness and
+//! timeouts.
 //!
 //! A crash can lose unreplicated grants, and a partition can cause a split brain. Anomalies that
 //! these explain are tolerated within a [`FaultWindow`], and counted.
 
 use rustix::time::{ClockId, clock_gettime};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
@@ -23,14 +24,19 @@ pub const SECOND: u64 = 1_000_000_000;
 const MILLISECOND: u64 = 1_000_000;
 /// How late a timeout may be on a loaded machine.
 const SLACK: u64 = 8 * SECOND;
+/// How long TCP retransmission may delay a `stale` reply that was sent during a split brain.
+const REPLY_DELAY: u64 = 3 * SECOND;
 
 /// An acquire call and, if it succeeded, the release or loss of the lock.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Attempt {
     /// The ID of the client. The server receives a client's requests for a key in call order.
     pub client: u64,
     /// The key.
     pub key: String,
+    /// The mode.
+    #[serde(default)]
+    pub mode: Mode,
     /// The wait limit: 0 is unlimited, and `None` is a try-acquire.
     pub wait_ms: Option<u64>,
     /// When the call started.
@@ -45,10 +51,47 @@ pub struct Attempt {
     pub release: Option<Release>,
     /// When and why the lock was lost.
     pub lost: Option<(Timestamp, String)>,
+    /// The lease, unless it outlasts the test.
+    pub lease: Option<Lease>,
+    /// The value to which the holder incremented the key's fenced counter.
+    pub wrote: Option<u64>,
+}
+
+/// The mode of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mode {
+    /// An exclusive lock.
+    #[default]
+    Exclusive,
+    /// A shared lock.
+    Shared,
+    /// A permit of a semaphore with this limit.
+    Permit(u32),
+}
+
+impl Mode {
+    fn is_compatible(self, holders: &[&Attempt]) -> bool {
+        let limit = match self {
+            Mode::Exclusive => 1,
+            Mode::Shared => usize::MAX,
+            Mode::Permit(limit) => limit as usize,
+        };
+        holders.len() < limit && holders.iter().all(|holder| holder.mode == self)
+    }
+}
+
+/// A lease as its holder observed it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Lease {
+    /// The duration in nanoseconds.
+    pub duration: u64,
+    /// Until when the client could rely on the lock, given its last renewal.
+    pub valid_until: Timestamp,
 }
 
 /// The result of an acquire call.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// The lock was granted with this token.
@@ -60,7 +103,7 @@ pub enum Outcome {
 }
 
 /// A release call.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Release {
     /// When it was called.
     pub invoked: Timestamp,
@@ -71,7 +114,46 @@ pub struct Release {
 }
 
 impl Attempt {
-    fn token(&self) -> Option<u64> {
+    /// Starts the record of a call for an exclusive lock.
+    #[must_use]
+    pub fn start(client: u64, key: &str, wait_ms: Option<u64>) -> Attempt {
+        let invoked = now();
+        Attempt {
+            client,
+            key: key.to_owned(),
+            mode: Mode::Exclusive,
+            wait_ms,
+            invoked,
+            sent: None,
+            returned: invoked,
+            outcome: Outcome::NotAcquired,
+            release: None,
+            lost: None,
+            lease: None,
+            wrote: None,
+        }
+    }
+
+    /// Records that the call has returned.
+    pub fn complete(&mut self, outcome: Outcome) {
+        self.returned = now();
+        self.outcome = outcome;
+    }
+
+    /// Calls `release` and records the result.
+    pub fn release_with(&mut self, release: impl FnOnce() -> Result<bool, fairlock::Error>) {
+        let invoked = now();
+        let outcome = release().map_err(|error| format!("{error:?}"));
+        self.release = Some(Release {
+            invoked,
+            returned: now(),
+            outcome,
+        });
+    }
+
+    /// Returns the token, if the lock was granted.
+    #[must_use]
+    pub fn token(&self) -> Option<u64> {
         match self.outcome {
             Outcome::Granted(token) => Some(token),
             Outcome::NotAcquired | Outcome::Failed(_) => None,
@@ -85,13 +167,14 @@ impl Attempt {
         released
             .into_iter()
             .chain(lost)
+            .chain(self.lease.map(|lease| lease.valid_until))
             .min()
             .unwrap_or(Timestamp::MAX)
     }
 }
 
 /// A period in which a fault may cause anomalies.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct FaultWindow {
     /// The start, inclusive.
     pub from: Timestamp,
@@ -99,6 +182,10 @@ pub struct FaultWindow {
     pub to: Timestamp,
     /// Whether two nodes may have been active.
     pub split_brain: bool,
+    /// Whether grants and renewals made in this period may have been lost.
+    pub data_loss: bool,
+    /// Whether clients may have been without service, so that calls fail and leases expire.
+    pub outage: bool,
 }
 
 impl FaultWindow {
@@ -108,7 +195,8 @@ impl FaultWindow {
         FaultWindow {
             from: at - SECOND,
             to: at + 4 * SECOND,
-            split_brain: false,
+            data_loss: true,
+            ..FaultWindow::default()
         }
     }
 
@@ -119,11 +207,29 @@ impl FaultWindow {
             from: from - SECOND,
             to,
             split_brain: true,
+            ..FaultWindow::default()
         }
     }
 
-    fn covers(&self, at: Timestamp) -> bool {
-        (self.from..=self.to).contains(&at)
+    /// The window of a fault that affects only availability.
+    #[must_use]
+    pub fn outage(from: Timestamp, to: Timestamp) -> FaultWindow {
+        FaultWindow {
+            from,
+            to,
+            outage: true,
+            ..FaultWindow::default()
+        }
+    }
+
+    /// Returns a window that tolerates no overlapping hold, token regression or lost lock.
+    #[must_use]
+    pub fn strict(self) -> FaultWindow {
+        FaultWindow {
+            split_brain: false,
+            data_loss: false,
+            ..self
+        }
     }
 }
 
@@ -186,13 +292,14 @@ pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
     };
     checker.check_calls(history);
     checker.check_unique_tokens(history);
+    checker.check_token_order(history);
     let mut keys: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
     for attempt in history.iter().filter(|attempt| attempt.token().is_some()) {
         keys.entry(&attempt.key).or_default().push(attempt);
     }
     for grants in keys.values_mut() {
         checker.check_exclusion(grants);
-        checker.check_token_order(grants);
+        checker.check_counter(grants);
         checker.check_fifo(grants);
     }
     let mut times: Vec<Timestamp> = history
@@ -204,6 +311,13 @@ pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
     let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
     checker.report.longest_gap = gaps.max().unwrap_or(0);
     checker.report
+}
+
+/// Returns whether an outage can cause an error. A set fails if an earlier key's lease ends.
+fn is_unavailable(error: &str) -> bool {
+    ["ConnectionFailed", "ReleaseUnconfirmed", "LockLost"]
+        .iter()
+        .any(|kind| error.contains(kind))
 }
 
 struct Checker<'a> {
@@ -221,16 +335,39 @@ impl Checker<'_> {
     }
 
     fn near_fault(&self, times: &[Timestamp]) -> bool {
-        let covers = |window: &FaultWindow| times.iter().any(|at| window.covers(*at));
-        self.windows.iter().any(covers)
+        times
+            .iter()
+            .any(|at| self.during(*at, *at).next().is_some())
     }
 
-    fn split_brain(&self, times: &[Timestamp]) -> bool {
-        let covers = |window: &&FaultWindow| times.iter().any(|at| window.covers(*at));
+    fn during(&self, from: Timestamp, to: Timestamp) -> impl Iterator<Item = &FaultWindow> {
         self.windows
             .iter()
-            .filter(|window| window.split_brain)
-            .any(|window| covers(&window))
+            .filter(move |window| window.from <= to && from <= window.to)
+    }
+
+    fn split_brain(&self, from: Timestamp, to: Timestamp) -> bool {
+        self.during(from, to).any(|window| window.split_brain)
+    }
+
+    fn outage(&self, from: Timestamp, to: Timestamp) -> bool {
+        self.during(from, to).any(|window| window.outage)
+    }
+
+    /// Returns whether only a failed node may have known of a grant, or of the renewals without
+    /// which it expired on the other side of a split brain.
+    fn may_be_lost(&self, grant: &Attempt) -> bool {
+        let renewals_lost = grant.lease.is_some_and(|lease| {
+            let (expiry, end) = (grant.invoked + lease.duration, grant.held_until());
+            expiry <= end
+                && self
+                    .during(expiry, end)
+                    .any(|window| window.data_loss && window.split_brain)
+        });
+        renewals_lost
+            || self
+                .during(grant.invoked, grant.returned)
+                .any(|window| window.data_loss)
     }
 
     /// Checks the rules that apply to each call in isolation.
@@ -247,10 +384,15 @@ impl Checker<'_> {
                 {
                     self.report.not_acquired += 1;
                 }
+                // A set lost one key while it waited for the next.
+                Outcome::Failed(text) if text.contains("Taken") => {
+                    self.check_loss("lock lost", attempt, attempt.invoked, attempt.returned);
+                }
                 Outcome::Failed(text) => {
                     // A try-acquire does not wait for a failover.
-                    let tolerated = attempt.wait_ms.is_none()
-                        && self.near_fault(&[attempt.invoked, attempt.returned]);
+                    let tolerated = (attempt.wait_ms.is_none()
+                        && self.near_fault(&[attempt.invoked, attempt.returned]))
+                        || (is_unavailable(text) && self.outage(attempt.invoked, attempt.returned));
                     self.violation("acquire failed", tolerated, || {
                         format!("{text}: {attempt:?}")
                     });
@@ -270,20 +412,45 @@ impl Checker<'_> {
     }
 
     fn check_release(&mut self, attempt: &Attempt) {
-        if let Some((_, reason)) = &attempt.lost {
-            let tolerated = self.near_fault(&[attempt.returned]);
-            self.violation("lock lost", tolerated, || format!("{reason}: {attempt:?}"));
+        if let Some((at, _)) = attempt.lost {
+            self.check_loss("lock lost", attempt, at - REPLY_DELAY, at);
         }
         let Some(release) = &attempt.release else {
             return;
         };
-        let tolerated = self.near_fault(&[attempt.returned]);
+        let (from, to) = (release.invoked, release.returned);
         match &release.outcome {
             Ok(true) => {}
             Ok(false) if attempt.lost.is_some() => {}
-            Ok(false) => self.violation("stale release", tolerated, || format!("{attempt:?}")),
-            Err(text) => self.violation("release failed", false, || format!("{text}: {attempt:?}")),
+            Ok(false) => self.check_loss("stale release", attempt, from, to),
+            Err(text) => {
+                let tolerated = is_unavailable(text) && self.outage(from, to);
+                self.violation("release failed", tolerated, || {
+                    format!("{text}: {attempt:?}")
+                });
+            }
         }
+    }
+
+    /// Checks a lock that was found to be gone between `from` and `to`.
+    fn check_loss(
+        &mut self,
+        rule: &'static str,
+        attempt: &Attempt,
+        from: Timestamp,
+        to: Timestamp,
+    ) {
+        let (rule, tolerated) = match attempt.lease {
+            Some(lease) if lease.valid_until <= to => (
+                "lease expired",
+                self.outage(lease.valid_until - lease.duration, to),
+            ),
+            _ => (
+                rule,
+                self.may_be_lost(attempt) || self.split_brain(from, to),
+            ),
+        };
+        self.violation(rule, tolerated, || format!("{attempt:?}"));
     }
 
     fn check_unique_tokens(&mut self, history: &[Attempt]) {
@@ -295,25 +462,49 @@ impl Checker<'_> {
         }
     }
 
-    /// No two clients consider themselves the holder at the same time.
+    /// The clients that consider themselves holders at the same time have compatible modes.
     fn check_exclusion(&mut self, grants: &mut [&Attempt]) {
         grants.sort_by_key(|attempt| attempt.returned);
-        let mut holder: Option<&Attempt> = None;
-        for next in grants.iter() {
-            if let Some(before) = holder.filter(|before| before.held_until() > next.returned) {
-                let tolerated = self.near_fault(&[before.returned, next.returned]);
+        let mut holders: Vec<&Attempt> = Vec::new();
+        // A paused client can receive a grant whose lease has already ended.
+        for next in grants
+            .iter()
+            .filter(|grant| grant.held_until() > grant.returned)
+        {
+            holders.retain(|holder| holder.held_until() > next.returned);
+            if !next.mode.is_compatible(&holders) {
+                // Only the loss of the earlier of two grants explains the later one.
+                let mut known = holders.clone();
+                known.retain(|holder| {
+                    let delayed = next.token() < holder.token() && self.may_be_lost(next);
+                    !delayed && !self.may_be_lost(holder)
+                });
+                let tolerated = next.mode.is_compatible(&known)
+                    || self.split_brain(next.invoked, next.returned);
                 self.violation("overlapping holders", tolerated, || {
-                    format!("{before:?}\n  and {next:?}")
+                    format!("{holders:?}\n  and {next:?}")
                 });
             }
-            if holder.is_none_or(|before| before.held_until() <= next.held_until()) {
-                holder = Some(next);
+            holders.push(next);
+        }
+    }
+
+    /// No two increments of a fenced counter write the same value.
+    fn check_counter(&mut self, grants: &[&Attempt]) {
+        let mut seen = HashSet::new();
+        for grant in grants {
+            if grant.wrote.is_some_and(|value| !seen.insert(value)) {
+                self.violation("lost update", false, || format!("{grant:?}"));
             }
         }
     }
 
-    /// A call that starts after a grant has returned gets a greater token.
-    fn check_token_order(&mut self, grants: &mut [&Attempt]) {
+    /// A call that starts after a grant of any key has returned gets a greater token.
+    fn check_token_order(&mut self, history: &[Attempt]) {
+        let mut grants: Vec<&Attempt> = history
+            .iter()
+            .filter(|attempt| attempt.token().is_some())
+            .collect();
         grants.sort_by_key(|attempt| attempt.invoked);
         let mut returned: Vec<&Attempt> = grants.to_vec();
         returned.sort_by_key(|attempt| attempt.returned);
@@ -326,7 +517,7 @@ impl Checker<'_> {
                 }
             }
             if let Some(before) = highest.filter(|before| before.token() > attempt.token()) {
-                let tolerated = self.split_brain(&[before.returned, attempt.returned]);
+                let tolerated = self.split_brain(attempt.invoked, attempt.returned);
                 self.violation("token regression", tolerated, || {
                     format!("{before:?}\n  before {attempt:?}")
                 });
@@ -346,7 +537,8 @@ impl Checker<'_> {
                 let (first, second) = (pair[0], pair[1]);
                 let follows = first.sent.is_some_and(|sent| sent <= second.invoked);
                 if follows && first.token() > second.token() {
-                    let tolerated = self.near_fault(&[first.invoked, second.invoked]);
+                    let tolerated = self.near_fault(&[first.invoked, second.invoked])
+                        || self.outage(first.invoked, second.returned);
                     self.violation("FIFO violation", tolerated, || {
                         format!("{first:?}\n  after {second:?}")
                     });
@@ -364,9 +556,6 @@ mod tests {
 
     fn grant(key: &str, token: u64, invoked: u64, returned: u64, released: u64) -> Attempt {
         Attempt {
-            client: 1,
-            key: key.to_owned(),
-            wait_ms: Some(0),
             invoked: START + invoked,
             sent: Some(START + invoked),
             returned: START + returned,
@@ -376,7 +565,7 @@ mod tests {
                 returned: START + released + 1,
                 outcome: Ok(true),
             }),
-            lost: None,
+            ..Attempt::start(1, key, Some(0))
         }
     }
 
@@ -497,5 +686,90 @@ mod tests {
             violated_rules(&regression, &[FaultWindow::partition(START, START + 9)]),
             [""; 0]
         );
+    }
+
+    fn any_fault(from: u64, to: u64) -> FaultWindow {
+        FaultWindow {
+            split_brain: true,
+            data_loss: true,
+            ..FaultWindow::outage(START + from, START + to)
+        }
+    }
+
+    #[test]
+    fn checks_modes() {
+        use Mode::{Exclusive, Permit, Shared};
+        let overlaps = |modes: &[Mode]| {
+            let hold = |(&mode, token)| Attempt {
+                mode,
+                ..grant("a", token, 0, token, 9)
+            };
+            let history: Vec<_> = modes.iter().zip(1..).map(hold).collect();
+            violated_rules(&history, &[]).len()
+        };
+        assert_eq!(overlaps(&[Shared; 3]), 0);
+        assert_eq!(overlaps(&[Shared, Exclusive]), 1);
+        assert_eq!(overlaps(&[Exclusive, Shared]), 1);
+        assert_eq!(overlaps(&[Permit(2); 2]), 0);
+        assert_eq!(overlaps(&[Permit(2); 3]), 1);
+    }
+
+    #[test]
+    fn no_fault_excuses_broken_fencing() {
+        let history = [grant("a", 1, 0, 1, 2), grant("a", 1, 3, 4, 5)];
+        let history = history.map(|grant| Attempt {
+            wrote: Some(1),
+            ..grant
+        });
+        assert_eq!(
+            violated_rules(&history, &[any_fault(0, 9)]),
+            ["duplicate token", "lost update"]
+        );
+    }
+
+    #[test]
+    fn strict_window_excuses_no_split_brain() {
+        let mut history = [
+            grant("a", 2, 0, 1, 8),
+            grant("a", 3, 2, 3, 8),
+            grant("b", 1, 4, 5, 6),
+        ];
+        history[0].lost = Some((START + 7, "taken".into()));
+        assert_eq!(violated_rules(&history, &[any_fault(0, 9)]), [""; 0]);
+        assert_eq!(
+            violated_rules(&history, &[any_fault(0, 9).strict()]),
+            ["lock lost", "token regression", "overlapping holders"]
+        );
+    }
+
+    #[test]
+    fn grants_survive_merge_and_later_crash() {
+        let mut history = [grant("a", 1, 0, 1, 9), grant("a", 2, 5, 6, 7)];
+        history[0].release.as_mut().expect("released").outcome = Ok(false);
+        let healed = FaultWindow::partition(START, START + 4);
+        let crash = FaultWindow::crash(START + SECOND + 4);
+        for window in [healed, crash] {
+            assert_eq!(
+                violated_rules(&history, &[window]),
+                ["stale release", "overlapping holders"]
+            );
+        }
+    }
+
+    #[test]
+    fn hold_ends_with_lease() {
+        let paused = |valid_until| {
+            let mut history = [grant("a", 1, 0, 1, 9), grant("a", 2, 2, 6, 7)];
+            history[0].lease = Some(Lease {
+                duration: 5,
+                valid_until: START + valid_until,
+            });
+            history[0].lost = Some((START + 9, "expired".into()));
+            history
+        };
+        let outage = [FaultWindow::outage(START + 2, START + 8)];
+        assert_eq!(violated_rules(&paused(5), &outage), [""; 0]);
+        assert_eq!(violated_rules(&paused(5), &[]), ["lease expired"]);
+        assert_eq!(violated_rules(&paused(7), &outage), ["overlapping holders"]);
     }
 }

@@ -1,6 +1,6 @@
 //! Workloads that run Rust and Python clients during faults and record their history.
 
-use crate::history::{Attempt, Outcome, Release, Timestamp, now};
+use crate::history::{Attempt, Outcome, Release, now};
 use crate::{TIMEOUT, skip};
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind, Lock};
@@ -141,7 +141,7 @@ impl Load {
                     client: client.clone(),
                     id,
                     own_key: format!("own-{id}-{thread}"),
-                    random: id << 8 | thread as u64 | 1 << 40,
+                    rng: fastrand::Rng::with_seed(id << 8 | thread as u64),
                     recorder: load.recorder.clone(),
                 };
                 let stop = load.stop.clone();
@@ -189,27 +189,27 @@ struct Worker {
     client: Client,
     id: u64,
     own_key: String,
-    random: u64,
+    rng: fastrand::Rng,
     recorder: Recorder,
 }
 
 impl Worker {
     fn run(mut self, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
-            let kind = self.random_below(10);
-            let key = match self.random_below(2) {
+            let kind = self.rng.u64(..10);
+            let key = match self.rng.u64(..2) {
                 0 => self.own_key.clone(),
-                _ => format!("shared-{}", self.random_below(3)),
+                _ => format!("shared-{}", self.rng.u64(..3)),
             };
             let wait_ms = match kind {
                 0 => None,
-                1 => Some(1 + self.random_below(20)),
+                1 => Some(1 + self.rng.u64(..20)),
                 2..=4 => Some(20_000),
                 _ => Some(0),
             };
             let attempt = self.acquire_and_release(key, wait_ms, kind < 5);
             self.recorder.add(attempt);
-            std::thread::sleep(Duration::from_micros(self.random_below(2000)));
+            std::thread::sleep(Duration::from_micros(self.rng.u64(..2000)));
         }
     }
 
@@ -219,7 +219,7 @@ impl Worker {
         wait_ms: Option<u64>,
         keep_alive: bool,
     ) -> Attempt {
-        let invoked = now();
+        let mut attempt = Attempt::start(self.id, &key, wait_ms);
         let lock = match wait_ms {
             None => self.client.try_acquire(&key).lease(LEASE).block(),
             Some(wait) => {
@@ -231,42 +231,26 @@ impl Worker {
                 acquire.wait(wait).block().map(Some)
             }
         };
-        let returned = now();
-        let mut attempt = Attempt {
-            client: self.id,
-            key,
-            wait_ms,
-            invoked,
-            sent: None,
-            returned,
-            outcome: outcome(&lock),
-            release: None,
-            lost: None,
-        };
+        attempt.complete(outcome(&lock));
         if let Ok(Some(lock)) = lock {
-            std::thread::sleep(Duration::from_micros(self.random_below(1500)));
-            let lost = lock.lost_reason();
-            let invoked = now();
-            attempt.lost = lost.map(|reason| (invoked, reason.as_str().to_owned()));
-            let released = lock.release().block();
-            attempt.release = Some(Release {
-                invoked,
-                returned: now(),
-                outcome: released.map_err(|error| format!("{error:?}")),
-            });
+            std::thread::sleep(Duration::from_micros(self.rng.u64(..1500)));
+            release(&lock, &mut attempt);
         }
         attempt
     }
-
-    fn random_below(&mut self, bound: u64) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random % bound
-    }
 }
 
-fn outcome(result: &Result<Option<Lock>, Error>) -> Outcome {
+/// Releases a lock, and records the release and any earlier loss.
+pub fn release(lock: &Lock, attempt: &mut Attempt) {
+    attempt.lost = lock
+        .lost_reason()
+        .map(|reason| (now(), reason.as_str().to_owned()));
+    attempt.release_with(|| lock.release().block());
+}
+
+/// Classifies the result of an acquire call.
+#[must_use]
+pub fn outcome(result: &Result<Option<Lock>, Error>) -> Outcome {
     match result {
         Ok(Some(lock)) => Outcome::Granted(lock.token().get()),
         Ok(None) => Outcome::NotAcquired,
@@ -303,21 +287,11 @@ impl LockQueue {
         retry_for: Duration,
     ) -> LockQueue {
         let client = client(servers.to_vec(), retry_for);
-        let invoked = now();
+        let id = next_client_id();
+        let mut held = Attempt::start(id, key, Some(0));
         let acquire = client.acquire(key).lease(lease).keep_alive();
         let holder = acquire.block().expect("the key is free");
-        let id = next_client_id();
-        let held = Attempt {
-            client: id,
-            key: key.to_owned(),
-            wait_ms: Some(0),
-            invoked,
-            sent: None,
-            returned: now(),
-            outcome: Outcome::Granted(holder.token().get()),
-            release: None,
-            lost: None,
-        };
+        held.complete(Outcome::Granted(holder.token().get()));
         LockQueue {
             client,
             id,
@@ -333,12 +307,9 @@ impl LockQueue {
     pub fn enqueue(&self, count: usize) {
         for _ in 0..count {
             *self.pending.0.lock().expect("mutex is not poisoned") += 1;
-            let invoked = now();
             let sent = Arc::new(AtomicU64::new(0));
             let waiter = Waiter {
-                client: self.id,
-                key: self.key.clone(),
-                invoked,
+                attempt: Attempt::start(self.id, &self.key, Some(0)),
                 sent: sent.clone(),
                 recorder: self.recorder.clone(),
                 pending: self.pending.clone(),
@@ -352,15 +323,7 @@ impl LockQueue {
     /// Releases the lock, waits for the queue to drain, and returns the history.
     #[must_use]
     pub fn finish(mut self) -> Vec<Attempt> {
-        let lost = self.holder.lost_reason();
-        let invoked = now();
-        self.held.lost = lost.map(|reason| (invoked, reason.as_str().to_owned()));
-        let released = self.holder.release().block();
-        self.held.release = Some(Release {
-            invoked,
-            returned: now(),
-            outcome: released.map_err(|error| format!("{error:?}")),
-        });
+        release(&self.holder, &mut self.held);
         let (pending, done) = &*self.pending;
         let remaining = pending.lock().expect("mutex is not poisoned");
         let (remaining, waited) = done
@@ -375,9 +338,7 @@ impl LockQueue {
 
 /// A queued request.
 struct Waiter {
-    client: u64,
-    key: String,
-    invoked: Timestamp,
+    attempt: Attempt,
     sent: Arc<AtomicU64>,
     recorder: Recorder,
     pending: Arc<(Mutex<usize>, Condvar)>,
@@ -385,20 +346,11 @@ struct Waiter {
 
 impl Waiter {
     fn complete(self, result: Result<Lock, Error>) {
-        let returned = now();
         let result = result.map(Some);
-        let attempt = Attempt {
-            client: self.client,
-            key: self.key,
-            wait_ms: Some(0),
-            invoked: self.invoked,
-            // Zero if the callback ran before `submit` returned.
-            sent: Some(self.sent.load(Ordering::Relaxed)).filter(|sent| *sent > 0),
-            returned,
-            outcome: outcome(&result),
-            release: None,
-            lost: None,
-        };
+        let mut attempt = self.attempt;
+        attempt.complete(outcome(&result));
+        // Zero if the callback ran before `submit` returned.
+        attempt.sent = Some(self.sent.load(Ordering::Relaxed)).filter(|sent| *sent > 0);
         let (recorder, pending) = (self.recorder, self.pending);
         let finish = move |attempt| {
             recorder.add(attempt);

@@ -67,7 +67,13 @@ impl Network {
         ] {
             assert!(run_quietly("ip", &step), "ip {step}");
         }
-        self.reset_rules(index);
+        for step in [
+            "add table inet faults",
+            "add chain inet faults in { type filter hook input priority 0 ; }",
+            "add chain inet faults out { type filter hook output priority 0 ; }",
+        ] {
+            self.nft(index, step);
+        }
     }
 
     fn namespace(&self, index: usize) -> String {
@@ -119,6 +125,21 @@ impl Network {
         }
     }
 
+    /// Drops all packets from one group of nodes to another.
+    pub fn block_all(&self, from: &[usize], to: &[usize]) {
+        let sources: Vec<String> = from
+            .iter()
+            .map(|index| self.ip(Host::Node(*index)).to_string())
+            .collect();
+        let sources = sources.join(",");
+        for index in to {
+            self.nft(
+                *index,
+                &format!("add rule inet faults in ip saddr {{ {sources} }} drop"),
+            );
+        }
+    }
+
     /// Drops all packets between two hosts.
     pub fn partition(&self, one: Host, other: Host) {
         self.block(one, other);
@@ -136,20 +157,13 @@ impl Network {
     /// Removes all faults.
     pub fn heal(&self) {
         for index in 0..self.size {
-            self.reset_rules(index);
+            self.heal_node(index);
         }
     }
 
-    fn reset_rules(&self, index: usize) {
-        for step in [
-            "add table inet faults",
-            "delete table inet faults",
-            "add table inet faults",
-            "add chain inet faults in { type filter hook input priority 0 ; }",
-            "add chain inet faults out { type filter hook output priority 0 ; }",
-        ] {
-            self.nft(index, step);
-        }
+    /// Removes the faults that drop packets to a node, or from it to the test process.
+    pub fn heal_node(&self, index: usize) {
+        self.nft(index, "flush table inet faults");
     }
 
     fn nft(&self, index: usize, step: &str) {

@@ -1,0 +1,167 @@
+//! Controls the client processes, collects their history and serves the fenced counter.
+//!
+//! Clients send JSON lines on stdout and read the replies on stdin, so partitions never separate
+//! them from the counter.
+
+use crate::workload::{WORKERS, Workload};
+use fairlock_processes::history::{Attempt, Timestamp};
+use rustix::process::{Pid, Signal, kill_process};
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// The number of client processes.
+pub(crate) const CLIENTS: usize = 3;
+
+/// A request from a client. The reply is an `Option<u64>`.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Message {
+    /// Adds a call to the history.
+    Record(Box<Attempt>),
+    /// Reports when the worker's last successful round started. The reply is `None` to stop it.
+    Progress { worker: usize, started: Timestamp },
+    /// Records the token at the counter, and returns the value unless the token is stale.
+    Read { token: u64 },
+    /// Sets the counter, and returns the value unless the token is stale.
+    Write { token: u64, value: u64 },
+}
+
+struct State {
+    history: Vec<Attempt>,
+    file: File,
+    progress: [[Timestamp; WORKERS.len()]; CLIENTS],
+    counter: u64,
+    highest_token: u64,
+    stopping: bool,
+}
+
+impl State {
+    fn handle(&mut self, client: usize, message: Message) -> Option<u64> {
+        match message {
+            Message::Record(attempt) => {
+                self.record(*attempt);
+                None
+            }
+            Message::Progress { worker, started } => {
+                self.progress[client][worker] = started;
+                (!self.stopping).then_some(0)
+            }
+            Message::Read { token } => (token >= self.highest_token).then(|| {
+                self.highest_token = token;
+                self.counter
+            }),
+            Message::Write { token, value } => (token == self.highest_token).then(|| {
+                self.counter = value;
+                value
+            }),
+        }
+    }
+
+    fn record(&mut self, attempt: Attempt) {
+        write_json(&mut self.file, &attempt);
+        self.history.push(attempt);
+    }
+}
+
+pub(crate) fn write_json(output: &mut impl Write, value: &impl Serialize) {
+    let line = serde_json::to_string(value).expect("encode JSON") + "\n";
+    output.write_all(line.as_bytes()).expect("write JSON");
+}
+
+pub(crate) struct Clients {
+    processes: Vec<Child>,
+    state: Arc<Mutex<State>>,
+}
+
+impl Clients {
+    /// Starts each client under the wrapper command that `prefix` returns for it.
+    pub(crate) fn start(
+        servers: &str,
+        seed: u64,
+        prefix: impl Fn(usize) -> Vec<String>,
+    ) -> Clients {
+        let create =
+            |name: &str| File::create(std::env::temp_dir().join(name)).expect("create file");
+        let state = Arc::new(Mutex::new(State {
+            history: Vec::new(),
+            file: create("history.jsonl"),
+            progress: Default::default(),
+            counter: 0,
+            highest_token: 0,
+            stopping: false,
+        }));
+        let spawn = |index: usize| {
+            let prefix = prefix(index);
+            let mut process = Command::new(&prefix[0])
+                .args(&prefix[1..])
+                .arg(std::env::current_exe().expect("executable path"))
+                .args([format!("--client={index}"), format!("--seed={seed}")])
+                .env("FAIRLOCK_SERVERS", servers)
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(create(&format!("client-{index}.log")))
+                .spawn()
+                .expect("spawn a client");
+            let mut replies = process.stdin.take().expect("piped stream");
+            let requests = BufReader::new(process.stdout.take().expect("piped stream"));
+            let state = state.clone();
+            std::thread::spawn(move || {
+                for line in requests.lines().map_while(Result::ok) {
+                    let message = serde_json::from_str(&line).expect("a message");
+                    let reply = state
+                        .lock()
+                        .expect("mutex is not poisoned")
+                        .handle(index, message);
+                    write_json(&mut replies, &reply);
+                }
+            });
+            process
+        };
+        Clients {
+            processes: (0..CLIENTS).map(spawn).collect(),
+            state,
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("mutex is not poisoned")
+    }
+
+    pub(crate) fn signal(&self, index: usize, signal: Signal) {
+        kill_process(Pid::from_child(&self.processes[index]), signal).expect("process is running");
+    }
+
+    pub(crate) fn record(&self, attempt: Attempt) {
+        self.state().record(attempt);
+    }
+
+    pub(crate) fn history(&self) -> Vec<Attempt> {
+        self.state().history.clone()
+    }
+
+    /// Fails unless every worker with short holds has started and completed a round after `since`.
+    pub(crate) fn check_progress(&self, since: Timestamp) -> Result<(), String> {
+        for (client, progress) in self.state().progress.iter().enumerate() {
+            for (workload, started) in WORKERS.iter().zip(progress) {
+                if *workload != Workload::LongHold && *started < since {
+                    return Err(format!("no progress: {workload:?} on client {client}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the workers finish their rounds. Fails until all clients have exited.
+    pub(crate) fn stop(&mut self) -> Result<(), String> {
+        self.state().stopping = true;
+        for (index, process) in self.processes.iter_mut().enumerate() {
+            match process.try_wait().expect("child process") {
+                Some(status) => assert!(status.success(), "client {index}: {status}"),
+                None => return Err(format!("no progress: client {index} does not finish")),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,121 @@
+//! Runs a cluster and its clients under random faults, and checks the clients' history.
+//!
+//! `tests/processes/chaos` starts this program as the first process of a PID namespace, with a
+//! private network and temporary directory. Exiting therefore stops every node and client, and
+//! keeps their files. See `tests/processes/README.md`.
+
+mod clients;
+mod nemesis;
+mod workload;
+
+use clap::{Parser, ValueEnum};
+use fairlock_processes::history::{Attempt, FaultWindow, check};
+use nemesis::{Fault, Nemesis};
+use std::collections::BTreeMap;
+use std::process::exit;
+use std::time::{Duration, Instant};
+
+/// How long a run may exceed its duration.
+const OVERRUN: Duration = Duration::from_secs(240);
+
+/// Run a cluster under random faults and check the history of its clients
+#[derive(Parser)]
+struct Options {
+    /// Cluster mode
+    #[arg(long, default_value = "priority")]
+    mode: ClusterMode,
+    /// Number of nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=16))]
+    nodes: u8,
+    /// Seed of the faults and workloads
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// How long to inject faults, such as 90, 90s or 30m
+    #[arg(long, default_value = "60", value_parser = parse_duration)]
+    duration: Duration,
+    /// Allow no overlapping hold, token regression or lost lock (implied by Raft mode)
+    #[arg(long)]
+    strict: bool,
+    /// Inject only these faults, separated by commas
+    #[arg(long, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Run as the client with this index
+    #[arg(long, hide = true)]
+    client: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ClusterMode {
+    Priority,
+    Raft,
+}
+
+fn parse_duration(text: &str) -> Result<Duration, std::num::ParseIntError> {
+    let (number, unit) = match text.strip_suffix('m') {
+        Some(minutes) => (minutes, 60),
+        None => (text.strip_suffix('s').unwrap_or(text), 1),
+    };
+    Ok(Duration::from_secs(unit) * number.parse::<u32>()?)
+}
+
+fn main() {
+    let options = Options::parse();
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("{panic}");
+        exit(101);
+    }));
+    if let Some(index) = options.client {
+        return workload::run(index, options.seed);
+    }
+    assert_eq!(
+        std::process::id(),
+        1,
+        "use tests/processes/chaos to run this program"
+    );
+    std::thread::spawn(move || {
+        std::thread::sleep(options.duration + OVERRUN);
+        panic!("the run did not finish in time");
+    });
+
+    let mut nemesis = Nemesis::start(&options);
+    let result = nemesis.run(Instant::now() + options.duration);
+    let mut windows = nemesis.windows();
+    if options.strict || options.mode == ClusterMode::Raft {
+        windows = windows.into_iter().map(FaultWindow::strict).collect();
+    }
+    let json = serde_json::to_vec_pretty(&windows).expect("encode the windows");
+    std::fs::write(std::env::temp_dir().join("windows.json"), json).expect("write the windows");
+    println!(
+        "faults: {:?}; machine stalls: {}",
+        nemesis.injected(),
+        nemesis.stalls()
+    );
+    let is_valid = report(&nemesis.history(), &windows, result.err());
+    exit(i32::from(!is_valid));
+}
+
+/// Prints the totals and the first violations of each rule. Returns whether there were none.
+fn report(history: &[Attempt], windows: &[FaultWindow], error: Option<String>) -> bool {
+    let report = check(history, windows);
+    let mut violations: BTreeMap<&str, usize> = BTreeMap::new();
+    for violation in error.iter().chain(&report.violations) {
+        let rule = violation.split(':').next().unwrap_or_default();
+        let count = violations.entry(rule).or_default();
+        *count += 1;
+        if *count <= 3 {
+            println!("{violation}");
+        }
+    }
+    let overlaps =
+        |counts: &BTreeMap<&str, usize>| *counts.get("overlapping holders").unwrap_or(&0);
+    let increments = history.iter().filter(|attempt| attempt.wrote.is_some());
+    println!("{report}");
+    println!("fenced increments: {}", increments.count());
+    println!(
+        "overlaps: {} allowed, {} forbidden",
+        overlaps(&report.tolerated),
+        overlaps(&violations)
+    );
+    println!("violations: {violations:?}");
+    violations.is_empty()
+}

@@ -1,0 +1,535 @@
+//! Injects faults in rounds, checks recovery, and records which anomalies each round may cause.
+
+use crate::clients::{CLIENTS, Clients};
+use crate::{ClusterMode, Options};
+use clap::ValueEnum;
+use fairlock::__internal::Block;
+use fairlock::{Client, Token};
+use fairlock_processes::cluster::{Cluster, field};
+use fairlock_processes::history::{Attempt, FaultWindow, Outcome, SECOND, Timestamp, now};
+use fairlock_processes::network::Network;
+use fairlock_processes::token;
+use fastrand::Rng;
+use rustix::process::Signal;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::sync::{Arc, Mutex};
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
+
+/// How long each step of a recovery may take.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The most that a connected standby is assumed to lag, in nanoseconds.
+const REPLICATION_LAG: u64 = SECOND / 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Fault {
+    /// Kill a node
+    Kill,
+    /// Stop a node gracefully
+    Stop,
+    /// Pause a node
+    Pause,
+    /// Pause a client
+    PauseClient,
+    /// Split the nodes and clients into two sides
+    Partition,
+    /// Drop packets from one side to the other
+    OneWay,
+    /// Cut random links
+    Partial,
+    /// Kill or stop all nodes, and start them in random order
+    Restart,
+    /// Kill all nodes but one, or all but a majority in Raft mode
+    Survivor,
+    /// Remove a member and add it again (Raft mode)
+    Membership,
+    /// Restart a node without its data, and add it again (Raft mode)
+    LostDisk,
+}
+
+impl Fault {
+    fn changes_members(self) -> bool {
+        matches!(self, Fault::Membership | Fault::LostDisk)
+    }
+
+    fn is_partition(self) -> bool {
+        matches!(self, Fault::Partition | Fault::OneWay | Fault::Partial)
+    }
+}
+
+/// The system under test. The network's first hosts are the nodes, and the rest are the clients.
+pub(crate) struct Nemesis {
+    clients: Clients,
+    cluster: Cluster,
+    network: Network,
+    mode: ClusterMode,
+    size: usize,
+    faults: Vec<Fault>,
+    rng: Rng,
+    paused: BTreeSet<usize>,
+    /// A node that has to be added to the Raft cluster again.
+    removed: Option<usize>,
+    /// When a node last failed in this round.
+    last_failure: Option<Timestamp>,
+    /// Locks that are held until the end of the round. See [`Nemesis::acquire_canaries`].
+    canaries: Vec<Attempt>,
+    injected: BTreeMap<Fault, usize>,
+    windows: Vec<FaultWindow>,
+    stalls: Arc<Mutex<Vec<FaultWindow>>>,
+    log: File,
+}
+
+impl Nemesis {
+    pub(crate) fn start(options: &Options) -> Nemesis {
+        let (size, is_raft) = (
+            usize::from(options.nodes),
+            options.mode == ClusterMode::Raft,
+        );
+        let mut faults = Fault::value_variants().to_vec();
+        faults.retain(|fault| options.faults.is_empty() || options.faults.contains(fault));
+        faults.retain(|fault| is_raft || !fault.changes_members());
+        assert!(!faults.is_empty(), "{:?} need Raft mode", options.faults);
+
+        let network = Network::create(size + CLIENTS).expect("create the network");
+        let mut arguments = vec!["--insecure", "--busy-poll=off"];
+        arguments.extend(is_raft.then_some("--cluster-mode=raft"));
+        let cluster = Cluster::at(
+            network.addresses()[..size].to_vec(),
+            &arguments,
+            network.prefix(),
+        );
+        let prefix = network.prefix();
+        Nemesis {
+            clients: Clients::start(&cluster.list(), options.seed, |index| prefix(size + index)),
+            cluster,
+            network,
+            mode: options.mode,
+            size,
+            faults,
+            rng: Rng::with_seed(options.seed),
+            paused: BTreeSet::new(),
+            removed: None,
+            last_failure: None,
+            canaries: Vec::new(),
+            injected: BTreeMap::new(),
+            windows: Vec::new(),
+            stalls: watch_for_stalls(),
+            log: File::create(std::env::temp_dir().join("faults.log")).expect("create file"),
+        }
+    }
+
+    /// Injects faults until `end`. Fails if the system does not recover.
+    pub(crate) fn run(&mut self, end: Instant) -> Result<(), String> {
+        (0..self.size).for_each(|index| self.cluster.start_node(index));
+        let started = self.converge().and_then(|()| self.wait_for_progress());
+        self.windows.push(FaultWindow::outage(0, now()));
+        started?;
+
+        // A separate generator keeps the sequence of faults independent of the cluster's behaviour.
+        let mut schedule = self.rng.fork();
+        let mut remaining = Vec::new();
+        while Instant::now() < end {
+            if remaining.is_empty() {
+                remaining.clone_from(&self.faults);
+                schedule.shuffle(&mut remaining);
+            }
+            let mut faults = Vec::from_iter(remaining.pop());
+            while faults.len() < 3 && schedule.u8(..5) < 2 {
+                let fault = self.faults[schedule.usize(..self.faults.len())];
+                // These need a healthy cluster, so they only start a round.
+                if !fault.changes_members() && fault != Fault::Survivor {
+                    faults.push(fault);
+                }
+            }
+            self.rng = schedule.fork();
+            self.round(&faults)?;
+        }
+        retry(|| self.clients.stop())?;
+        self.check_keys_are_free()?;
+        match (0..self.size).find(|index| self.cluster.log(*index).contains("panicked")) {
+            Some(index) => Err(format!("panic: see the log of node {index}")),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn history(&self) -> Vec<Attempt> {
+        self.clients.history()
+    }
+
+    pub(crate) fn injected(&self) -> &BTreeMap<Fault, usize> {
+        &self.injected
+    }
+
+    pub(crate) fn stalls(&self) -> usize {
+        self.stalls.lock().expect("mutex is not poisoned").len()
+    }
+
+    /// Returns the periods in which priority mode allows anomalies.
+    pub(crate) fn windows(&self) -> Vec<FaultWindow> {
+        [
+            &self.windows[..],
+            &self.stalls.lock().expect("mutex is not poisoned"),
+        ]
+        .concat()
+    }
+
+    /// Injects overlapping faults into a healthy cluster, repairs them and waits for recovery.
+    fn round(&mut self, faults: &[Fault]) -> Result<(), String> {
+        self.acquire_canaries();
+        sleep(Duration::from_nanos(REPLICATION_LAG));
+        self.sleep_up_to(1000);
+        let start = now();
+        let result = self.inject_and_repair(faults);
+
+        // Paused nodes can miss each other's terms, like the sides of a partition.
+        let node_faults = faults
+            .iter()
+            .filter(|fault| **fault != Fault::PauseClient)
+            .count();
+        let split_brain = faults.iter().any(|fault| fault.is_partition())
+            || (node_faults > 1 && faults.contains(&Fault::Pause));
+        let is_handoff = node_faults == 1 && faults.contains(&Fault::Stop);
+        let window = FaultWindow {
+            from: start,
+            to: now(),
+            split_brain,
+            ..FaultWindow::default()
+        };
+        if let Some(failed) = self.last_failure.take().filter(|_| !is_handoff) {
+            self.windows.push(FaultWindow {
+                from: start - REPLICATION_LAG,
+                to: if split_brain { window.to } else { failed },
+                data_loss: true,
+                ..window
+            });
+        } else if split_brain {
+            self.windows.push(window);
+        }
+
+        let result = result.and_then(|()| self.wait_for_progress());
+        self.windows.push(FaultWindow::outage(start, now()));
+        result.map(|()| self.release_canaries())
+    }
+
+    fn inject_and_repair(&mut self, faults: &[Fault]) -> Result<(), String> {
+        for fault in faults {
+            self.inject(*fault)?;
+            self.sleep_up_to(if fault.is_partition() { 5000 } else { 2500 });
+            self.acquire_canaries();
+        }
+        // Each host recovers separately, so links heal in one direction first.
+        let spread = [0, 400][self.rng.usize(..2)];
+        for host in self.shuffled(0..self.size + CLIENTS) {
+            self.log(&format!("repair host {host}"));
+            if faults.iter().any(|fault| fault.is_partition()) {
+                self.network.heal_node(host);
+            }
+            if self.paused.remove(&host) {
+                self.cluster.node(host).resume();
+            } else if host < self.size && !self.cluster.is_started(host) {
+                self.cluster.start_node(host);
+            }
+            self.sleep_up_to(spread);
+        }
+        self.converge()
+    }
+
+    fn inject(&mut self, fault: Fault) -> Result<(), String> {
+        // The first node is the target. It is usually an active one.
+        let mut nodes = self.shuffled(0..self.size);
+        let active = self.active_nodes();
+        let prefer_active = self.rng.u8(..3) > 0;
+        nodes.sort_by_key(|node| {
+            (
+                !self.is_running(*node),
+                !(prefer_active && active.contains(node)),
+            )
+        });
+        let target = nodes[0];
+        if !self.is_running(target) {
+            return Ok(());
+        }
+        let clients = self.shuffled(self.size..self.size + CLIENTS);
+        self.log(&format!("{fault:?}: nodes {nodes:?}, active {active:?}"));
+        *self.injected.entry(fault).or_default() += 1;
+        match fault {
+            Fault::Kill | Fault::Stop => self.terminate(target, fault == Fault::Stop),
+            Fault::Pause => {
+                self.cluster.node(target).pause();
+                self.paused.insert(target);
+                self.last_failure = Some(now());
+            }
+            Fault::PauseClient => {
+                let client = clients[0] - self.size;
+                self.log(&format!("pause client {client}"));
+                self.clients.signal(client, Signal::STOP);
+                self.sleep_up_to(5000);
+                self.clients.signal(client, Signal::CONT);
+            }
+            Fault::Partition | Fault::OneWay => {
+                // Each side has a client. The last client reaches both.
+                let (minority, rest) = nodes.split_at(self.rng.usize(1..=self.size / 2));
+                let mut sides = [
+                    [minority, &clients[..1]].concat(),
+                    [rest, &clients[1..2]].concat(),
+                ];
+                self.rng.shuffle(&mut sides);
+                self.block(&sides[0], &sides[1]);
+                if fault == Fault::Partition {
+                    self.block(&sides[1], &sides[0]);
+                }
+            }
+            Fault::Partial => {
+                let mut others = nodes[1..self.rng.usize(2..self.size)].to_vec();
+                others.extend(&clients[..self.rng.usize(..CLIENTS)]);
+                self.block(&[target], &others);
+                self.block(&others, &[target]);
+            }
+            Fault::Restart => self.restart(&nodes),
+            Fault::Survivor => {
+                let survivors = match self.mode {
+                    ClusterMode::Priority => 1,
+                    ClusterMode::Raft => self.size / 2 + 1,
+                };
+                for node in &nodes[..self.size - survivors] {
+                    self.terminate(*node, false);
+                }
+                self.wait_for_progress()?;
+            }
+            Fault::Membership => {
+                retry(|| self.change_member("remove", target))?;
+                self.removed = Some(target);
+                if self.rng.bool() {
+                    self.replace_disk(target);
+                }
+                self.start_adding(target);
+            }
+            Fault::LostDisk => {
+                self.replace_disk(target);
+                self.removed = Some(target);
+                self.start_adding(target);
+            }
+        }
+        Ok(())
+    }
+
+    fn block(&self, from: &[usize], to: &[usize]) {
+        self.log(&format!("block hosts {from:?} to {to:?}"));
+        self.network.block_all(from, to);
+    }
+
+    fn terminate(&mut self, node: usize, graceful: bool) {
+        if !self.paused.remove(&node) && graceful {
+            self.log(&format!("stop node {node}"));
+            self.cluster.stop(node);
+        } else {
+            self.log(&format!("kill node {node}"));
+            self.cluster.kill(node);
+        }
+        self.last_failure = Some(now());
+    }
+
+    fn restart(&mut self, nodes: &[usize]) {
+        let graceful = self.rng.u8(..3) == 0;
+        let spread = [0, 1000][self.rng.usize(..2)];
+        for node in nodes {
+            if self.cluster.is_started(*node) {
+                self.terminate(*node, graceful);
+            }
+            self.sleep_up_to(spread);
+        }
+        for (position, node) in self.shuffled(0..self.size).into_iter().enumerate() {
+            self.log(&format!("start node {node}"));
+            self.cluster.start_node(node);
+            // The first node may be alone for longer than `discovery_timeout`.
+            self.sleep_up_to(if position == 0 { 5 * spread } else { spread });
+        }
+    }
+
+    fn replace_disk(&mut self, node: usize) {
+        self.terminate(node, false);
+        std::fs::remove_dir_all(self.cluster.data_dir(node)).expect("remove the data directory");
+        self.cluster.start_node(node);
+    }
+
+    /// Sometimes adds a node before the repair, so that later faults find the change in progress.
+    fn start_adding(&mut self, node: usize) {
+        if self.rng.bool() {
+            // `converge` repeats the request.
+            let _ = self.change_member("add", node);
+        }
+    }
+
+    fn change_member(&self, verb: &str, node: usize) -> Result<(), String> {
+        let line = format!("G {verb} {}", self.cluster.address(node));
+        let reply = self
+            .active_nodes()
+            .first()
+            .and_then(|leader| self.request(*leader, &line));
+        self.log(&format!("{line}: {reply:?}"));
+        match reply {
+            // An earlier removal may have succeeded without a reply.
+            Some(reply) if reply.starts_with("g ") || reply.contains("not a member") => Ok(()),
+            _ => Err(format!("membership change failed: {line}: {reply:?}")),
+        }
+    }
+
+    /// Waits until one node is active and all others are its synced standbys.
+    fn converge(&mut self) -> Result<(), String> {
+        if let Some(node) = self.removed.take() {
+            retry(|| self.change_member("add", node))?;
+        }
+        retry(|| {
+            let statuses: Vec<String> = (0..self.size)
+                .filter_map(|node| self.request(node, "S"))
+                .collect();
+            let leads_all = |active: &String| {
+                let follows = |status: &&String| {
+                    field(status, "role") == "standby"
+                        && field(status, "active") == field(active, "node")
+                };
+                field(active, "role") == "active"
+                    && field(active, "standbys").split(',').count() == self.size - 1
+                    && statuses.iter().filter(follows).count() == self.size - 1
+                    && (self.mode == ClusterMode::Priority
+                        || field(active, "voters") == self.size.to_string())
+            };
+            if statuses.iter().any(leads_all) {
+                Ok(())
+            } else {
+                Err(format!("no convergence: {statuses:#?}"))
+            }
+        })?;
+        self.log("converged");
+        Ok(())
+    }
+
+    fn wait_for_progress(&self) -> Result<(), String> {
+        let since = now();
+        retry(|| self.clients.check_progress(since))?;
+        self.log("all workers made progress");
+        Ok(())
+    }
+
+    /// Acquires a new key on every active node. These locks are not renewed or verified before the
+    /// cluster has converged, so a split brain does not excuse their loss.
+    fn acquire_canaries(&mut self) {
+        for node in self.active_nodes() {
+            let key = format!("canary-{}", now());
+            let mut attempt = Attempt::start(CLIENTS as u64, &key, Some(0));
+            let reply = self.request(node, &format!("A {key} 600 0"));
+            if let Some(reply) = reply.filter(|reply| reply.starts_with("A ")) {
+                attempt.complete(Outcome::Granted(token(&reply)));
+                self.canaries.push(attempt);
+            }
+        }
+    }
+
+    fn release_canaries(&mut self) {
+        let client = Client::new(self.cluster.servers()).expect("valid addresses");
+        for mut attempt in self.canaries.drain(..) {
+            let token = attempt.token().and_then(Token::new).expect("a grant");
+            let release = client.release(&attempt.key, token);
+            attempt.release_with(|| release.block());
+            self.clients.record(attempt);
+        }
+    }
+
+    /// Acquires every key in the history, after any orphaned grant has expired.
+    fn check_keys_are_free(&self) -> Result<(), String> {
+        let client = Client::new(self.cluster.servers()).expect("valid addresses");
+        let keys: BTreeSet<String> = self
+            .history()
+            .into_iter()
+            .map(|attempt| attempt.key)
+            .collect();
+        keys.iter().try_for_each(|key| {
+            retry(|| match client.try_acquire(key).block() {
+                Ok(Some(_)) => Ok(()),
+                _ => Err(format!(
+                    "stuck key: {key}: {:?}",
+                    client.inspect(key).block()
+                )),
+            })
+        })
+    }
+
+    fn is_running(&self, node: usize) -> bool {
+        self.cluster.is_started(node) && !self.paused.contains(&node)
+    }
+
+    fn active_nodes(&self) -> Vec<usize> {
+        let is_active = |status: String| field(&status, "role") == "active";
+        (0..self.size)
+            .filter(|node| {
+                self.is_running(*node) && self.request(*node, "S").is_some_and(is_active)
+            })
+            .collect()
+    }
+
+    /// Returns the first line of a node's reply, if any. Partitions do not affect this process.
+    fn request(&self, node: usize, line: &str) -> Option<String> {
+        let mut socket =
+            TcpStream::connect_timeout(&self.cluster.address(node), REQUEST_TIMEOUT).ok()?;
+        socket.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
+        socket.write_all(format!("{line}\n").as_bytes()).ok()?;
+        BufReader::new(socket).lines().next()?.ok()
+    }
+
+    fn shuffled(&mut self, hosts: std::ops::Range<usize>) -> Vec<usize> {
+        let mut hosts: Vec<usize> = hosts.collect();
+        self.rng.shuffle(&mut hosts);
+        hosts
+    }
+
+    fn sleep_up_to(&mut self, milliseconds: u64) {
+        sleep(Duration::from_millis(self.rng.u64(..=milliseconds)));
+    }
+
+    /// Logs an event with both the history's clock and the time of day, which the nodes log.
+    fn log(&self, event: &str) {
+        let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (seconds, millis) = (time.as_secs(), time.subsec_millis());
+        let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+        let time = format!("{hour:02}:{minute:02}:{second:02}.{millis:03}");
+        writeln!(&self.log, "{} {time} {event}", now()).expect("write the log");
+    }
+}
+
+/// Repeats `step` until it succeeds, for at most [`RECOVERY_TIMEOUT`].
+fn retry(mut step: impl FnMut() -> Result<(), String>) -> Result<(), String> {
+    let started = Instant::now();
+    loop {
+        match step() {
+            Err(_) if started.elapsed() < RECOVERY_TIMEOUT => sleep(POLL_INTERVAL),
+            result => return result,
+        }
+    }
+}
+
+/// Records the periods in which the machine did not schedule a thread. They count as pauses.
+fn watch_for_stalls() -> Arc<Mutex<Vec<FaultWindow>>> {
+    let stalls = Arc::new(Mutex::new(Vec::new()));
+    let recorded = stalls.clone();
+    std::thread::spawn(move || {
+        let mut last = now();
+        loop {
+            sleep(POLL_INTERVAL);
+            let from = std::mem::replace(&mut last, now());
+            if last - from > REPLICATION_LAG {
+                let window = FaultWindow {
+                    from: from - REPLICATION_LAG,
+                    outage: true,
+                    ..FaultWindow::crash(last)
+                };
+                recorded.lock().expect("mutex is not poisoned").push(window);
+            }
+        }
+    });
+    stalls
+}

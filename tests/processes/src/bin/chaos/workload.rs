@@ -1,0 +1,253 @@
+//! A client process, whose worker threads share one client.
+//!
+//! Most requests wait without limit, so a deadlock or a forgotten waiter stops a worker's progress.
+
+use crate::clients::{Message, write_json};
+use fairlock::__internal::Block;
+use fairlock::{Acquire, Client, Lock};
+use fairlock_processes::history::{Attempt, Lease, Mode, Outcome, SECOND, now};
+use fairlock_processes::load::{outcome, release};
+use fastrand::Rng;
+use std::sync::mpsc;
+use std::thread::sleep;
+use std::time::Duration;
+
+/// Expires during the longer faults.
+const SHORT_LEASE: Duration = Duration::from_secs(2);
+/// Outlasts most faults.
+const LONG_LEASE: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const SEMAPHORE_LIMIT: u32 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    Counter,
+    ReadWrite,
+    Semaphore,
+    Set,
+    Queue,
+    LongHold,
+}
+
+/// The workload of each thread.
+pub(crate) const WORKERS: [Workload; 7] = [
+    Workload::Counter,
+    Workload::ReadWrite,
+    Workload::Semaphore,
+    Workload::Set,
+    Workload::Queue,
+    Workload::LongHold,
+    Workload::LongHold,
+];
+
+/// Runs the workers until the parent process stops them.
+pub(crate) fn run(id: u64, seed: u64) {
+    let client = Client::builder()
+        .name(format!("client-{id}"))
+        .retry_for(Duration::from_secs(2 * id))
+        .on_log(|record| eprintln!("{} {record:?}", now()))
+        .build()
+        .expect("valid addresses");
+    let mut rng = Rng::with_seed(seed ^ ((id + 1) << 32));
+    std::thread::scope(|scope| {
+        for index in 0..WORKERS.len() {
+            let worker = Worker {
+                client: client.clone(),
+                id,
+                rng: rng.fork(),
+            };
+            scope.spawn(move || worker.run(index));
+        }
+    });
+}
+
+/// Sends a message to the parent process and returns the reply.
+fn call(message: &Message) -> Option<u64> {
+    // Holding the lock until the reply arrives serializes the workers' calls.
+    let mut output = std::io::stdout().lock();
+    write_json(&mut output, message);
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).expect("read stdin");
+    serde_json::from_str(&line).expect("a reply")
+}
+
+struct Worker {
+    client: Client,
+    id: u64,
+    rng: Rng,
+}
+
+impl Worker {
+    fn run(mut self, worker: usize) {
+        let mut started = 0;
+        while call(&Message::Progress { worker, started }).is_some() {
+            sleep(self.delay());
+            let start = now();
+            if self.round(WORKERS[worker]).is_some() {
+                started = start;
+            }
+        }
+    }
+
+    fn delay(&mut self) -> Duration {
+        Duration::from_millis(self.rng.u64(..400))
+    }
+
+    /// Returns `None` if a lock was not acquired.
+    fn round(&mut self, workload: Workload) -> Option<()> {
+        match workload {
+            Workload::Counter => {
+                let mut hold = self.acquire(&["counter"], Mode::Exclusive)?;
+                let token = hold.lock.token().get();
+                let value = call(&Message::Read { token });
+                hold.keep(self.delay());
+                // Write even if the lock is lost, so that only fencing protects the counter.
+                hold.attempt.wrote = value.and_then(|value| {
+                    call(&Message::Write {
+                        token,
+                        value: value + 1,
+                    })
+                });
+            }
+            Workload::ReadWrite => {
+                let mode = [Mode::Exclusive, Mode::Shared, Mode::Shared][self.rng.usize(..3)];
+                self.acquire(&["read-write"], mode)?.keep(self.delay());
+            }
+            Workload::Semaphore => {
+                self.acquire(&["semaphore"], Mode::Permit(SEMAPHORE_LIMIT))?
+                    .keep(2 * self.delay());
+            }
+            Workload::Set => {
+                let mut keys = ["set-a", "set-b"];
+                self.rng.shuffle(&mut keys);
+                self.acquire(&keys, Mode::Exclusive)?.keep(self.delay());
+            }
+            Workload::Queue => self.queue()?,
+            Workload::LongHold => {
+                // The keys change over time, because every failover extends an orphaned grant.
+                let key = format!("long-{}", now() / (5 * SECOND) + self.rng.u64(..3));
+                let (mut attempt, request) = self.request(&[&key], Mode::Exclusive);
+                let wait_ms = self.rng.u64(500..1500);
+                attempt.wait_ms = Some(wait_ms);
+                let lease = [SHORT_LEASE, LONG_LEASE][self.rng.usize(..2)];
+                let request = request.lease(lease).wait(Duration::from_millis(wait_ms));
+                Hold::new(attempt, request.block())?.keep(30 * self.delay());
+            }
+        }
+        Some(())
+    }
+
+    /// Queues a writer and then a reader behind a reader, in a known order (Clients 16). Either the
+    /// holder releases and the writer must be next, or the writer cancels and the reader must join.
+    fn queue(&mut self) -> Option<()> {
+        let key = format!("queue-{}", self.id);
+        let mut holder = self.acquire(&[&key], Mode::Shared)?;
+        let (sender, results) = mpsc::channel();
+        let waiters = [Mode::Exclusive, Mode::Shared].map(|mode| {
+            let (mut attempt, request) = self.request(&[&key], mode);
+            let sender = sender.clone();
+            let handle = request.submit(move |result| drop(sender.send((mode, result))));
+            attempt.sent = Some(now());
+            (attempt, handle)
+        });
+        drop(sender);
+        let [(writer, head), (reader, _)] = waiters;
+        holder.keep(2 * self.delay());
+        let cancel = self.rng.bool();
+        if cancel {
+            head.cancel();
+        } else {
+            drop(holder);
+        }
+        let mut granted = true;
+        for (mode, result) in results {
+            let attempt = match mode {
+                Mode::Exclusive if cancel && result.is_err() => continue,
+                Mode::Exclusive => &writer,
+                _ => &reader,
+            };
+            granted &= Hold::new(attempt.clone(), result).is_some();
+        }
+        granted.then_some(())
+    }
+
+    fn request(&self, keys: &[&str], mode: Mode) -> (Attempt, Acquire) {
+        let request = match keys {
+            [key] => self.client.acquire(key),
+            _ => self.client.acquire_all(keys),
+        };
+        let request = match mode {
+            Mode::Exclusive => request,
+            Mode::Shared => request.shared(),
+            Mode::Permit(limit) => request.limit(limit),
+        };
+        let attempt = Attempt {
+            mode,
+            ..Attempt::start(self.id, keys[0], Some(0))
+        };
+        (
+            attempt,
+            request.lease(SHORT_LEASE).keep_alive().wait(Duration::MAX),
+        )
+    }
+
+    fn acquire(&self, keys: &[&str], mode: Mode) -> Option<Hold> {
+        let (attempt, request) = self.request(keys, mode);
+        Hold::new(attempt, request.block())
+    }
+}
+
+/// A lock that is released and added to the history on drop.
+struct Hold {
+    lock: Lock,
+    attempt: Attempt,
+}
+
+impl Hold {
+    /// Completes an attempt. One that was not granted is added to the history at once.
+    fn new(mut attempt: Attempt, result: Result<Lock, fairlock::Error>) -> Option<Hold> {
+        let result = result.map(Some);
+        attempt.complete(outcome(&result));
+        let Ok(Some(lock)) = result else {
+            call(&Message::Record(Box::new(attempt)));
+            return None;
+        };
+        attempt.lease = Some(Lease {
+            duration: lock.lease().as_nanos() as u64,
+            valid_until: attempt.returned,
+        });
+        Some(Hold { lock, attempt })
+    }
+
+    /// Records how long the lease is valid (Leases 5), and returns whether the lock is held.
+    fn observe(&mut self) -> bool {
+        // Reading the clock first keeps the result conservative if the process is paused here.
+        let (at, remaining) = (now(), self.lock.remaining().as_nanos() as u64);
+        if let Some(lease) = self.attempt.lease.as_mut().filter(|_| remaining > 0) {
+            lease.valid_until = lease.valid_until.max(at + remaining - lease.duration / 8);
+        }
+        remaining > 0
+    }
+
+    /// Waits for `duration`, or until the lock is lost.
+    fn keep(&mut self, mut duration: Duration) {
+        while !duration.is_zero() && self.observe() {
+            sleep(duration.min(POLL_INTERVAL));
+            duration = duration.saturating_sub(POLL_INTERVAL);
+        }
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.observe();
+        release(&self.lock, &mut self.attempt);
+        for (key, token) in self.lock.tokens() {
+            call(&Message::Record(Box::new(Attempt {
+                key: String::from_utf8_lossy(key).into_owned(),
+                outcome: Outcome::Granted(token.get()),
+                ..self.attempt.clone()
+            })));
+        }
+    }
+}
