@@ -6,6 +6,8 @@ CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/fairlock"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CACHE/target}" CARGO_INCREMENTAL=0
 # The stable ABI needs no interpreter. Searching for one rebuilds pyo3 whenever PATH changes.
 export PYO3_NO_PYTHON=1
+# Prevents maturin from downloading Rust, and from warning that build_backend.py wraps it.
+export MATURIN_NO_INSTALL_RUST=1 MATURIN_NO_MISSING_BUILD_BACKEND_WARNING=1
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
 
 # Cargo unifies features across the selected packages, so another selection recompiles dependencies.

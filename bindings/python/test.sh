@@ -16,10 +16,20 @@ python=$(python_tools "$venv" requirements.txt)
 build_binding -p fairlock-python -p fairlock-server
 
 # Reinstall only if the inputs changed. Compare contents, because a checkout resets timestamps.
-stamp=$(cksum pyproject.toml hatch_build.py python/fairlock/*.* "$BUILD_DIR"/{fairlock,libfairlock_python.*})
+stamp=$(cksum pyproject.toml python/fairlock/*.* "$BUILD_DIR"/{fairlock,libfairlock_python.so})
 if [ "$stamp" != "$(cat "$venv/installed" 2>/dev/null)" ]; then
     rm -rf "$venv/wheels" "$venv/installed"
-    FAIRLOCK_BUILD_DIR=$BUILD_DIR "$python" -m hatchling build --target wheel --directory "$venv/wheels" >&2
+    # Package the existing build, because maturin would compile the dependencies again.
+    # `tests/run release` tests the wheel that maturin builds.
+    stage=$venv/wheels/stage
+    mkdir -p "$stage/fairlock"
+    "$python" -m maturin pep517 write-dist-info --interpreter "$python" --metadata-directory "$stage" >&2
+    data=$stage/$(basename "$stage"/*.dist-info .dist-info).data
+    install -D "$BUILD_DIR/fairlock" "$data/scripts/fairlock"
+    cp python/fairlock/*.* "$stage/fairlock"
+    cp "$BUILD_DIR/libfairlock_python.so" "$stage/fairlock/_native.abi3.so"
+    "$python" -m wheel pack --dest-dir "$venv/wheels" "$stage" >&2
+    rm -r "$stage"
     "$python" -m pip install --quiet --no-index --no-deps --force-reinstall "$venv"/wheels/*.whl
     echo "$stamp" >"$venv/installed"
 fi

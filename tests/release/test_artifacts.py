@@ -102,6 +102,11 @@ class TestPython:
     def test_install(self, dist):
         check_pip_install("--no-index", only(dist, WHEEL))
 
+    def test_contents(self, dist):
+        names = set(members(only(dist, WHEEL)))
+        assert {"py.typed", "_native.pyi", "_native.pyd" if WINDOWS else "_native.abi3.so"} <= names
+        assert not [name for name in names if name.startswith(("test_", "conftest"))]
+
     def test_install_to_directory(self, dist):
         run(sys.executable, "-m", "pip", "install", "--no-index", "--target=.", only(dist, WHEEL))
         assert VERSION in run(sys.executable, "-m", "fairlock", "--version")

@@ -11,10 +11,8 @@ def dist(tmp_path_factory):
     return build(tmp_path_factory.mktemp("dist"), "universal")
 
 
-def test_sdist(dist, tmp_path):
-    # The archive's timestamps are fixed, so Cargo would reuse the build of an earlier sdist.
-    run("tar", "-xmf", only(dist, "*.tar.gz"))
-    check_pip_install(only(tmp_path, "fairlock-*"))
+def test_sdist(dist):
+    check_pip_install("--no-cache-dir", only(dist, "*.tar.gz"))
 
 
 def test_pip_from_clone():

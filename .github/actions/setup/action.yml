@@ -15,7 +15,10 @@ runs:
         echo "CARGO_TARGET_DIR=$GITHUB_WORKSPACE/target" >>"$GITHUB_ENV"
     - uses: actions/setup-python@v5
       with:
-        python-version: "3.11"
+        # The last version is the default.
+        python-version: |
+          3.14t
+          3.11
     - uses: actions/setup-node@v4
       with:
         node-version: 20

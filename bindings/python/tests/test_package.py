@@ -1,4 +1,4 @@
-"""The distribution: type information, wheel, pytest plugin, examples and README."""
+"""The distribution: type information, command, pytest plugin, examples and README."""
 
 import importlib.metadata
 import os
@@ -6,7 +6,6 @@ import pathlib
 import re
 import subprocess
 import sys
-import zipfile
 from typing import Any
 
 import pytest
@@ -19,7 +18,6 @@ PACKAGE = pathlib.Path(__file__).parent.parent
 EXAMPLES = PACKAGE.parent.parent / "examples" / "python"
 ALLOWLIST = PACKAGE / "tests" / "stubtest_allowlist.txt"
 SNIPPETS = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)
-WHEELS = sorted((pathlib.Path(sys.prefix) / "wheels").glob("*.whl"))
 
 
 def run_python(*command: str | os.PathLike[str], **options: Any) -> str:
@@ -66,16 +64,6 @@ def test_exports_and_metadata() -> None:
         assert getattr(fairlock, name) is not None
     with pytest.raises(AttributeError):
         fairlock.no_such_name  # noqa: B018
-
-
-@pytest.mark.skipif(not WHEELS, reason="not installed by test.sh")
-def test_wheel_contents() -> None:
-    (wheel,) = WHEELS
-    assert "-cp310-abi3-" in wheel.name
-    with zipfile.ZipFile(wheel) as archive:
-        names = archive.namelist()
-    assert {"fairlock/py.typed", "fairlock/_native.pyi", "fairlock/_native.abi3.so"} <= set(names)
-    assert not [name for name in names if name.split("/")[-1].startswith(("test_", "conftest"))]
 
 
 def test_module_runs_the_command() -> None:
