@@ -7,6 +7,7 @@ use crate::{error, log};
 use fairlock::{Acquire, ClientBuilder, FollowRedirects};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use std::convert::identity;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -38,9 +39,12 @@ impl Client {
         Call::new(self.0.connected(), identity)
     }
 
-    fn acquire(&self, key: &[u8], options: AcquireOptions) -> PyResult<Call> {
+    fn acquire(&self, keys: Keys<'_>, options: AcquireOptions) -> PyResult<Call> {
         let AcquireOptions(_, wait, blocking, ..) = options;
-        let mut acquire = options.apply(self.0.acquire(key))?;
+        let mut acquire = options.apply(match keys {
+            Keys::One(key) => self.0.acquire(key.as_bytes()),
+            Keys::Set(keys) => self.0.acquire_all(keys),
+        })?;
         if !blocking {
             acquire = acquire.deadline(Instant::now());
         } else if let Some(wait) = wait {
@@ -49,8 +53,11 @@ impl Client {
         Ok(Call::new(acquire.into(), Lock::acquired))
     }
 
-    fn try_acquire(&self, key: &[u8], options: AcquireOptions) -> PyResult<Call> {
-        let acquire = options.apply(self.0.try_acquire(key))?;
+    fn try_acquire(&self, keys: Keys<'_>, options: AcquireOptions) -> PyResult<Call> {
+        let acquire = options.apply(match keys {
+            Keys::One(key) => self.0.try_acquire(key.as_bytes()),
+            Keys::Set(keys) => self.0.try_acquire_all(keys),
+        })?;
         Ok(Call::new(acquire.into(), |lock: Option<_>| {
             lock.map(Lock::acquired)
         }))
@@ -83,6 +90,20 @@ impl Client {
         Call::new(self.0.inspect(key), convert::key_state)
     }
 
+    fn holders(&self, key: &[u8], limit: u32) -> Call {
+        Call::new(self.0.holders(key, limit), convert::holders)
+    }
+
+    fn leader(&self, key: &[u8]) -> Call {
+        Call::new(self.0.election(key).leader(), convert::leader)
+    }
+
+    fn leader_changed(&self, key: &[u8], known: Option<u64>) -> PyResult<Call> {
+        let known = known.map(convert::token).transpose()?;
+        let call = self.0.election(key).changed(known);
+        Ok(Call::new(call, convert::leader))
+    }
+
     fn waiters(&self, key: &[u8], limit: u32) -> Call {
         Call::new(self.0.waiters(key, limit), convert::waiters)
     }
@@ -100,8 +121,18 @@ impl Client {
     }
 }
 
-/// The tuple `(lease, wait, blocking, keep_alive, min_hold, max_hold)`. A `keep_alive` of `None`
-/// selects the default for scopes.
+#[derive(FromPyObject)]
+enum Keys<'py> {
+    One(Bound<'py, PyBytes>),
+    Set(Vec<Vec<u8>>),
+}
+
+/// The tuple `(shared, limit, value)`.
+#[derive(FromPyObject)]
+struct Mode(bool, Option<u32>, Vec<u8>);
+
+/// The tuple `(lease, wait, blocking, keep_alive, min_hold, max_hold, mode)`. A `keep_alive` of
+/// `None` selects the default for scopes.
 #[derive(FromPyObject)]
 struct AcquireOptions(
     Option<f64>,
@@ -110,12 +141,13 @@ struct AcquireOptions(
     Option<bool>,
     Option<f64>,
     Option<f64>,
+    Option<Mode>,
 );
 
 impl AcquireOptions {
     /// Applies all options except `wait` and `blocking`.
     fn apply<T: Send + 'static>(self, mut acquire: Acquire<T>) -> PyResult<Acquire<T>> {
-        let Self(lease, _, _, keep_alive, min_hold, max_hold) = self;
+        let Self(lease, _, _, keep_alive, min_hold, max_hold, mode) = self;
         if let Some(lease) = lease {
             acquire = acquire.lease(duration(lease)?);
         }
@@ -129,6 +161,15 @@ impl AcquireOptions {
         }
         if let Some(max_hold) = max_hold {
             acquire = acquire.max_hold(duration(max_hold)?);
+        }
+        if let Some(Mode(shared, limit, value)) = mode {
+            if shared {
+                acquire = acquire.shared();
+            }
+            if let Some(limit) = limit {
+                acquire = acquire.limit(limit);
+            }
+            acquire = acquire.value(value);
         }
         Ok(acquire)
     }

@@ -1,7 +1,7 @@
 //! Converts values between Rust and Python. `fairlock._types` names the fields of the tuples.
 
 use crate::error;
-use fairlock::{HeldLock, KeyState, LockPage, Status, Token, Waiters};
+use fairlock::{HeldLock, Holders, KeyState, Leader, LockPage, Status, Token, Waiters};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -32,15 +32,8 @@ pub(crate) fn token(number: u64) -> PyResult<Token> {
 
 pub(crate) fn key_state(state: KeyState) -> impl Value {
     match state {
-        KeyState::Held(lock) => (
-            true,
-            lock.waiters,
-            Some(lock.token.get()),
-            Some(lock.remaining.as_secs_f64()),
-            client_name(lock.name),
-            Some(lock.address),
-        ),
-        KeyState::Free { waiters, .. } => (false, waiters, None, None, None, None),
+        KeyState::Held(lock) => (lock.waiters, Some(held_lock(lock))),
+        KeyState::Free { waiters, .. } => (waiters, None),
         _ => unreachable!("unhandled key state {state:?}"),
     }
 }
@@ -52,9 +45,20 @@ pub(crate) fn waiters(waiters: Waiters) -> impl Value {
             waiter.waited.as_secs_f64(),
             client_name(waiter.name),
             waiter.address,
+            waiter.mode.as_str(),
+            waiter.mode.limit(),
         )
     });
     (waiters.count, rows.collect::<Vec<_>>())
+}
+
+pub(crate) fn holders(holders: Holders) -> impl Value {
+    let rows: Vec<_> = holders.first.into_iter().map(held_lock).collect();
+    (holders.count, rows)
+}
+
+pub(crate) fn leader(leader: Option<Leader>) -> impl Value {
+    leader.map(|leader| (leader.value, leader.token.get(), client_name(leader.name)))
 }
 
 pub(crate) fn lock_page(page: LockPage) -> impl Value {
@@ -84,6 +88,10 @@ fn held_lock(lock: HeldLock) -> impl Value {
         lock.waiters,
         client_name(lock.name),
         lock.address,
+        lock.mode.as_str(),
+        lock.mode.limit(),
+        lock.holders,
+        lock.value,
     )
 }
 

@@ -13,8 +13,13 @@ impl Fence {
         Self(fairlock::Fence::new())
     }
 
-    fn check(&self, py: Python<'_>, key: &[u8], token: u64) -> PyResult<()> {
-        let result = self.0.check(key, convert::token(token)?);
+    fn check(&self, py: Python<'_>, key: &[u8], token: u64, shared: bool) -> PyResult<()> {
+        let token = convert::token(token)?;
+        let result = if shared {
+            self.0.check_shared(key, token)
+        } else {
+            self.0.check(key, token)
+        };
         result.map_err(|error| error::from_client(py, &error))
     }
 

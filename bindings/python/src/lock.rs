@@ -94,6 +94,10 @@ impl Lock {
         self.inner.lost_reason().map(LostReason::as_str)
     }
 
+    fn token_for(&self, key: &[u8]) -> Option<u64> {
+        self.inner.token_for(key).map(fairlock::Token::get)
+    }
+
     fn renew(&self, lease: Option<f64>) -> PyResult<Call> {
         let call = match lease {
             Some(lease) => self.inner.renew_for(convert::duration(lease)?),

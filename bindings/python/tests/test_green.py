@@ -50,6 +50,21 @@ assert lock.wait_lost(0.01) is None
 green.spawn(lock.release)
 assert lock.wait_lost() is None and not lock.held
 
+# Lock sets and observers yield.
+with client.lock("b", shared=True):
+    waiter = green.spawn(client.acquire_all, ["a", "b"])
+    until(lambda: client.inspect("b").waiters == 1)
+    waiter.kill()
+    until(lambda: not client.locked("a"))
+election, leaders = client.election("leader"), []
+def observe():
+    for leader in election.observe(): leaders.append(leader and leader.value)
+observer = green.spawn(observe)
+until(lambda: leaders)
+with election.campaign("me"):
+    until(lambda: leaders == [None, "me"])
+    observer.kill()
+
 # Callbacks can use the client, and losses are logged, also after a fork.
 logged = []
 logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))

@@ -109,7 +109,7 @@ def test_all_examples_are_tested() -> None:
 
 
 def test_readme_snippets(address: str) -> None:
-    blocking, asynchronous, decorator, handover, fencing, _ = SNIPPETS
+    blocking, asynchronous, decorator, handover, modes, election, fencing, _ = SNIPPETS
     blocking = blocking.replace("127.0.0.1:7420", address)
     asynchronous = asynchronous.replace("127.0.0.1:7420", address)
     script = f"""
@@ -119,6 +119,8 @@ def write_order(token): print("written")
 {decorator}
 ship(42)
 {handover}
+{modes}
+{election}
 {fencing}
 assert balances["alice"] == 110
 async def write_order(token): print("written")
@@ -127,7 +129,7 @@ async def main():
 asyncio.run(main())
 """
     result = run(script, address)
-    assert (result.returncode, result.stdout, result.stderr) == (0, "written\n" * 4, "")
+    assert (result.returncode, result.stdout, result.stderr) == (0, "written\n" * 6, "")
 
 
 @pytest.mark.parametrize("while_blocking", [False, True])

@@ -10,7 +10,7 @@ are seconds or `timedelta` objects.
 
 from typing import TYPE_CHECKING
 
-from ._blocking import Client, Lock, LockScope
+from ._blocking import Client, Election, Lock, LockScope
 from ._errors import (
     ClientClosed,
     ConnectionFailed,
@@ -29,24 +29,29 @@ from ._fence import Fence
 from ._native import VERSION as __version__
 from ._scope import current_lock
 from ._server import Server
-from ._types import HeldLock, KeyState, LockPage, Status, Waiter, Waiters
+from ._types import Grant, HeldLock, Holders, KeyState, Leader, LockPage, Status, Waiter, Waiters
 
 if TYPE_CHECKING:
-    from ._asyncio import AsyncClient, AsyncLock, AsyncLockScope
+    from ._asyncio import AsyncClient, AsyncElection, AsyncLock, AsyncLockScope
 
 __all__ = [
     "AsyncClient",
+    "AsyncElection",
     "AsyncLock",
     "AsyncLockScope",
     "Client",
     "ClientClosed",
     "ConnectionFailed",
+    "Election",
     "Error",
     "Fence",
     "ForkedClient",
+    "Grant",
     "HeldLock",
+    "Holders",
     "InternalError",
     "KeyState",
+    "Leader",
     "Lock",
     "LockLost",
     "LockPage",
@@ -68,7 +73,7 @@ __all__ = [
 
 def __getattr__(name: str) -> object:
     # Loaded lazily because asyncio is slow to import.
-    if name in ("AsyncClient", "AsyncLock", "AsyncLockScope"):
+    if name in ("AsyncClient", "AsyncElection", "AsyncLock", "AsyncLockScope"):
         from . import _asyncio
 
         globals()[name] = value = getattr(_asyncio, name)

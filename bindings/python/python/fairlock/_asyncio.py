@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 from asyncio import Future, current_task, get_running_loop, shield
+from collections.abc import AsyncGenerator, Iterable
 from types import TracebackType
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from . import _convert, _native, _owner
-from ._base import BaseClient, BaseLock
+from ._base import BaseClient, BaseElection, BaseLock
 from ._dispatcher import Dispatcher
 from ._event_loop import get_dispatcher, lost_future, run
 from ._scope import BaseLockScope, Scope
-from ._types import Duration, Key, KeyFunction, KeyState, LockPage, OnLost, Status, Waiters
+from ._types import (
+    Duration,
+    Holders,
+    Key,
+    KeyFunction,
+    KeysFunction,
+    KeyState,
+    Leader,
+    LockPage,
+    OnLost,
+    Status,
+    Waiters,
+)
 
 
 class _AsyncScope(Scope):
@@ -53,6 +66,10 @@ class AsyncLock(BaseLock, _AsyncScope):
         """
         return await run(self._handle.release())
 
+    async def resign(self) -> bool:
+        """End a leadership from `AsyncElection.campaign`. The same as `release`."""
+        return await self.release()
+
     async def wait_lost(self) -> str | None:
         """Wait until the lock is lost and return `lost_reason`, or `None` once it is released.
 
@@ -83,7 +100,9 @@ class AsyncLockScope(BaseLockScope, _AsyncScope):
         owner, task = _owner.current(), id(current_task())
         lock: AsyncLock | None = self._outer_lock(owner, task)
         if lock is None:
-            lock = AsyncLock(self._client, await run(self._acquire()), self._key, self._on_lost)
+            lock = AsyncLock(
+                self._client, await run(self._acquire()), self._key, self._options, self._on_lost
+            )
         self._enter(_native.Entry(lock, lock._handle, self._raise_on_lost, None), owner, task)
         return lock
 
@@ -97,6 +116,42 @@ class AsyncLockScope(BaseLockScope, _AsyncScope):
                 f"'AsyncLockScope' object has no attribute {name!r}; to get a lock, "
                 "use `async with client.lock(...) as lock:` or `await client.acquire(...)`"
             )
+
+
+class AsyncElection(BaseElection):
+    """A leader election from `AsyncClient.election`. See `Election`."""
+
+    __slots__ = ()
+
+    def campaign(
+        self,
+        value: str | bytes,
+        *,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+        raise_on_lost: bool = True,
+    ) -> AsyncLockScope:
+        """Return a scope that waits for leadership and resigns at exit. See `Election.campaign`."""
+        value = _convert.encode(value, "value")
+        options = _convert.acquire_options(
+            lease, True, max_hold, on_lost, wait=wait, blocking=blocking, value=value
+        )
+        return AsyncLockScope(self._client, self._key, options, on_lost, False, raise_on_lost)
+
+    async def leader(self) -> Leader | None:
+        """Return the current leader, if any. Requires the `inspect` permission."""
+        return _convert.leader(await run(self._client.leader(self._encoded)))
+
+    async def observe(self) -> AsyncGenerator[Leader | None, None]:
+        """Yield the current leader or `None`, and then each change. See `Election.observe`."""
+        leader = await self.leader()
+        while True:
+            yield leader
+            known = None if leader is None else leader.token
+            leader = _convert.leader(await run(self._client.leader_changed(self._encoded, known)))
 
 
 class AsyncClient(BaseClient):
@@ -120,6 +175,8 @@ class AsyncClient(BaseClient):
         self,
         key: Key | KeyFunction,
         *,
+        shared: bool = False,
+        limit: int | None = None,
         lease: Duration | None = None,
         wait: Duration | None = None,
         blocking: bool = True,
@@ -132,14 +189,72 @@ class AsyncClient(BaseClient):
     ) -> AsyncLockScope:
         """Return an `async with` context manager or a decorator. See `Client.lock`."""
         options = _convert.acquire_options(
-            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking
+            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking, shared, limit
         )
         return AsyncLockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
+
+    def semaphore(
+        self,
+        key: Key | KeyFunction,
+        limit: int,
+        *,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        keep_alive: bool | None = None,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+        reentrant: bool = False,
+        raise_on_lost: bool = True,
+    ) -> AsyncLockScope:
+        """Return a scope that holds one of `limit` permits. See `Client.semaphore`."""
+        options = _convert.acquire_options(
+            lease,
+            keep_alive,
+            max_hold,
+            on_lost,
+            min_hold,
+            wait,
+            blocking,
+            limit=_convert.permits(limit),
+        )
+        return AsyncLockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
+
+    def lock_all(
+        self,
+        keys: Iterable[Key] | KeysFunction,
+        *,
+        shared: bool = False,
+        limit: int | None = None,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        keep_alive: bool | None = None,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+        reentrant: bool = False,
+        raise_on_lost: bool = True,
+    ) -> AsyncLockScope:
+        """Like `lock`, but for 1 to 1,024 keys. See `Client.lock_all`."""
+        options = _convert.acquire_options(
+            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking, shared, limit
+        )
+        return AsyncLockScope(
+            self._handle, _convert.scope_keys(keys), options, on_lost, reentrant, raise_on_lost
+        )
+
+    def election(self, key: Key) -> AsyncElection:
+        """Return the leader election for `key`. Does not contact the server."""
+        return AsyncElection(self._handle, key)
 
     async def acquire(
         self,
         key: Key,
         *,
+        shared: bool = False,
+        limit: int | None = None,
         lease: Duration | None = None,
         wait: Duration | None = None,
         blocking: bool = True,
@@ -155,15 +270,17 @@ class AsyncClient(BaseClient):
         are passed to the loop's exception handler.
         """
         options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking
+            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking, shared, limit
         )
         handle = await run(self._handle.acquire(_convert.encode(key), options))
-        return AsyncLock(self._handle, handle, key, on_lost)._retain()
+        return AsyncLock(self._handle, handle, key, options, on_lost)._retain()
 
     async def try_acquire(
         self,
         key: Key,
         *,
+        shared: bool = False,
+        limit: int | None = None,
         lease: Duration | None = None,
         keep_alive: bool = False,
         min_hold: Duration | None = None,
@@ -171,9 +288,61 @@ class AsyncClient(BaseClient):
         on_lost: OnLost | None = None,
     ) -> AsyncLock | None:
         """Like `acquire`, but return `None` instead of waiting if the key is not free."""
-        options = _convert.acquire_options(lease, keep_alive or False, max_hold, on_lost, min_hold)
+        options = _convert.acquire_options(
+            lease, keep_alive or False, max_hold, on_lost, min_hold, shared=shared, limit=limit
+        )
         handle = await run(self._handle.try_acquire(_convert.encode(key), options))
-        return None if handle is None else AsyncLock(self._handle, handle, key, on_lost)._retain()
+        return (
+            None
+            if handle is None
+            else AsyncLock(self._handle, handle, key, options, on_lost)._retain()
+        )
+
+    async def acquire_all(
+        self,
+        keys: Iterable[Key],
+        *,
+        shared: bool = False,
+        limit: int | None = None,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        keep_alive: bool = False,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+    ) -> AsyncLock:
+        """Like `acquire`, but for a set of keys. See `Client.lock_all`."""
+        keys = _convert.key_set(keys)
+        options = _convert.acquire_options(
+            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking, shared, limit
+        )
+        handle = await run(self._handle.acquire(_convert.encode_keys(keys), options))
+        return AsyncLock(self._handle, handle, keys, options, on_lost)._retain()
+
+    async def try_acquire_all(
+        self,
+        keys: Iterable[Key],
+        *,
+        shared: bool = False,
+        limit: int | None = None,
+        lease: Duration | None = None,
+        keep_alive: bool = False,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+    ) -> AsyncLock | None:
+        """Like `try_acquire`, but for a set of keys. See `Client.lock_all`."""
+        keys = _convert.key_set(keys)
+        options = _convert.acquire_options(
+            lease, keep_alive or False, max_hold, on_lost, min_hold, shared=shared, limit=limit
+        )
+        handle = await run(self._handle.try_acquire(_convert.encode_keys(keys), options))
+        return (
+            None
+            if handle is None
+            else AsyncLock(self._handle, handle, keys, options, on_lost)._retain()
+        )
 
     async def attach(
         self,
@@ -188,14 +357,14 @@ class AsyncClient(BaseClient):
         """Take over a detached lock, or raise `LockLost`. See `Client.attach`."""
         options = _convert.acquire_options(lease, keep_alive or False, max_hold, on_lost)
         call = self._handle.attach(_convert.encode(key), _convert.token(token), options)
-        return AsyncLock(self._handle, await run(call), key, on_lost)._retain()
+        return AsyncLock(self._handle, await run(call), key, options, on_lost)._retain()
 
     async def locked(self, key: Key) -> bool:
         """Return whether any client holds the key. The answer can be outdated when it arrives."""
         return await run(self._handle.locked(_convert.encode(key)))
 
     async def force_release(self, key: Key) -> bool:
-        """Release the key's current grant. See `Client.force_release`."""
+        """Release the key's holders. See `Client.force_release`."""
         return await run(self._handle.force_release(_convert.encode(key)))
 
     async def release(self, key: Key, token: int) -> bool:
@@ -211,7 +380,12 @@ class AsyncClient(BaseClient):
 
     async def inspect(self, key: Key) -> KeyState:
         """Return the key's holder and queue length."""
-        return KeyState(*await run(self._handle.inspect(_convert.encode(key))))
+        return _convert.key_state(*await run(self._handle.inspect(_convert.encode(key))))
+
+    async def holders(self, key: Key, *, limit: int = _native.DEFAULT_ROWS) -> Holders:
+        """Return the key's number of holders and the first `limit` of them (default: 1000)."""
+        call = self._handle.holders(_convert.encode(key), _convert.limit(limit))
+        return _convert.holders(*await run(call))
 
     async def waiters(self, key: Key, *, limit: int = _native.DEFAULT_ROWS) -> Waiters:
         """Return the key's queue length and its first `limit` waiters (default: 1000)."""

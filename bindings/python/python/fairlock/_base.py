@@ -2,13 +2,13 @@
 
 import sys
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Literal, TypeVar
 
 from . import _callbacks, _convert, _native, _owner
 from ._dispatcher import Dispatcher
 from ._scope import Scope
-from ._types import Duration, Key, OnLost, StrPath
+from ._types import Duration, Grant, Key, KeySet, OnLost, StrPath
 
 L = TypeVar("L", bound="BaseLock")
 
@@ -87,6 +87,18 @@ class BaseClient:
         return f"<fairlock.{type(self).__name__} {','.join(self._handle.servers)}{suffix}>"
 
 
+class BaseElection:
+    __slots__ = ("_client", "_encoded", "_key")
+
+    def __init__(self, client: _native.Client, key: Key) -> None:
+        self._client = client
+        self._key = key
+        self._encoded = _convert.encode(key)
+
+    def __repr__(self) -> str:
+        return f"<fairlock.{type(self).__name__} {self._key!r}>"
+
+
 class _DiscardWarning:
     """Warns if its lock is garbage collected while held.
 
@@ -94,7 +106,7 @@ class _DiscardWarning:
     Python code.
     """
 
-    def __init__(self, handle: _native.Lock, key: Key) -> None:
+    def __init__(self, handle: _native.Lock, key: Key | KeySet) -> None:
         self._handle = handle
         self._key = key
 
@@ -110,14 +122,20 @@ class _DiscardWarning:
 
 
 class BaseLock(Scope):
-    __slots__ = ("_client", "_handle", "_key", "_warning")
+    __slots__ = ("_client", "_handle", "_key", "_options", "_warning")
 
     def __init__(
-        self, client: _native.Client, handle: _native.Lock, key: Key, on_lost: OnLost | None
+        self,
+        client: _native.Client,
+        handle: _native.Lock,
+        key: Key | KeySet,
+        options: _convert.AcquireOptions,
+        on_lost: OnLost | None,
     ) -> None:
         self._client = client
         self._handle = handle
         self._key = key
+        self._options = options
         # The process may have been forked or monkey-patched since the client was created.
         _callbacks.start_logging()
         if on_lost is not None:
@@ -156,14 +174,30 @@ class BaseLock(Scope):
         """Stop managing the lock without releasing it, and return its token.
 
         Renewal stops, and neither scope exit, `close()` nor process exit releases the lock. Pass
-        the token to `Client.attach`, in any process, before the lease expires.
+        the token to `Client.attach`, in any process, before the lease expires. The keys of a set
+        are attached one by one, each with `lock[key].token`.
         """
         return self._handle.detach()
 
     @property
     def key(self) -> Key:
-        """The key, as passed to `acquire`."""
-        return self._key
+        """The key, as passed to `acquire`. For a set, `key` and `token` describe the first key."""
+        return self.keys[0]
+
+    @property
+    def keys(self) -> tuple[Key, ...]:
+        """The keys of a set in the order of acquisition, or the key of a single lock."""
+        return self._key if isinstance(self._key, KeySet) else (self._key,)
+
+    def __iter__(self) -> Iterator[Key]:
+        return iter(self.keys)
+
+    def __getitem__(self, key: Key) -> Grant:
+        """Return the grant for one of `keys`, or raise `KeyError`: `locks["a"].token`."""
+        token = self._handle.token_for(_convert.encode(key))
+        if token is None:
+            raise KeyError(key)
+        return Grant(key, token)
 
     @property
     def token(self) -> int:
@@ -198,4 +232,4 @@ class BaseLock(Scope):
 
     def __repr__(self) -> str:
         state = "held" if self.held else "not held"
-        return f"<fairlock.{type(self).__name__} {self.key!r} token {self.token} {state}>"
+        return f"<fairlock.{type(self).__name__} {self._key!r} token {self.token} {state}>"

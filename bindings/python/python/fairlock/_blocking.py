@@ -4,14 +4,27 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING, Any
 
 from . import _callbacks, _convert, _green, _native, _owner
-from ._base import BaseClient, BaseLock
+from ._base import BaseClient, BaseElection, BaseLock
 from ._dispatcher import Dispatcher
 from ._green import run
 from ._scope import BaseLockScope
-from ._types import Duration, Key, KeyFunction, KeyState, LockPage, OnLost, Status, Waiters
+from ._types import (
+    Duration,
+    Holders,
+    Key,
+    KeyFunction,
+    KeysFunction,
+    KeyState,
+    Leader,
+    LockPage,
+    OnLost,
+    Status,
+    Waiters,
+)
 
 
 class Lock(BaseLock):
@@ -44,6 +57,10 @@ class Lock(BaseLock):
             ForkedClient: The lock belongs to the parent process.
         """
         return run(self._handle.release())
+
+    def resign(self) -> bool:
+        """End a leadership from `Election.campaign`. The same as `release`."""
+        return self.release()
 
     def wait_lost(self, timeout: Duration | None = None) -> str | None:
         """Wait until the lock is lost and return `lost_reason`.
@@ -94,7 +111,7 @@ class LockScope(BaseLockScope):
                 if self._on_lost is not None:
                     _start_callbacks()
                 handle = run(self._acquire())
-                lock = Lock(self._client, handle, self._key, self._on_lost)
+                lock = Lock(self._client, handle, self._key, self._options, self._on_lost)
             entry = lock._new_entry(self._raise_on_lost)
             self._enter(entry, owner, 0)
             return lock
@@ -112,6 +129,63 @@ class LockScope(BaseLockScope):
                 f"'LockScope' object has no attribute {name!r}; "
                 "to get a lock, use `with client.lock(...) as lock:` or `client.acquire(...)`"
             )
+
+
+class Election(BaseElection):
+    """A leader election from `Client.election`. See "Elections" in docs/semantics.md.
+
+        with client.election("scheduler").campaign("10.0.0.5:80") as term:
+            while term.wait_lost(timeout=1) is None:
+                schedule_jobs(term.token)
+
+    The leader holds an exclusive lock and can lose it like any holder, so it must fence its writes.
+    """
+
+    __slots__ = ()
+
+    def campaign(
+        self,
+        value: str | bytes,
+        *,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+        raise_on_lost: bool = True,
+    ) -> LockScope:
+        """Return a scope that waits for leadership and resigns at exit.
+
+        The leadership is always renewed. See `Client.lock` for the other arguments and errors.
+
+        Args:
+            value: Up to 512 bytes for observers, such as the candidate's address.
+            lease: Seconds for which a crashed leader can go unreplaced. Default: 30; at least 1.
+        """
+        value = _convert.encode(value, "value")
+        options = _convert.acquire_options(
+            lease, True, max_hold, on_lost, wait=wait, blocking=blocking, value=value
+        )
+        return LockScope(self._client, self._key, options, on_lost, False, raise_on_lost)
+
+    def leader(self) -> Leader | None:
+        """Return the current leader, if any. Requires the `inspect` permission."""
+        return _convert.leader(run(self._client.leader(self._encoded)))
+
+    def observe(self) -> Generator[Leader | None, None, None]:
+        """Yield the current leader or `None`, and then each change.
+
+            for leader in election.observe(): ...
+
+        The server pushes changes. Leaders that come and go while the loop's body runs are skipped.
+        After the first result, the iterator keeps retrying through outages. It ends only with
+        `Refused` or `ClientClosed`, or when a wait is interrupted or cancelled.
+        """
+        leader = self.leader()
+        while True:
+            yield leader
+            known = None if leader is None else leader.token
+            leader = _convert.leader(run(self._client.leader_changed(self._encoded, known)))
 
 
 class Client(BaseClient):
@@ -135,6 +209,8 @@ class Client(BaseClient):
         self,
         key: Key | KeyFunction,
         *,
+        shared: bool = False,
+        limit: int | None = None,
         lease: Duration | None = None,
         wait: Duration | None = None,
         blocking: bool = True,
@@ -164,18 +240,92 @@ class Client(BaseClient):
             raise_on_lost: Whether exit raises `LockLost`.
 
         Raises:
-            WouldDeadlock: On entry, if there is such an enclosing scope and `reentrant` is false.
+            WouldDeadlock: On entry, if there is such an enclosing scope and `reentrant` is false,
+                or it has another mode or another set of keys.
             LockLost: On exit, if the lock was lost and the body raised no exception.
         """
         options = _convert.acquire_options(
-            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking
+            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking, shared, limit
         )
         return LockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
+
+    def semaphore(
+        self,
+        key: Key | KeyFunction,
+        limit: int,
+        *,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        keep_alive: bool | None = None,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+        reentrant: bool = False,
+        raise_on_lost: bool = True,
+    ) -> LockScope:
+        """Return a scope that holds one of `limit` permits.
+
+            with client.semaphore("gpu", limit=4): ...
+
+        This is `lock(key, limit=limit)`. Permits are held concurrently, so their tokens cannot
+        fence a single resource. See "Shared locks and semaphores" in docs/semantics.md.
+        """
+        options = _convert.acquire_options(
+            lease,
+            keep_alive,
+            max_hold,
+            on_lost,
+            min_hold,
+            wait,
+            blocking,
+            limit=_convert.permits(limit),
+        )
+        return LockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
+
+    def lock_all(
+        self,
+        keys: Iterable[Key] | KeysFunction,
+        *,
+        shared: bool = False,
+        limit: int | None = None,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        keep_alive: bool | None = None,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+        reentrant: bool = False,
+        raise_on_lost: bool = True,
+    ) -> LockScope:
+        """Like `lock`, but for 1 to 1,024 keys.
+
+            with client.lock_all(["a", "b"], wait=5) as locks:
+                transfer(locks["a"].token, locks["b"].token)
+
+        The keys are deduplicated and acquired in sorted order, so sets cannot deadlock with each
+        other. `wait` is one budget for all keys. A call that fails or is interrupted releases the
+        keys that it has. The result is one `Lock` for the whole set, and losing any key loses it.
+        See "Lock sets" in docs/semantics.md.
+        """
+        options = _convert.acquire_options(
+            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking, shared, limit
+        )
+        return LockScope(
+            self._handle, _convert.scope_keys(keys), options, on_lost, reentrant, raise_on_lost
+        )
+
+    def election(self, key: Key) -> Election:
+        """Return the leader election for `key`. Does not contact the server."""
+        return Election(self._handle, key)
 
     def acquire(
         self,
         key: Key,
         *,
+        shared: bool = False,
+        limit: int | None = None,
         lease: Duration | None = None,
         wait: Duration | None = None,
         blocking: bool = True,
@@ -190,6 +340,9 @@ class Client(BaseClient):
 
         Args:
             key: 1 to 512 bytes. A `str` is encoded as UTF-8.
+            shared: Take a read lock, which other readers can hold too. It never overtakes a waiting
+                writer and cannot be upgraded.
+            limit: Take one of this many permits of a semaphore. Excludes `shared`.
             lease: Seconds until the lock expires unless it is renewed. Default: 30.
             wait: Maximum seconds to wait, including retries. `None` (the default), infinity and 0
                 all mean no limit.
@@ -206,20 +359,23 @@ class Client(BaseClient):
 
         Raises:
             WaitTimeout: The lock was not granted within `wait`.
+            Refused: With the code `conflict`, if the key is in use with a different `limit`.
             TypeError, ValueError: An argument is invalid.
         """
         options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking
+            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking, shared, limit
         )
         if on_lost is not None:
             _start_callbacks()
         handle = run(self._handle.acquire(_convert.encode(key), options))
-        return Lock(self._handle, handle, key, on_lost)._retain()
+        return Lock(self._handle, handle, key, options, on_lost)._retain()
 
     def try_acquire(
         self,
         key: Key,
         *,
+        shared: bool = False,
+        limit: int | None = None,
         lease: Duration | None = None,
         keep_alive: bool = False,
         min_hold: Duration | None = None,
@@ -227,11 +383,63 @@ class Client(BaseClient):
         on_lost: OnLost | None = None,
     ) -> Lock | None:
         """Like `acquire`, but return `None` instead of waiting if the key is not free."""
-        options = _convert.acquire_options(lease, keep_alive or False, max_hold, on_lost, min_hold)
+        options = _convert.acquire_options(
+            lease, keep_alive or False, max_hold, on_lost, min_hold, shared=shared, limit=limit
+        )
         if on_lost is not None:
             _start_callbacks()
         handle = run(self._handle.try_acquire(_convert.encode(key), options))
-        return None if handle is None else Lock(self._handle, handle, key, on_lost)._retain()
+        return (
+            None if handle is None else Lock(self._handle, handle, key, options, on_lost)._retain()
+        )
+
+    def acquire_all(
+        self,
+        keys: Iterable[Key],
+        *,
+        shared: bool = False,
+        limit: int | None = None,
+        lease: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        keep_alive: bool = False,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+    ) -> Lock:
+        """Like `acquire`, but for a set of keys. See `Client.lock_all`."""
+        keys = _convert.key_set(keys)
+        options = _convert.acquire_options(
+            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking, shared, limit
+        )
+        if on_lost is not None:
+            _start_callbacks()
+        handle = run(self._handle.acquire(_convert.encode_keys(keys), options))
+        return Lock(self._handle, handle, keys, options, on_lost)._retain()
+
+    def try_acquire_all(
+        self,
+        keys: Iterable[Key],
+        *,
+        shared: bool = False,
+        limit: int | None = None,
+        lease: Duration | None = None,
+        keep_alive: bool = False,
+        min_hold: Duration | None = None,
+        max_hold: Duration | None = None,
+        on_lost: OnLost | None = None,
+    ) -> Lock | None:
+        """Like `try_acquire`, but for a set of keys. See `Client.lock_all`."""
+        keys = _convert.key_set(keys)
+        options = _convert.acquire_options(
+            lease, keep_alive or False, max_hold, on_lost, min_hold, shared=shared, limit=limit
+        )
+        if on_lost is not None:
+            _start_callbacks()
+        handle = run(self._handle.try_acquire(_convert.encode_keys(keys), options))
+        return (
+            None if handle is None else Lock(self._handle, handle, keys, options, on_lost)._retain()
+        )
 
     def attach(
         self,
@@ -256,14 +464,14 @@ class Client(BaseClient):
         if on_lost is not None:
             _start_callbacks()
         call = self._handle.attach(_convert.encode(key), _convert.token(token), options)
-        return Lock(self._handle, run(call), key, on_lost)._retain()
+        return Lock(self._handle, run(call), key, options, on_lost)._retain()
 
     def locked(self, key: Key) -> bool:
         """Return whether any client holds the key. The answer can be outdated when it arrives."""
         return run(self._handle.locked(_convert.encode(key)))
 
     def force_release(self, key: Key) -> bool:
-        """Release the key's current grant, ignoring `min_hold`. Return `False` if there is none.
+        """Release the key's holders, ignoring `min_hold`. Return `False` if there is none.
 
         The holder is not notified until its next renewal or release. See "Leases" and
         "Authorization" in docs/semantics.md.
@@ -289,7 +497,12 @@ class Client(BaseClient):
 
     def inspect(self, key: Key) -> KeyState:
         """Return the key's holder and queue length."""
-        return KeyState(*run(self._handle.inspect(_convert.encode(key))))
+        return _convert.key_state(*run(self._handle.inspect(_convert.encode(key))))
+
+    def holders(self, key: Key, *, limit: int = _native.DEFAULT_ROWS) -> Holders:
+        """Return the key's number of holders and the first `limit` of them (default: 1000)."""
+        call = self._handle.holders(_convert.encode(key), _convert.limit(limit))
+        return _convert.holders(*run(call))
 
     def waiters(self, key: Key, *, limit: int = _native.DEFAULT_ROWS) -> Waiters:
         """Return the key's queue length and its first `limit` waiters (default: 1000)."""

@@ -7,14 +7,32 @@ import math
 import operator
 import os
 import reprlib
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from typing import Any
 
-from ._types import Duration, HeldLock, Key, LockPage, OnLost, StrPath, Waiter, Waiters
+from ._types import (
+    Duration,
+    HeldLock,
+    Holders,
+    Key,
+    KeySet,
+    KeysFunction,
+    KeyState,
+    Leader,
+    LockPage,
+    OnLost,
+    StrPath,
+    Waiter,
+    Waiters,
+)
 
-# (lease, wait, blocking, keep_alive, min_hold, max_hold), as in `src/client.rs`
-AcquireOptions = tuple[float | None, float | None, bool, bool | None, float | None, float | None]
+# (shared, limit, value), or None for a plain exclusive lock
+ModeOptions = tuple[bool, int | None, bytes] | None
+# (lease, wait, blocking, keep_alive, min_hold, max_hold, mode), as in `src/client.rs`
+AcquireOptions = tuple[
+    float | None, float | None, bool, bool | None, float | None, float | None, ModeOptions
+]
 
 _CO_COROUTINE = 0x80  # inspect.CO_COROUTINE, without the cost of importing inspect
 
@@ -31,6 +49,25 @@ def encode(value: str | bytes, name: str = "key") -> bytes:
     if isinstance(value, bytes):
         return value
     raise _type_error(name, "str or bytes", value)
+
+
+def key_set(keys: Iterable[Key]) -> KeySet:
+    if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+        raise _type_error("keys", "a list of keys", keys)
+    unique = {encode(key): key for key in keys}
+    return KeySet(unique[encoded] for encoded in sorted(unique))
+
+
+def scope_keys(keys: Iterable[Key] | KeysFunction) -> KeySet | Callable[..., KeySet]:
+    if callable(keys):
+        return lambda *args, **kwargs: key_set(keys(*args, **kwargs))
+    return key_set(keys)
+
+
+def encode_keys(key: Key | KeySet) -> bytes | list[bytes]:
+    if isinstance(key, str):
+        return key.encode()
+    return [encode(each) for each in key] if isinstance(key, KeySet) else encode(key)
 
 
 def seconds(value: Duration, name: str) -> float:
@@ -94,6 +131,12 @@ def limit(value: int) -> int:
     return _positive_int(value, "limit", 100_000)
 
 
+def permits(value: int) -> int:
+    if isinstance(value, bool):
+        raise _type_error("limit", "int", value)
+    return _positive_int(value, "limit", 2**32 - 1)
+
+
 def addresses(value: str | Sequence[str], name: str) -> list[str]:
     if isinstance(value, str):
         return [value]
@@ -113,6 +156,9 @@ def acquire_options(
     min_hold: Duration | None = None,
     wait: Duration | None = None,
     blocking: bool = True,
+    shared: bool = False,
+    limit: int | None = None,
+    value: bytes = b"",
 ) -> AcquireOptions:
     if on_lost is not None:
         _check_on_lost(on_lost)
@@ -120,6 +166,9 @@ def acquire_options(
         raise ValueError(f"wait cannot be combined with blocking=False, got {wait}")
     if isinstance(wait, bool):
         raise TypeError(f"wait must be a duration, got {wait}; did you mean blocking={wait}?")
+    mode = None
+    if shared is not False or limit is not None or value:
+        mode = (flag(shared, "shared"), None if limit is None else permits(limit), value)
     return (
         None if lease is None else seconds(lease, "lease"),
         None if wait is None else time_limit(wait, "wait"),
@@ -127,6 +176,7 @@ def acquire_options(
         None if keep_alive is None else flag(keep_alive, "keep_alive"),
         None if min_hold is None else seconds(min_hold, "min_hold"),
         None if max_hold is None else seconds(max_hold, "max_hold"),
+        mode,
     )
 
 
@@ -155,10 +205,31 @@ def decode_key(key: bytes) -> Key:
         return key
 
 
+def _held_lock(row: tuple[Any, ...]) -> HeldLock:
+    key, *fields, value = row
+    return HeldLock._make((decode_key(key), *fields, value and decode_key(value)))
+
+
+def key_state(waiters: int, row: tuple[Any, ...] | None) -> KeyState:
+    if row is None:
+        return KeyState(False, waiters, None, None, None, None, None, None, 0, None)
+    fields = _held_lock(row)._asdict()
+    del fields["key"]
+    return KeyState(held=True, **fields)
+
+
+def holders(total: int, rows: list[tuple[Any, ...]]) -> Holders:
+    return Holders(total, [_held_lock(row) for row in rows])
+
+
+def leader(row: tuple[Any, ...] | None) -> Leader | None:
+    return None if row is None else Leader(decode_key(row[0]), *row[1:])
+
+
 def waiters(total: int, rows: list[tuple[Any, ...]]) -> Waiters:
     return Waiters(total, [Waiter(*row) for row in rows])
 
 
 def lock_page(rows: list[tuple[Any, ...]], next_key: bytes | None) -> LockPage:
-    locks = [HeldLock(decode_key(key), *fields) for key, *fields in rows]
+    locks = [_held_lock(row) for row in rows]
     return LockPage(locks, None if next_key is None else decode_key(next_key))

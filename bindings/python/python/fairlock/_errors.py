@@ -16,7 +16,7 @@ class WaitTimeout(Error, TimeoutError):
 
 
 class WouldDeadlock(Error, RuntimeError):
-    """A thread, greenlet or task nested two scopes for one key without `reentrant=True`."""
+    """A thread, greenlet or task nested two scopes for one key that cannot share a lock."""
 
 
 class ConnectionFailed(Error, ConnectionError):
@@ -27,7 +27,7 @@ class Refused(Error):
     """The server rejected the request."""
 
     code: str
-    """The protocol error code, such as `auth`, `denied`, `busy` or `version`."""
+    """The protocol error code, such as `auth`, `denied`, `busy`, `conflict` or `version`."""
 
     def __init__(self, message: str = "", code: str = "") -> None:
         super().__init__(message)

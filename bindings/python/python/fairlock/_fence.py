@@ -23,9 +23,15 @@ class Fence:
     def __init__(self) -> None:
         self._handle = _native.Fence()
 
-    def check(self, key: Key, token: int) -> None:
-        """Record `token`, or raise `StaleToken` if a higher one was recorded for `key`."""
-        self._handle.check(_convert.encode(key), _convert.token(token))
+    def check(self, key: Key, token: int, shared: bool = False) -> None:
+        """Record `token`, or raise `StaleToken` if a higher one was recorded for `key`.
+
+        Pass `shared=True` for a shared lock. A reader is compared only with writers, but its token
+        fences off earlier writers. A semaphore's permits cannot fence a single resource.
+        """
+        self._handle.check(
+            _convert.encode(key), _convert.token(token), _convert.flag(shared, "shared")
+        )
 
     def highest(self, key: Key) -> int | None:
         """Return the highest token recorded for `key`, if any."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from . import _convert, _native
 from ._errors import WouldDeadlock
-from ._types import Key, KeyFunction, OnLost
+from ._types import Key, KeySet, OnLost
 
 if TYPE_CHECKING:
     from ._asyncio import AsyncLock
@@ -72,7 +72,7 @@ class BaseLockScope(Scope):
     def __init__(
         self,
         client: _native.Client,
-        key: Key | KeyFunction,
+        key: Key | KeySet | Callable[..., Key | KeySet],
         options: _convert.AcquireOptions,
         on_lost: OnLost | None,
         reentrant: bool,
@@ -80,7 +80,7 @@ class BaseLockScope(Scope):
     ) -> None:
         self._client = client
         self._key: Any = key
-        self._encoded = None if callable(key) else _convert.encode(key)
+        self._encoded = None if callable(key) else _convert.encode_keys(key)
         self._options = options
         self._on_lost = on_lost
         self._reentrant = reentrant is not False and _convert.flag(reentrant, "reentrant")
@@ -99,17 +99,24 @@ class BaseLockScope(Scope):
                 continue
             if task and outer_task and task != outer_task:
                 continue
-            if _convert.encode(lock.key) != self._encoded or not (lock.held or lock.lost_reason):
+            wanted = self._encoded if isinstance(self._encoded, list) else [self._encoded]
+            common = [key for key in wanted if key and lock._handle.token_for(key)]
+            if not common or not (lock.held or lock.lost_reason):
                 continue
-            if self._reentrant and task == outer_task:
-                lock.check()
-                return lock
-            if task == outer_task:
+            if task != outer_task:
+                hint = "blocking and asyncio scopes cannot share it"
+            elif lock._options[-1] != self._options[-1]:
+                hint = "it cannot be reentered in another mode"
+            elif not len(common) == len(wanted) == len(lock.keys):
+                hint = "overlapping lock sets cannot be nested"
+            elif not self._reentrant:
                 hint = "pass reentrant=True to share it"
             else:
-                hint = "blocking and asyncio scopes cannot share it"
-            error = WouldDeadlock(f"an enclosing scope already has lock {self._key!r}; {hint}")
-            error.key = _convert.decode_key(self._encoded)
+                lock.check()
+                return lock
+            key = _convert.decode_key(common[0])
+            error = WouldDeadlock(f"an enclosing scope already has lock {key!r}; {hint}")
+            error.key = key
             raise error
         return None
 

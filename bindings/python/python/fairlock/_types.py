@@ -1,19 +1,49 @@
 """Type aliases and query results. The field order matches `src/convert.rs`."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 Duration = float | timedelta
 Key = str | bytes
 KeyFunction = Callable[..., Key]
+KeysFunction = Callable[..., Iterable[Key]]
+Mode = Literal["exclusive", "shared", "permit"]
 OnLost = Callable[[str], object]
 StrPath = str | os.PathLike[str]
 
 
+class KeySet(tuple[Key, ...]):
+    """The keys of a lock set, in the order of acquisition."""
+
+    __slots__ = ()
+
+
+class Grant(NamedTuple):
+    """The result of `lock[key]`."""
+
+    key: Key
+    token: int
+    """The fencing token for this key."""
+
+
+class Leader(NamedTuple):
+    """The leader of an `Election`."""
+
+    value: str | bytes
+    """The value passed to `campaign`. A `str` if it is valid UTF-8."""
+    token: int
+    """The fencing token of this leadership."""
+    name: str | None
+    """The leader's client name."""
+
+
 class KeyState(NamedTuple):
-    """The result of `Client.inspect`. The holder's fields are `None` if the key is free."""
+    """The result of `Client.inspect`. The holder's fields are `None` if the key is free.
+
+    With several holders, they describe the latest. `Client.holders` lists them all.
+    """
 
     held: bool
     waiters: int
@@ -25,10 +55,17 @@ class KeyState(NamedTuple):
     """The holder's client name."""
     address: str | None
     """The holder's network address, as seen by the server."""
+    mode: Mode | None
+    limit: int | None
+    """The semaphore's limit, if `mode` is `"permit"`."""
+    holders: int
+    """Number of holders."""
+    value: str | bytes | None
+    """The value that a leader published. A `str` if it is valid UTF-8."""
 
 
 class HeldLock(NamedTuple):
-    """An entry of a `LockPage`. The other fields are as in `KeyState`."""
+    """An entry of a `LockPage` or of `Holders`. The other fields are as in `KeyState`."""
 
     key: Key
     """A `str` if the key is valid UTF-8, otherwise `bytes`."""
@@ -37,6 +74,19 @@ class HeldLock(NamedTuple):
     waiters: int
     name: str | None
     address: str
+    mode: Mode
+    limit: int | None
+    holders: int
+    value: str | bytes | None
+
+
+class Holders(NamedTuple):
+    """The result of `Client.holders`."""
+
+    total: int
+    """Number of holders."""
+    first: list[HeldLock]
+    """Up to `limit` holders, in token order."""
 
 
 class LockPage(NamedTuple):
@@ -57,6 +107,8 @@ class Waiter(NamedTuple):
     """Seconds spent in the queue."""
     name: str | None
     address: str
+    mode: Mode
+    limit: int | None
 
 
 class Waiters(NamedTuple):

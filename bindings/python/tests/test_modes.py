@@ -1,0 +1,137 @@
+"""Shared locks, semaphores, lock sets and elections."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+import fairlock
+from conftest import until
+
+
+def test_readers_share_a_key(client: fairlock.Client, other: fairlock.Client) -> None:
+    with client.lock("k", shared=True) as first, other.acquire("k", shared=True) as second:
+        assert other.try_acquire("k") is None
+        for state in (client.inspect("k"), *client.locks().locks):
+            assert (state.mode, state.limit, state.holders) == ("shared", None, 2)
+        assert [held.token for held in client.holders("k").first] == [first.token, second.token]
+        total, rows = client.holders("k", limit=1)
+        assert (total, len(rows)) == (2, 1)
+    assert (client.inspect("k").mode, client.inspect("k").holders) == (None, 0)
+
+
+def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
+    with ThreadPoolExecutor() as pool:
+        with client.semaphore("k", 2), other.lock("k", limit=2):
+            assert other.try_acquire("k", limit=2) is None
+            with pytest.raises(fairlock.Refused) as refused:
+                other.acquire("k", limit=3)
+            assert (refused.value.code, refused.value.key) == ("conflict", "k")
+            third = pool.submit(other.acquire, "k", limit=2)
+            until(lambda: client.inspect("k").waiters)
+            for row in (client.inspect("k"), client.waiters("k").first[0]):
+                assert (row.mode, row.limit) == ("permit", 2)
+        assert third.result().release()
+
+
+def test_lock_set(client: fairlock.Client, other: fairlock.Client) -> None:
+    scope = client.lock_all(iter(["c", "b", "c"]))
+    with scope as locks:
+        assert (locks.key, list(locks)) == ("b", ["b", "c"])
+        assert locks["c"].token == locks[b"c"].token == other.inspect("c").token
+        with pytest.raises(KeyError):
+            locks["a"]
+        assert other.try_acquire_all(["a", "b"]) is None
+        until(lambda: not client.locked("a"))
+    with pytest.raises(fairlock.LockLost), scope:
+        other.force_release("c")
+    assert not other.locks().locks
+
+
+def test_lock_set_decorator(client: fairlock.Client) -> None:
+    @client.lock_all(lambda source, target: [source, target])
+    def transfer(source: str, target: str) -> object:
+        return fairlock.current_lock().keys
+
+    assert transfer("b", target="a") == ("a", "b")
+
+
+def test_reentry_needs_same_mode(client: fairlock.Client) -> None:
+    modes: list[dict[str, Any]] = [{}, {"shared": True}, {"limit": 2}, {"limit": 3}]
+    for outer in modes:
+        with client.acquire("k", **outer) as lock:
+            for inner in modes:
+                scope = client.lock("k", reentrant=True, **inner)
+                if inner == outer:
+                    with scope as nested:
+                        assert nested is lock
+                else:
+                    with pytest.raises(fairlock.WouldDeadlock, match="another mode"), scope:
+                        pass
+
+
+def test_reentry_needs_same_keys(client: fairlock.Client) -> None:
+    with client.lock_all(["b", "c"]) as locks:
+        with client.lock_all(["c", "b"], reentrant=True) as nested, client.lock_all(["a", "d"]):
+            assert nested is locks
+        for scope in client.lock("c", reentrant=True), client.lock_all(["a", "c"], reentrant=True):
+            with pytest.raises(fairlock.WouldDeadlock, match="overlapping") as error, scope:
+                pass
+            assert error.value.key == "c"
+
+
+@pytest.mark.parametrize(
+    ("scope", "error", "message"),
+    [
+        (lambda c: c.semaphore("k", 0), ValueError, "limit"),
+        (lambda c: c.semaphore("k", 2**32), ValueError, "limit"),
+        (lambda c: c.semaphore("k", None), TypeError, "limit"),
+        (lambda c: c.semaphore("k", True), TypeError, "limit"),
+        (lambda c: c.lock("k", shared=True, limit=2), ValueError, "limit"),
+        (lambda c: c.lock("k", shared="no"), TypeError, "shared"),
+        (lambda c: c.lock(("a", "b")), TypeError, "key"),
+        (lambda c: c.lock_all([]), ValueError, "key"),
+        (lambda c: c.lock_all("ab"), TypeError, "list of keys"),
+        (lambda c: c.election("k").campaign("x" * 513), ValueError, "value"),
+    ],
+)
+def test_invalid_arguments(client: fairlock.Client, scope: Any, error: Any, message: str) -> None:
+    with pytest.raises(error, match=message), scope(client):
+        pass
+
+
+def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
+    election, leaders = client.election("k"), other.election("k").observe()
+    assert next(leaders) is None
+    for value in ("host:80", b"\xff"):
+        with election.campaign(value) as term:
+            assert next(leaders) == election.leader() == (value, term.token, "test client")
+            assert other.inspect("k").value == value
+            assert term.resign()
+            assert next(leaders) is None
+
+
+def test_asyncio(address: str) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client:
+            async with client.lock_all(["b", "a"], shared=True) as locks:
+                assert (await client.holders("b")).first[0].token == locks["b"].token
+                assert await (await client.acquire_all(["a", "b"], shared=True)).release()
+                assert await client.try_acquire_all(["a", "b"]) is None
+                with pytest.raises(fairlock.WouldDeadlock):
+                    async with client.lock("b", reentrant=True):
+                        pass
+            async with client.semaphore("gpu", limit=4):
+                assert (await client.inspect("gpu")).limit == 4
+            election = client.election("k")
+            leaders = election.observe()
+            assert await anext(leaders) is None
+            change = asyncio.ensure_future(anext(leaders))
+            async with election.campaign("me") as term:
+                leader = await change
+                assert leader and (leader.value, leader.token) == ("me", term.token)
+                assert await term.resign()
+                assert await election.leader() is None
+
+    asyncio.run(main())
