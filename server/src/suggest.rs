@@ -17,7 +17,7 @@ const CLIENT_VARIABLES: [&str; 9] = [
 ];
 
 /// The configuration file, and the variables that `run` passes to its command.
-const OTHER_VARIABLES: [&str; 3] = ["config", "key", "token"];
+const OTHER_VARIABLES: [&str; 4] = ["config", "key", "token", "tokens"];
 
 /// Returns the setting whose name is closest to `input`, if any is close.
 pub(crate) fn nearest(input: &str) -> Option<&'static str> {

@@ -18,7 +18,7 @@ use std::num::NonZeroU32;
 /// assert_eq!(mode.to_string(), "permit (limit 4)");
 /// # Ok::<(), std::num::TryFromIntError>(())
 /// ```
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Mode {
     /// The only holder: a mutex, or the writer of a read-write lock.

@@ -21,6 +21,7 @@ cases! {
     ContradictoryPeers PartialHeal FaultDuringMerge
     // Requests
     Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
+    SharedTogether PermitsTogether SetGranted
     // Nodes
     WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
     Promotion Demotion TermAdvance SplitBrain Merge SnapshotResync IncrementalResync

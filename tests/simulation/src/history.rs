@@ -3,7 +3,7 @@
 use crate::fault::Crash;
 use crate::network::Socket;
 use crate::time::Micros;
-use fairlock_protocol::{Key, Token};
+use fairlock_protocol::{Key, Mode, Token};
 use fairlock_state::log::Position;
 
 /// A fault or repair, at the moment when it takes effect.
@@ -54,5 +54,6 @@ pub(crate) struct Connection {
 pub(crate) struct Hold {
     pub(crate) key: Key,
     pub(crate) token: Token,
+    pub(crate) mode: Mode,
     pub(crate) client: usize,
 }

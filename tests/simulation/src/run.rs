@@ -151,6 +151,7 @@ fn compare_replicas(world: &World) -> Result<(), Violation> {
                     grant.token,
                     grant.tag,
                     grant.lease,
+                    grant.mode,
                 )
             })
             .collect();
@@ -182,7 +183,7 @@ fn release_orphans(world: &mut World, active: usize) -> Result<(), Violation> {
 }
 
 fn remaining_keys(node: &Node) -> Option<String> {
-    let (id, keys) = (node.cluster().own_id(), node.engine().stats().keys);
+    let (id, keys) = (node.status().node, node.engine().stats().keys);
     (keys > 0).then(|| format!("{id:?} still has {keys} keys"))
 }
 

@@ -11,23 +11,30 @@ use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock::__internal::session::{AcquireOptions, CallId, Command, LockId, Outcome, Session};
 use fairlock::{Error, ErrorKind, LostReason};
-use fairlock_protocol::{Key, Millis, Wait};
+use fairlock_protocol::{Key, Millis, Mode, Wait};
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 const MAX_CALLS: usize = 4;
+const PERMIT: Mode = Mode::Permit(NonZeroU32::new(2).expect("nonzero"));
 /// How long after its wait an acquire may complete (Clients 7).
 const WAIT_SLACK: Micros = 1060 * MS;
 
 pub(crate) const LONG_PREFIX: &str = "long";
 
 enum Call {
-    Acquire { long: bool, deadline: Micros },
+    Acquire {
+        long: bool,
+        mode: Mode,
+        deadline: Micros,
+    },
     Release(LockId),
     Other,
 }
 
 struct Lock {
-    hold: Hold,
+    /// One for each key of a set.
+    holds: Vec<Hold>,
     valid_until: Micros,
     /// `None` detaches the lock, so that it must stay held without any help from the client.
     release_at: Option<Micros>,
@@ -83,7 +90,9 @@ impl Workload {
             let valid_until = self.clock.time_of(now + usable.as_micros() as u64);
             if status.held && valid_until != lock.valid_until {
                 lock.valid_until = valid_until;
-                cx.checker.hold(cx.now, &lock.hold, valid_until);
+                for hold in &lock.holds {
+                    cx.checker.hold(cx.now, hold, valid_until);
+                }
             }
             done.extend(
                 (self.finishing || lock.release_at.is_none_or(|at| at <= cx.now)).then_some(*id),
@@ -108,13 +117,20 @@ impl Workload {
     fn act(&mut self, cx: &mut Context, session: &mut Session) {
         let (rng, plan, now) = (&mut cx.rng, &cx.plan, self.clock.read(cx.now));
         let long = one_in(rng, 3);
-        let (prefix, count) = if long {
-            (LONG_PREFIX, plan.long_keys)
-        } else {
-            ("key", plan.contended_keys)
+        let mode = match rng.u8(..8) {
+            0 | 1 => Mode::Shared,
+            2 if !long => PERMIT,
+            _ => Mode::Exclusive,
         };
-        let key =
-            Key::encode(format!("{prefix}{}", rng.usize(..count)).as_bytes()).expect("a valid key");
+        let (prefix, count) = match mode {
+            Mode::Permit(_) => ("semaphore", 1),
+            _ if long => (LONG_PREFIX, plan.long_keys),
+            _ => ("key", plan.contended_keys),
+        };
+        let random_key = |rng: &mut fastrand::Rng| {
+            Key::encode(format!("{prefix}{}", rng.usize(..count)).as_bytes()).expect("a valid key")
+        };
+        let key = random_key(rng);
         let (command, call) = match (rng.u8(..10), rng.choice(self.locks.keys())) {
             (0, _) => {
                 if let Some(call) = rng.choice(self.calls.keys()) {
@@ -143,7 +159,7 @@ impl Workload {
                     Millis(rng.u64(plan.lease_ms.clone()))
                 };
                 let options = AcquireOptions {
-                    mode: Default::default(),
+                    mode,
                     value: None,
                     lease,
                     wait,
@@ -151,9 +167,21 @@ impl Workload {
                     min_hold: (!long && one_in(rng, 10)).then(|| Millis(rng.u64(1..2000))),
                     max_hold: None,
                 };
+                let second = random_key(rng);
+                let command = if !long && second != key && one_in(rng, 4) {
+                    let mut keys = vec![key, second];
+                    keys.sort();
+                    Command::AcquireAll { keys, options }
+                } else {
+                    Command::Acquire { key, options }
+                };
                 (
-                    Command::Acquire { key, options },
-                    Call::Acquire { long, deadline },
+                    command,
+                    Call::Acquire {
+                        long,
+                        mode,
+                        deadline,
+                    },
                 )
             }
         };
@@ -163,12 +191,14 @@ impl Workload {
     fn release(&mut self, cx: &mut Context, session: &mut Session, lock: LockId) {
         let now = self.clock.read(cx.now);
         let Lock {
-            hold, release_at, ..
+            holds, release_at, ..
         } = self.locks.remove(&lock).expect("a held lock");
         if release_at.is_none() {
             return session.detach_lock(lock, now);
         }
-        cx.checker.release(cx.now, &hold);
+        for hold in &holds {
+            cx.checker.release(cx.now, hold);
+        }
         if one_in(&mut cx.rng, 3) {
             session.drop_lock(lock, now);
         } else {
@@ -193,7 +223,11 @@ impl Workload {
             .remove(&call)
             .expect("a call completes only once")
         {
-            Call::Acquire { long, deadline } => {
+            Call::Acquire {
+                long,
+                mode,
+                deadline,
+            } => {
                 may_fail |= cx.now >= deadline;
                 if cx.now.saturating_sub(WAIT_SLACK) > deadline.max(self.paused_until) {
                     self.fail(
@@ -203,7 +237,10 @@ impl Workload {
                     );
                 }
                 if let Ok(Outcome::Acquired {
-                    lock, key, token, ..
+                    lock,
+                    key,
+                    token,
+                    others,
                 }) = result
                 {
                     let max_hold = match long {
@@ -211,17 +248,22 @@ impl Workload {
                         false if one_in(&mut cx.rng, 12) => 15 * SECOND,
                         false => pick(&mut cx.rng, &[10 * MS, 500 * MS]),
                     };
-                    let hold = Hold {
-                        key,
-                        token,
-                        client: self.client,
-                    };
+                    cx.coverage.add(Case::SetGranted, !others.is_empty());
+                    let grants = [(key, token)].into_iter().chain(others);
+                    let holds = grants
+                        .map(|(key, token)| Hold {
+                            key,
+                            token,
+                            mode,
+                            client: self.client,
+                        })
+                        .collect();
                     let detach = long && one_in(&mut cx.rng, 5);
                     let release_at = (!detach).then(|| cx.now + cx.rng.u64(..max_hold));
                     self.locks.insert(
                         lock,
                         Lock {
-                            hold,
+                            holds,
                             valid_until: cx.now,
                             release_at,
                         },
@@ -253,19 +295,21 @@ impl Workload {
         reason: LostReason,
     ) {
         let Some(Lock {
-            hold, valid_until, ..
+            holds, valid_until, ..
         }) = self.locks.remove(&lock)
         else {
             return;
         };
         cx.coverage.hit(Case::LockLost);
-        cx.checker.release(cx.now, &hold);
+        for hold in &holds {
+            cx.checker.release(cx.now, hold);
+        }
         session.drop_lock(lock, self.clock.read(cx.now));
         if cx.now > valid_until.max(self.paused_until) + MS {
             self.fail(
                 cx,
                 Property::Deadlines,
-                format!("the loss of {hold:?} was reported late: {reason}"),
+                format!("the loss of {holds:?} was reported late: {reason}"),
             );
         }
     }

@@ -561,7 +561,8 @@ impl Cluster {
                 records,
                 next,
             } if self.election.node_state() == NodeState::Active => {
-                if self.merge(cx, &records, next.is_none()) {
+                let accepted = self.merge(cx, &records, next.is_none());
+                if accepted {
                     self.answer_standby(cx, peer, request, next);
                 }
             }

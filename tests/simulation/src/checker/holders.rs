@@ -1,10 +1,11 @@
-//! The locks that applications hold. No two may overlap, and no node may deny one, unless the
-//! faults are allowed to have lost it.
+//! The locks that applications hold. No incompatible ones may overlap, and no node may deny one,
+//! unless the faults are allowed to have lost it.
 
 use super::durability::Durability;
 use crate::coverage::{Case, Coverage};
 use crate::history::Hold;
 use crate::time::{Micros, seconds};
+use fairlock_protocol::Mode;
 use std::collections::BTreeMap;
 
 /// Each hold, with the time until which its client considers it valid.
@@ -25,17 +26,17 @@ impl Holders {
             return Ok(());
         }
         tracing::debug!("acquired {hold:?}");
-        for other in self
+        let others: Vec<_> = self
             .valid(now)
             .filter(|other| other.key == hold.key && *other != hold)
-        {
-            let tokens = [hold.token, other.token];
-            let overlap_start = grants.sent_at(hold.token).max(grants.sent_at(other.token));
-            if tokens
-                .iter()
-                .all(|token| grants.is_guaranteed_since(*token, overlap_start))
-            {
-                return Err(format!("{hold:?} overlaps {other:?}"));
+            .collect();
+        for conflict in conflicts(hold, &others, coverage) {
+            let tokens = || conflict.iter().map(|hold| hold.token);
+            let overlap_start = tokens()
+                .map(|token| grants.sent_at(token))
+                .fold(0, Micros::max);
+            if tokens().all(|token| grants.is_guaranteed_since(token, overlap_start)) {
+                return Err(format!("{conflict:?} overlap"));
             }
             coverage.hit(Case::ExcusedOverlap);
         }
@@ -81,4 +82,25 @@ impl Holders {
             .filter(move |(_, until)| now < **until)
             .map(|(hold, _)| hold)
     }
+}
+
+/// Returns the smallest groups, each including `hold`, that must not hold a key together.
+fn conflicts<'a>(
+    hold: &'a Hold,
+    others: &[&'a Hold],
+    coverage: &mut Coverage,
+) -> Vec<Vec<&'a Hold>> {
+    let mut groups = Vec::new();
+    for (index, &other) in others.iter().enumerate() {
+        match (hold.mode, other.mode) {
+            (Mode::Shared, Mode::Shared) => coverage.hit(Case::SharedTogether),
+            (Mode::Permit(limit), Mode::Permit(_)) => {
+                assert_eq!(limit.get(), 2, "three permits are taken as a conflict");
+                coverage.hit(Case::PermitsTogether);
+                groups.extend(others[..index].iter().map(|third| vec![hold, other, third]));
+            }
+            _ => groups.push(vec![hold, other]),
+        }
+    }
+    groups
 }

@@ -19,7 +19,7 @@ use crate::time::{MS, Micros, seconds};
 use crate::workload::LONG_PREFIX;
 use counter::Counters;
 use durability::Durability;
-use fairlock_protocol::{KeyRef, Millis, Reply, Token};
+use fairlock_protocol::{KeyRef, Millis, Mode, Reply, Token};
 use fairlock_state::engine::node_of;
 use fairlock_state::log::Position;
 use fairlock_state::time::Time;
@@ -38,7 +38,7 @@ const VERIFICATION: Millis = Millis(1);
 /// A property that holds unless the faults excuse it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Property {
-    /// At most one application holds a key.
+    /// A writer is a key's only holder, and a semaphore has no more holders than its limit.
     MutualExclusion,
     /// An acknowledged grant exists until it is released or expires.
     Durability,
@@ -250,7 +250,8 @@ impl Checker {
 
     /// Checks the first redirect of a node that was active until `demoted_at`.
     pub(crate) fn redirecting(&mut self, now: Micros, demoted_at: Micros, from: &Node, to: &Node) {
-        let [source, target] = [from, to].map(|node| usize::from(node.cluster().own_id().0));
+        let [source, target] = [from, to]
+            .map(|node| usize::from(node.cluster().priority().expect("priority mode").own_id().0));
         if !to.engine().is_active() || self.model.nodes()[target].started_at >= demoted_at {
             return;
         }
@@ -269,7 +270,7 @@ impl Checker {
 
     /// Records that an application relies on a lock until the given time.
     pub(crate) fn hold(&mut self, now: Micros, hold: &Hold, until: Micros) {
-        if self.holders.valid_until(hold).is_none() {
+        if hold.mode == Mode::Exclusive && self.holders.valid_until(hold).is_none() {
             self.counters.read(hold);
         }
         let result = self
@@ -279,9 +280,11 @@ impl Checker {
     }
 
     pub(crate) fn release(&mut self, now: Micros, hold: &Hold) {
-        let result = self.counters.write(hold, &mut self.coverage);
-        if !self.tokens.may_repeat(hold.token) {
-            self.check(now, Property::FencedCounter, result);
+        if hold.mode == Mode::Exclusive {
+            let result = self.counters.write(hold, &mut self.coverage);
+            if !self.tokens.may_repeat(hold.token) {
+                self.check(now, Property::FencedCounter, result);
+            }
         }
         self.holders.release(hold);
         self.grants.forget(hold.token);
@@ -300,11 +303,12 @@ impl Checker {
     ) {
         match traffic {
             Traffic::Read(data) => {
-                let blocker = |key: KeyRef<'_>, id| {
+                let blocker = |key: KeyRef<'_>, mode, id| {
                     let holds = self
                         .holders
                         .valid(now)
-                        .filter(|hold| hold.key.as_ref() == key && has(node, hold));
+                        .filter(|hold| hold.key.as_ref() == key && has(node, hold))
+                        .filter(|hold| [mode, hold.mode].contains(&Mode::Exclusive));
                     holds
                         .map(|hold| hold.token)
                         .find(|token| self.tokens.owner(*token) != Some(id))

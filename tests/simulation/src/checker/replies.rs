@@ -3,7 +3,7 @@
 use super::model::Model;
 use crate::history::Connection;
 use crate::time::{MS, Micros, NEVER, SECOND};
-use fairlock_protocol::{ClientId, KeyRef, Millis, Opcode, Reply, Request, Tag, Token, Wait};
+use fairlock_protocol::{ClientId, KeyRef, Millis, Mode, Opcode, Reply, Request, Tag, Token, Wait};
 use std::collections::BTreeMap;
 
 /// How long a settled cluster may take to reply, in addition to the replication lag.
@@ -81,7 +81,7 @@ impl Replies {
         now: Micros,
         connection: Connection,
         data: &[u8],
-        blocker: impl Fn(KeyRef<'_>, AcquireId) -> Option<Blocker>,
+        blocker: impl Fn(KeyRef<'_>, Mode, AcquireId) -> Option<Blocker>,
     ) -> Vec<Pending> {
         let stream = self.streams.entry(connection).or_default();
         let known = stream.pending.len();
@@ -101,6 +101,7 @@ impl Replies {
                     key,
                     lease,
                     wait,
+                    mode,
                     tag,
                     ..
                 } => {
@@ -109,7 +110,7 @@ impl Replies {
                         id,
                         lease,
                         wait,
-                        blocker: blocker(key, id),
+                        blocker: blocker(key, mode, id),
                     });
                     (Opcode::Acquire, tag)
                 }
