@@ -512,6 +512,10 @@ export interface ServerOptions {
   insecure?: boolean
   maxLeaseMs?: number
   maxKeys?: number
+  maxHolders?: number
+  maxHoldersPerKey?: number
+  maxObservers?: number
+  maxObserversPerConnection?: number
   maxWaitersPerKey?: number
   maxWaiters?: number
   maxConnections?: number
@@ -533,6 +537,8 @@ export interface ServerOptions {
   peers?: string | readonly string[]
   /** This node's entry in `peers`. */
   node?: string
+  /** Raft mode is available only in the `fairlock` command. */
+  clusterMode?: 'priority'
   clusterSecret?: string
   clusterSecretFile?: string
   heartbeatIntervalMs?: number

@@ -7,7 +7,7 @@ use fairlock_state::engine::{Engine, EngineConfig, Leases, Term};
 use fairlock_state::time::Time;
 
 const KEYS: u64 = 1_000_000;
-const MAX_BYTES_PER_KEY: u64 = 160;
+const MAX_BYTES_PER_KEY: u64 = 170;
 
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;

@@ -472,7 +472,7 @@ static void older_options(void)
 static void password_is_not_echoed(void)
 {
     static const char *const addresses[] = {
-        "user:hunter2@host:7420",          "fairlock://user:hunter2@host",
+        "user:hunter2@host:7420",          "fairlock://user:hunter2@host/0",
         "a:7420,user:hunter2,more@b:7420", "host:7420?password=hunter2",
         "user:hunter2\xff@host",
     };
