@@ -120,39 +120,6 @@ fn ownership_survives_handoff() {
 }
 
 #[test]
-fn remembered_releases_are_authorized() {
-    let (users, data) = (users_file("remembered"), TempDir::new("remembered"));
-    let mut cluster = Cluster::planned(2);
-    let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
-    start_with_users(&mut cluster, 1, &users, &data);
-    wait_active(second, false);
-    let term = token(&request(second, "root", '0', "A probe 60 -")) >> 32;
-    // Each user releases the key named after it, guessing the first node's future tokens.
-    let cases = [("mallory", "held"), ("alice", "free"), ("operator", "free")];
-    for (name, _) in cases {
-        let mut peer = login(second, name, '2');
-        for term in term..term + 60 {
-            for counter in 1..=3 {
-                peer.send_line(&format!("R {name} {}", term << 32 | counter));
-            }
-        }
-        peer.send_line("P");
-        while peer.read_line() != "P" {}
-    }
-    start_with_users(&mut cluster, 0, &users, &data);
-    wait_active(first, true);
-    for (key, _) in cases {
-        token(&request(first, "alice", '1', &format!("A {key} 60 -")));
-    }
-    cluster.stop(0);
-    wait_active(second, false);
-    for (key, state) in cases {
-        let reply = request(second, "root", '0', &format!("I {key}"));
-        assert!(reply.starts_with(&format!("I {key} {state} ")), "{reply}");
-    }
-}
-
-#[test]
 fn deferred_requests_are_authorized() {
     let (users, data) = (users_file("deferred"), TempDir::new("deferred"));
     let mut cluster = Cluster::planned(2);

@@ -1,4 +1,4 @@
-use super::harness::{Harness, assert_prefix};
+use super::harness::{Harness, Pair, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::journal::Queue;
 use crate::secret::Secret;
@@ -191,4 +191,34 @@ fn observers_need_inspect() {
     assert_prefix(&server.read(root), "E O k denied #1 ");
     server.acquire(app, "A k 30 -");
     assert_eq!(server.read(root), "");
+}
+
+#[test]
+fn remembered_releases_are_authorized() {
+    let mut pair = Pair::new(|config| {
+        config.users = Some(vec![
+            user("alice", "pw", &[Permission::Lock]),
+            user("mallory", "pw", &[Permission::Lock]),
+            user("root", "pw", &Permission::ALL),
+        ]);
+    });
+    pair.run(500);
+    pair.isolate(0);
+    pair.run(4000);
+    // Each user releases Alice's key of the same name, on the side that does not know the grant.
+    let cases = [("mallory", "held"), ("alice", "free"), ("root", "free")];
+    let alice = login(&mut pair.nodes[1], "auth=alice:pw");
+    for (name, _) in cases {
+        let token = pair.nodes[1].acquire(alice, &format!("A {name} 60 -"));
+        let client = login(&mut pair.nodes[0], &format!("auth={name}:pw"));
+        let reply = pair.nodes[0].request(client, &format!("R {name} {token}"));
+        assert_eq!(reply, format!("R {name} stale"));
+    }
+    pair.blocked.clear();
+    pair.run(4000);
+    let root = login(&mut pair.nodes[0], "auth=root:pw");
+    for (key, state) in cases {
+        let reply = pair.nodes[0].request(root, &format!("I {key}"));
+        assert_prefix(&reply, &format!("I {key} {state} "));
+    }
 }
