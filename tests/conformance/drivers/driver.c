@@ -191,13 +191,45 @@ static fairlock_lock *get_lock(const struct command *command, int take) {
     return lock;
 }
 
-static void acquire(struct command *command, int is_try) {
+static int is(const struct command *command, const char *verb) {
+    return strcmp(command->words[0], verb) == 0;
+}
+
+/* Reports `text` on success, and the error otherwise. */
+static void report_result(const struct operation *operation, fairlock_status status, const char *text) {
+    if (status == FAIRLOCK_OK) report(operation, text);
+    else report_status(operation, status, fairlock_last_reason());
+}
+
+/* Reports the leader and, for `observe`, each change until a call fails. */
+static void observe(const struct command *command) {
+    fairlock_client *client = command->context->client;
+    fairlock_leader leader;
+    fairlock_status status = fairlock_get_leader(client, command->words[2], FAIRLOCK_NUL_TERMINATED, &leader);
+    for (;;) {
+        char encoded[3 * 512 + 1], text[sizeof encoded + 40];
+        encode(leader.value, leader.value_length, encoded);
+        snprintf(text, sizeof text, "leader %llu %s", (unsigned long long)leader.token, encoded);
+        report_result(command->operation, status, leader.token != 0 ? text : "leader none");
+        if (status != FAIRLOCK_OK || is(command, "leader")) return;
+        status = fairlock_observe(client, command->words[2], FAIRLOCK_NUL_TERMINATED, leader.token, &leader);
+    }
+}
+
+static void acquire(struct command *command) {
+    int is_try = is(command, "try");
     struct operation *operation = command->operation;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     options.lease_ms = milliseconds(command, "lease", options.lease_ms);
     options.wait_ms = milliseconds(command, "wait", 0);
     options.max_hold_ms = milliseconds(command, "max_hold", 0);
     options.keep_alive = has_flag(command, "keep_alive");
+    options.min_hold_ms = milliseconds(command, "min_hold", 0);
+    if (has_flag(command, "shared")) options.mode = FAIRLOCK_SHARED;
+    if (option(command, "limit") != NULL) {
+        options.mode = FAIRLOCK_PERMIT;
+        options.limit = (uint32_t)atoi(option(command, "limit"));
+    }
     options.on_lost = on_lost;
     options.on_lost_data = operation;
     int cancellable = has_flag(command, "cancellable");
@@ -206,14 +238,32 @@ static void acquire(struct command *command, int is_try) {
     fairlock_client *client = command->context->client;
     fairlock_lock *lock = NULL;
     fairlock_status status;
-    if (cancellable) {
+    if (is(command, "acquire_all")) {
+        fairlock_key keys[MAX_WORDS];
+        size_t count = 0;
+        char *rest = NULL;
+        for (char *word = strtok_r(key, ",", &rest); word != NULL; word = strtok_r(NULL, ",", &rest)) {
+            keys[count++] = (fairlock_key){word, FAIRLOCK_NUL_TERMINATED};
+        }
+        if (cancellable) {
+            fairlock_acquire_all_async(client, keys, count, &options, acquired, operation, &operation->pending);
+            return;
+        }
+        status = fairlock_acquire_all(client, keys, count, &options, &lock);
+    } else if (is(command, "attach")) {
+        status = fairlock_attach(client, key, length, strtoull(command->words[3], NULL, 10), &options, &lock);
+    } else if (is(command, "campaign")) {
+        char *value = command->words[3];
+        fairlock_campaign_async(client, key, length, value, decode(value), &options, acquired, operation, NULL);
+        return;
+    } else if (cancellable) {
         status = is_try ? fairlock_try_acquire_async(client, key, length, &options, acquired, operation, &operation->pending)
                         : fairlock_acquire_async(client, key, length, &options, acquired, operation, &operation->pending);
         if (status != FAIRLOCK_OK) report_status(operation, status, fairlock_last_reason());
         return;
+    } else {
+        status = (is_try ? fairlock_try_acquire : fairlock_acquire)(client, key, length, &options, &lock);
     }
-    status = is_try ? fairlock_try_acquire(client, key, length, &options, &lock)
-                    : fairlock_acquire(client, key, length, &options, &lock);
     acquired(operation, status, lock);
 }
 
@@ -229,54 +279,69 @@ static void open_client(struct command *command) {
     options.connect_timeout_ms = milliseconds(command, "connect_timeout", options.connect_timeout_ms);
     options.retry_for_ms = milliseconds(command, "retry_for", 0);
     if (listed != NULL && strcmp(listed, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
-    fairlock_status status = fairlock_client_open(option(command, "servers"), &options, &command->context->client);
-    if (status == FAIRLOCK_OK) report(command->operation, "open");
-    else report_status(command->operation, status, fairlock_last_reason());
+    options.key_namespace = option(command, "namespace");
+    const char *prefix = option(command, "url_prefix");
+    char servers[1024];
+    snprintf(servers, sizeof servers, "%s%s", prefix != NULL ? prefix : "", option(command, "servers"));
+    fairlock_status status = fairlock_client_open(servers, &options, &command->context->client);
+    report_result(command->operation, status, "open");
 }
 
 /* Executes one command. May block. */
 static void execute(struct command *command) {
     struct operation *operation = command->operation;
-    const char *verb = command->words[0];
     char text[64];
-    if (strcmp(verb, "open") == 0) {
+    if (is(command, "open")) {
         open_client(command);
-    } else if (strcmp(verb, "acquire") == 0) {
-        acquire(command, 0);
-    } else if (strcmp(verb, "try") == 0) {
-        acquire(command, 1);
-    } else if (strcmp(verb, "release") == 0) {
+    } else if (is(command, "acquire") || is(command, "try") || is(command, "acquire_all") || is(command, "attach") ||
+               is(command, "campaign")) {
+        acquire(command);
+    } else if (is(command, "leader") || is(command, "observe")) {
+        observe(command);
+    } else if (is(command, "check")) {
+        report_result(operation, fairlock_lock_check(get_lock(command, 0)), "passed");
+    } else if (is(command, "detach") || is(command, "token")) {
+        uint64_t token = is(command, "detach")
+                             ? fairlock_lock_detach(get_lock(command, 1))
+                             : fairlock_lock_token_for(get_lock(command, 0), command->words[3], FAIRLOCK_NUL_TERMINATED);
+        snprintf(text, sizeof text, "token %llu", (unsigned long long)token);
+        report(operation, text);
+    } else if (is(command, "locked") || is(command, "force_release")) {
+        int result;
+        fairlock_status status = (is(command, "locked") ? fairlock_locked : fairlock_force_release)(
+            command->context->client, command->words[2], FAIRLOCK_NUL_TERMINATED, &result);
+        snprintf(text, sizeof text, "%s %s", is(command, "locked") ? "locked" : "released", result ? "true" : "false");
+        report_result(operation, status, text);
+    } else if (is(command, "release")) {
         if (has_flag(command, "cancellable")) {
             fairlock_release_async(get_lock(command, 1), on_released, operation);
         } else {
             fairlock_status status = fairlock_release(get_lock(command, 1));
             released(operation, status, fairlock_last_reason());
         }
-    } else if (strcmp(verb, "renew") == 0) {
+    } else if (is(command, "renew")) {
         fairlock_status status = fairlock_lock_renew(get_lock(command, 0), milliseconds(command, "lease", 0));
-        if (status == FAIRLOCK_OK) report(operation, "renewed");
-        else report_status(operation, status, fairlock_last_reason());
-    } else if (strcmp(verb, "remaining") == 0) {
+        report_result(operation, status, "renewed");
+    } else if (is(command, "remaining")) {
         uint64_t remaining = fairlock_lock_remaining_ms(get_lock(command, 0));
         snprintf(text, sizeof text, "remaining %llu", (unsigned long long)remaining);
         report(operation, text);
-    } else if (strcmp(verb, "held") == 0) {
+    } else if (is(command, "held")) {
         report(operation, fairlock_lock_held(get_lock(command, 0)) ? "held true" : "held false");
-    } else if (strcmp(verb, "exit_scope") == 0) {
-        fairlock_release(get_lock(command, 1));
-        report(operation, "exited");
-    } else if (strcmp(verb, "fail_scope") == 0) {
+    } else if (is(command, "exit_scope")) {
+        report_result(operation, fairlock_release(get_lock(command, 1)), "exited");
+    } else if (is(command, "fail_scope")) {
         /* C has no scopes. Cleanup code ignores the release status and keeps the first error. */
         fairlock_release(get_lock(command, 1));
         report(operation, "error scope");
-    } else if (strcmp(verb, "fence") == 0) {
+    } else if (is(command, "fence")) {
         char *key = command->words[2];
         size_t length = decode(key);
         uint64_t token = strtoull(command->words[3], NULL, 10);
-        fairlock_status status = fairlock_fence_check(command->context->fence, key, length, token);
-        if (status == FAIRLOCK_OK) report(operation, "passed");
-        else report_status(operation, status, fairlock_last_reason());
-    } else if (strcmp(verb, "close") == 0) {
+        fairlock_status status = (has_flag(command, "shared") ? fairlock_fence_check_shared : fairlock_fence_check)(
+            command->context->fence, key, length, token);
+        report_result(operation, status, "passed");
+    } else if (is(command, "close")) {
         fairlock_client *client = command->context->client;
         command->context->client = NULL;
         fairlock_client_close(client);

@@ -1,9 +1,13 @@
 // The Node conformance driver. See ../README.md for the commands.
 
+import { subscribe } from 'node:diagnostics_channel'
 import { createInterface } from 'node:readline'
 import {
   Client, ClientClosed, ConnectionFailed, Fence, LockLost, Refused, ReleaseUnconfirmed, StaleToken, WaitTimeout,
 } from '../../../bindings/node/index.mjs'
+
+// Scenarios lose locks on purpose.
+subscribe('fairlock', () => {})
 
 class ScopeError extends Error {}
 
@@ -42,6 +46,8 @@ function encode (key) {
   return Buffer.from(escaped).toString()
 }
 
+const formatLeader = (leader) => leader ? `leader ${leader.token} ${encode(leader.value)}` : 'leader none'
+
 function formatError (error) {
   if (error instanceof ScopeError) return 'error scope'
   if (error instanceof Refused) return `error refused ${error.reason}`
@@ -59,6 +65,8 @@ function formatError (error) {
 class Context {
   client = null
   locks = new Map()
+  /** The functions that end a `withLock` body. */
+  scopes = new Map()
   aborts = new Map()
   fence = new Fence()
 
@@ -68,7 +76,8 @@ class Context {
 
   open (options) {
     this.client = new Client({
-      servers: options.servers.split(','),
+      servers: options.url_prefix ? options.url_prefix + options.servers : options.servers.split(','),
+      namespace: options.namespace,
       name: options.name && decode(options.name).toString(),
       secret: options.secret && decode(options.secret).toString(),
       connectTimeoutMs: options.connect_timeout && Number(options.connect_timeout),
@@ -101,11 +110,25 @@ class Context {
     await lock[Symbol.asyncDispose]()
   }
 
+  /** Resolves to the lock once the body of `withLock` runs. */
+  enterScope (op, key, options) {
+    return new Promise((resolve, reject) => {
+      const scope = this.client.withLock(key, options, (lock) => new Promise((exit) => {
+        this.scopes.set(op, () => { exit(); return scope })
+        resolve(lock)
+      }))
+      scope.catch(reject)
+    })
+  }
+
   lockOptions (op, flags, options, signal) {
     return {
       leaseMs: options.lease && Number(options.lease),
       ...(options.wait && { waitMs: Number(options.wait) }),
-      keepAlive: flags.includes('keep_alive'),
+      ...(flags.includes('keep_alive') && { keepAlive: true }),
+      ...(flags.includes('shared') && { mode: 'shared' }),
+      ...(options.limit && { limit: Number(options.limit) }),
+      ...(options.min_hold && { minHoldMs: Number(options.min_hold) }),
       maxHoldMs: options.max_hold && Number(options.max_hold),
       onLost: (lost) => this.report(op, `lost ${lost.reason}`),
       signal,
@@ -114,13 +137,38 @@ class Context {
 
   async call (verb, op, flags, options, signal) {
     const [first, second] = flags
+    const lockOptions = this.lockOptions(op, flags, options, signal)
     switch (verb) {
       case 'open':
         return this.open(options)
       case 'acquire':
-        return this.granted(op, await this.client.acquire(key(first), this.lockOptions(op, flags, options, signal)))
+        return this.granted(op, await this.client.acquire(key(first), lockOptions))
       case 'try':
-        return this.granted(op, await this.client.tryAcquire(key(first), this.lockOptions(op, flags, options, signal)))
+        return this.granted(op, await this.client.tryAcquire(key(first), lockOptions))
+      case 'acquire_all':
+        return this.granted(op, await this.client.acquire(first.split(',').map(key), lockOptions))
+      case 'attach':
+        return this.granted(op, await this.client.attach(key(first), second, lockOptions))
+      case 'campaign':
+        return this.granted(op, await this.client.election(key(first)).campaign(key(second), lockOptions))
+      case 'enter_scope':
+        return this.granted(op, await this.enterScope(op, key(first), lockOptions))
+      case 'check':
+        this.locks.get(first).check()
+        return 'passed'
+      case 'detach':
+        return `token ${this.locks.get(first).detach()}`
+      case 'token':
+        return `token ${this.locks.get(first).tokenFor(second)}`
+      case 'locked':
+        return `locked ${await this.client.locked(key(first))}`
+      case 'force_release':
+        return `released ${await this.client.forceRelease(key(first))}`
+      case 'leader':
+        return formatLeader(await this.client.election(key(first)).leader())
+      case 'observe':
+        for await (const leader of this.client.election(key(first)).observe()) this.report(op, formatLeader(leader))
+        return 'unreachable'
       case 'release': {
         // A release cannot be cancelled, so just stop waiting for it.
         const aborted = new Promise((resolve, reject) => {
@@ -136,13 +184,13 @@ class Context {
       case 'held':
         return `held ${this.locks.get(first).held}`
       case 'exit_scope':
-        await this.scope(this.take(first), () => {})
+        await (this.scopes.get(first)?.() ?? this.scope(this.take(first), () => {}))
         return 'exited'
       case 'fail_scope':
         await this.scope(this.take(first), () => { throw new ScopeError('scope') })
         return 'unreachable'
       case 'fence':
-        this.fence.check(key(first), BigInt(second))
+        this.fence.check(key(first), BigInt(second), { mode: lockOptions.mode })
         return 'passed'
       case 'close':
         await this.client.close()

@@ -66,6 +66,10 @@ class Command:
         given: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
         if "keep_alive" in self.arguments:
             given["keep_alive"] = True
+        if "shared" in self.arguments:
+            given["shared"] = True
+        if limit := self.option("limit"):
+            given["limit"] = int(limit)
         return given
 
 
@@ -76,6 +80,7 @@ class Context:
         self.run_id = run_id
         self.client: Any = None
         self.locks: dict[str, Any] = {}
+        self.scopes: dict[str, Any] = {}
         self.tasks: dict[str, asyncio.Task[None]] = {}
         self.fence = fairlock.Fence()
         self.completed: set[str] = set()
@@ -92,6 +97,25 @@ class Context:
     def on_lost(self, op: str) -> Callable[[str], None]:
         return lambda reason: self.report(op, f"lost {reason}")
 
+    def acquire(self, command: Command, enter: str) -> Any:
+        """Returns a lock or, with asyncio, an awaitable. `enter` names the method that enters a scope."""
+        options = {**command.lock_options(), "on_lost": self.on_lost(command.op)}
+        match command.verb:
+            case "acquire":
+                return self.client.acquire(command.key, **options)
+            case "try":
+                return self.client.try_acquire(command.key, **options)
+            case "attach":
+                return self.client.attach(command.key, int(command.arguments[1]), **options)
+            case "acquire_all":
+                scope = self.client.lock_all(command.arguments[0].split(","), **options)
+            case "campaign":
+                scope = self.client.election(command.key).campaign(decode(command.arguments[1]), **options)
+            case _:
+                scope = self.client.lock(command.key, **options)
+        self.scopes[command.op] = scope
+        return getattr(scope, enter)()
+
     def execute_immediate(self, command: Command) -> bool:
         """Executes a non-blocking command. Returns False for any other command."""
         if command.verb == "remaining":
@@ -99,9 +123,16 @@ class Context:
             self.report(command.op, f"remaining {int(remaining * 1000)}")
         elif command.verb == "held":
             self.report(command.op, f"held {format_bool(self.locks[command.arguments[0]].held)}")
-        elif command.verb == "fence":
+        elif command.verb == "detach":
+            self.report(command.op, f"token {self.locks[command.arguments[0]].detach()}")
+        elif command.verb == "token":
+            self.report(command.op, f"token {self.locks[command.arguments[0]][command.arguments[1]].token}")
+        elif command.verb in ("check", "fence"):
             try:
-                self.fence.check(command.key, int(command.arguments[1]))
+                if command.verb == "check":
+                    self.locks[command.arguments[0]].check()
+                else:
+                    self.fence.check(command.key, int(command.arguments[1]), shared="shared" in command.arguments)
                 self.report(command.op, "passed")
             except Exception as error:
                 self.report(command.op, format_error(error))
@@ -117,6 +148,10 @@ def report(line: str) -> None:
 
 def format_bool(value: bool) -> str:
     return "true" if value else "false"
+
+
+def format_leader(leader: Any) -> str:
+    return f"leader {leader.token} {encode(leader.value)}" if leader else "leader none"
 
 
 def text(encoded: str | None) -> str | None:
@@ -169,17 +204,23 @@ def sync_call(context: Context, command: Command) -> None:
     try:
         match command.verb:
             case "open":
-                servers = (command.option("servers") or "").split(",")
+                servers = (command.option("url_prefix") or "") + (command.option("servers") or "")
                 context.client = fairlock.Client(servers, **command.client_options())
                 context.report(op, "open")
-            case "acquire":
-                options = command.lock_options()
-                lock = context.client.acquire(command.key, on_lost=context.on_lost(op), **options)
-                context.granted(op, lock)
-            case "try":
-                options = command.lock_options()
-                lock = context.client.try_acquire(command.key, on_lost=context.on_lost(op), **options)
-                context.granted(op, lock)
+            case "acquire" | "try" | "acquire_all" | "attach" | "campaign" | "enter_scope":
+                context.granted(op, context.acquire(command, "__enter__"))
+            case "locked":
+                context.report(op, f"locked {format_bool(context.client.locked(command.key))}")
+            case "force_release":
+                context.report(op, f"released {format_bool(context.client.force_release(command.key))}")
+            case "leader":
+                context.report(op, format_leader(context.client.election(command.key).leader()))
+            case "observe":
+                for leader in context.client.election(command.key).observe():
+                    context.report(op, format_leader(leader))
+            case "exit_scope" if command.arguments[0] in context.scopes:
+                context.scopes.pop(command.arguments[0]).__exit__(None, None, None)
+                context.report(op, "exited")
             case "release":
                 released = context.locks[command.arguments[0]].release()
                 context.report(op, f"released {format_bool(released)}")
@@ -248,17 +289,23 @@ async def async_call(context: Context, command: Command) -> None:
     try:
         match command.verb:
             case "open":
-                servers = (command.option("servers") or "").split(",")
+                servers = (command.option("url_prefix") or "") + (command.option("servers") or "")
                 context.client = fairlock.AsyncClient(servers, **command.client_options())
                 context.report(op, "open")
-            case "acquire":
-                options = command.lock_options()
-                lock = await context.client.acquire(command.key, on_lost=context.on_lost(op), **options)
-                context.granted(op, lock)
-            case "try":
-                options = command.lock_options()
-                lock = await context.client.try_acquire(command.key, on_lost=context.on_lost(op), **options)
-                context.granted(op, lock)
+            case "acquire" | "try" | "acquire_all" | "attach" | "campaign" | "enter_scope":
+                context.granted(op, await context.acquire(command, "__aenter__"))
+            case "locked":
+                context.report(op, f"locked {format_bool(await context.client.locked(command.key))}")
+            case "force_release":
+                context.report(op, f"released {format_bool(await context.client.force_release(command.key))}")
+            case "leader":
+                context.report(op, format_leader(await context.client.election(command.key).leader()))
+            case "observe":
+                async for leader in context.client.election(command.key).observe():
+                    context.report(op, format_leader(leader))
+            case "exit_scope" if command.arguments[0] in context.scopes:
+                await context.scopes.pop(command.arguments[0]).__aexit__(None, None, None)
+                context.report(op, "exited")
             case "release":
                 released = await context.locks[command.arguments[0]].release()
                 context.report(op, f"released {format_bool(released)}")

@@ -2,7 +2,9 @@
 //!
 //! Each call is a future polled on its own thread. Cancelling a call drops the future.
 
-use fairlock::{Client, Error, ErrorKind, Fence, FollowRedirects, Lock, LostReason, Token};
+use fairlock::{
+    Acquire, Client, Error, ErrorKind, Fence, FollowRedirects, Leader, Lock, LostReason, Token,
+};
 use std::collections::HashMap;
 use std::io::{BufRead, Write};
 use std::pin::pin;
@@ -60,8 +62,10 @@ impl Context {
         let report = self.reporter(command.op);
         match command.verb {
             "open" => self.open(command),
-            "acquire" => self.acquire(command),
-            "try" => self.try_acquire(command),
+            "acquire" | "acquire_all" | "attach" | "campaign" | "enter_scope" => {
+                self.acquire(command)
+            }
+            "try" => self.run_acquire(self.client().try_acquire(command.key()), command),
             "cancel" => {
                 if let Some(call) = self.calls.get(command.op) {
                     call.cancel();
@@ -85,8 +89,35 @@ impl Context {
             )),
             "held" => report(&format!("held {}", self.lock(command).is_held())),
             "exit_scope" => {
-                self.take(command);
-                report("exited");
+                let finish = self.take(command).finish();
+                self.run(command.op, finish, |()| "exited".to_owned());
+            }
+            "check" => report(&format_check(self.lock(command).check())),
+            "detach" => report(&format!("token {}", self.lock(command).detach())),
+            "token" => {
+                let token = self.lock(command).token_for(command.arguments[1]);
+                report(&format!("token {}", token.expect("a key of the set")));
+            }
+            "locked" => {
+                let call = self.client().locked(command.key());
+                self.run(command.op, call, |locked| format!("locked {locked}"));
+            }
+            "force_release" => {
+                let call = self.client().force_release(command.key());
+                self.run(command.op, call, |held| format!("released {held}"));
+            }
+            "leader" => {
+                let call = self.client().election(command.key()).leader();
+                self.run(command.op, call, format_leader);
+            }
+            "observe" => {
+                let mut observer = self.client().election(command.key()).observe();
+                let observe = async move {
+                    loop {
+                        report(&format_leader(observer.recv().await?));
+                    }
+                };
+                self.run(command.op, observe, |()| String::new());
             }
             "fail_scope" => {
                 let scope = |_lock: Arc<Lock>| -> Result<(), &'static str> { Err("scope") };
@@ -94,14 +125,10 @@ impl Context {
                     report(&format!("error {error}"));
                 }
             }
-            "fence" => {
-                let token = command.arguments[1].parse().ok().and_then(Token::new);
-                let token = token.expect("valid token");
-                match self.fence.check(command.key(), token) {
-                    Ok(()) => report("passed"),
-                    Err(error) => report(&format_error(&error)),
-                }
-            }
+            "fence" => report(&format_check(match command.has_flag("shared") {
+                true => self.fence.check_shared(command.key(), command.token()),
+                false => self.fence.check(command.key(), command.token()),
+            })),
             "close" => {
                 let close = self.client().close();
                 self.run(command.op, close, |()| "closed".to_owned());
@@ -111,7 +138,11 @@ impl Context {
     }
 
     fn open(&mut self, command: &Command<'_>) {
-        let mut builder = Client::builder().servers(command.option("servers").unwrap_or_default());
+        let servers =
+            ["url_prefix", "servers"].map(|name| command.option(name).unwrap_or_default());
+        let mut builder = Client::builder()
+            .servers(servers.concat())
+            .namespace(command.option("namespace").unwrap_or_default());
         if let Some(name) = command.option("name") {
             builder = builder.name(decode(name));
         }
@@ -138,35 +169,46 @@ impl Context {
     }
 
     fn acquire(&mut self, command: &Command<'_>) {
-        let lost = self.loss_reporter(command.op);
-        let mut acquire = self.client().acquire(command.key()).on_lost(lost);
-        if let Some(lease) = command.time("lease") {
-            acquire = acquire.lease(lease);
-        }
+        let (client, key) = (self.client(), command.key());
+        let mut acquire = match command.verb {
+            "acquire_all" => client.acquire_all(command.arguments[0].split(',').map(decode)),
+            "attach" => client.attach(key, command.token()),
+            "campaign" => client.election(key).campaign(decode(command.arguments[1])),
+            "enter_scope" => client.acquire(key).scoped(),
+            _ => client.acquire(key),
+        };
         if let Some(wait) = command.time("wait") {
             acquire = acquire.wait(wait);
         }
+        self.run_acquire(acquire, command);
+    }
+
+    fn run_acquire<T: Into<Option<Lock>> + Send + 'static>(
+        &mut self,
+        mut acquire: Acquire<T>,
+        command: &Command<'_>,
+    ) {
+        if let Some(lease) = command.time("lease") {
+            acquire = acquire.lease(lease);
+        }
         if command.has_flag("keep_alive") {
             acquire = acquire.keep_alive();
+        }
+        if let Some(time) = command.time("min_hold") {
+            acquire = acquire.min_hold(time);
         }
         if let Some(time) = command.time("max_hold") {
             acquire = acquire.max_hold(time);
         }
-        let granted = self.granted(command.op);
-        self.run(command.op, acquire, |lock| granted(Some(lock)));
-    }
-
-    fn try_acquire(&mut self, command: &Command<'_>) {
-        let lost = self.loss_reporter(command.op);
-        let mut acquire = self.client().try_acquire(command.key()).on_lost(lost);
-        if let Some(lease) = command.time("lease") {
-            acquire = acquire.lease(lease);
+        if command.has_flag("shared") {
+            acquire = acquire.shared();
         }
-        if command.has_flag("keep_alive") {
-            acquire = acquire.keep_alive();
+        if let Some(limit) = command.option("limit") {
+            acquire = acquire.limit(limit.parse().expect("valid limit"));
         }
+        let acquire = acquire.on_lost(self.loss_reporter(command.op));
         let granted = self.granted(command.op);
-        self.run(command.op, acquire, granted);
+        self.run(command.op, acquire, |lock| granted(lock.into()));
     }
 
     /// Awaits a call on a new thread and reports its result.
@@ -274,6 +316,11 @@ impl Command<'_> {
         decode(self.arguments[0])
     }
 
+    fn token(&self) -> Token {
+        let token = self.arguments[1].parse().ok().and_then(Token::new);
+        token.expect("valid token")
+    }
+
     fn has_flag(&self, word: &str) -> bool {
         self.arguments.contains(&word)
     }
@@ -293,6 +340,17 @@ impl Command<'_> {
 fn report(line: &str) {
     // A write fails only if the runner has exited, which also closes stdin.
     let _ = writeln!(std::io::stdout().lock(), "{line}");
+}
+
+fn format_check(result: Result<(), Error>) -> String {
+    result.map_or_else(|error| format_error(&error), |()| "passed".to_owned())
+}
+
+fn format_leader(leader: Option<Leader>) -> String {
+    match leader {
+        Some(leader) => format!("leader {} {}", leader.token, encode(&leader.value)),
+        None => "leader none".to_owned(),
+    }
 }
 
 fn format_error(error: &Error) -> String {
