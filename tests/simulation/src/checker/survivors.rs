@@ -16,6 +16,7 @@ struct Process {
     recovered: Position,
     /// The last position that it reached in each term.
     reached: Vec<Position>,
+    disk_replaced: bool,
 }
 
 #[derive(Default)]
@@ -37,6 +38,7 @@ impl Survivors {
     pub(super) fn fault(&mut self, event: FaultEvent) {
         match event {
             FaultEvent::Started { node, journal, .. } => self.processes[node].recovered = journal,
+            FaultEvent::DiskReplaced(node) => self.processes[node].disk_replaced = true,
             FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
                 self.processes[node].reached.clear()
             }
@@ -45,7 +47,28 @@ impl Survivors {
     }
 
     pub(super) fn reached(&mut self, node: usize, position: Position) {
-        let Process { recovered, reached } = &mut self.processes[node];
+        // A node that lost its term file can reuse a term that no running process remembers
+        // (Fencing tokens 5). The positions of the first use then belong to another history.
+        let (process, start) = (
+            &self.processes[node],
+            Position {
+                index: 0,
+                ..position
+            },
+        );
+        if process.disk_replaced
+            && usize::from(position.node) == node
+            && position != process.recovered
+            && self.find(&[start]).is_none()
+        {
+            let leases = self.leases.values_mut().map(|lease| &mut lease.positions);
+            for positions in leases.chain(self.releases.values_mut()) {
+                positions.retain(|old| !includes(*old, start));
+            }
+        }
+        let Process {
+            recovered, reached, ..
+        } = &mut self.processes[node];
         match reached.last_mut() {
             _ if position == *recovered => {}
             Some(last) if includes(position, *last) => *last = position,
