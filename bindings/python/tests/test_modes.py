@@ -13,8 +13,9 @@ from conftest import until
 def test_readers_share_a_key(client: fairlock.Client, other: fairlock.Client) -> None:
     with client.lock("k", shared=True) as first, other.acquire("k", shared=True) as second:
         assert other.try_acquire("k") is None
-        for state in (client.inspect("k"), *client.locks().locks):
-            assert (state.mode, state.limit, state.holders) == ("shared", None, 2)
+        state, [row] = client.inspect("k"), client.locks().locks
+        assert (state.mode, state.limit, state.holders) == ("shared", None, 2)
+        assert (row.mode, row.limit, row.holders) == ("shared", None, 2)
         assert [held.token for held in client.holders("k").first] == [first.token, second.token]
         total, rows = client.holders("k", limit=1)
         assert (total, len(rows)) == (2, 1)
