@@ -6,7 +6,7 @@
 //! cargo run --release -p fairlock-processes --example downtime -- --json
 //! ```
 //!
-//! `--rounds N` sets how often each fault is injected.
+//! `--rounds N` sets how often each fault is injected, and `--raft` selects Raft mode.
 
 use fairlock::__internal::Block;
 use fairlock::Client;
@@ -167,7 +167,7 @@ impl Clients {
 fn downtime(rounds: usize, fault: impl Fn(&mut Cluster, usize)) -> Downtime {
     let (mut each, mut all, mut errors) = (Vec::new(), Vec::new(), 0);
     for _ in 0..rounds {
-        let mut cluster = Cluster::start(3);
+        let mut cluster = start_cluster();
         let clients = Clients::start(&cluster.servers());
         std::thread::sleep(Duration::from_millis(300));
         let from = now();
@@ -197,7 +197,7 @@ fn longest_gap(times: &[Timestamp], from: Timestamp) -> f64 {
 
 /// Returns the milliseconds from pausing the active node until its waiter is granted.
 fn waiter_downtime() -> f64 {
-    let cluster = Cluster::start(3);
+    let cluster = start_cluster();
     let holder = Client::new(cluster.servers()).expect("valid addresses");
     let waiter = Client::new(cluster.servers()).expect("valid addresses");
     let lock = holder.acquire("k").block().expect("server is reachable");
@@ -230,4 +230,9 @@ fn percentiles(mut times: Vec<f64>) -> Percentiles {
         p99: at(0.99),
         max: at(1.0),
     }
+}
+
+fn start_cluster() -> Cluster {
+    let is_raft = std::env::args().any(|argument| argument == "--raft");
+    Cluster::start_with(3, is_raft.then_some("--cluster-mode=raft").as_slice())
 }
