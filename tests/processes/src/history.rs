@@ -313,7 +313,7 @@ pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
     checker.report
 }
 
-/// Returns whether an outage can cause an error. A set fails if an earlier key's lease ends.
+/// Returns whether an outage can cause an error. A set fails if an earlier key's lease expires.
 fn is_unavailable(error: &str) -> bool {
     ["ConnectionFailed", "ReleaseUnconfirmed", "LockLost"]
         .iter()
