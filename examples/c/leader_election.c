@@ -1,7 +1,7 @@
 /*
- * Elects a leader: the holder of the lock leads, and the other candidates wait in its queue.
+ * Elects a leader. The other candidates wait, and take over in the order of their campaigns.
  *
- * Keep-alive renews the lease in the background, so a leader can stay for longer than one lease.
+ * The client renews the lease in the background, so a leader can stay for longer than one lease.
  * A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
  */
 
@@ -22,14 +22,14 @@ static void check(fairlock_status status)
     }
 }
 
-static fairlock_lock *campaign(fairlock_client *client)
+static fairlock_lock *campaign(fairlock_client *client, const char *name)
 {
     fairlock_lock *lock;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     /* If the leader crashes, the next candidate takes over when the lease expires. */
     options.lease_ms = 1000;
-    options.keep_alive = 1;
-    check(fairlock_acquire(client, "leader", strlen("leader"), &options, &lock));
+    check(fairlock_campaign(client, "leader", strlen("leader"), name, strlen(name), &options,
+                            &lock));
     return lock;
 }
 
@@ -40,12 +40,12 @@ static void lead(const char *name, fairlock_lock *lock, int steps)
     for (int i = 0; i < steps && fairlock_lock_held(lock); i++)
         nanosleep(&step, NULL); /* One step of the leader's work. */
     printf("%s %s\n", name, fairlock_lock_held(lock) ? "steps down" : "lost the lock");
-    fairlock_release(lock); /* Frees the handle even if the lock was lost. */
+    fairlock_resign(lock); /* Frees the handle even if the lock was lost. */
 }
 
 static void *run_beta(void *client)
 {
-    lead("beta", campaign(client), 1);
+    lead("beta", campaign(client, "beta"), 1);
     return NULL;
 }
 
@@ -56,7 +56,7 @@ int main(void)
     check(fairlock_client_open(NULL, NULL, &beta));
 
     /* Let alpha win, so that the output is deterministic. */
-    fairlock_lock *lock = campaign(alpha);
+    fairlock_lock *lock = campaign(alpha, "alpha");
     pthread_t thread;
     if (pthread_create(&thread, NULL, run_beta, beta) != 0)
         return EXIT_FAILURE;

@@ -1,14 +1,14 @@
-// Elects a leader: the holder of the lock leads, and the other candidates wait in its queue.
+// Elects a leader. The other candidates wait, and take over in the order of their campaigns.
 //
-// Keep-alive renews the lease in the background, so a leader can stay for longer than one lease.
+// The client renews the lease in the background, so a leader can stay for longer than one lease.
 // A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client } from 'fairlock'
 
-function campaign(client) {
+function campaign(client, name) {
   // If the leader crashes, the next candidate takes over when the lease expires.
-  return client.acquire('leader', { leaseMs: 1_000, keepAlive: true })
+  return client.election('leader').campaign(name, { leaseMs: 1_000 })
 }
 
 async function lead(name, lock, workMs) {
@@ -21,7 +21,7 @@ async function lead(name, lock, workMs) {
     if (!lock.lostSignal.aborted) throw error
     console.log(`${name} lost the lock`)
   } finally {
-    await lock.release()
+    await lock.resign()
   }
 }
 
@@ -29,9 +29,9 @@ const alpha = new Client()
 const beta = new Client()
 
 // Let alpha win, so that the output is deterministic.
-const alphaLock = await campaign(alpha)
+const alphaLock = await campaign(alpha, 'alpha')
 await Promise.all([
   lead('alpha', alphaLock, 1_250),
-  campaign(beta).then((betaLock) => lead('beta', betaLock, 50)),
+  campaign(beta, 'beta').then((betaLock) => lead('beta', betaLock, 50)),
 ])
 await Promise.all([alpha.close(), beta.close()])

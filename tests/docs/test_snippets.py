@@ -23,17 +23,23 @@ PAGES = [
     "README.md",
     "docs/cluster-modes.md",
     "docs/clustering.md",
+    "docs/elections.md",
     "docs/fencing.md",
     "docs/getting-started.md",
     "docs/introduction.md",
+    "docs/lock-modes.md",
     "docs/protocol.md",
+    "docs/recipes.md",
     "docs/semantics.md",
 ]
 EXAMPLES = {
     "c": "examples/c/*.c",
+    "cron": "examples/recipes/crontab",
+    "haproxy": "examples/recipes/*.cfg",
     "js": "examples/node/*.mjs",
-    "python": "examples/python/*.py",
+    "python": "examples/*/*.py",
     "rust": "examples/rust/src/bin/*.rs",
+    "sql": "examples/recipes/*.sql",
     "text": "examples/expected/*.txt",
 }
 EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]

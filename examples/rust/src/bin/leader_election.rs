@@ -1,15 +1,15 @@
-//! Elects a leader: the holder of the lock leads, and the other candidates wait in its queue.
+//! Elects a leader. The other candidates wait, and take over in the order of their campaigns.
 //!
-//! Keep-alive renews the lease in the background, so a leader can stay for longer than one lease.
+//! The client renews the lease in the background, so a leader can stay for longer than one lease.
 //! A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
 
 use fairlock::{Client, Error, Lock};
 use std::time::Duration;
 
-async fn campaign(client: &Client) -> Result<Lock, Error> {
+async fn campaign(client: &Client, name: &str) -> Result<Lock, Error> {
     // If the leader crashes, the next candidate takes over when the lease expires.
     let lease = Duration::from_secs(1);
-    client.acquire("leader").lease(lease).keep_alive().await
+    client.election("leader").campaign(name).lease(lease).await
 }
 
 async fn lead(name: &str, lock: Lock, work_time: Duration) -> Result<(), Error> {
@@ -19,7 +19,7 @@ async fn lead(name: &str, lock: Lock, work_time: Duration) -> Result<(), Error> 
         () = work => println!("{name} steps down"),
         _ = lock.lost() => println!("{name} lost the lock"),
     }
-    lock.release().await?;
+    lock.resign().await?;
     Ok(())
 }
 
@@ -29,9 +29,16 @@ async fn main() -> Result<(), Error> {
     let beta = Client::builder().build()?;
 
     // Let alpha win, so that the output is deterministic.
-    let lock = campaign(&alpha).await?;
+    let lock = campaign(&alpha, "alpha").await?;
     let first = lead("alpha", lock, Duration::from_millis(1250));
-    let second = async { lead("beta", campaign(&beta).await?, Duration::from_millis(50)).await };
+    let second = async {
+        lead(
+            "beta",
+            campaign(&beta, "beta").await?,
+            Duration::from_millis(50),
+        )
+        .await
+    };
     tokio::try_join!(first, second)?;
     Ok(())
 }

@@ -1,0 +1,57 @@
+/* Takes shared locks, permits of a semaphore and a lock set (docs/lock-modes.md). */
+
+#include <fairlock.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+static void check(fairlock_status status)
+{
+    if (status != FAIRLOCK_OK) {
+        fprintf(stderr, "error: %s\n", fairlock_last_error());
+        exit(EXIT_FAILURE);
+    }
+}
+
+/* Acquires `key` twice, and returns whether a third request is then admitted. */
+static const char *admits_third(fairlock_client *client, const char *key,
+                                const fairlock_options *first_two, const fairlock_options *third)
+{
+    fairlock_lock *locks[3];
+    for (int i = 0; i < 2; i++)
+        check(fairlock_acquire(client, key, FAIRLOCK_NUL_TERMINATED, first_two, &locks[i]));
+    fairlock_status status =
+        fairlock_try_acquire(client, key, FAIRLOCK_NUL_TERMINATED, third, &locks[2]);
+    if (status != FAIRLOCK_WOULD_BLOCK)
+        check(status);
+    for (int i = 0; i < 3; i++)
+        check(fairlock_release(locks[i]));
+    return status == FAIRLOCK_OK ? "yes" : "no";
+}
+
+int main(void)
+{
+    fairlock_client *client;
+    check(fairlock_client_open(NULL, NULL, &client));
+
+    fairlock_options reader = FAIRLOCK_OPTIONS_INIT;
+    reader.mode = FAIRLOCK_SHARED;
+    printf("two readers, writer admitted: %s\n", admits_third(client, "document", &reader, NULL));
+
+    fairlock_options permit = FAIRLOCK_OPTIONS_INIT;
+    permit.mode = FAIRLOCK_PERMIT;
+    permit.limit = 2;
+    printf("two permits, third admitted: %s\n", admits_third(client, "gpu", &permit, &permit));
+
+    const fairlock_key keys[] = {{"account:3", FAIRLOCK_NUL_TERMINATED},
+                                 {"account:7", FAIRLOCK_NUL_TERMINATED}};
+    fairlock_lock *set;
+    check(fairlock_acquire_all(client, keys, 2, NULL, &set));
+    for (int i = 0; i < 2; i++) {
+        uint64_t token = fairlock_lock_token_for(set, keys[i].data, keys[i].length);
+        printf("locked %s with token %" PRIu64 "\n", (const char *)keys[i].data, token);
+    }
+    check(fairlock_release(set));
+    fairlock_client_close(client);
+    return 0;
+}

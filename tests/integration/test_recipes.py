@@ -1,0 +1,163 @@
+"""Runs the recipes. The sandbox replaces ports 7420 to 7439 with free ones."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, Request, build_opener
+
+import accounts
+import fairlock
+import psycopg
+import pytest
+
+RECIPES = Path(accounts.__file__).resolve().parent
+urlopen = build_opener(ProxyHandler({})).open
+
+
+def eventually(probe):
+    """Return the first true result of `probe`, ignoring connection errors."""
+    deadline = time.monotonic() + 60
+    while time.monotonic() < deadline:
+        try:
+            if result := probe():
+                return result
+        except (OSError, psycopg.OperationalError):
+            pass
+        time.sleep(0.05)
+    pytest.fail("timed out")
+
+
+def spawn_python(sandbox, arguments):
+    sandbox.env["PYTHONPATH"] = str(RECIPES)
+    return sandbox.spawn(sys.executable, "-B", "-m", *sandbox.map_ports(arguments).split())
+
+
+@pytest.fixture
+def client(sandbox):
+    sandbox.serve()
+    with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) as client:
+        yield client
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    """Start PostgreSQL on a Unix socket, and return its directory."""
+    pg_ctl = max(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"))
+    user = "postgres" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root.
+    with tempfile.TemporaryDirectory() as data:
+
+        def control(*arguments):
+            subprocess.run([pg_ctl, "-sD", data, *arguments], user=user, cwd=data, check=True)
+
+        shutil.chown(data, user or os.geteuid())
+        control("initdb", "-o", "--no-sync --auth=trust --username=postgres")
+        control("start", "-l", "log", "-o", f"-F -h '' -k {data}")
+        yield data
+        control("stop")
+
+
+@pytest.fixture
+def db(postgres, sandbox):
+    sandbox.env.update(PGHOST=postgres, PGUSER="postgres")
+    with psycopg.connect(host=postgres, user="postgres", autocommit=True) as db:
+        db.execute((RECIPES / "accounts.sql").read_text())
+        db.execute("INSERT INTO accounts (id) VALUES (1), (2)")
+        yield db
+        db.execute("DROP TABLE accounts")
+
+
+def test_cron_job_runs_once(sandbox, client):
+    job = sandbox.home / "make-report"
+    job.write_text("#!/bin/sh\necho report\n")
+    job.chmod(0o755)
+    command = (RECIPES / "crontab").read_text().split(maxsplit=5)[5]
+    options = {"shell": True, "env": sandbox.env, "stderr": subprocess.STDOUT}
+    assert [subprocess.check_output(command, **options) for _ in "abc"] == [b"report\n", b"", b""]
+
+
+def test_postgres_rejects_stale_holder(client, db):
+    slow = client.acquire("account:1", lease=0.5).detach()
+    assert accounts.read_balance(db, 1, slow) == 0
+    with client.lock("account:1") as fast:
+        assert accounts.read_balance(db, 1, fast.token) == 0
+        with pytest.raises(fairlock.StaleToken):
+            accounts.write_balance(db, 1, slow, 5)
+        with pytest.raises(fairlock.StaleToken):
+            accounts.read_balance(db, 1, slow)
+        accounts.write_balance(db, 1, fast.token, 7)
+        assert accounts.read_balance(db, 1, fast.token) == 7
+
+
+@pytest.mark.parametrize("preload", ["", "--preload"])
+def test_gunicorn_with_gevent(sandbox, client, db, preload):
+    spawn_python(sandbox, f"gunicorn -k gevent -w 2 -b 127.0.0.1:7430 {preload} web:app")
+
+    def deposit(account):
+        url = sandbox.map_ports(f"http://127.0.0.1:7430/accounts/{account}/deposit")
+        request = Request(url, b'{"amount": 1}', {"Content-Type": "application/json"})
+        with urlopen(request) as response:
+            return json.load(response)["balance"]
+
+    eventually(lambda: deposit(2))
+    with ThreadPoolExecutor(6) as pool:
+        with client.lock("account:1"):
+            with pytest.raises(HTTPError, match="503"):
+                deposit(1)
+            balances = pool.map(deposit, [1] * 18)
+            # Two workers can have six waiters only if waiting yields.
+            eventually(lambda: client.inspect("account:1").waiters == 6)
+            assert deposit(2) == 2
+        assert sorted(balances) == list(range(1, 19))
+
+
+def test_celery_worker_takes_over_lock(sandbox, client, monkeypatch):
+    sandbox.spawn("redis-server", "--bind", "127.0.0.1", "--port", sandbox.map_ports("7430"))
+    eventually(lambda: sandbox.connect(7430))
+    url = sandbox.map_ports("redis://127.0.0.1:7430")
+    sandbox.env.update(CELERY_BROKER_URL=url, CELERY_RESULT_BACKEND=url)
+    for name, value in sandbox.env.items():
+        monkeypatch.setenv(name, value)
+    import tasks
+
+    with tasks.client:
+        result = tasks.request_export("acme")
+        assert tasks.request_export("acme") is None
+    token = client.inspect("export:acme").token
+    spawn_python(sandbox, "celery --app tasks worker --concurrency 2")
+    assert result.get(timeout=60) == "exported acme"
+    assert not client.locked("export:acme")
+    with pytest.raises(fairlock.LockLost):
+        tasks.export.delay("acme", str(token)).get(timeout=60)
+
+
+def test_haproxy_across_failover(sandbox):
+    # Nothing listens on the advertised addresses, so clients can reach only the balancer.
+    nodes = [
+        sandbox.serve(
+            f"--peers 127.0.0.1:7421,127.0.0.1:7422,127.0.0.1:7423 --node 127.0.0.1:742{n} "
+            f"--admin 127.0.0.1:743{n} --advertise 127.0.0.1:742{n + 3} --data-dir {n} "
+            "--sync-standbys 2"
+        )
+        for n in (1, 2, 3)
+    ]
+    for port in (7431, 7432, 7433):
+        eventually(lambda: urlopen(f"http://127.0.0.1:{sandbox.ports[port]}/readyz").read())
+    config = sandbox.home / "haproxy.cfg"
+    config.write_text(sandbox.map_ports((RECIPES / "haproxy.cfg").read_text()))
+    sandbox.spawn("haproxy", "-db", "-n", "200", "-f", config)
+    eventually(lambda: sandbox.connect(7420))
+
+    clients = [fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"]) for _ in range(9)]
+    locks = [client.acquire(f"job:{n}", lease=120) for n, client in enumerate(clients)]
+    nodes[0].kill()
+    for client, lock in zip(clients, locks, strict=True):
+        with client:
+            lock.renew()
+            assert lock.release()
