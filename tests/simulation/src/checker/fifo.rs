@@ -19,7 +19,8 @@ pub(super) const FAILOVER_GRACE: Micros = 1800 * MS;
 
 /// An attempt that waits without limit.
 struct Waiter {
-    connection: Connection,
+    /// Of all attempts, because a retry that reaches a standby does not move the waiter.
+    connections: Vec<Connection>,
     request: Pending,
     lease: Micros,
     /// Set once a settled cluster has left it unanswered long enough to have replicated it.
@@ -55,7 +56,7 @@ impl Fifo {
             self.waiters.insert(
                 acquire.id,
                 Waiter {
-                    connection,
+                    connections: vec![connection],
                     request,
                     lease,
                     queued: false,
@@ -65,7 +66,7 @@ impl Fifo {
         } else {
             self.detach(request.read_at, acquire.id, FAILOVER_GRACE);
             if let Some(waiter) = self.waiters.get_mut(&acquire.id) {
-                waiter.connection = connection;
+                waiter.connections.push(connection);
             }
         }
     }
@@ -95,8 +96,9 @@ impl Fifo {
         grace: Micros,
         affected: impl Fn(Connection) -> bool,
     ) {
-        self.waiters
-            .retain(|_, waiter| !affected(waiter.connection) || waiter.detach(now, grace));
+        self.waiters.retain(|_, waiter| {
+            !waiter.connections.iter().copied().any(&affected) || waiter.detach(now, grace)
+        });
     }
 
     pub(super) fn granted(
