@@ -280,3 +280,24 @@ fn contradictory_list_stops_serving_after_partition() -> Result {
     }
     Ok(())
 }
+
+#[test]
+fn term_used_by_two_nodes_ends_when_they_meet() -> Result {
+    let world = &mut pair()?;
+    report_term(world, 0, HIGH_TERM)?;
+    world.run_for(SECOND)?;
+    world.inject(Fault::Crash(0, Crash::Kill));
+    world.run_for(2 * SECOND)?;
+    let earlier = acquire(world, 1)?;
+    release(world, 1, earlier)?;
+
+    world.inject(Fault::Crash(1, Crash::Kill));
+    world.inject(Fault::Start(0));
+    world.run_for(5 * SECOND)?;
+    let term = world.node(0).expect("running").engine().term();
+    assert_eq!(term, term_of(earlier));
+    world.inject(Fault::Start(1));
+    world.run_for(2 * SECOND)?;
+    assert!(acquire(world, 0)? > earlier);
+    Ok(())
+}

@@ -561,7 +561,7 @@ impl Cluster {
                 records,
                 next,
             } if self.election.node_state() == NodeState::Active => {
-                let accepted = self.merge(cx, &records, next.is_none());
+                let accepted = self.merge(cx, request.position, &records, next.is_none());
                 if accepted {
                     self.answer_standby(cx, peer, request, next);
                 }
@@ -603,8 +603,9 @@ impl Cluster {
         }
     }
 
-    /// Merges part of a standby's table, and returns whether to acknowledge it.
-    fn merge(&mut self, cx: &mut Context<'_>, records: &[u8], last: bool) -> bool {
+    /// Merges part of the table of a standby whose log ends at `end`. Returns whether to
+    /// acknowledge it.
+    fn merge(&mut self, cx: &mut Context<'_>, end: Position, records: &[u8], last: bool) -> bool {
         let now = cx.now.time;
         let valid = record::decode(records)
             .try_for_each(|record| record.map(|record| cx.engine.merge(now, record)))
@@ -613,11 +614,13 @@ impl Cluster {
         let done = valid && (!last || cx.engine.finish_merge(now, MERGE_RELEASES_PER_STEP));
         self.seal(cx);
         // If both nodes issued tokens in the current term, only a higher one exceeds them all.
-        if let Some(token) = cx.engine.table().highest_token()
-            && term_of(token) == cx.engine.term()
-            && node_of(token) != self.own_id().0
-        {
-            self.dispatch(cx, Event::TermSeen(term_of(token) + 1));
+        let (term, highest) = (cx.engine.term(), cx.engine.table().highest_token());
+        let mut issuers = highest
+            .map(|token| (term_of(token), node_of(token)))
+            .into_iter()
+            .chain([(end.term, end.node)]);
+        if issuers.any(|(used, node)| used == term && node != self.own_id().0) {
+            self.dispatch(cx, Event::TermSeen(term + 1));
         }
         done && cx.engine.is_active()
     }
