@@ -26,5 +26,7 @@ patches:
                   # Leaves memory for the log, the snapshot and a second table during compaction.
                   - name: FAIRLOCK_MAX_KEYS
                     value: "500000"
+                  - name: FAIRLOCK_MAX_HOLDERS
+                    value: "500000"
                   - name: FAIRLOCK_MAX_WAITERS
                     value: "500000"

@@ -44,7 +44,7 @@ pub trait Host: Send + Sync {
     /// Connects to a peer. The caller applies a timeout.
     fn connect(&self, address: &str) -> Connecting;
 
-    /// Folds a history into the chunks of a snapshot. Runs on a thread that may block.
+    /// Builds the chunks of a snapshot from a history. Runs on a thread that may block.
     ///
     /// # Errors
     /// An error stops the replica.
@@ -79,7 +79,7 @@ pub enum Request {
     Propose(u64, Bytes),
     /// Answers [`Event::Freeze`]: all changes of this epoch are committed, and no more will follow.
     Frozen(u64),
-    /// Changes the membership. The next change must wait for [`Event::Changed`].
+    /// Changes the membership. The next change must wait for [`Event::MembershipChanged`].
     Change(Change),
     /// Transfers leadership, and declines it from now on.
     Leave,
@@ -93,17 +93,17 @@ pub enum Event {
     /// Apply these changes.
     Apply(Vec<Payload>),
     /// The state is current, and this epoch has begun.
-    Lead(u64),
+    BecameLeader(u64),
     /// A majority has fsynced the proposal.
     Committed,
     /// Stop changing the state, because leadership is about to be transferred.
     Freeze,
     /// The epoch has ended. The outcome of a pending proposal is unknown.
-    Follow,
+    SteppedDown,
     /// The status has changed.
     Status(Status),
     /// The result of [`Request::Change`].
-    Changed(Result<(), ChangeError>),
+    MembershipChanged(Result<(), ChangeError>),
 }
 
 /// A membership change.

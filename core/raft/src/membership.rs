@@ -18,7 +18,7 @@ pub(crate) async fn bootstrap(peer: &Peer) -> io::Result<()> {
     let config = peer.config();
     let mut logged = String::new();
     while !peer.raft.is_initialized().await.map_err(io::Error::other)? {
-        match survey(peer).await {
+        match discover_members(peer).await {
             Ok(members) => {
                 if config.peers.first() == Some(&config.address)
                     && peer.join(peer.network.id).await?
@@ -43,7 +43,7 @@ pub(crate) async fn bootstrap(peer: &Peer) -> io::Result<()> {
 }
 
 /// Returns the members of a new cluster, or the reason not to form one.
-async fn survey(peer: &Peer) -> Result<BTreeMap<u64, Member>, String> {
+async fn discover_members(peer: &Peer) -> Result<BTreeMap<u64, Member>, String> {
     let config = peer.config();
     let mut members = BTreeMap::new();
     for (rank, address) in (0..).zip(&config.peers) {

@@ -111,7 +111,7 @@ impl Peer {
         }
     }
 
-    /// Binds the storage to `cluster` for good. Returns false if it belongs to another one.
+    /// Persists the cluster ID. Returns false if a different one is stored.
     pub(crate) async fn join(&self, cluster: u64) -> io::Result<bool> {
         let store = || async {
             self.log
@@ -296,7 +296,7 @@ fn openraft_config(config: &Config) -> openraft::Config {
     openraft::Config {
         cluster_name: "fairlock".to_owned(),
         heartbeat_interval: heartbeat,
-        // A follower waits for the maximum, and then for a random timeout in this range.
+        // Openraft adds the leader lease (`election_timeout_max`) to this random timeout.
         election_timeout_min: failure / 2,
         election_timeout_max: failure * 3 / 4,
         enable_pre_vote: Some(true),

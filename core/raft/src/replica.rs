@@ -103,10 +103,10 @@ impl Replica {
                 && let Some(epoch) = self.commit(Command::Begin).await?
             {
                 self.deliver().await;
-                self.send(Event::Lead(epoch)).await;
+                self.send(Event::BecameLeader(epoch)).await;
                 self.lead(epoch).await?;
                 self.refresh().await?;
-                self.send(Event::Follow).await;
+                self.send(Event::SteppedDown).await;
             }
         }
     }
@@ -248,7 +248,7 @@ impl Replica {
             Some(result) = self.change.join_next() => {
                 if let Some(result) = result? {
                     self.refresh().await?;
-                    self.send(Event::Changed(result)).await;
+                    self.send(Event::MembershipChanged(result)).await;
                 }
                 // A failed step is retried on the next tick.
                 return Ok(None);

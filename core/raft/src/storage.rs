@@ -22,7 +22,7 @@ const ROWS: TableDefinition<u64, &[u8]> = TableDefinition::new("rows");
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Lives and dies with the log, so a node that lost its votes cannot vote under the same ID.
+/// Stored with the log, so a node that lost its votes cannot vote under the same ID.
 #[derive(Serialize, Deserialize)]
 struct Owner {
     version: u32,

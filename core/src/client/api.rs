@@ -246,7 +246,7 @@ impl Client {
     /// Releases all current grants of `key`, ignoring `min_hold`. Returns false if there are none, or
     /// if one of them ends by itself during the call.
     ///
-    /// The holder keeps running until its next renewal or release; see "Leases" in
+    /// The holder is not notified until its next renewal or release; see "Leases" in
     /// `docs/semantics.md`. Retries never release a later grant. This needs the `inspect`
     /// permission, and `release_others` for another user's lock.
     ///

@@ -336,19 +336,21 @@ impl Node {
         while let Ok(event) = process.events.try_recv() {
             let is_committed = matches!(
                 event,
-                Event::Reset(_) | Event::Apply(_) | Event::Lead(_) | Event::Committed
+                Event::Reset(_) | Event::Apply(_) | Event::BecameLeader(_) | Event::Committed
             );
             match event {
                 Event::Reset(history) => {
                     (app.list, app.resets) = (restore(&history), app.resets + 1)
                 }
                 Event::Apply(payloads) => apply(&mut app.list, &payloads),
-                Event::Lead(epoch) => app.epoch = Some(epoch),
+                Event::BecameLeader(epoch) => app.epoch = Some(epoch),
                 Event::Committed => app.proposing = false,
                 Event::Freeze => app.freezing = true,
-                Event::Follow => (app.epoch, app.proposing, app.freezing) = (None, false, false),
+                Event::SteppedDown => {
+                    (app.epoch, app.proposing, app.freezing) = (None, false, false)
+                }
                 Event::Status(status) => app.status = status,
-                Event::Changed(result) => app.changed = Some(result),
+                Event::MembershipChanged(result) => app.changed = Some(result),
             }
             if is_committed {
                 let common = committed.len().min(app.list.len());

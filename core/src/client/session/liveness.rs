@@ -12,7 +12,7 @@ const MAX_SILENCE: Micros = 15 * SECOND;
 /// Tracks the traffic on a socket.
 ///
 /// A request is *urgent* if a healthy server replies immediately. That is every request except an
-/// acquire that may wait.
+/// acquire or observation that may wait.
 #[derive(Default)]
 pub(super) struct Liveness {
     last_sent: Micros,

@@ -16,10 +16,10 @@ pub(super) async fn convert(event: log::Event) -> io::Result<Event> {
             let convert = |payload: log::Payload| (local_time(payload.time), payload.data);
             Event::Apply(payloads.into_iter().map(convert).collect())
         }
-        log::Event::Lead(epoch) => Event::Lead(epoch),
+        log::Event::BecameLeader(epoch) => Event::BecameLeader(epoch),
         log::Event::Committed => Event::Committed,
         log::Event::Freeze => Event::Freeze,
-        log::Event::Follow => Event::Follow,
+        log::Event::SteppedDown => Event::SteppedDown,
         log::Event::Status(status) => Event::Status(RaftStatus {
             term: status.term,
             commit_index: status.commit_index,
@@ -29,10 +29,12 @@ pub(super) async fn convert(event: log::Event) -> io::Result<Event> {
             leader: status.leader,
             members: status.members.into_iter().map(member).collect(),
         }),
-        log::Event::Changed(result) => Event::Changed(result.map_err(|error| match error {
-            ChangeError::Refused(text) => (ErrorCode::Member, text),
-            ChangeError::Interrupted => (ErrorCode::Unavailable, error.to_string()),
-        })),
+        log::Event::MembershipChanged(result) => {
+            Event::MembershipChanged(result.map_err(|error| match error {
+                ChangeError::Refused(text) => (ErrorCode::Member, text),
+                ChangeError::Interrupted => (ErrorCode::Unavailable, error.to_string()),
+            }))
+        }
     })
 }
 

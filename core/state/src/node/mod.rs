@@ -188,7 +188,7 @@ impl Node {
     }
 
     fn handle_raft(&mut self, now: Now, event: raft::Event) {
-        if let raft::Event::Changed(result) = &event {
+        if let raft::Event::MembershipChanged(result) = &event {
             members::changed(&mut self.split(now).0, result);
         }
         let error = self.store.with_cluster(now, |cluster, cx| {

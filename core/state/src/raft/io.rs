@@ -14,17 +14,17 @@ pub enum Event {
     /// Committed payloads, each with the time at which it arrived.
     Apply(Vec<(Time, Bytes)>),
     /// The table is current, and this node leads in this epoch.
-    Lead(u64),
+    BecameLeader(u64),
     /// A majority has fsynced the proposal.
     Committed,
     /// Leadership will be transferred after [`Request::Frozen`].
     Freeze,
     /// The epoch has ended. Unless the node was frozen, [`Event::Reset`] follows.
-    Follow,
+    SteppedDown,
     /// The status has changed.
     Status(RaftStatus),
     /// The result of [`Request::Change`].
-    Changed(Result<(), (ErrorCode, String)>),
+    MembershipChanged(Result<(), (ErrorCode, String)>),
 }
 
 /// A message to the log.

@@ -21,7 +21,7 @@ use fairlock_protocol::{MemberChange, MemberHealth, MemberRole, Role, Tag};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The only other node that a serving mode can name.
+/// The placeholder ID of the leader in redirects.
 const LEADER: NodeId = NodeId(0);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ enum State {
     Frozen,
 }
 
-/// The fate of the batches so far. They are numbered from 1, across epochs.
+/// Commit progress. Batches are numbered from 1, across epochs.
 #[derive(Clone, Default)]
 pub(crate) struct Batches {
     /// The last batch that was committed or abandoned.
@@ -52,7 +52,7 @@ pub struct Raft {
     proposed: u64,
     batches: Batches,
     /// Whether this process has seen an active node.
-    has_started: bool,
+    has_seen_leader: bool,
     /// The client that waits for a membership change.
     requester: Option<(SocketId, Option<Tag>)>,
     /// Set during a shutdown.
@@ -69,7 +69,7 @@ impl Raft {
             status: RaftStatus::default(),
             proposed: 0,
             batches: Batches::default(),
-            has_started: false,
+            has_seen_leader: false,
             requester: None,
             exit_at: None,
             outputs: VecDeque::new(),
@@ -91,7 +91,7 @@ impl Raft {
                 self.outputs.push_back(Output::Mode(self.mode()));
             }
             Input::Drained => self.exit_at = Some(Time::IMMEDIATELY),
-            // There are no links, and terms come only from the log.
+            // Peer connection and term inputs apply only to priority mode.
             _ => {}
         }
     }
@@ -112,7 +112,7 @@ impl Raft {
                     applied.map_err(|error| format!("cannot apply the Raft log: {error}"))?;
                 }
             }
-            Event::Lead(epoch) => self.promote(cx, epoch)?,
+            Event::BecameLeader(epoch) => self.promote(cx, epoch)?,
             Event::Committed => self.batches.settled = self.proposed,
             Event::Freeze => {
                 if let State::Leading(epoch) = self.state {
@@ -120,7 +120,7 @@ impl Raft {
                     cx.engine.set_paused(true);
                 }
             }
-            Event::Follow => self.demote(cx.engine),
+            Event::SteppedDown => self.demote(cx.engine),
             Event::Status(status) => {
                 leader_changed = status.leader != self.status.leader;
                 if status.voters() != self.status.voters() {
@@ -128,9 +128,9 @@ impl Raft {
                 }
                 self.status = status;
             }
-            Event::Changed(_) => self.requester = None,
+            Event::MembershipChanged(_) => self.requester = None,
         }
-        self.has_started |= self.active_address().is_some();
+        self.has_seen_leader |= self.active_address().is_some();
         if self.mode() != mode || leader_changed {
             self.outputs.push_back(Output::Mode(self.mode()));
         }
@@ -142,14 +142,14 @@ impl Raft {
         Ok(())
     }
 
-    /// The term needs no write of its own: no token leaves before its batch is committed.
+    /// The term is not persisted separately: tokens are sent only after their batch commits.
     fn promote(&mut self, cx: &mut Context<'_>, epoch: u64) -> Result<(), String> {
         let term = Term {
             number: next_term(cx),
             node: 0,
             first_counter: 0,
         };
-        let grace = match self.has_started {
+        let grace = match self.has_seen_leader {
             true => self.config.failover_grace,
             false => self.config.restart_grace,
         };
@@ -166,7 +166,7 @@ impl Raft {
         // Replies may be waiting for the next batch, too.
         self.proposed += 1;
         let Batches { settled, abandoned } = &mut self.batches;
-        // If nothing was committed since the previous epoch, the gate may not have seen its end.
+        // Extend the previous range if nothing has committed since: its replies may be queued.
         if abandoned.end != *settled + 1 {
             abandoned.start = *settled + 1;
         }
@@ -263,7 +263,7 @@ impl Raft {
     pub(crate) fn role(&self) -> Role {
         match self.state {
             State::Following if self.exit_at.is_some() => Role::Leaving,
-            State::Following if self.has_started => Role::Standby,
+            State::Following if self.has_seen_leader => Role::Standby,
             State::Following => Role::Starting,
             _ => Role::Active,
         }

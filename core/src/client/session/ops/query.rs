@@ -1,4 +1,4 @@
-//! Queries and membership changes. They are safe to repeat, so each attempt is independent.
+//! Queries, observations and membership changes. Each attempt is an independent request.
 
 use super::cancel::Cancel;
 use super::release::Release;

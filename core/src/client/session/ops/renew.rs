@@ -1,4 +1,4 @@
-//! Renews a lease: on request, for keep-alive, or to confirm a delayed grant.
+//! Renews a lease: on request, for keep-alive, to attach, or to confirm a delayed grant.
 
 use crate::client::session::exchange::{Action, Exchange, Trigger};
 use crate::client::session::lease::Lease;

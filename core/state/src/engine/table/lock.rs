@@ -6,7 +6,7 @@ use crate::record::{EndReason, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Millis, Mode, Tag, Token};
 
-// A held key costs one of each, an index entry and a timer.
+// Each held key uses one `Lock`, one `LockRequest`, an index entry and a timer.
 const _: () = assert!(size_of::<Option<Lock>>() <= 56);
 const _: () = assert!(size_of::<Option<LockRequest>>() <= 72);
 

@@ -13,7 +13,7 @@ fn leader() -> Harness {
         ..Config::default()
     };
     let mut node = Harness::new(config, Durability::Ephemeral);
-    node.input(Input::Raft(Event::Lead(1)));
+    node.input(Input::Raft(Event::BecameLeader(1)));
     commit(&mut node);
     node
 }
@@ -84,9 +84,9 @@ fn uncommitted_replies_close_connection() {
         node.request(clients[1], "A b 30 0");
         for epoch in 2..2 + epochs {
             for event in [
-                Event::Follow,
+                Event::SteppedDown,
                 Event::Reset(Box::default()),
-                Event::Lead(epoch),
+                Event::BecameLeader(epoch),
             ] {
                 node.node.handle(node.now, Input::Raft(event));
             }
@@ -117,7 +117,7 @@ fn handoff_commits_then_redirects() {
         ..RaftStatus::default()
     };
     node.input(Input::Raft(Event::Status(status)));
-    node.input(Input::Raft(Event::Follow));
+    node.input(Input::Raft(Event::SteppedDown));
     assert_eq!(node.read(client), "M A k b:1\nM I k b:1");
 }
 
@@ -132,6 +132,6 @@ fn observers_see_only_committed_leaders() {
         commit(&mut node);
     }
     assert!(node.read(observer).ends_with(" value=v #1"));
-    node.input(Input::Raft(Event::Follow));
+    node.input(Input::Raft(Event::SteppedDown));
     assert!(node.read(observer).starts_with("E O other unavailable #2 "));
 }
