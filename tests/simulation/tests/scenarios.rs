@@ -301,3 +301,54 @@ fn term_used_by_two_nodes_ends_when_they_meet() -> Result {
     assert!(acquire(world, 0)? > earlier);
     Ok(())
 }
+
+/// Runs for `millis`, and checks that a node never serves without the only lock.
+fn assert_served_with_lock(world: &mut World, millis: u64) -> Result {
+    for _ in 0..millis * 20 {
+        world.run_for(MS / 20)?;
+        for node in world.serving() {
+            let table = world.node(node).expect("running").engine().table();
+            assert_eq!(table.held(), 1, "node {node} is serving");
+        }
+    }
+    assert_eq!(world.serving().len(), 1);
+    Ok(())
+}
+
+#[test]
+fn node_with_newer_journal_waits_for_merge() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    for other in [0, 2].map(Host::Node) {
+        world.inject(Fault::Cut(Host::Node(1), other));
+        world.inject(Fault::Cut(other, Host::Node(1)));
+    }
+    world.run_for(3 * SECOND)?;
+    world.inject(Fault::Crash(1, Crash::Kill));
+    acquire(world, 0)?;
+    world.run_for(SECOND)?;
+
+    // Node 1 has the highest term, but only node 2 has the lock.
+    world.inject(Fault::Crash(0, Crash::PowerLoss));
+    world.inject(Fault::Heal);
+    world.inject(Fault::Start(1));
+    assert_served_with_lock(world, 3000)
+}
+
+#[test]
+fn resumed_node_waits_for_merge() -> Result {
+    let world = &mut pair()?;
+    world.inject(Fault::Crash(0, Crash::Kill));
+    world.run_for(2 * SECOND)?;
+    world.inject(Fault::Start(0));
+    world.run_for(SECOND)?;
+    world.inject(Fault::Pause(1, 3 * SECOND));
+    world.run_for(2 * SECOND)?;
+    assert_eq!(world.serving(), [0]);
+    world.inject(Fault::Pause(0, 4 * SECOND));
+    world.run_for(3 * SECOND)?;
+
+    // Node 0 has the higher priority and was promoted later, but only node 1 has the lock.
+    assert_eq!(world.serving(), [1]);
+    acquire(world, 1)?;
+    assert_served_with_lock(world, 3000)
+}

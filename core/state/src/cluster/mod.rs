@@ -729,12 +729,10 @@ impl Cluster {
                 self.replica.step_down();
                 self.replica.follow(now, to);
             }
-            Effect::Retire { to, confirmed } => {
+            Effect::Retire { to } => {
                 self.demote(cx);
-                if !confirmed {
-                    self.replica.require_confirmation();
-                    self.replica.follow(now, to);
-                }
+                self.replica.require_confirmation();
+                self.replica.follow(now, to);
             }
             Effect::Freeze => {
                 self.seal(cx);

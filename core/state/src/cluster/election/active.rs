@@ -30,6 +30,8 @@ pub(super) struct Active {
     split_brain: Option<(NodeId, Probe)>,
     /// The peers that have not answered their latest probe.
     unanswered: NodeSet,
+    /// The peers whose grants this node may lack, and until when it waits for them to merge.
+    pending_merges: Option<(NodeSet, Time)>,
     /// During a shutdown, when to stop looking for a successor.
     shutdown_deadline: Option<Time>,
 }
@@ -42,13 +44,13 @@ struct Probe {
 
 /// Why a node stops being active.
 pub(super) enum Demotion {
-    HandedOff(Outgoing),
+    HandedOff(NodeId),
     SteppedDown(NodeId),
     ShutdownWithoutSuccessor,
 }
 
 impl Active {
-    pub(super) fn new(term: u32) -> Self {
+    pub(super) fn new(cx: &Context, term: u32) -> Self {
         Self {
             promotion_term: term,
             term,
@@ -59,6 +61,7 @@ impl Active {
             leadership_check: None,
             split_brain: None,
             unanswered: NodeSet::default(),
+            pending_merges: Some(expected_merges(cx)),
             shutdown_deadline: None,
         }
     }
@@ -68,7 +71,7 @@ impl Active {
         if let Some(handoff) = self.handoff
             && handoff.is_complete(cx)
         {
-            return Some(Demotion::HandedOff(handoff));
+            return Some(Demotion::HandedOff(handoff.successor()));
         }
         // No probe is needed, and during one the peer could replace its replica with this table.
         if self.leadership_check.is_some()
@@ -87,7 +90,13 @@ impl Active {
         {
             return None;
         }
-        self.leadership_check = None;
+        if self.leadership_check.take().is_some() {
+            self.pending_merges = Some(expected_merges(cx));
+        }
+        self.pending_merges.take_if(|(peers, deadline)| {
+            let is_pending = |peer: &Peer| peers.contains(peer.id) && peer.synced_since.is_none();
+            cx.now >= *deadline || !cx.live_peers().any(is_pending)
+        });
         self.split_brain = None;
         self.advance_term(cx);
         self.hand_off(cx)
@@ -311,7 +320,8 @@ impl Active {
 
     pub(super) fn mode(&self, cx: &Context) -> ServingMode {
         let suspended = self.node_state() == NodeState::Suspended;
-        if suspended || self.split_brain.is_some() || cx.terms.used() > self.term {
+        let incomplete = self.split_brain.is_some() || self.pending_merges.is_some();
+        if suspended || incomplete || cx.terms.used() > self.term {
             ServingMode::Freeze
         } else {
             ServingMode::Serve
@@ -332,6 +342,7 @@ impl Active {
             self.handoff.map(|handoff| handoff.deadline()),
             self.leadership_check.map(|check| check.deadline),
             self.split_brain.map(|(_, probe)| probe.deadline),
+            self.pending_merges.map(|(_, deadline)| deadline),
             self.shutdown_deadline,
             after_advance(cx.timing.heartbeat_interval),
             after_advance(REPORTED_TERM_INTERVAL).filter(|_| cx.terms.reported() > cx.terms.used()),
@@ -343,6 +354,20 @@ impl Active {
                 .chain(deadlines),
         )
     }
+}
+
+/// Returns the peers whose logs may have branched off this node's, and the deadline for their
+/// merges (Clustering 19). Recovered grants are never merged.
+fn expected_merges(cx: &Context) -> (NodeSet, Time) {
+    let own = cx.replica.position;
+    let mut peers = NodeSet::default();
+    for peer in cx.live_peers().filter(|peer| !peer.status.recovered) {
+        let end = peer.status.replica.position;
+        if end.term != 0 && (end.term, end.node) != (own.term, own.node) {
+            peers.insert(peer.id);
+        }
+    }
+    (peers, cx.failure_deadline())
 }
 
 /// If a peer that is not serving has a newer replica than this node, returns the node that wrote
@@ -372,6 +397,7 @@ impl Normalize for Active {
             n.timing.heartbeat_interval.max(REPORTED_TERM_INTERVAL),
         );
         n.deadlines(&mut self.shutdown_deadline);
+        n.deadlines(self.pending_merges.as_mut().map(|(_, deadline)| deadline));
         if let Some(handoff) = &mut self.handoff {
             handoff.normalize(n);
         }

@@ -121,10 +121,8 @@ pub enum Effect {
     },
     /// Stop being active, because the handoff is complete.
     Retire {
-        /// The successor.
+        /// The successor. It may have taken over by failover, without the whole log.
         to: NodeId,
-        /// Whether it is known to have the whole log. If not, it may have taken over by failover.
-        confirmed: bool,
     },
     /// Stop changing the lock table, flush the log to the standbys, and report [`Event::Frozen`].
     Freeze,

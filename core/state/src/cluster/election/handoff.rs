@@ -14,7 +14,6 @@ enum Phase {
     Offered,
     Freezing,
     Committed,
-    Done,
 }
 
 /// The active node's side.
@@ -48,7 +47,6 @@ impl Outgoing {
                 cx.emit(Effect::Freeze);
             }
             (Phase::Committed, HandoffStep::Done) => {
-                self.phase = Phase::Done;
                 // This stands in for the successor's first heartbeat as the active node.
                 if let Some(peer) = cx.peers.get_mut(from) {
                     let status = Heartbeat {
@@ -82,12 +80,8 @@ impl Outgoing {
 
     /// Relies on the successor's status, because `Done` may have been lost.
     pub(super) fn is_complete(&self, cx: &Context) -> bool {
-        matches!(self.phase, Phase::Committed | Phase::Done)
+        self.phase == Phase::Committed
             && cx.peers.get(self.to).is_some_and(|peer| peer.is_serving())
-    }
-
-    pub(super) fn is_confirmed(&self) -> bool {
-        self.phase == Phase::Done
     }
 
     pub(super) fn has_failed(&self, cx: &Context) -> bool {

@@ -535,7 +535,7 @@ impl Election {
                 cx.increase_backoff(failed);
             }
         }
-        self.state = State::Active(Active::new(term));
+        self.state = State::Active(Active::new(cx, term));
         cx.terms.record_used(term);
         cx.replica.synced = true;
         cx.emit(Effect::Promote { term, reason });
@@ -553,9 +553,8 @@ impl Election {
             peer.synced_since = None;
         }
         let (successor, reason) = match demotion {
-            Demotion::HandedOff(handoff) => {
-                let (to, confirmed) = (handoff.successor(), handoff.is_confirmed());
-                self.cx.emit(Effect::Retire { to, confirmed });
+            Demotion::HandedOff(to) => {
+                self.cx.emit(Effect::Retire { to });
                 (to, "handed off to a higher-priority node")
             }
             Demotion::SteppedDown(to) => {
