@@ -64,8 +64,8 @@ pub(super) fn connection_failed<'a>(
     });
     let mut message = format!("cannot reach an active server: {details}");
     let cause = |connection| transport_error(failure_of(connection));
-    // A TLS error shows that a server is listening.
-    if !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
+    // A connection or a TLS error shows that a server is listening.
+    if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
         message += " (check that the server is running and the address is correct)";
     }
     with_last_cause(

@@ -52,7 +52,7 @@ pub(super) enum Trigger {
         accepted: bool,
         failure: Failure,
     },
-    /// Another node became active before the reply.
+    /// Another node became active, or a better route opened, before the reply.
     Superseded,
     /// The target of a redirect cannot be reached.
     ActiveUnreachable,

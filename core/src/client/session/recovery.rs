@@ -1,18 +1,22 @@
 //! Resumes, resends and replays requests when a connection or the active node changes.
 
+use super::exchange::Exchange;
 use super::operation::{Context, Input};
 use super::ops::cancel::Cancel;
 use super::ops::release::Release;
 use super::ops::verify::Verify;
 use super::pool::{Reachability, Transition};
 use super::replay::Replay;
+use super::types::OperationId;
 
 /// Notifies the operations that a connection's change of state affects.
 pub(super) fn handle_transition(transition: Transition, cx: &mut Context) {
-    if let Transition::Established(slot) = transition
-        && cx.router.pool.is_failover_target(slot)
-    {
-        resend_to_active(cx);
+    if let Transition::Established(slot) = transition {
+        if cx.router.pool.is_failover_target(slot) {
+            resend(cx.scheduler.ids(), cx);
+        } else if cx.router.pool[slot].is_healthy() {
+            resend(sent_to_suspect_nodes(cx), cx);
+        }
     }
     let affected = match transition {
         Transition::Established(_) | Transition::ConnectFailed(_) => {
@@ -50,7 +54,7 @@ pub(super) fn handle_failover(address: &str, cx: &mut Context) {
         cx.replay.on_failover(active, cx.now);
     }
     if reachability == Reachability::Connected {
-        resend_to_active(cx);
+        resend(cx.scheduler.ids(), cx);
         replay(cx);
     }
 }
@@ -64,8 +68,19 @@ pub(super) fn verify_locks(cx: &mut Context) {
     }
 }
 
-fn resend_to_active(cx: &mut Context) {
-    for id in cx.scheduler.ids() {
+/// Returns the operations that a node may be deferring because it knows no active node.
+fn sent_to_suspect_nodes(cx: &Context) -> Vec<OperationId> {
+    let mut ids = cx.scheduler.ids();
+    ids.retain(|id| {
+        let sent = cx.scheduler.exchange(*id).and_then(Exchange::current);
+        sent.is_some_and(|sent| !cx.router.pool[sent.connection.slot].is_healthy())
+    });
+    ids
+}
+
+/// Resends the requests of `operations`, except those that are at the active node.
+fn resend(operations: Vec<OperationId>, cx: &mut Context) {
+    for id in operations {
         cx.dispatch_with(id, |exchange, router| {
             exchange.handle_failover(router).map(Input::Trigger)
         });

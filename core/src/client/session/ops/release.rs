@@ -25,6 +25,8 @@ pub(crate) struct Release {
     force: bool,
     /// Whether the call fails if the lock was lost, rather than if the release failed.
     ends_scope: bool,
+    /// Whether a `stale` reply reveals a loss that has not been logged.
+    logs_loss: bool,
     retransmit: Retransmit,
 }
 
@@ -108,7 +110,12 @@ impl Release {
                 reason,
                 needs_release: true,
             } => {
-                Release::by_token(lock.key.clone(), lock.token, false, None, cx);
+                Release {
+                    retransmit: Retransmit::new(cx.now).fail_if_rejected(),
+                    logs_loss: reason == LostReason::Closed,
+                    ..Release::new(lock.key.clone(), lock.token, cx.now)
+                }
+                .spawn(None, cx);
                 let state = LockState::Lost {
                     reason,
                     needs_release: false,
@@ -125,6 +132,7 @@ impl Release {
             Release {
                 lock: Some(id),
                 ends_scope,
+                logs_loss: true,
                 cancel_tag: lock
                     .cancel_tag
                     .filter(|_| cx.now < lock.acquired_at + REPLAY_WINDOW),
@@ -148,6 +156,7 @@ impl Release {
             is_replay: false,
             force: false,
             ends_scope: false,
+            logs_loss: false,
             retransmit: Retransmit::new(now),
         }
     }
@@ -186,7 +195,7 @@ impl Release {
             .and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
         let was_held = was_held.unwrap_or(confirmed);
         let lost = || Error::lost(LostReason::Taken);
-        if !was_held && self.lock.is_some() {
+        if !was_held && self.logs_loss {
             cx.log(LogLevel::Warn, "lock_lost", &self.key, lost());
         }
         let result = match (self.ends_scope, was_held) {

@@ -242,3 +242,16 @@ fn tls_failure_omits_server_hint() {
         );
     }
 }
+
+#[test]
+fn request_leaves_node_without_active_node() {
+    for role in ["active", "standby"] {
+        let mut h = Harness::new(&["a:1", "b:1"]);
+        h.acquire("k", Wait::Forever);
+        h.accept_as(0, "standby", "-", "a:1,b:1");
+        assert_eq!(h.line(0), "A k 30 0 #1");
+        let active = if role == "active" { "b:1" } else { "c:1" };
+        h.accept_as(1, role, active, "a:1,b:1");
+        assert_eq!(h.line(1), "A k 30 0 #1.1", "{role}");
+    }
+}

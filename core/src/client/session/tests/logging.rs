@@ -35,3 +35,16 @@ fn logs_disconnect_failover_and_lost_lock() {
     assert_eq!((lost.level, lost.event), (LogLevel::Warn, "lock_lost"));
     assert_eq!(lost.key.unwrap(), b"k");
 }
+
+#[test]
+fn close_logs_lock_that_was_taken() {
+    for (reply, warnings) in [("ok", 0), ("stale", 1)] {
+        let mut h = Harness::connected(&["a:1"]);
+        h.hold("k", 60_000, false);
+        h.submit(Command::Close);
+        let (slot, line) = h.all_lines().pop().unwrap();
+        h.reply(slot, &format!("R k {reply} {}", tag(&line)));
+        let logs = h.logs.iter().filter(|log| log.level == LogLevel::Warn);
+        assert_eq!(logs.count(), warnings);
+    }
+}
