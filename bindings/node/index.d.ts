@@ -98,7 +98,7 @@ export interface TryAcquireOptions extends AttachOptions {
   /**
    * Requests one permit of a semaphore that admits this many holders. While the key is in use, a
    * request with another limit, or with none, is {@link Refused} with the reason `conflict`. Permits
-   * are held concurrently, so their tokens cannot fence a single resource.
+   * are held concurrently, so their tokens cannot fence a single resource. Excludes `mode`.
    */
   limit?: number
 }

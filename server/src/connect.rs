@@ -114,6 +114,19 @@ impl Connection {
     }
 }
 
+/// Returns the space-separated tokens of all enclosing `fairlock run` commands.
+pub(crate) fn enclosing_tokens() -> String {
+    if std::env::var_os("FAIRLOCK_KEY").is_none() {
+        return String::new();
+    }
+    let lists = ["FAIRLOCK_OUTER_TOKENS", "FAIRLOCK_TOKENS"].map(std::env::var);
+    lists
+        .map(Result::unwrap_or_default)
+        .join(" ")
+        .trim()
+        .to_owned()
+}
+
 impl AcquireOptions {
     /// Rejects an unlimited wait for a lock that an enclosing `fairlock run` holds.
     pub(crate) fn check_self_deadlock(
@@ -122,14 +135,11 @@ impl AcquireOptions {
         key: &[u8],
         mode: &ModeOptions,
     ) -> Result<(), Failure> {
-        if self.no_wait
-            || self.wait() != Wait::Forever
-            || std::env::var_os("FAIRLOCK_KEY").is_none()
-        {
+        let tokens = enclosing_tokens();
+        if self.no_wait || self.wait() != Wait::Forever || tokens.is_empty() {
             return Ok(());
         }
         // Compare tokens, because the outer command may hold the same key on another cluster.
-        let tokens = std::env::var("FAIRLOCK_TOKENS").unwrap_or_default();
         let blocks_us = |holder: &HeldLock| {
             let compatible = match holder.mode {
                 Mode::Exclusive => false,

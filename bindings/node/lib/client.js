@@ -120,6 +120,9 @@ class Client {
       throw typeError('options must come before the function: withLock(key, options, body)')
     }
     validate.callback(body, 'body')
+    if (body[Symbol.toStringTag]?.endsWith('GeneratorFunction')) {
+      throw typeError('body must not be a generator, which would run without the lock')
+    }
     const lock = await this.#acquire(key, options, true)
     let result
     try {

@@ -253,6 +253,10 @@ impl AcquireOptions {
             acquire = acquire.shared();
         }
         if self.limit.is_some() {
+            if let Some(mode) = &self.mode {
+                let message = format!("limit cannot be combined with mode {mode:?}");
+                return Err(ErrorInfo::range_error(message).into());
+            }
             acquire = acquire.limit(to_limit(self.limit)?);
         }
         if self.keep_alive == Some(true) {

@@ -38,6 +38,7 @@ test('a semaphore enforces one limit', async (t) => {
   for (const options of [{ limit: 0 }, { limit: 1.5 }, { limit: 2, ...shared }, { mode: 'read' }]) {
     await assert.rejects(client.acquire(key, options), RangeError)
   }
+  await assert.rejects(client.tryAcquire(key, { limit: 2, mode: 'exclusive' }), RangeError)
   const { mode, limit, holders } = await client.inspect(key)
   assert.deepEqual([mode, limit, holders], ['permit', 2, 2])
   assert.equal(await client.forceRelease(key), true)

@@ -31,6 +31,13 @@ test('a scope reports a loss unless the body threw or released', async (t) => {
   await assert.rejects(lock[Symbol.asyncDispose](), { name: 'LockLost' })
 })
 
+test('a scope rejects generators', async (t) => {
+  const client = newClient(t, server)
+  for (const body of [function* () {}, async function* () {}, function* () {}.bind(null)]) {
+    await assert.rejects(client.withLock(newKey(), body), /must not be a generator/)
+  }
+})
+
 test('a scope renews by default', async (t) => {
   const client = newClient(t, server)
   const run = (options) => client.withLock(newKey(), { maxHoldMs: 60_000, ...options }, () => {})

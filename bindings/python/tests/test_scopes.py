@@ -1,6 +1,7 @@
 """Scopes: renewal, loss at exit, nesting, sharing and decorators."""
 
 import asyncio
+import functools
 import contextlib
 import contextvars
 import inspect
@@ -219,6 +220,11 @@ def test_decorator_misuse(client: fairlock.Client) -> None:
 
     with pytest.raises(TypeError, match="generator"):
         client.lock("key")(generator)
+    wrap = functools.wraps(generator)
+    for lazy in (contextlib.contextmanager(generator), wrap(lambda: generator())):
+        with pytest.raises(TypeError, match="generator"):
+            client.lock("key")(lazy)()
+    assert client.lock("key")(wrap(lambda: list(generator())))() == [None]
     with pytest.raises(TypeError, match="coroutine"):
         client.lock("key")(lambda: asyncio.sleep(0))().close()
     with pytest.raises(TypeError, match="decorator"), client.lock(lambda: "key"):

@@ -233,7 +233,8 @@ impl Supervisor {
             .args(arguments)
             .env("FAIRLOCK_KEY", keys[0].os_str())
             .env("FAIRLOCK_TOKEN", &tokens[0])
-            .env("FAIRLOCK_TOKENS", tokens.join(" "));
+            .env("FAIRLOCK_TOKENS", tokens.join(" "))
+            .env("FAIRLOCK_OUTER_TOKENS", crate::connect::enclosing_tokens());
         // Arm the watchdog before the command starts.
         self.update_watchdog();
         match self.group.spawn(command) {

@@ -57,7 +57,7 @@ fn acquire_fails_on_held_lock() {
     server.acquire("k");
     for args in [
         &["acquire", "--no-wait", "k"][..],
-        &["acquire", "--wait", "0.05", "k"],
+        &["acquire", "--wait", "0.5", "k"],
     ] {
         let outcome = server.run(args);
         assert_eq!(

@@ -83,8 +83,8 @@ fn accepts_flock_options() {
     for (line, code) in [
         ("run -n k -- true", 75),
         ("run -nE1 k -- true", 1),
-        ("run -w 10ms -E 0 k -- false", 0),
-        ("acquire -w 0.01 -E 9 k", 9),
+        ("run -w 500ms -E 0 k -- false", 0),
+        ("acquire -w 0.5 -E 9 k", 9),
         ("acquire -n -E 0 k", 0),
     ] {
         assert_eq!(expect(&server, line, code).is_empty(), code == 0, "{line}");

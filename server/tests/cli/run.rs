@@ -374,7 +374,8 @@ fn detects_self_deadlock() {
         let text = format!("{binary} {inner}; echo $?");
         server.run(&["run", "k", "--", "sh", "-c", &text])
     };
-    for inner in ["run k -- true", "acquire k"] {
+    let indirect = format!("run a -- {binary} run b -- {binary} acquire k");
+    for inner in ["run k -- true", "acquire k", &indirect] {
         let refused = inside(inner);
         assert_eq!(refused.out, "64\n", "{refused:?}");
         assert!(
@@ -384,8 +385,8 @@ fn detects_self_deadlock() {
     }
     for inner in [
         "run --no-wait k -- true",
-        "run --wait 0.05 k -- true",
-        "acquire --wait 0.05 k",
+        "run --wait 0.5 k -- true",
+        "acquire --wait 0.5 k",
     ] {
         let timed_out = inside(inner);
         assert_eq!(timed_out.out, "75\n", "{timed_out:?}");

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
+
 # The caller's blocks, outermost first, as (entry, thread or greenlet id, task id or 0). The ids are
 # needed because tasks and threads can inherit a context. The context is needed because a pool
 # thread can enter a block on behalf of one request and then serve another.
@@ -126,8 +128,11 @@ class BaseLockScope(Scope):
 
         if not callable(function):
             raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
+        generator_error = f"cannot decorate generator {function!r}; use `with` in its body"
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"cannot decorate generator {function!r}; use `with` in its body")
+            raise TypeError(generator_error)
+        inner = inspect.unwrap(function)
+        wraps_generator = inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)
         settings = (self._options, self._on_lost, self._reentrant, self._raise_on_lost)
 
         def key(*args: Any, **kwargs: Any) -> Any:
@@ -149,6 +154,9 @@ class BaseLockScope(Scope):
         def wrapper(*args: Any, **kwargs: Any) -> Any:
             with LockScope(self._client, key(*args, **kwargs), *settings):
                 result = function(*args, **kwargs)
+            # A wrapper may consume its generator, so only the result shows whether the body ran.
+            if wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS):
+                raise TypeError(generator_error)
             if inspect.iscoroutine(result):
                 result.close()
                 raise TypeError(
