@@ -60,6 +60,6 @@ def test_book_builds(tmp_path):
 
 def test_architecture_paths_exist():
     text = (ROOT / "docs/architecture.md").read_text()
-    paths = re.findall(r"`((?:core|server|bindings|tests)/[^`]+)`", text)
+    paths = re.findall(r"`((?:core|server|bindings|tests)/[^` ]+)[^`]*`", text)
     assert paths
     assert [path for path in paths if not (ROOT / path).exists()] == []

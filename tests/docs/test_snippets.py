@@ -52,7 +52,7 @@ def shell_blocks(page):
 @pytest.mark.parametrize("block", EXCERPTS, ids=lambda block: block.location)
 def test_excerpt(block):
     # The source may indent all lines by the same amount.
-    lines = [r"\1" + re.escape(line) if line else "" for line in block.code.splitlines()]
+    lines = [r"(?:\1)" + re.escape(line) if line else "" for line in block.code.splitlines()]
     pattern = re.compile("^(?=( *))" + "\n".join(lines) + "$", re.M)
     sources = EXAMPLES[block.language]
     assert any(pattern.search(path.read_text()) for path in ROOT.glob(sources)), sources
