@@ -255,7 +255,7 @@ impl AcquireOptions {
         if self.limit.is_some() {
             if let Some(mode) = &self.mode {
                 let message = format!("limit cannot be combined with mode {mode:?}");
-                return Err(ErrorInfo::range_error(message).into());
+                return Err(ErrorInfo::range_error(message));
             }
             acquire = acquire.limit(to_limit(self.limit)?);
         }

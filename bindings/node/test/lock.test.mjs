@@ -36,7 +36,18 @@ test('acquire, inspect, release', async (t) => {
   const state = await client.inspect(key)
   assert.deepEqual(
     { ...state, remainingMs: 0, address: '' },
-    { held: true, mode: 'exclusive', limit: null, holders: 1, value: null, waiters: 0, token: lock.token, remainingMs: 0, name: 'the tester', address: '' },
+    {
+      held: true,
+      mode: 'exclusive',
+      limit: null,
+      holders: 1,
+      value: null,
+      waiters: 0,
+      token: lock.token,
+      remainingMs: 0,
+      name: 'the tester',
+      address: '',
+    },
   )
   assert.ok(state.remainingMs > 15_000 && state.remainingMs <= 20_000)
   assert.equal(await lock.release(), true)
@@ -117,7 +128,10 @@ test('util.inspect omits secrets', async (t) => {
     `Client { servers: [ '${server.address}' ], name: 'me', closed: false }`,
   )
   await client.close()
-  assert.equal(inspect(client), `Client { servers: [ '${server.address}' ], name: 'me', closed: true }`)
+  assert.equal(
+    inspect(client),
+    `Client { servers: [ '${server.address}' ], name: 'me', closed: true }`,
+  )
   assert.equal(
     inspect({ one: { lock } }, { breakLength: Infinity }),
     `{ one: { lock: Lock { key: 'order:42', token: ${lock.token}n, held: false } } }`,

@@ -1,9 +1,9 @@
 """Scopes: renewal, loss at exit, nesting, sharing and decorators."""
 
 import asyncio
-import functools
 import contextlib
 import contextvars
+import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
