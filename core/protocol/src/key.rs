@@ -91,12 +91,6 @@ impl Key {
         &self.0
     }
 
-    /// Returns whether the wire form differs from the unescaped bytes.
-    #[must_use]
-    pub fn is_escaped(&self) -> bool {
-        self.0.contains(&b'%')
-    }
-
     /// Returns the unescaped bytes.
     #[must_use]
     pub fn decode(&self) -> Vec<u8> {

@@ -1,4 +1,6 @@
 //! The interface between a replica and the application.
+//!
+//! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
 
 use bytes::Bytes;
 use std::io;
@@ -76,12 +78,20 @@ pub struct History {
 pub enum Request {
     /// Commits a payload in an epoch. An empty one confirms leadership. The next proposal must wait
     /// for [`Event::Committed`].
-    Propose(u64, Bytes),
+    Propose {
+        /// The epoch in which the changes were made. They are ignored if it has ended.
+        epoch: u64,
+        /// The encoded changes.
+        data: Bytes,
+    },
     /// Answers [`Event::Freeze`]: all changes of this epoch are committed, and no more will follow.
-    Frozen(u64),
+    Frozen {
+        /// The epoch that is ending.
+        epoch: u64,
+    },
     /// Changes the membership. The next change must wait for [`Event::MembershipChanged`].
     Change(Change),
-    /// Transfers leadership, and declines it from now on.
+    /// Transfers leadership, now and whenever this node gains it again.
     Leave,
 }
 
@@ -92,8 +102,11 @@ pub enum Event {
     Reset(History),
     /// Apply these changes.
     Apply(Vec<Payload>),
-    /// The state is current, and this epoch has begun.
-    BecameLeader(u64),
+    /// The state is current, and this node is the leader.
+    BecameLeader {
+        /// The new epoch.
+        epoch: u64,
+    },
     /// A majority has fsynced the proposal.
     Committed,
     /// Stop changing the state, because leadership is about to be transferred.
@@ -137,7 +150,7 @@ pub struct Status {
     pub snapshot_index: u64,
     /// Whether this node leads a majority or is in contact with a leader.
     pub has_quorum: bool,
-    /// Whether it also has all but the most recent commits.
+    /// Whether this node has a quorum and has applied all but the latest commits.
     pub synced: bool,
     /// The advertised address of the leader, if it is another node.
     pub leader: Option<String>,

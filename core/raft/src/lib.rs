@@ -16,7 +16,7 @@ mod log;
 mod machine;
 mod membership;
 mod network;
-mod peer;
+mod node;
 mod replica;
 mod storage;
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use crate::api::{Change, ChangeError, MemberStatus, Status};
 use crate::network::Identity;
-use crate::peer::Peer;
+use crate::node::RaftNode;
 use crate::types::Member;
 use openraft::ChangeMembers;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,24 +14,24 @@ const MAX_MEMBERS: usize = 16;
 type Changes = ChangeMembers<u64, Member>;
 
 /// Returns once this node belongs to a cluster. The first peer forms one if all peers are empty.
-pub(crate) async fn bootstrap(peer: &Peer) -> io::Result<()> {
-    let config = peer.config();
+pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
+    let config = node.config();
     let mut logged = String::new();
-    while !peer.raft.is_initialized().await.map_err(io::Error::other)? {
-        match discover_members(peer).await {
+    while !node.raft.is_initialized().await.map_err(io::Error::other)? {
+        match discover_members(node).await {
             Ok(members) => {
                 if config.peers.first() == Some(&config.address)
-                    && peer.join(peer.network.id).await?
+                    && node.join(node.network.id).await?
                 {
                     tracing::info!(members = members.len(), "forming a new cluster");
-                    return peer
+                    return node
                         .raft
                         .initialize(members)
                         .await
                         .map_err(io::Error::other);
                 }
             }
-            Err(reason) if reason != logged && peer.network.cluster.get().is_none() => {
+            Err(reason) if reason != logged && node.network.cluster.get().is_none() => {
                 tracing::info!(reason, "waiting to join a cluster");
                 logged = reason;
             }
@@ -43,8 +43,8 @@ pub(crate) async fn bootstrap(peer: &Peer) -> io::Result<()> {
 }
 
 /// Returns the members of a new cluster, or the reason not to form one.
-async fn discover_members(peer: &Peer) -> Result<BTreeMap<u64, Member>, String> {
-    let config = peer.config();
+async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, Member>, String> {
+    let config = node.config();
     let mut members = BTreeMap::new();
     for (rank, address) in (0..).zip(&config.peers) {
         let Identity {
@@ -54,8 +54,8 @@ async fn discover_members(peer: &Peer) -> Result<BTreeMap<u64, Member>, String> 
             advertise,
             peers,
             ..
-        } = identify(peer, address).await?;
-        if cluster.is_some() && id != peer.network.id {
+        } = identify(node, address).await?;
+        if cluster.is_some() && id != node.network.id {
             let own = &config.address;
             return Err(format!(
                 "{address} is in a cluster; run `fairlock member add {own}`"
@@ -76,12 +76,12 @@ async fn discover_members(peer: &Peer) -> Result<BTreeMap<u64, Member>, String> 
     Ok(members)
 }
 
-async fn identify(peer: &Peer, address: &str) -> Result<Identity, String> {
-    let config = peer.config();
+async fn identify(node: &RaftNode, address: &str) -> Result<Identity, String> {
+    let config = node.config();
     if address == config.address {
-        return Ok(peer.identity());
+        return Ok(node.identity());
     }
-    match peer
+    match node
         .network
         .identify(address, config.failure_timeout * 2)
         .await
@@ -96,28 +96,28 @@ async fn identify(peer: &Peer, address: &str) -> Result<Identity, String> {
 }
 
 /// Executes an administrator's change on the leader.
-pub(crate) async fn change(peer: &Peer, change: Change) -> Result<(), ChangeError> {
-    if !peer.raft.is_leader() {
+pub(crate) async fn change(node: &RaftNode, change: Change) -> Result<(), ChangeError> {
+    if !node.raft.is_leader() {
         return Err(ChangeError::Interrupted);
     }
     let changes = match change {
-        Change::Add(address) => addition(peer, address).await,
-        Change::Remove(address) => removal(peer, &address).await,
+        Change::Add(address) => addition(node, address).await,
+        Change::Remove(address) => removal(node, &address).await,
     };
-    commit(peer, changes.map_err(ChangeError::Refused)?).await
+    commit(node, changes.map_err(ChangeError::Refused)?).await
 }
 
-async fn addition(peer: &Peer, address: String) -> Result<Changes, String> {
+async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
     let Identity {
         id,
         cluster,
         advertise,
         ..
-    } = identify(peer, &address).await?;
-    if cluster.is_some() && cluster.as_ref() != peer.network.cluster.get() {
+    } = identify(node, &address).await?;
+    if cluster.is_some() && cluster.as_ref() != node.network.cluster.get() {
         return Err(format!("{address} belongs to another cluster"));
     }
-    let membership = peer.metrics().membership_config;
+    let membership = node.metrics().membership_config;
     let mut changes = Vec::new();
     let rank = match membership
         .nodes()
@@ -125,7 +125,7 @@ async fn addition(peer: &Peer, address: String) -> Result<Changes, String> {
     {
         Some((&previous, member)) => {
             if previous != id {
-                changes.push(removal(peer, &address).await?);
+                changes.push(removal(node, &address).await?);
             }
             member.rank
         }
@@ -147,8 +147,8 @@ async fn addition(peer: &Peer, address: String) -> Result<Changes, String> {
     Ok(Changes::Batch(changes))
 }
 
-async fn removal(peer: &Peer, address: &str) -> Result<Changes, String> {
-    let status = peer.status();
+async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
+    let status = node.status();
     let members = status.members.iter();
     let Some(member) = members.clone().find(|member| member.address == address) else {
         return Err(format!("{address} is not a member"));
@@ -162,9 +162,9 @@ async fn removal(peer: &Peer, address: &str) -> Result<Changes, String> {
         // A voter that has only just failed still looks synced.
         if remains(&voter)
             && voter.is_synced()
-            && let Ok(node) = identify(peer, &voter.address).await
+            && let Ok(identity) = identify(node, &voter.address).await
         {
-            synced += usize::from(node.id == voter.id && !node.leaving);
+            synced += usize::from(identity.id == voter.id && !identity.leaving);
         }
     }
     match members.filter(remains).count() {
@@ -177,8 +177,8 @@ async fn removal(peer: &Peer, address: &str) -> Result<Changes, String> {
 
 /// Returns the step that completes an earlier change, possibly of another leader: leaving a joint
 /// configuration, or promoting the learners that have caught up.
-pub(crate) fn next_step(peer: &Peer, status: &Status) -> Option<Changes> {
-    if peer.metrics().membership_config.get_joint_config().len() > 1 {
+pub(crate) fn next_step(node: &RaftNode, status: &Status) -> Option<Changes> {
+    if node.metrics().membership_config.get_joint_config().len() > 1 {
         return Some(Changes::AddVoterIds(BTreeSet::new()));
     }
     let ready = status
@@ -189,9 +189,9 @@ pub(crate) fn next_step(peer: &Peer, status: &Status) -> Option<Changes> {
     (!ids.is_empty()).then_some(Changes::AddVoterIds(ids))
 }
 
-pub(crate) async fn commit(peer: &Peer, changes: Changes) -> Result<(), ChangeError> {
-    let commit = peer.raft.change_membership(changes, false);
-    match timeout(peer.config().failure_timeout * 4, commit).await {
+pub(crate) async fn commit(node: &RaftNode, changes: Changes) -> Result<(), ChangeError> {
+    let commit = node.raft.change_membership(changes, false);
+    match timeout(node.config().failure_timeout * 4, commit).await {
         Ok(Ok(_)) => Ok(()),
         _ => Err(ChangeError::Interrupted),
     }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{OnceCell, mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 
 /// A server closes a connection that is idle for this long. A client reuses it for half as long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -104,7 +104,7 @@ impl Connection {
     }
 }
 
-/// This node's identity, and its means of reaching others.
+/// Creates RPC clients for peers.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) id: u64,
@@ -115,12 +115,12 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) async fn identify(&self, address: &str, limit: Duration) -> io::Result<Identity> {
+    pub(crate) async fn identify(&self, address: &str, timeout: Duration) -> io::Result<Identity> {
         let call = async {
             let mut connection = Connection::new(self.host.connect(address).await?);
             decode(&connection.exchange(&encode(&Message::Identify)).await?)
         };
-        timeout(limit, call).await?
+        time::timeout(timeout, call).await?
     }
 }
 
@@ -144,7 +144,7 @@ impl RaftNetworkFactory<Types> for Network {
 
 struct Job {
     request: Vec<u8>,
-    limit: Duration,
+    timeout: Duration,
     response: oneshot::Sender<io::Result<Vec<u8>>>,
 }
 
@@ -165,7 +165,7 @@ async fn run_jobs(host: Arc<dyn Host>, address: String, mut jobs: mpsc::Receiver
             idle = Some((Instant::now(), connection));
             Ok(response)
         };
-        let result = timeout(job.limit, call).await;
+        let result = time::timeout(job.timeout, call).await;
         let _ = job
             .response
             .send(result.unwrap_or_else(|elapsed| Err(elapsed.into())));
@@ -201,13 +201,13 @@ impl Client {
         };
         let request = encode(&Message::Call(header, Box::new(call)));
         let seconds = (request.len() + earlier_bytes) / MIN_BYTES_PER_SECOND;
-        let limit = config.failure_timeout * 2 + Duration::from_secs(seconds as u64);
+        let timeout = config.failure_timeout * 2 + Duration::from_secs(seconds as u64);
         let (response, result) = oneshot::channel();
         let _ = self
             .jobs
             .send(Job {
                 request,
-                limit,
+                timeout,
                 response,
             })
             .await;

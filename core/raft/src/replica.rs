@@ -4,7 +4,7 @@ use crate::api::{
     Change, ChangeError, Config, Connecting, Event, Host, MemberStatus, Request, Status,
 };
 use crate::membership;
-use crate::peer::Peer;
+use crate::node::RaftNode;
 use crate::storage::Storage;
 use crate::types::{Command, Types};
 use openraft::async_runtime::WatchReceiver;
@@ -53,10 +53,10 @@ pub fn spawn(
     tokio::spawn(async move {
         let mut ticks = interval(config.heartbeat_interval / TICKS_PER_HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let peer = Arc::new(Peer::start(config, storage, host).await?);
+        let node = Arc::new(RaftNode::start(config, storage, host).await?);
         let replica = Replica {
-            role_changes: peer.raft.server_metrics(),
-            peer: peer.clone(),
+            role_changes: node.raft.server_metrics(),
+            node: node.clone(),
             requests: channels.requests,
             events: channels.events,
             ticks,
@@ -67,17 +67,17 @@ pub fn spawn(
             preempt_backoff: Duration::ZERO,
         };
         let result = tokio::select! {
-            () = peer.clone().listen(channels.inbound) => Ok(()),
-            Err(error) = membership::bootstrap(&peer) => Err(error),
+            () = node.clone().listen(channels.inbound) => Ok(()),
+            Err(error) = membership::bootstrap(&node) => Err(error),
             result = replica.run() => result,
         };
-        let _ = peer.raft.shutdown().await;
+        let _ = node.raft.shutdown().await;
         result
     })
 }
 
 struct Replica {
-    peer: Arc<Peer>,
+    node: Arc<RaftNode>,
     requests: mpsc::UnboundedReceiver<Request>,
     events: mpsc::Sender<Event>,
     role_changes: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
@@ -97,13 +97,17 @@ impl Replica {
         loop {
             self.deliver().await;
             self.next_request().await?;
-            if self.peer.raft.is_leader()
-                && !self.peer.is_leaving()
-                && self.await_quorum().await?
-                && let Some(epoch) = self.commit(Command::Begin).await?
-            {
+            if !self.node.raft.is_leader() || !self.await_quorum().await? {
+                continue;
+            }
+            if self.node.is_leaving() {
+                // An election or a transfer may have been in flight when the shutdown began.
+                if let Some(successor) = self.choose_successor(true).await {
+                    self.transfer(successor).await?;
+                }
+            } else if let Some(epoch) = self.commit(Command::Begin).await? {
                 self.deliver().await;
-                self.send(Event::BecameLeader(epoch)).await;
+                self.send(Event::BecameLeader { epoch }).await;
                 self.lead(epoch).await?;
                 self.refresh().await?;
                 self.send(Event::SteppedDown).await;
@@ -121,13 +125,13 @@ impl Replica {
         Ok(self.leads_quorum())
     }
 
-    /// Commits the application's proposals until the epoch ends.
-    async fn lead(&mut self, epoch: u64) -> io::Result<()> {
+    /// Commits the application's proposals until the `current` epoch ends.
+    async fn lead(&mut self, current: u64) -> io::Result<()> {
         let term = self.status.term;
         let (mut freezing, mut successor) = (false, None);
         while self.leads_quorum() && self.status.term == term {
             if !freezing && self.change.is_empty() {
-                let must_leave = self.peer.is_leaving() || self.is_removed();
+                let must_leave = self.node.is_leaving() || self.is_removed();
                 successor = self.choose_successor(must_leave).await;
                 freezing = must_leave || successor.is_some();
                 if freezing {
@@ -135,14 +139,14 @@ impl Replica {
                 }
             }
             match self.next_request().await? {
-                Some(Request::Propose(of, data)) if of == epoch => {
+                Some(Request::Propose { epoch, data }) if epoch == current => {
                     let Some(index) = self.commit(Command::Append { epoch, data }).await? else {
                         break;
                     };
-                    self.peer.machine.mark_delivered(index);
+                    self.node.machine.mark_delivered(index);
                     self.send(Event::Committed).await;
                 }
-                Some(Request::Frozen(of)) if of == epoch => {
+                Some(Request::Frozen { epoch }) if epoch == current => {
                     return match successor {
                         Some(successor) => self.transfer(successor).await,
                         None => Ok(()),
@@ -152,15 +156,15 @@ impl Replica {
             }
         }
         tracing::warn!("lost the quorum or the leadership, discarding uncommitted changes");
-        self.peer.machine.mark_diverged();
+        self.node.machine.mark_diverged();
         Ok(())
     }
 
     /// Returns the command's log index, or `None` if it is not known to have taken effect.
     async fn commit(&mut self, command: Command) -> io::Result<Option<u64>> {
-        let peer = self.peer.clone();
-        let deadline = Instant::now() + peer.config().failure_timeout * COMMIT_TIMEOUT_FACTOR;
-        let mut write = pin!(peer.raft.client_write(command));
+        let node = self.node.clone();
+        let deadline = Instant::now() + node.config().failure_timeout * COMMIT_TIMEOUT_FACTOR;
+        let mut write = pin!(node.raft.client_write(command));
         while self.leads_quorum() && Instant::now() < deadline {
             tokio::select! {
                 biased;
@@ -177,7 +181,7 @@ impl Replica {
     /// Returns the highest-priority voter that is ready to lead. Unless this node must leave, only
     /// voters that may preempt it qualify.
     async fn choose_successor(&mut self, must_leave: bool) -> Option<MemberStatus> {
-        let config = self.peer.config();
+        let config = self.node.config();
         let delay = match must_leave {
             true => Duration::ZERO,
             false => config.preempt_delay? + self.preempt_backoff,
@@ -193,12 +197,12 @@ impl Replica {
             {
                 // Openraft cannot cancel a transfer, so check that the target is still running.
                 match self
-                    .peer
+                    .node
                     .network
                     .identify(&member.address, config.failure_timeout / 2)
                     .await
                 {
-                    Ok(node) if node.id == member.id && !node.leaving => {
+                    Ok(identity) if identity.id == member.id && !identity.leaving => {
                         return Some(member.clone());
                     }
                     _ => self.synced_since.remove(&member.id),
@@ -210,15 +214,15 @@ impl Replica {
 
     /// Transfers leadership and waits for the new leader, so that clients can be redirected to it.
     async fn transfer(&mut self, successor: MemberStatus) -> io::Result<()> {
-        let peer = self.peer.clone();
-        let timeout = peer.config().failure_timeout;
+        let node = self.node.clone();
+        let timeout = node.config().failure_timeout;
         let deadline = Instant::now() + timeout;
-        let started = peer.raft.trigger().transfer_leader(successor.id).await;
+        let started = node.raft.trigger().transfer_leader(successor.id).await;
         started.map_err(io::Error::other)?;
         if self.is_removed() {
             // The new leader will not contact this node.
             sleep(self.ticks.period()).await;
-            peer.record_leader(
+            node.record_leader(
                 successor.id,
                 successor.advertise,
                 self.status.term + 1,
@@ -242,8 +246,8 @@ impl Replica {
         tokio::select! {
             Some(request) = self.requests.recv() => match request {
                 Request::Change(change) => self.queued_change = Some(change),
-                Request::Leave => self.peer.leave(),
-                Request::Propose(..) | Request::Frozen(_) => return Ok(Some(request)),
+                Request::Leave => self.node.leave(),
+                Request::Propose { .. } | Request::Frozen { .. } => return Ok(Some(request)),
             },
             Some(result) = self.change.join_next() => {
                 if let Some(result) = result? {
@@ -254,10 +258,10 @@ impl Replica {
                 return Ok(None);
             }
             changed = self.role_changes.changed() => if changed.is_err() {
-                self.peer.metrics().running_state.map_err(io::Error::other)?;
+                self.node.metrics().running_state.map_err(io::Error::other)?;
                 return Err(io::Error::other("the Raft task has stopped"));
             },
-            () = self.peer.leader_changed.notified() => {}
+            () = self.node.leader_changed.notified() => {}
             _ = self.ticks.tick() => {}
         }
         self.refresh().await.map(|()| None)
@@ -265,8 +269,8 @@ impl Replica {
 
     /// Publishes the status and starts the background work that is due.
     async fn refresh(&mut self) -> io::Result<()> {
-        let peer = self.peer.clone();
-        let status = peer.status();
+        let node = self.node.clone();
+        let status = node.status();
         let since = |id| {
             self.synced_since
                 .get(&id)
@@ -288,11 +292,11 @@ impl Replica {
             .filter_map(|member| member.progress);
         let catching_up = progress.any(|progress| progress.alive && !progress.synced);
         let factor = if catching_up { CATCH_UP_FACTOR } else { 1 };
-        if peer
+        if node
             .machine
-            .needs_compaction(peer.config().compaction_bytes, factor)
+            .needs_compaction(node.config().compaction_bytes, factor)
         {
-            peer.raft
+            node.raft
                 .trigger()
                 .snapshot()
                 .await
@@ -302,15 +306,15 @@ impl Replica {
             return Ok(());
         }
         if self.leads_quorum()
-            && let Some(step) = membership::next_step(&peer, &self.status)
+            && let Some(step) = membership::next_step(&node, &self.status)
         {
             self.change.spawn(async move {
-                let _ = membership::commit(&peer, step).await;
+                let _ = membership::commit(&node, step).await;
                 None
             });
         } else if let Some(change) = self.queued_change.take() {
             self.change
-                .spawn(async move { Some(membership::change(&peer, change).await) });
+                .spawn(async move { Some(membership::change(&node, change).await) });
         }
         Ok(())
     }
@@ -324,7 +328,7 @@ impl Replica {
     }
 
     async fn deliver(&self) {
-        if let Some(update) = self.peer.machine.take_update() {
+        if let Some(update) = self.node.machine.take_update() {
             self.send(update).await;
         }
     }

@@ -31,7 +31,8 @@ async fn isolated_leader_discards_proposals() {
     world.settle(1, 2).await;
     world.heal();
     world.settle(0, 3).await;
-    world.request(0, Request::Propose(epoch, "\0\0".into()));
+    let data = "\0\0".into();
+    world.request(0, Request::Propose { epoch, data });
     world.settle(0, 3).await;
 }
 
@@ -63,6 +64,15 @@ async fn handoff_skips_leaving_node() {
     assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
     world.settle(2, 3).await;
     assert_eq!(world.nodes[0].app.resets, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaving_successor_hands_off_again() {
+    let mut world = World::running(3, 0).await;
+    world.request(0, Request::Leave);
+    world.until(|world| world.nodes[0].app.freezing).await;
+    world.request(1, Request::Leave);
+    world.settle(2, 3).await;
 }
 
 #[tokio::test(start_paused = true)]

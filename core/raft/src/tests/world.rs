@@ -149,8 +149,8 @@ pub(super) struct Application {
     pub(super) epoch: Option<u64>,
     pub(super) status: Status,
     pub(super) resets: usize,
+    pub(super) freezing: bool,
     proposing: bool,
-    freezing: bool,
     changed: Option<Result<(), ChangeError>>,
 }
 
@@ -336,14 +336,14 @@ impl Node {
         while let Ok(event) = process.events.try_recv() {
             let is_committed = matches!(
                 event,
-                Event::Reset(_) | Event::Apply(_) | Event::BecameLeader(_) | Event::Committed
+                Event::Reset(_) | Event::Apply(_) | Event::BecameLeader { .. } | Event::Committed
             );
             match event {
                 Event::Reset(history) => {
                     (app.list, app.resets) = (restore(&history), app.resets + 1)
                 }
                 Event::Apply(payloads) => apply(&mut app.list, &payloads),
-                Event::BecameLeader(epoch) => app.epoch = Some(epoch),
+                Event::BecameLeader { epoch } => app.epoch = Some(epoch),
                 Event::Committed => app.proposing = false,
                 Event::Freeze => app.freezing = true,
                 Event::SteppedDown => {
@@ -361,11 +361,11 @@ impl Node {
         if let Some(epoch) = app.epoch.filter(|_| !app.proposing) {
             app.proposing = true;
             let request = if app.freezing {
-                Request::Frozen(epoch)
+                Request::Frozen { epoch }
             } else {
-                let payload = encode(&(app.list.len(), epoch));
+                let data = encode(&(app.list.len(), epoch)).into();
                 app.list.push(epoch);
-                Request::Propose(epoch, payload.into())
+                Request::Propose { epoch, data }
             };
             let _ = process.requests.send(request);
         }

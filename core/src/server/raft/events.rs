@@ -16,7 +16,7 @@ pub(super) async fn convert(event: log::Event) -> io::Result<Event> {
             let convert = |payload: log::Payload| (local_time(payload.time), payload.data);
             Event::Apply(payloads.into_iter().map(convert).collect())
         }
-        log::Event::BecameLeader(epoch) => Event::BecameLeader(epoch),
+        log::Event::BecameLeader { epoch } => Event::BecameLeader { epoch },
         log::Event::Committed => Event::Committed,
         log::Event::Freeze => Event::Freeze,
         log::Event::SteppedDown => Event::SteppedDown,

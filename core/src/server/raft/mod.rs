@@ -125,8 +125,8 @@ impl RaftThread {
                 }
                 return;
             }
-            Request::Propose(epoch, payload) => log::Request::Propose(epoch, payload),
-            Request::Frozen(epoch) => log::Request::Frozen(epoch),
+            Request::Propose { epoch, data } => log::Request::Propose { epoch, data },
+            Request::Frozen { epoch } => log::Request::Frozen { epoch },
             Request::Change(change) => log::Request::Change(match change {
                 MemberChange::Add(address) => Change::Add(address),
                 MemberChange::Remove(address) => Change::Remove(address),

@@ -6,7 +6,7 @@
 //! latest result counts, so an exclusion ends with its cause.
 
 use super::handshake::{PeerHandshake, Responder, Standing};
-use super::link::{Link, Verdict};
+use super::link::{HandshakeResult, Link};
 use super::membership::NodeId;
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(super) enum ConfigError<'a> {
     Unreachable { peer: &'a str, node: &'a str },
 }
 
-/// The facts that the rules depend on.
+/// Detects misconfiguration from the peers' handshake replies.
 pub(super) struct Admission<'a> {
     pub(super) links: &'a BTreeMap<NodeId, Link>,
     /// This node's entry in the peer list.
@@ -40,18 +40,18 @@ impl<'a> Admission<'a> {
     pub(super) fn exclusion(&self) -> Option<ConfigError<'a>> {
         let node = self.node;
         self.links.values().find_map(|link| {
-            let (peer, verdict) = (link.address(), link.verdict()?);
-            let responder = verdict.responder()?;
-            match verdict {
+            let (peer, last_handshake) = (link.address(), link.last_handshake()?);
+            let responder = last_handshake.responder()?;
+            match last_handshake {
                 // For an established node, the likelier cause is a wrong DNS record of the peer.
                 _ if responder.incarnation == self.incarnation => self
                     .joining
                     .then_some(ConfigError::DialedSelf { peer, node }),
                 _ if responder.standing != Standing::Active => None,
-                Verdict::Rejected(_, reason) => {
+                HandshakeResult::Rejected(_, reason) => {
                     (!self.is_accepted()).then_some(ConfigError::Rejected { peer, reason })
                 }
-                Verdict::Accepted(_) => (self.joining && link.is_one_way())
+                HandshakeResult::Accepted(_) => (self.joining && link.is_one_way())
                     .then_some(ConfigError::Unreachable { peer, node }),
             }
         })
@@ -59,7 +59,7 @@ impl<'a> Admission<'a> {
 
     /// Returns the rejection by `link`'s peer, unless that peer cannot be or become active.
     pub(super) fn startup_blocker(&self, link: &'a Link) -> Option<ConfigError<'a>> {
-        let Verdict::Rejected(responder, reason) = link.verdict()? else {
+        let HandshakeResult::Rejected(responder, reason) = link.last_handshake()? else {
             return None;
         };
         let blocks = match responder.map(|responder| responder.standing) {
@@ -88,7 +88,7 @@ impl<'a> Admission<'a> {
             && (self.node, self.incarnation) > (sender.node, sender.incarnation)
             && self
                 .verdicts()
-                .filter_map(Verdict::responder)
+                .filter_map(HandshakeResult::responder)
                 .any(|responder| responder.incarnation == sender.incarnation);
         let standing = if self.active && !yields {
             Standing::Active
@@ -107,10 +107,10 @@ impl<'a> Admission<'a> {
 
     fn is_accepted(&self) -> bool {
         self.verdicts()
-            .any(|verdict| matches!(verdict, Verdict::Accepted(_)))
+            .any(|last_handshake| matches!(last_handshake, HandshakeResult::Accepted(_)))
     }
 
-    fn verdicts(&self) -> impl Iterator<Item = &'a Verdict> {
-        self.links.values().filter_map(Link::verdict)
+    fn verdicts(&self) -> impl Iterator<Item = &'a HandshakeResult> {
+        self.links.values().filter_map(Link::last_handshake)
     }
 }

@@ -57,13 +57,13 @@ pub(super) fn sanitize(reason: &str) -> String {
 
 /// A peer's answer to this node's handshake.
 #[derive(Debug)]
-pub(super) enum Verdict {
+pub(super) enum HandshakeResult {
     Accepted(Responder),
     /// The responder is unknown if TLS, the version or the secret was the cause.
     Rejected(Option<Responder>, String),
 }
 
-impl Verdict {
+impl HandshakeResult {
     pub(super) fn responder(&self) -> Option<Responder> {
         match self {
             Self::Accepted(responder) => Some(*responder),
@@ -72,7 +72,7 @@ impl Verdict {
     }
 }
 
-/// Something that the cluster must handle, in order.
+/// A link event or a received frame. The cluster handles them in order.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Incoming {
     Event(LinkEvent),
@@ -91,7 +91,7 @@ struct Inbound {
     id: LinkId,
     incarnation: u64,
     buffer: BytesMut,
-    in_use: bool,
+    received_data: bool,
 }
 
 pub(super) struct Link {
@@ -105,7 +105,7 @@ pub(super) struct Link {
     outbound: Option<(LinkId, Outbox)>,
     inbound: Option<Inbound>,
     /// The result of the latest dial, or `None` if the peer did not answer it.
-    verdict: Option<Verdict>,
+    last_handshake: Option<HandshakeResult>,
     /// When the link counts as silent, unless more data arrives.
     silent_at: Time,
     /// When to dial again. Set from the first silence until the outbound connection is replaced.
@@ -132,7 +132,7 @@ impl Link {
             dial: None,
             outbound: None,
             inbound: None,
-            verdict: None,
+            last_handshake: None,
             silent_at: Time::NEVER,
             redial_at: None,
             connected_at: Time(0),
@@ -147,8 +147,8 @@ impl Link {
         &self.address
     }
 
-    pub(super) fn verdict(&self) -> Option<&Verdict> {
-        self.verdict.as_ref()
+    pub(super) fn last_handshake(&self) -> Option<&HandshakeResult> {
+        self.last_handshake.as_ref()
     }
 
     pub(super) fn is_one_way(&self) -> bool {
@@ -156,9 +156,9 @@ impl Link {
     }
 
     /// Returns whether a process other than `incarnation` is connected at the peer's address.
-    pub(super) fn is_taken(&self, incarnation: u64) -> bool {
+    pub(super) fn has_other_incarnation(&self, incarnation: u64) -> bool {
         self.outbound.is_some()
-            && matches!(self.verdict, Some(Verdict::Accepted(peer)) if peer.incarnation != incarnation)
+            && matches!(self.last_handshake, Some(HandshakeResult::Accepted(peer)) if peer.incarnation != incarnation)
     }
 
     /// Restarts the wait for data.
@@ -212,7 +212,7 @@ impl Link {
         if self.dial.take_if(|dial| dial.id == id).is_none() {
             return self.lost(now, id, "closed by peer");
         }
-        self.verdict = None;
+        self.last_handshake = None;
         let (event, reason) = match &error {
             DialError::Refused => {
                 // The process is gone, even if its old connection still looks open. This is not
@@ -229,7 +229,7 @@ impl Link {
             DialError::Rejected(text) => {
                 let (responder, reason) = Responder::split(text).unzip();
                 let reason = reason.unwrap_or(text);
-                self.verdict = Some(Verdict::Rejected(responder, sanitize(reason)));
+                self.last_handshake = Some(HandshakeResult::Rejected(responder, sanitize(reason)));
                 (Some(LinkEvent::Rejected), reason)
             }
         };
@@ -263,7 +263,7 @@ impl Link {
             id,
             incarnation: handshake.incarnation,
             buffer: BytesMut::new(),
-            in_use: false,
+            received_data: false,
         };
         if let Some(previous) = self.inbound.replace(inbound) {
             self.outputs.push_back(Output::Close(previous.id));
@@ -288,7 +288,7 @@ impl Link {
     pub(super) fn received(&mut self, now: Time, id: LinkId, data: &[u8]) -> bool {
         if let Some(inbound) = self.inbound.as_mut().filter(|inbound| inbound.id == id) {
             inbound.buffer.extend_from_slice(data);
-            if !data.is_empty() && !std::mem::replace(&mut inbound.in_use, true) {
+            if !data.is_empty() && !std::mem::replace(&mut inbound.received_data, true) {
                 self.incoming.push_back(Incoming::Reconnected);
             }
             self.reset_silence(now);
@@ -381,7 +381,7 @@ impl Link {
             log_rate_limited!(now, info, peer = %self.address, "peer connection restored");
         }
         self.dial = None;
-        self.verdict = Some(Verdict::Accepted(responder));
+        self.last_handshake = Some(HandshakeResult::Accepted(responder));
         if let Some(inbound) = &self.inbound
             && inbound.incarnation != responder.incarnation
         {

@@ -228,7 +228,7 @@ impl Cluster {
             .links
             .get_mut(&peer)
             .expect("an identified peer is a member");
-        if link.is_taken(handshake.incarnation) {
+        if link.has_other_incarnation(handshake.incarnation) {
             return Err(reject(HandshakeError::DuplicateName(
                 handshake.node.to_owned(),
             )));

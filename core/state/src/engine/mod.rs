@@ -262,9 +262,9 @@ impl Engine {
     }
 
     /// Returns the first waiter of a lock, if its turn has come.
-    fn next_in_line(&self, lock: Slot) -> Option<Slot> {
+    fn grantable_waiter(&self, lock: Slot) -> Option<Slot> {
         self.table
-            .next_in_line(lock)
+            .grantable_waiter(lock)
             .filter(|_| !self.is_full(lock))
     }
 
@@ -370,7 +370,7 @@ impl Engine {
                     },
                 );
                 let lock = self.table.request(slot).lock;
-                if self.next_in_line(lock) != Some(slot) {
+                if self.grantable_waiter(lock) != Some(slot) {
                     return Ok(AcquireResult::Queued);
                 }
                 // The key was reserved for this waiter (Locks 8).
@@ -760,7 +760,7 @@ impl Engine {
     /// Grants a key from the head of its queue, up to the first waiter that is incompatible or
     /// detached (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
     fn serve_queue(&mut self, now: Time, lock: Slot) {
-        while let Some(slot) = self.next_in_line(lock)
+        while let Some(slot) = self.grantable_waiter(lock)
             && let Some(connection) = self.connections.of_waiter(slot)
         {
             match self.grant_to_waiter(now, slot) {
@@ -777,7 +777,7 @@ impl Engine {
     }
 
     fn serve_queue_later(&mut self, lock: Slot) {
-        if let Some(waiter) = self.next_in_line(lock) {
+        if let Some(waiter) = self.grantable_waiter(lock) {
             self.stalled.push(self.table.key(waiter));
         }
     }
@@ -999,11 +999,6 @@ impl Engine {
         !self.records.is_empty()
     }
 
-    /// Returns the size in bytes of the records to take.
-    pub fn records_len(&self) -> usize {
-        self.records.len()
-    }
-
     /// Takes the records created since the last call, as the payload of a log entry.
     pub fn take_records(&mut self) -> Option<Bytes> {
         // An exact copy, because the log retains payloads and accounts only for their length.
@@ -1212,7 +1207,7 @@ impl Engine {
                 "{key:?} would expire late"
             );
             timers += usize::from(self.timers.is_set(slot));
-            let grantable = self.next_in_line(request.lock) == Some(slot)
+            let grantable = self.grantable_waiter(request.lock) == Some(slot)
                 && self.connections.of_waiter(slot).is_some();
             assert!(
                 !grantable || self.stalled.contains(key),

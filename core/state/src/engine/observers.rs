@@ -8,7 +8,7 @@ use crate::record::Record;
 use fairlock_protocol::{Key, KeyRef, Tag, Token};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A pending `O` request.
+/// A pending observe request.
 pub(crate) struct Observer {
     pub(crate) connection: ConnectionId,
     pub(crate) key: Key,
@@ -105,7 +105,7 @@ impl Observers {
             .collect()
     }
 
-    /// Removes any observer.
+    /// Removes and returns an arbitrary observer.
     pub(crate) fn pop(&mut self) -> Option<Observer> {
         let (&connection, observers) = self.by_connection.first_key_value()?;
         let (key, number) = observers.keys().next()?.clone();
@@ -113,6 +113,7 @@ impl Observers {
     }
 
     /// Examines one changed key, and removes an observer that does not know its leader.
+    /// `None` applies only to that key, so call again while there are changes.
     pub(super) fn pop_outdated(&mut self, table: &LockTable) -> Option<Observer> {
         let key = self.changed.pop()?;
         let entries = self.by_key.get(&key)?;

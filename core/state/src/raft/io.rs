@@ -1,4 +1,6 @@
 //! The messages between a node and the replicated log that its driver runs.
+//!
+//! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
 
 use crate::engine::LockTable;
 use crate::socket::SocketId;
@@ -13,8 +15,11 @@ pub enum Event {
     Reset(Box<LockTable>),
     /// Committed payloads, each with the time at which it arrived.
     Apply(Vec<(Time, Bytes)>),
-    /// The table is current, and this node leads in this epoch.
-    BecameLeader(u64),
+    /// The table is current, and this node is the leader.
+    BecameLeader {
+        /// The new epoch.
+        epoch: u64,
+    },
     /// A majority has fsynced the proposal.
     Committed,
     /// Leadership will be transferred after [`Request::Frozen`].
@@ -33,9 +38,17 @@ pub enum Request {
     /// Take over the socket of an authenticated peer, and acknowledge its handshake.
     Accept(SocketId),
     /// Commit a payload in this epoch. At most one is pending.
-    Propose(u64, Bytes),
+    Propose {
+        /// The epoch in which the changes were made. They are ignored if it has ended.
+        epoch: u64,
+        /// The encoded changes.
+        data: Bytes,
+    },
     /// All changes of this epoch are committed, and no more will follow.
-    Frozen(u64),
+    Frozen {
+        /// The epoch that is ending.
+        epoch: u64,
+    },
     /// Change the membership. At most one change is pending.
     Change(MemberChange<String>),
     /// The node is shutting down.
@@ -53,7 +66,7 @@ pub struct RaftStatus {
     pub snapshot_index: u64,
     /// Whether this node leads a majority or is in contact with a leader.
     pub has_quorum: bool,
-    /// Whether it also has all but the most recent commits.
+    /// Whether this node has a quorum and has applied all but the latest commits.
     pub synced: bool,
     /// The advertised address of the leader, if it is another node.
     pub leader: Option<String>,
@@ -78,7 +91,7 @@ pub struct MemberStatus {
     pub address: String,
     /// The address for clients.
     pub advertise: String,
-    /// Its role.
+    /// Leader, follower or learner.
     pub role: MemberRole,
     /// Whether it is this node.
     pub is_self: bool,

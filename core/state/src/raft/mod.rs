@@ -96,7 +96,7 @@ impl Raft {
         }
     }
 
-    /// An error is fatal.
+    /// Handles an event from the log. An error stops the node.
     pub(crate) fn handle_event(
         &mut self,
         cx: &mut Context<'_>,
@@ -112,7 +112,7 @@ impl Raft {
                     applied.map_err(|error| format!("cannot apply the Raft log: {error}"))?;
                 }
             }
-            Event::BecameLeader(epoch) => self.promote(cx, epoch)?,
+            Event::BecameLeader { epoch } => self.promote(cx, epoch)?,
             Event::Committed => self.batches.settled = self.proposed,
             Event::Freeze => {
                 if let State::Leading(epoch) = self.state {
@@ -123,8 +123,8 @@ impl Raft {
             Event::SteppedDown => self.demote(cx.engine),
             Event::Status(status) => {
                 leader_changed = status.leader != self.status.leader;
-                if status.voters() != self.status.voters() {
-                    tracing::info!(voters = status.voters(), "membership changed");
+                if !self.status.members.is_empty() && status.voters() != self.status.voters() {
+                    tracing::info!(voters = status.voters(), "voter count changed");
                 }
                 self.status = status;
             }
@@ -186,11 +186,11 @@ impl Raft {
         }
         if cx.engine.has_records() || awaited > self.proposed {
             self.proposed += 1;
-            let payload = cx.engine.take_records().unwrap_or_default();
-            self.requests.push_back(Request::Propose(epoch, payload));
+            let data = cx.engine.take_records().unwrap_or_default();
+            self.requests.push_back(Request::Propose { epoch, data });
         } else if self.state == State::Freezing(epoch) {
             self.state = State::Frozen;
-            self.requests.push_back(Request::Frozen(epoch));
+            self.requests.push_back(Request::Frozen { epoch });
         }
     }
 
@@ -215,7 +215,7 @@ impl Raft {
     }
 
     /// Starts a membership change. Returns false if one is in progress.
-    pub(crate) fn change(
+    pub(crate) fn start_membership_change(
         &mut self,
         change: MemberChange<&str>,
         socket: SocketId,
@@ -281,18 +281,18 @@ impl Raft {
     }
 
     pub(crate) fn node_list(&self) -> String {
-        self.join(|_| true)
+        self.advertised_addresses(|_| true)
     }
 
     pub(crate) fn standby_list(&self) -> String {
-        self.join(|member| {
+        self.advertised_addresses(|member| {
             member.role == MemberRole::Follower
                 && !member.is_self
                 && member.health == Some(MemberHealth::Synced)
         })
     }
 
-    fn join(&self, selected: impl Fn(&&MemberStatus) -> bool) -> String {
+    fn advertised_addresses(&self, selected: impl Fn(&&MemberStatus) -> bool) -> String {
         let members = self.status.members.iter().filter(selected);
         Vec::from_iter(members.map(|member| member.advertise.as_str())).join(",")
     }

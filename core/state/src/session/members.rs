@@ -18,7 +18,7 @@ pub(super) fn execute(
         )),
         (Some(_), None) => Ok(()),
         (Some(raft), Some(change)) => {
-            if raft.change(change, socket, tag) {
+            if raft.start_membership_change(change, socket, tag) {
                 return;
             }
             Err((ErrorCode::Busy, "another membership change is in progress"))

@@ -110,7 +110,7 @@ impl Fifo {
         coverage: &mut Coverage,
     ) -> Result<(), String> {
         let kept = |waiter: &Waiter| {
-            !request.obstructed
+            !request.backpressured
                 && request.read_at <= waiter.retry_by
                 && model.is_continuous_since(waiter.request.read_at)
         };
@@ -131,7 +131,7 @@ impl Fifo {
         grants.insert(self.first_read[&id], token);
         let mut later = grants.range(queued.sequence + 1..).map(|(_, other)| *other);
         match later.find(|other| *other < token && comparable(*other)) {
-            Some(other) if !queued.obstructed => Err(format!(
+            Some(other) if !queued.backpressured => Err(format!(
                 "token {other} overtook token {token} of {queued:?}"
             )),
             _ => Ok(()),

@@ -339,7 +339,7 @@ impl Checker {
             }
             Traffic::WriteBlocked | Traffic::Closed => {
                 tracing::debug!("{:?} {traffic:?}", connection.socket);
-                self.replies.obstruct(connection);
+                self.replies.mark_backpressured(connection);
                 self.fifo
                     .detach_all(now, RECONNECT_GRACE, |other| other == connection);
             }

@@ -20,7 +20,7 @@ pub(super) struct Pending {
     pub(super) node: usize,
     pub(super) read_at: Micros,
     /// Whether backpressure may have delayed its execution.
-    pub(super) obstructed: bool,
+    pub(super) backpressured: bool,
     /// Orders all reads of the run.
     pub(super) sequence: u64,
     pub(super) acquire: Option<Acquire>,
@@ -63,7 +63,7 @@ struct Stream {
     partial_line: Vec<u8>,
     pending: Vec<Pending>,
     /// Set once the node may be unable to send.
-    obstructed: bool,
+    backpressured: bool,
 }
 
 #[derive(Default)]
@@ -152,7 +152,7 @@ impl Replies {
                 tag,
                 node: connection.node,
                 read_at: now,
-                obstructed: stream.obstructed,
+                backpressured: stream.backpressured,
                 sequence: self.sequence,
                 acquire,
                 token,
@@ -163,7 +163,7 @@ impl Replies {
         stream.pending[known..].to_vec()
     }
 
-    /// Returns the request that `reply` completes, if it is that kind of reply.
+    /// Returns the request that `reply` completes, or `None` for rows and notifications.
     pub(super) fn reply(
         &mut self,
         now: Micros,
@@ -206,8 +206,8 @@ impl Replies {
     }
 
     /// Stops expecting timely replies on a connection.
-    pub(super) fn obstruct(&mut self, connection: Connection) {
-        self.streams.entry(connection).or_default().obstructed = true;
+    pub(super) fn mark_backpressured(&mut self, connection: Connection) {
+        self.streams.entry(connection).or_default().backpressured = true;
     }
 
     pub(super) fn node_exited(&mut self, node: usize) {
@@ -219,7 +219,11 @@ impl Replies {
         if !model.is_settled_since(cutoff) {
             return Ok(());
         }
-        for (connection, stream) in self.streams.iter().filter(|(_, stream)| !stream.obstructed) {
+        for (connection, stream) in self
+            .streams
+            .iter()
+            .filter(|(_, stream)| !stream.backpressured)
+        {
             let overdue = |request: &&Pending| {
                 request.wait_end(103) < cutoff && self.is_only_attempt(request)
             };

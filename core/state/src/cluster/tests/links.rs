@@ -115,7 +115,7 @@ fn dial_evicts_impostor() {
     let impostor = link.accept(NOW, &handshake, handshake.list, PEER);
     link.received(NOW, outbound, &PEER.encode_ack());
     assert!(!link.received(NOW, impostor, &encode(&FRAME)));
-    assert!(link.is_taken(3) && !link.is_taken(PEER.incarnation));
+    assert!(link.has_other_incarnation(3) && !link.has_other_incarnation(PEER.incarnation));
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl LockTable {
             Record::Enqueued(waiter) => return self.add_waiter(now, waiter).map(Some),
             Record::WaiterGranted { key, waiter, token } => {
                 let lock = self.find_lock(key.as_ref()).ok_or(Inconsistent)?;
-                let slot = self.next_in_line(lock).ok_or(Inconsistent)?;
+                let slot = self.grantable_waiter(lock).ok_or(Inconsistent)?;
                 ensure(self.requests[slot].waiter_id() == Some(waiter))?;
                 ensure(self.find_by_state(lock, State::Holding(token)).is_none())?;
                 self.unlink(slot);
@@ -657,7 +657,7 @@ impl LockTable {
     }
 
     /// Returns the first waiter of a lock that still exists, if it is compatible with the holders.
-    pub(super) fn next_in_line(&self, lock: Slot) -> Option<Slot> {
+    pub(super) fn grantable_waiter(&self, lock: Slot) -> Option<Slot> {
         let slot = self.locks.get(lock)?.queue.first()?;
         self.admits(lock, self.requests[slot].mode).then_some(slot)
     }

@@ -13,14 +13,14 @@ fn leader() -> Harness {
         ..Config::default()
     };
     let mut node = Harness::new(config, Durability::Ephemeral);
-    node.input(Input::Raft(Event::BecameLeader(1)));
+    node.input(Input::Raft(Event::BecameLeader { epoch: 1 }));
     commit(&mut node);
     node
 }
 
 #[track_caller]
 fn commit(node: &mut Harness) -> Bytes {
-    let [Request::Propose(_, payload)] = &take(&mut node.raft)[..] else {
+    let [Request::Propose { data: payload, .. }] = &take(&mut node.raft)[..] else {
         panic!("expected one proposal");
     };
     node.input(Input::Raft(Event::Committed));
@@ -86,7 +86,7 @@ fn uncommitted_replies_close_connection() {
             for event in [
                 Event::SteppedDown,
                 Event::Reset(Box::default()),
-                Event::BecameLeader(epoch),
+                Event::BecameLeader { epoch },
             ] {
                 node.node.handle(node.now, Input::Raft(event));
             }
@@ -111,7 +111,7 @@ fn handoff_commits_then_redirects() {
     commit(&mut node);
     assert!(node.read(client).starts_with("A k "));
     node.advance(1500);
-    assert_eq!(node.raft, [Request::Frozen(1)]);
+    assert_eq!(node.raft, [Request::Frozen { epoch: 1 }]);
     let status = RaftStatus {
         leader: Some("b:1".into()),
         ..RaftStatus::default()

@@ -100,7 +100,7 @@ impl Worker {
                 let mut hold = self.acquire(&["counter"], Mode::Exclusive)?;
                 let token = hold.lock.token().get();
                 let value = call(&Message::Read { token });
-                hold.keep(self.delay());
+                hold.hold_for(self.delay());
                 // Write even if the lock is lost, so that only fencing protects the counter.
                 hold.attempt.wrote = value.and_then(|value| {
                     call(&Message::Write {
@@ -111,16 +111,16 @@ impl Worker {
             }
             Workload::ReadWrite => {
                 let mode = [Mode::Exclusive, Mode::Shared, Mode::Shared][self.rng.usize(..3)];
-                self.acquire(&["read-write"], mode)?.keep(self.delay());
+                self.acquire(&["read-write"], mode)?.hold_for(self.delay());
             }
             Workload::Semaphore => {
                 self.acquire(&["semaphore"], Mode::Permit(SEMAPHORE_LIMIT))?
-                    .keep(2 * self.delay());
+                    .hold_for(2 * self.delay());
             }
             Workload::Set => {
                 let mut keys = ["set-a", "set-b"];
                 self.rng.shuffle(&mut keys);
-                self.acquire(&keys, Mode::Exclusive)?.keep(self.delay());
+                self.acquire(&keys, Mode::Exclusive)?.hold_for(self.delay());
             }
             Workload::Queue => self.queue()?,
             Workload::LongHold => {
@@ -131,7 +131,7 @@ impl Worker {
                 attempt.wait_ms = Some(wait_ms);
                 let lease = [SHORT_LEASE, LONG_LEASE][self.rng.usize(..2)];
                 let request = request.lease(lease).wait(Duration::from_millis(wait_ms));
-                Hold::new(attempt, request.block())?.keep(30 * self.delay());
+                Hold::new(attempt, request.block())?.hold_for(30 * self.delay());
             }
         }
         Some(())
@@ -152,7 +152,7 @@ impl Worker {
         });
         drop(sender);
         let [(writer, head), (reader, _)] = waiters;
-        holder.keep(2 * self.delay());
+        holder.hold_for(2 * self.delay());
         let cancel = self.rng.bool();
         if cancel {
             head.cancel();
@@ -220,7 +220,7 @@ impl Hold {
     }
 
     /// Records how long the lease is valid (Leases 5), and returns whether the lock is held.
-    fn observe(&mut self) -> bool {
+    fn record_lease(&mut self) -> bool {
         // Reading the clock first keeps the result conservative if the process is paused here.
         let (at, remaining) = (now(), self.lock.remaining().as_nanos() as u64);
         if let Some(lease) = self.attempt.lease.as_mut().filter(|_| remaining > 0) {
@@ -230,8 +230,8 @@ impl Hold {
     }
 
     /// Waits for `duration`, or until the lock is lost.
-    fn keep(&mut self, mut duration: Duration) {
-        while !duration.is_zero() && self.observe() {
+    fn hold_for(&mut self, mut duration: Duration) {
+        while !duration.is_zero() && self.record_lease() {
             sleep(duration.min(POLL_INTERVAL));
             duration = duration.saturating_sub(POLL_INTERVAL);
         }
@@ -240,7 +240,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.observe();
+        self.record_lease();
         release(&self.lock, &mut self.attempt);
         for (key, token) in self.lock.tokens() {
             call(&Message::Record(Box::new(Attempt {

@@ -1,4 +1,4 @@
-//! This node as a Raft peer: the openraft instance, the calls that it serves, and its status.
+//! The local Raft node: the openraft instance, the calls that it serves, and its status.
 
 use crate::api::{Config, Connecting, Host, MemberStatus, Progress, Status};
 use crate::log::Log;
@@ -12,6 +12,7 @@ use openraft::raft::AppendEntriesResponse;
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use std::{io, mem};
 use tokio::sync::{Notify, OnceCell, mpsc};
 use tokio::task::{self, JoinSet};
@@ -19,6 +20,7 @@ use tokio::time::{Instant, timeout};
 
 /// Leaves room for half-open connections that a partition left behind.
 const MAX_INBOUND: usize = 1024;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The last message from a leader.
 #[derive(Clone)]
@@ -32,7 +34,14 @@ struct Contact {
     task: Option<task::Id>,
 }
 
-pub(crate) struct Peer {
+/// The commit index at two recent times.
+struct CommitSamples {
+    previous: Option<LogId>,
+    latest: Option<LogId>,
+    sampled_at: Instant,
+}
+
+pub(crate) struct RaftNode {
     pub(crate) raft: Raft<Types, Machine>,
     pub(crate) machine: Machine,
     pub(crate) network: Network,
@@ -40,18 +49,19 @@ pub(crate) struct Peer {
     pub(crate) leader_changed: Notify,
     log: Log,
     contact: Mutex<Option<Contact>>,
-    /// Two samples of the commit index, and the time of the later one.
-    commits: Mutex<([Option<LogId>; 2], Instant)>,
+    commits: Mutex<CommitSamples>,
+    /// When a misdirected message was last logged.
+    warned_at: Mutex<Option<Instant>>,
     leaving: AtomicBool,
 }
 
-impl Peer {
+impl RaftNode {
     pub(crate) async fn start(
         config: Config,
         storage: Storage,
         host: Arc<dyn Host>,
     ) -> io::Result<Self> {
-        let settings = Arc::new(
+        let raft_config = Arc::new(
             openraft_config(&config)
                 .validate()
                 .map_err(io::Error::other)?,
@@ -66,7 +76,7 @@ impl Peer {
         };
         let raft = Raft::new(
             network.id,
-            settings,
+            raft_config,
             network.clone(),
             log.clone(),
             machine.clone(),
@@ -78,7 +88,12 @@ impl Peer {
             leader_changed: Notify::new(),
             log,
             contact: Mutex::default(),
-            commits: Mutex::new(([None; 2], Instant::now())),
+            commits: Mutex::new(CommitSamples {
+                previous: None,
+                latest: None,
+                sampled_at: Instant::now(),
+            }),
+            warned_at: Mutex::default(),
             leaving: AtomicBool::new(false),
         })
     }
@@ -146,11 +161,12 @@ impl Peer {
     /// Returns the entry that a synced member must have: one that was committed between a quarter
     /// and half of `failure_timeout` ago.
     fn sync_point(&self, committed: Option<LogId>) -> Option<LogId> {
-        let (samples, time) = &mut *lock(&self.commits);
-        if time.elapsed() >= self.config().failure_timeout / 4 {
-            (*samples, *time) = ([samples[1], committed], Instant::now());
+        let mut samples = lock(&self.commits);
+        if samples.sampled_at.elapsed() >= self.config().failure_timeout / 4 {
+            samples.previous = mem::replace(&mut samples.latest, committed);
+            samples.sampled_at = Instant::now();
         }
-        samples[0].or(committed)
+        samples.previous.or(committed)
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -217,14 +233,14 @@ impl Peer {
             if tasks.len() >= MAX_INBOUND {
                 continue;
             }
-            let peer = self.clone();
+            let node = self.clone();
             tasks.spawn(async move {
-                if let Err(error) = peer.serve(connecting).await {
+                if let Err(error) = node.serve(connecting).await {
                     tracing::debug!(%error, "peer connection closed");
                 }
                 // The leader may have crashed, so stop redirecting clients until its next message.
-                lock(&peer.contact).take_if(|contact| contact.task == task::try_id());
-                peer.leader_changed.notify_one();
+                lock(&node.contact).take_if(|contact| contact.task == task::try_id());
+                node.leader_changed.notify_one();
             });
         }
     }
@@ -244,6 +260,20 @@ impl Peer {
         }
     }
 
+    fn warn_misdirected(&self, header: &Header) {
+        let mut warned_at = lock(&self.warned_at);
+        if warned_at.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(
+                peer = header.advertise,
+                same_cluster = self.network.cluster.get() == Some(&header.cluster),
+                member_id = self.network.id,
+                expected_id = header.to,
+                "rejected a message for another member or cluster"
+            );
+        }
+    }
+
     async fn handle(
         &self,
         header: Header,
@@ -251,6 +281,7 @@ impl Peer {
         chunks: &mut Vec<Bytes>,
     ) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>> {
         if header.to != self.network.id || !self.join(header.cluster).await? {
+            self.warn_misdirected(&header);
             return Err("message is for another member or cluster".into());
         }
         Ok(match call {
@@ -284,7 +315,7 @@ impl Peer {
                 encode(&self.raft.install_full_snapshot(vote, snapshot).await?)
             }
             Call::SnapshotChunk { .. } | Call::SnapshotEnd { .. } => {
-                return Err("snapshot is incomplete".into());
+                return Err("snapshot chunks are missing or out of order".into());
             }
         })
     }
