@@ -1,7 +1,7 @@
 # Prometheus alerting rules for fairlock. Add this file to `rule_files` in prometheus.yml.
 #
 # The rules assume one cluster, scraped as job `fairlock`. Thresholds marked "Adjust" depend on your
-# workload. See "Monitoring" in docs/operations.md.
+# workload. The rules cover both cluster modes. See "Monitoring" in docs/operations.md.
 groups:
   - name: fairlock-cluster
     rules:
@@ -12,7 +12,7 @@ groups:
           severity: critical
         annotations:
           summary: No fairlock node is active
-          description: No locks are being granted. Check the latest role change in each node's log.
+          description: No locks are being granted. Check the latest role change in each node's log. In Raft mode, restore a majority of the voters.
       - alert: FairlockSplitBrain
         expr: sum by (job) (fairlock_role{role="active"}) > 1
         for: 30s
@@ -44,7 +44,7 @@ groups:
           severity: warning
         annotations:
           summary: fairlock on {{ $labels.instance }} is not ready
-          description: The node is neither active nor synced. `/readyz` gives the reason.
+          description: The node is neither active nor synced, or has no Raft quorum. `/readyz` gives the reason.
       - alert: FairlockNoSyncedStandby
         expr: sum by (job) (fairlock_peer_synced and on (job, instance) fairlock_role{role="active"} == 1) < 1
         for: 1m
@@ -98,13 +98,17 @@ groups:
           summary: The p99 lock wait time is {{ $value | humanizeDuration }}
           description: Keys are contended or holders are slow. Compare with `fairlock_hold_seconds_bucket`.
       - alert: FairlockHighHandoverLatency
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(fairlock_handover_seconds_bucket[5m]))) > 0.01
+        # Adjust to your disks and network: 10 ms, or 100 ms in Raft mode, where a grant waits for a commit.
+        expr: >-
+          histogram_quantile(0.99, sum by (job, instance, le) (rate(fairlock_handover_seconds_bucket[5m])))
+          > on (job, instance)
+          (0.01 * fairlock_cluster_mode{mode="priority"} or on (job, instance) 0.1 * fairlock_cluster_mode)
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: The p99 release-to-grant latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}
-          description: The server is slow to grant released locks. Check for CPU contention or throttling.
+          description: The server is slow to grant released locks. Check for CPU contention or throttling, and in Raft mode for slow disks or peer links.
       - alert: FairlockHighExpiryRate
         expr: rate(fairlock_leases_expired_total[15m]) > 0.1 * rate(fairlock_grants_total[15m]) and increase(fairlock_leases_expired_total[15m]) > 10
         for: 15m

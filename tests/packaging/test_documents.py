@@ -12,7 +12,8 @@ def test_quoted_messages_exist():
     messages = [message for cell in cells for message in re.findall(r"`([^`]+)`", cell)]
     assert len(messages) > 15
 
-    paths = [path for tree in ["core/src", "core/state/src", "server/src"] for path in (ROOT / tree).rglob("*.rs")]
+    trees = ["core/src", "core/raft/src", "core/state/src", "server/src"]
+    paths = [path for tree in trees for path in (ROOT / tree).rglob("*.rs")]
     source = "\n".join(path.read_text() for path in paths)
     # Drop comments and join string continuation lines.
     source = re.sub(r"^ *//.*|\\\n\s*", "", source, flags=re.M)

@@ -80,6 +80,12 @@ def times(name, *buckets):
     return [on(f"fairlock_{name}_seconds_bucket", values, f'le="{bound}"') for bound, values in buckets]
 
 
+def handovers(mode, low, high):
+    """A node in `mode` whose handovers take between `low` and `high` seconds."""
+    series = times("handover", (low, "0x90"), (high, "0+10x90"), ("+Inf", "0+10x90"))
+    return [*series, on("fairlock_cluster_mode", "1x90", f'mode="{mode}"')]
+
+
 # For each alert: series that must trigger it, and similar series that must not.
 CASES = {
     "FairlockNoActiveNode": ([active("0x90")], [active("0x90"), active("1x90", "b")]),
@@ -118,8 +124,8 @@ CASES = {
         times("wait", ("1", "0+10x90"), ("128", "0+10x90"), ("+Inf", "0+10x90")),
     ),
     "FairlockHighHandoverLatency": (
-        times("handover", ("0.01", "0x90"), ("0.1", "0+10x90"), ("+Inf", "0+10x90")),
-        times("handover", ("0.001", "0+10x90"), ("0.1", "0+10x90"), ("+Inf", "0+10x90")),
+        handovers("priority", "0.01", "0.1"),
+        handovers("priority", "0.001", "0.01"),
     ),
     "FairlockHighExpiryRate": (
         [on("fairlock_leases_expired_total", "0+2x90"), on("fairlock_grants_total", "0+10x90")],
@@ -162,7 +168,8 @@ CASES = {
 def test_alerts_fire(tmp_path):
     assert set(CASES) == {rule["alert"] for group in groups() for rule in group["rules"]}
     tests = []
-    for alert, cases in CASES.items():
+    raft = (handovers("raft", "0.1", "1"), handovers("raft", "0.01", "0.1"))
+    for alert, cases in [*CASES.items(), ("FairlockHighHandoverLatency", raft)]:
         for series, fires in zip(cases, [True, False], strict=True):
             expr = f'count(ALERTS{{alertname="{alert}",alertstate="firing"}})'
             samples = [{"labels": "{}", "value": 1}] if fires else []
