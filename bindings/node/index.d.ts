@@ -485,6 +485,10 @@ export interface Status {
   standbys: string[]
   /** All nodes of the cluster, highest priority first. */
   peers: string[]
+  /** The number of voting members in Raft mode, or `null` in priority mode. */
+  voters: number | null
+  /** The misconfiguration that keeps this node from serving, if any. */
+  configError: string | null
 }
 
 /**

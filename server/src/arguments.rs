@@ -152,8 +152,8 @@ Exits with the exit code of COMMAND, or: 64 invalid arguments, 69 server unreach
 127 COMMAND not found, 128+N terminated by signal N.";
 
 const LEADER_HELP: &str = "\
-Prints the leader's value, and exits with 1 if there is no leader. With --watch, prints one line \
-per change until interrupted; an empty line means that there is no leader.";
+Prints the leader's value, or - if it has none, and exits with 1 if there is no leader. With \
+--watch, prints one line per change until interrupted; an empty line means that there is no leader.";
 
 const ACQUIRE_HELP: &str = "\
 The lock stays held until `fairlock release KEY TOKEN` or until its lease expires. \

@@ -224,6 +224,25 @@ test('works with Basic authentication', { timeout: TIMEOUT }, async (t) => {
   await waitForText(page, 'live', 'live')
 })
 
+test('shows the quorum in Raft mode', { timeout: TIMEOUT }, async (t) => {
+  const addresses = await freeAddresses(3)
+  const dir = mkdtempSync(path.join(os.tmpdir(), 'fairlock-raft-'))
+  const nodes = []
+  t.after(async () => {
+    await Promise.all(nodes.map((node) => node.kill()))
+    rmSync(dir, { recursive: true })
+  })
+  for (const [index, address] of addresses.entries()) {
+    nodes.push(await Server.start(['--cluster-mode', 'raft', '--peers', addresses.join(), '--node', address,
+      '--data-dir', path.join(dir, String(index)), '--admin', '127.0.0.1:0']))
+  }
+  const { page, problems } = await open(nodes[0])
+  await waitForText(page, 'cluster-hint', 'Raft mode, 3 voters: 2 of 2 standbys synced.')
+  await Promise.all([nodes[1].kill(), nodes[2].kill()])
+  await waitForText(page, 'cluster-hint', 'quorum')
+  assert.deepEqual(problems, [])
+})
+
 test('shows a cluster at each viewport size and colour scheme', { timeout: 2 * TIMEOUT }, async (t) => {
   const addresses = await freeAddresses(3)
   const nodes = []

@@ -6,7 +6,8 @@ import { createInterface } from 'node:readline'
 export class Server {
   static async start(options, environment = {}) {
     const server = new Server()
-    server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', '--ephemeral', ...options],
+    if (!options.includes('--data-dir')) options = ['--ephemeral', ...options]
+    server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', ...options],
       { env: { ...process.env, ...environment }, stdio: ['ignore', 'pipe', 'ignore'] })
     server.exited = new Promise((resolve) => server.process.once('exit', resolve))
     const lines = createInterface({ input: server.process.stdout })[Symbol.asyncIterator]()

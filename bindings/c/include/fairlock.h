@@ -12,8 +12,9 @@
  *   }
  *
  * A lock alone does not guarantee mutual exclusion. A paused holder can resume after its lease has
- * expired, a failover can lose the most recent grants, and both sides of a network partition can
- * grant the same key. See `fairlock_fence`, and "Failures" in docs/semantics.md.
+ * expired. In priority mode, a failover can also lose the most recent grants, and both sides of a
+ * network partition can grant the same key. See `fairlock_fence`, and "Failures" in
+ * docs/semantics.md.
  *
  * The following contract applies unless a function documents otherwise.
  *
@@ -607,6 +608,14 @@ typedef struct fairlock_node_status {
    * The number of client connections.
    */
   uint64_t connections;
+  /**
+   * The number of voting members in Raft mode, or 0 in priority mode.
+   */
+  uint64_t voters;
+  /**
+   * The misconfiguration that keeps the node from serving, or NULL.
+   */
+  const char *config_error;
 } fairlock_node_status;
 
 /**
@@ -762,8 +771,8 @@ enum fairlock_status fairlock_try_acquire_async(const struct fairlock_client *cl
                                                 struct fairlock_cancel_handle **cancel);
 
 /**
- * Cancels an acquire or observation, unless it has already completed. Does not block or free the handle, and may
- * be called repeatedly.
+ * Cancels an acquire or observation, unless it has already completed. Does not block or free the
+ * handle, and may be called repeatedly.
  *
  * The callback receives FAIRLOCK_CANCELLED. The request leaves the server's queue, and a grant
  * that is already in flight is released.
@@ -923,7 +932,8 @@ enum fairlock_status fairlock_acquire_all_async(const struct fairlock_client *cl
  * bytes). End the leadership with fairlock_resign(). See "Elections" in docs/semantics.md.
  *
  * The leadership is a lock that is always renewed automatically. `lease_ms` bounds how long a
- * crashed leader goes unreplaced, and `on_lost` reports that this one was deposed.
+ * crashed leader goes unreplaced, and `on_lost` is called if the leadership is lost. `mode` must be
+ * FAIRLOCK_EXCLUSIVE.
  *
  * Errors: those of fairlock_acquire().
  */
@@ -949,7 +959,7 @@ enum fairlock_status fairlock_campaign_async(const struct fairlock_client *clien
                                              struct fairlock_cancel_handle **cancel);
 
 /**
- * Gives up a leadership to the next candidate. This is the same as fairlock_release().
+ * Resigns, so that the next candidate becomes the leader. The same as fairlock_release().
  */
 enum fairlock_status fairlock_resign(struct fairlock_lock *lock);
 
@@ -968,12 +978,15 @@ enum fairlock_status fairlock_get_leader(const struct fairlock_client *client,
  * leader. The server notifies the client, which keeps retrying through failovers and outages.
  *
  * ```c
- * fairlock_leader leader = {0};
- * while (fairlock_observe(client, "scheduler", 9, leader.token, &leader) == FAIRLOCK_OK)
+ * fairlock_leader leader;
+ * fairlock_status status = fairlock_get_leader(client, "scheduler", 9, &leader);
+ * while (status == FAIRLOCK_OK) {
  *     puts(leader.token != 0 ? leader.value : "no leader");
+ *     status = fairlock_observe(client, "scheduler", 9, leader.token, &leader);
+ * }
  * ```
  *
- * Errors: the "Request errors" at the top of this header.
+ * Errors: the "Request errors" at the top of this header, except FAIRLOCK_CONNECTION_FAILED.
  */
 enum fairlock_status fairlock_observe(const struct fairlock_client *client,
                                       const void *key,

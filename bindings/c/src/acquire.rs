@@ -139,8 +139,8 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
     })
 }
 
-/// Cancels an acquire or observation, unless it has already completed. Does not block or free the handle, and may
-/// be called repeatedly.
+/// Cancels an acquire or observation, unless it has already completed. Does not block or free the
+/// handle, and may be called repeatedly.
 ///
 /// The callback receives FAIRLOCK_CANCELLED. The request leaves the server's queue, and a grant
 /// that is already in flight is released.

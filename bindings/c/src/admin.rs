@@ -72,6 +72,10 @@ pub struct fairlock_node_status {
     pub waiting: u64,
     /// The number of client connections.
     pub connections: u64,
+    /// The number of voting members in Raft mode, or 0 in priority mode.
+    pub voters: u64,
+    /// The misconfiguration that keeps the node from serving, or NULL.
+    pub config_error: *const c_char,
 }
 
 /// The immutable result of a query. It owns all structs and strings that are obtained from it.
@@ -133,6 +137,10 @@ impl fairlock_result {
             held: status.held,
             waiting: status.waiting,
             connections: status.connections,
+            voters: status.voters.unwrap_or(0),
+            config_error: status
+                .config_error
+                .map_or(ptr::null(), |error| self.store(error)),
         });
     }
 }

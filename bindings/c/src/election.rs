@@ -11,6 +11,7 @@ use crate::error::{Result, catch};
 use crate::lock::{fairlock_lock, fairlock_release};
 use crate::options::fairlock_options;
 use crate::types::fairlock_status;
+use fairlock::__internal::protocol::limits;
 use fairlock::{Acquire, Call, Client, Leader};
 use std::ffi::{c_char, c_void};
 use std::time::Duration;
@@ -27,6 +28,9 @@ pub struct fairlock_leader {
     /// The leader's client name, or "" if it sent none.
     pub name: [c_char; 129],
 }
+
+// The arrays have room for a NUL.
+const _: () = assert!(limits::VALUE_BYTES < 513 && limits::NAME_BYTES < 129);
 
 impl Default for fairlock_leader {
     fn default() -> Self {
@@ -63,7 +67,8 @@ pub type fairlock_leader_callback = Option<
 /// bytes). End the leadership with fairlock_resign(). See "Elections" in docs/semantics.md.
 ///
 /// The leadership is a lock that is always renewed automatically. `lease_ms` bounds how long a
-/// crashed leader goes unreplaced, and `on_lost` reports that this one was deposed.
+/// crashed leader goes unreplaced, and `on_lost` is called if the leadership is lost. `mode` must be
+/// FAIRLOCK_EXCLUSIVE.
 ///
 /// Errors: those of fairlock_acquire().
 #[unsafe(no_mangle)]
@@ -115,7 +120,7 @@ pub unsafe extern "C" fn fairlock_campaign_async(
     })
 }
 
-/// Gives up a leadership to the next candidate. This is the same as fairlock_release().
+/// Resigns, so that the next candidate becomes the leader. The same as fairlock_release().
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_resign(lock: *mut fairlock_lock) -> fairlock_status {
     // SAFETY: as in `fairlock_release`.
@@ -152,12 +157,15 @@ pub unsafe extern "C" fn fairlock_get_leader(
 /// leader. The server notifies the client, which keeps retrying through failovers and outages.
 ///
 /// ```c
-/// fairlock_leader leader = {0};
-/// while (fairlock_observe(client, "scheduler", 9, leader.token, &leader) == FAIRLOCK_OK)
+/// fairlock_leader leader;
+/// fairlock_status status = fairlock_get_leader(client, "scheduler", 9, &leader);
+/// while (status == FAIRLOCK_OK) {
 ///     puts(leader.token != 0 ? leader.value : "no leader");
+///     status = fairlock_observe(client, "scheduler", 9, leader.token, &leader);
+/// }
 /// ```
 ///
-/// Errors: the "Request errors" at the top of this header.
+/// Errors: the "Request errors" at the top of this header, except FAIRLOCK_CONNECTION_FAILED.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_observe(
     client: *const fairlock_client,

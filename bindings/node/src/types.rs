@@ -80,6 +80,8 @@ pub(crate) struct Status {
     pub connections: f64,
     pub standbys: Vec<String>,
     pub peers: Vec<String>,
+    pub voters: Option<f64>,
+    pub config_error: Option<String>,
 }
 
 #[napi(object, object_from_js = false)]
@@ -200,6 +202,8 @@ impl From<fairlock::Status> for Status {
             connections: status.connections as f64,
             standbys: status.standbys,
             peers: status.peers,
+            voters: status.voters.map(|voters| voters as f64),
+            config_error: status.config_error,
         }
     }
 }

@@ -269,6 +269,7 @@ test('Client.connect waits for a connection', async (t) => {
   assert.equal(status.node, server.address)
   assert.deepEqual(status.standbys, [])
   assert.deepEqual(status.peers, [status.node])
+  assert.deepEqual([status.voters, status.configError], [null, null])
 })
 
 test('list, renew and release by token', async (t) => {

@@ -77,6 +77,8 @@ pub(crate) fn status(status: Status) -> impl Value {
         status.connections,
         status.standbys,
         status.peers,
+        status.voters,
+        status.config_error,
     )
 }
 

@@ -34,7 +34,9 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
         fairlock.Client(fairlock_cluster.addresses) as client,
         fairlock.Client(fairlock_cluster.addresses[2]) as other,
     ):
-        assert client.status().peers == fairlock_cluster.addresses
+        status = client.status()
+        assert status.peers == fairlock_cluster.addresses
+        assert (status.voters, status.config_error) == (None, None)
         lock = client.acquire("order:42")
         waiting = BackgroundAcquire(other, "order:42")
         until(lambda: client.waiters("order:42").total == 1)

@@ -31,6 +31,7 @@ pub struct Acquire<T = Lock> {
     attach: Option<Token>,
     keep_alive: bool,
     scoped: bool,
+    campaign: bool,
     shared: bool,
     limit: Option<u32>,
     value: Result<Option<Value>, Error>,
@@ -75,6 +76,11 @@ impl Acquire<Lock> {
     pub(super) fn attach(mut self, token: Token) -> Self {
         self.attach = Some(token);
         self
+    }
+
+    pub(super) fn campaign(mut self) -> Self {
+        self.campaign = true;
+        self.keep_alive()
     }
 
     /// Sets how long to wait for the lock, including reconnects and retries.
@@ -145,6 +151,7 @@ impl<T: Send + 'static> Acquire<T> {
             attach: None,
             keep_alive: false,
             scoped: false,
+            campaign: false,
             min_hold: Duration::ZERO,
             max_hold: None,
             on_lost: None,
@@ -246,6 +253,9 @@ impl<T: Send + 'static> Acquire<T> {
     fn mode(&self) -> Result<Mode, Error> {
         match (self.shared, self.limit) {
             (false, None) => Ok(Mode::Exclusive),
+            _ if self.campaign => Err(Error::invalid_argument(
+                "shared and limit do not apply to a campaign",
+            )),
             (true, None) => Ok(Mode::Shared),
             (false, Some(limit)) => NonZeroU32::new(limit)
                 .map(Mode::Permit)

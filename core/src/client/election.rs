@@ -43,9 +43,9 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// The errors of [`Client::acquire`].
+    /// The errors of [`Client::acquire`]. [`Acquire::shared`] and [`Acquire::limit`] are invalid.
     pub fn campaign(&self, value: impl AsRef<[u8]>) -> Acquire {
-        self.client.acquire(&self.key).value(value).keep_alive()
+        self.client.acquire(&self.key).value(value).campaign()
     }
 
     /// Returns the current leader, if any. This needs the `inspect` permission.

@@ -14,12 +14,16 @@ use std::io::{self, BufWriter, Write};
 pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let key = arguments.key.bytes();
-    let state = client.inspect(key).block()?;
+    let mut state = client.inspect(key).block()?;
     let holders = match &state {
         KeyState::Held(lock) if lock.holders == 1 => vec![lock.clone()],
         KeyState::Held(_) => client.holders(key, limits::ROWS_MAX).block()?.first,
         _ => Vec::new(),
     };
+    if matches!(state, KeyState::Held(_)) && holders.is_empty() {
+        // The holders left between the two requests.
+        state = KeyState::Free { waiters: 0 };
+    }
     let mut out = io::stdout().lock();
     if arguments.json {
         let inspection = match &state {
@@ -77,7 +81,7 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Formats a key's mode and its number of holders as one word.
+/// Formats the mode and the holder count, such as `shared(3)`.
 fn describe_mode(lock: &HeldLock) -> String {
     match (lock.mode, lock.holders) {
         (Mode::Exclusive, 1) => "exclusive".to_owned(),
@@ -93,6 +97,7 @@ pub(crate) fn leader(Leader { query, watch }: &Leader) -> Result<u8, Failure> {
         let leader = leader?;
         match &leader {
             _ if query.json => json::print(&mut out, &leader.as_ref().map(json::Leader::from))?,
+            Some(leader) if leader.value.is_empty() => writeln!(out, "-")?,
             Some(leader) => writeln!(out, "{}", text::line(&leader.value))?,
             None if *watch => writeln!(out)?,
             None => exit::report(format_args!(

@@ -59,4 +59,6 @@ fn leader_watch_follows_election() {
     assert_eq!(watch.line().trim(), "node one");
     leader.signal(rustix::process::Signal::TERM);
     assert_eq!(watch.line().trim(), "");
+    assert_eq!(server.run(&["acquire", "e"]).code, 0);
+    assert_eq!(watch.line().trim(), "-", "a leader without a value");
 }

@@ -371,6 +371,7 @@ static void queries(void)
     CHECK_STR(fairlock_server_address(server), node->node);
     CHECK_STR("", node->standbys);
     CHECK_STR(node->node, node->peers);
+    CHECK(node->voters == 0 && node->config_error == NULL);
     fairlock_result_free(result);
 
     for (int i = 0; i < LOCKS; i++)
@@ -485,6 +486,9 @@ static void election(void)
     struct event elected = EVENT_INIT;
     OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected, NULL));
     fairlock_lock *term;
+    fairlock_options shared = FAIRLOCK_OPTIONS_INIT;
+    shared.mode = FAIRLOCK_SHARED;
+    CHECK(fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &term) == FAIRLOCK_INVALID_ARGUMENT);
     OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &term));
     event_wait(&elected, 1);
 

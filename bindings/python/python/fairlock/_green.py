@@ -23,8 +23,8 @@ T = TypeVar("T")
 class HubDispatcher(Dispatcher, ABC):
     """Dispatches results on one hub."""
 
-    # The timeout of each step of an unlimited wait.
-    wait_step: float | None = None
+    # The timeout of each `wait()` call. `None` blocks.
+    wait_timeout: float | None = None
 
     def __init__(self, hub: Any) -> None:
         super().__init__()
@@ -32,7 +32,7 @@ class HubDispatcher(Dispatcher, ABC):
         self._watch(hub)
 
     @classmethod
-    def of(cls, hub: Any) -> HubDispatcher:
+    def for_hub(cls, hub: Any) -> HubDispatcher:
         dispatcher: HubDispatcher | None = getattr(hub, "_fairlock_dispatcher", None)
         if dispatcher is None or dispatcher.queue.inherited:
             dispatcher = hub._fairlock_dispatcher = cls(hub)
@@ -59,7 +59,7 @@ class HubDispatcher(Dispatcher, ABC):
 
 class _Gevent(HubDispatcher):
     # Without a timer, gevent raises `LoopExit`, because the socket does not keep the hub running.
-    wait_step = 3600.0
+    wait_timeout = 3600.0
 
     def _watch(self, hub: Any) -> None:
         # An unreferenced watcher does not keep `gevent.wait()` from returning.
@@ -117,18 +117,18 @@ def current_dispatcher() -> HubDispatcher | None:
     # The public `get_hub()` functions would create a hub.
     get_hub = _lookup("gevent._hub_local", "get_hub_if_exists")
     if get_hub and (hub := get_hub()) is not None:
-        return None if current_greenlet() is hub else _Gevent.of(hub)
+        return None if current_greenlet() is hub else _Gevent.for_hub(hub)
     if (hub := getattr(_lookup("eventlet.hubs", "_threadlocal"), "hub", None)) is not None:
-        return None if current_greenlet() is hub.greenlet else _Eventlet.of(hub)
+        return None if current_greenlet() is hub.greenlet else _Eventlet.for_hub(hub)
     return None
 
 
 def _gevent_dispatcher() -> HubDispatcher:
-    return _Gevent.of(modules["gevent"].get_hub())
+    return _Gevent.for_hub(modules["gevent"].get_hub())
 
 
 def _eventlet_dispatcher() -> HubDispatcher:
-    return _Eventlet.of(modules["eventlet.hubs"].get_hub())
+    return _Eventlet.for_hub(modules["eventlet.hubs"].get_hub())
 
 
 def patched_dispatcher() -> Callable[[], Dispatcher] | None:
@@ -150,7 +150,7 @@ def run(call: _native.Call[T]) -> T:
     try:
         call.submit(dispatcher.queue, completion_id)
         while not future.ready():
-            future.wait(dispatcher.wait_step)
+            future.wait(dispatcher.wait_timeout)
         result: T | BaseException = future.wait()
     except BaseException:
         call.cancel()

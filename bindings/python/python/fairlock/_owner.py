@@ -12,6 +12,7 @@ from . import _callbacks, _green, _native
 class _Thread:
     """Lives as long as its thread. Unlike thread ids, owner ids are never reused."""
 
+    # Mirrors `greenlet.dead`. The object of a finished thread is collected instead.
     dead = False
 
 

@@ -139,3 +139,7 @@ class Status(NamedTuple):
     """Standbys that have a replica of this node's state."""
     peers: list[str]
     """All nodes of the cluster in priority order, including this one."""
+    voters: int | None
+    """Number of voting members in Raft mode, or `None` in priority mode."""
+    config_error: str | None
+    """The misconfiguration that keeps this node from serving, if any."""

@@ -131,7 +131,7 @@ impl Session {
         self.finish_if_done();
     }
 
-    /// Returns the state of a lock. If its lease has run out, this also reports the loss.
+    /// Returns the state of a lock. If its lease has expired, this also reports the loss.
     pub fn lock_status(&mut self, lock: LockId, now: Micros) -> LockStatus {
         let cx = self.context(now);
         cx.locks
@@ -220,7 +220,7 @@ impl Session {
             cx.dispatch(id, Input::Trigger(Trigger::Timeout));
         }
         while let Some(lock) = cx.locks.pop_due(now) {
-            // This reports the loss instead if the lease has run out.
+            // This reports the loss instead if the lease has expired.
             Renew::for_lock(lock, None, None, cx);
         }
         cx.replay.prune(now);

@@ -6,5 +6,6 @@ mod failover;
 mod handoff;
 mod journals;
 mod membership;
+mod modes;
 mod partitions;
 mod resync;

@@ -119,7 +119,7 @@ impl Acquire {
         if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
             self.tag.attempt = self.tag.attempt.saturating_add(1);
         }
-        // The node that was taken for the active one does not serve requests.
+        // The presumed active node replied `unavailable`, so it has not queued the request.
         if matches!(trigger, Trigger::Unavailable { slot, .. } if cx.router.pool.is_active(slot)) {
             self.reached_active = false;
         }
@@ -333,10 +333,10 @@ impl Acquire {
     }
 
     /// Releases the unconfirmed grant and cancels unanswered attempts. The cancel is sent on the
-    /// connection of `follow`, if given.
+    /// connection of `in_flight`, if given.
     fn withdraw(
         &mut self,
-        follow: Option<Transmission>,
+        in_flight: Option<Transmission>,
         exchange: &mut Exchange,
         cx: &mut Context,
     ) {
@@ -347,7 +347,7 @@ impl Acquire {
             self.release(grant.token, cx);
         }
         if in_doubt {
-            Cancel::start(self.key.clone(), self.cancel_tag(), follow, cx);
+            Cancel::start(self.key.clone(), self.cancel_tag(), in_flight, cx);
         }
     }
 

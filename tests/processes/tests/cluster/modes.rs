@@ -1,0 +1,80 @@
+//! Shared locks, permits, minimum hold times and elections when the active node changes.
+
+use fairlock::__internal::Block;
+use fairlock::{Client, Leader};
+use fairlock_processes::TIMEOUT;
+use fairlock_processes::cluster::Cluster;
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
+
+const LEASE: Duration = Duration::from_secs(600);
+
+#[test]
+fn survive_in_priority_mode() {
+    survive_faults(&["--sync-standbys", "2"]);
+}
+
+#[test]
+fn survive_in_raft_mode() {
+    survive_faults(&["--cluster-mode", "raft"]);
+}
+
+fn survive_faults(arguments: &[&str]) {
+    let mut cluster = Cluster::start_with(3, arguments);
+    let builder = Client::builder().servers(cluster.servers());
+    let client = builder.retry_for(TIMEOUT).build().unwrap();
+    let reader = || client.try_acquire("doc").shared().lease(LEASE).block();
+    let permit = || client.try_acquire("gpu").limit(2).lease(LEASE).block();
+    let holders = [reader(), reader(), permit(), permit()].map(|lock| lock.unwrap().unwrap());
+    let job = client.acquire("job").min_hold(LEASE).block().unwrap();
+    job.release().block().unwrap();
+    let election = client.election("scheduler");
+    let mut term = election.campaign("first").lease(LEASE).block().unwrap();
+    let leaders = observe(&client, "scheduler");
+    assert_eq!(leaders.recv_timeout(TIMEOUT).unwrap().value, b"first");
+
+    let faults: [(&str, fn(&mut Cluster)); 3] = [
+        ("failover", |cluster| {
+            cluster.kill(0);
+            cluster.until_synced(1);
+        }),
+        ("handoff", |cluster| {
+            cluster.start_node(0);
+            cluster.until_synced(0);
+        }),
+        ("restart", |cluster| {
+            (0..3).rev().for_each(|index| cluster.kill(index));
+            (0..3).for_each(|index| cluster.start_node(index));
+            cluster.until_synced(0);
+        }),
+    ];
+    for (name, inject) in faults {
+        inject(&mut cluster);
+        for holder in &holders {
+            holder.renew().block().unwrap();
+        }
+        for key in ["doc", "job"] {
+            assert!(client.try_acquire(key).block().unwrap().is_none(), "{name}");
+        }
+        assert!(permit().unwrap().is_none(), "{name}");
+        let error = client.try_acquire("gpu").limit(3).block().unwrap_err();
+        assert!(error.to_string().contains("conflict"), "{name}: {error}");
+
+        let leader = election.leader().block().unwrap().unwrap();
+        assert_eq!(leader.token, term.token(), "{name}");
+        term.resign().block().unwrap();
+        term = election.campaign(name).lease(LEASE).block().unwrap();
+        let leader = leaders.recv_timeout(TIMEOUT).unwrap();
+        assert_eq!((leader.token, leader.value), (term.token(), name.into()));
+    }
+    client.close().block().unwrap();
+}
+
+/// Reports each leader until the client closes.
+fn observe(client: &Client, key: &str) -> Receiver<Leader> {
+    let client = fairlock::blocking::Client::from(client.clone());
+    let leaders = client.election(key).observe().map_while(Result::ok);
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || leaders.flatten().try_for_each(|leader| sender.send(leader)));
+    receiver
+}
