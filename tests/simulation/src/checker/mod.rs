@@ -115,14 +115,15 @@ pub(crate) struct Checker {
 
 impl Checker {
     pub(crate) fn new(plan: &Plan) -> Self {
+        let ephemeral = plan.journal.durability == journal::Durability::Ephemeral;
         Self {
             model: Model::new(plan),
             replies: Replies::default(),
-            tokens: Tokens::new(plan.journal.durability == journal::Durability::Ephemeral),
+            tokens: Tokens::new(ephemeral),
             fifo: Fifo::default(),
             grants: Durability::new(plan),
             holders: Holders::default(),
-            survivors: Survivors::default(),
+            survivors: Survivors::new(ephemeral),
             counters: Counters::default(),
             ever_settled: false,
             coverage: Coverage::default(),

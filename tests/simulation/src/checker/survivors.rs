@@ -16,7 +16,7 @@ struct Process {
     recovered: Position,
     /// The last position that it reached in each term.
     reached: Vec<Position>,
-    disk_replaced: bool,
+    lost_term_file: bool,
 }
 
 #[derive(Default)]
@@ -27,7 +27,6 @@ struct Lease {
     positions: Vec<Position>,
 }
 
-#[derive(Default)]
 pub(super) struct Survivors {
     processes: PerNode<Process>,
     leases: BTreeMap<Token, Lease>,
@@ -35,10 +34,21 @@ pub(super) struct Survivors {
 }
 
 impl Survivors {
+    pub(super) fn new(ephemeral: bool) -> Self {
+        Self {
+            processes: std::array::from_fn(|_| Process {
+                lost_term_file: ephemeral,
+                ..Process::default()
+            }),
+            leases: BTreeMap::new(),
+            releases: BTreeMap::new(),
+        }
+    }
+
     pub(super) fn fault(&mut self, event: FaultEvent) {
         match event {
             FaultEvent::Started { node, journal, .. } => self.processes[node].recovered = journal,
-            FaultEvent::DiskReplaced(node) => self.processes[node].disk_replaced = true,
+            FaultEvent::DiskReplaced(node) => self.processes[node].lost_term_file = true,
             FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
                 self.processes[node].reached.clear()
             }
@@ -56,7 +66,7 @@ impl Survivors {
                 ..position
             },
         );
-        if process.disk_replaced
+        if process.lost_term_file
             && usize::from(position.node) == node
             && position != process.recovered
             && self.find(&[start]).is_none()
