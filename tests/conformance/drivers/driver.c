@@ -227,7 +227,7 @@ static void acquire(struct command *command) {
     options.min_hold_ms = milliseconds(command, "min_hold", 0);
     if (has_flag(command, "shared")) options.mode = FAIRLOCK_SHARED;
     if (option(command, "limit") != NULL) {
-        options.mode = FAIRLOCK_PERMIT;
+        if (options.mode == FAIRLOCK_EXCLUSIVE) options.mode = FAIRLOCK_PERMIT;
         options.limit = (uint32_t)atoi(option(command, "limit"));
     }
     options.on_lost = on_lost;

@@ -144,6 +144,7 @@ impl Command {
             | Command::Leader { key }
             | Command::Observe { key, .. }
             | Command::Waiters { key, .. } => Some(key),
+            Command::AcquireAll { keys, .. } => keys.first(),
             _ => None,
         }
     }

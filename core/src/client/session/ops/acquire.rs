@@ -385,9 +385,15 @@ impl Operation for Acquire {
                 }
                 _ => {}
             },
-            Input::Confirmation(renewed) => match self.unconfirmed.take().zip(renewed) {
-                Some((grant, lease)) => self.succeed(grant.token, lease, exchange, cx),
-                None => self.restart(exchange, cx),
+            Input::Confirmation(renewed) => match (self.unconfirmed.take(), renewed) {
+                (Some(grant), Some(lease)) => self.succeed(grant.token, lease, exchange, cx),
+                (grant, _) => {
+                    // The server retains an expired grant for its minimum hold time.
+                    if let Some(grant) = grant.filter(|_| self.options.min_hold.is_some()) {
+                        self.release(grant.token, cx);
+                    }
+                    self.restart(exchange, cx);
+                }
             },
             Input::Refused(error) => self.give_up(Err(error), exchange, cx),
             Input::Abort(error) => {

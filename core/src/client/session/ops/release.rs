@@ -2,6 +2,7 @@
 
 use super::cancel::Cancel;
 use crate::client::log::LogLevel;
+use crate::client::session::connection::Transmission;
 use crate::client::session::errors;
 use crate::client::session::exchange::{Action, Exchange, Trigger};
 use crate::client::session::locks::LockState;
@@ -28,6 +29,15 @@ pub(crate) struct Release {
     /// Whether a `stale` reply reveals a loss that has not been logged.
     logs_loss: bool,
     retransmit: Retransmit,
+    stale: Option<StaleReply>,
+}
+
+/// A `stale` reply that is inconclusive, because a later transmission may have overtaken its request.
+#[derive(Clone, Copy)]
+struct StaleReply {
+    slot: Slot,
+    /// When to stop waiting for the remaining replies.
+    deadline: Micros,
 }
 
 impl Release {
@@ -158,6 +168,7 @@ impl Release {
             ends_scope: false,
             logs_loss: false,
             retransmit: Retransmit::new(now),
+            stale: None,
         }
     }
 
@@ -186,7 +197,24 @@ impl Release {
         }
     }
 
-    fn handle_reply(&self, ok: bool, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
+    fn handle_reply(
+        &mut self,
+        ok: bool,
+        request: Transmission,
+        exchange: &mut Exchange,
+        cx: &mut Context,
+    ) {
+        let slot = request.connection.slot;
+        let earliest = exchange.unanswered().map(|sent| sent.sent_at).min();
+        if !ok && earliest.is_some_and(|sent_at| sent_at > request.sent_at) {
+            let deadline = cx.now + 2 * (cx.now - request.sent_at);
+            self.stale = Some(StaleReply { slot, deadline });
+        } else {
+            self.complete(ok, slot, exchange, cx);
+        }
+    }
+
+    fn complete(&self, ok: bool, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
         // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
         // redirect or an error was not executed.
         let confirmed = ok || exchange.is_in_doubt();
@@ -259,13 +287,16 @@ impl Release {
 impl Operation for Release {
     fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
         match input {
-            Input::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
-                self.time_out(exchange, cx)
-            }
-            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            Input::Trigger(trigger) => match (self.stale, trigger) {
+                (Some(stale), _) => self.complete(false, stale.slot, exchange, cx),
+                (None, Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                    self.time_out(exchange, cx)
+                }
+                (None, trigger) => self.deliver(trigger, exchange, cx),
+            },
             Input::Reply { reply, request, .. } => {
                 let ok = matches!(reply, Reply::Released { ok: true, .. });
-                self.handle_reply(ok, request.connection.slot, exchange, cx);
+                self.handle_reply(ok, request, exchange, cx);
             }
             Input::Refused(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
             Input::Abort(error) => {
@@ -278,6 +309,9 @@ impl Operation for Release {
     }
 
     fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
-        self.retransmit.deadline(exchange)
+        match self.stale {
+            Some(stale) => Some(stale.deadline),
+            None => self.retransmit.deadline(exchange),
+        }
     }
 }

@@ -135,6 +135,33 @@ fn stale_after_retransmission_is_success() {
 }
 
 #[test]
+fn stale_waits_for_later_transmission() {
+    for (second, outcome) in [
+        (Some("stale"), Outcome::Stale),
+        (Some("ok"), Outcome::Confirmed),
+        (None, Outcome::Confirmed),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let grant = h.hold("k", 60_000, false);
+        let call = release(&mut h, grant.lock);
+        h.advance(250 * MS);
+        let mut sent = h.all_lines();
+        sent.sort_by_key(|(_, line)| tag(line).to_owned());
+        let reply = |h: &mut Harness, nth: usize, word| {
+            h.reply(sent[nth].0, &format!("R k {word} {}", tag(&sent[nth].1)))
+        };
+        reply(&mut h, 0, "stale");
+        h.advance(200 * MS);
+        assert_eq!((h.result(call), h.all_lines()), (None, vec![]));
+        match second {
+            Some(word) => reply(&mut h, 1, word),
+            None => h.advance(300 * MS),
+        }
+        assert_eq!(h.result(call), Some(Ok(outcome)), "{second:?}");
+    }
+}
+
+#[test]
 fn stale_after_redirect_or_unavailable_is_stale() {
     for reply in ["M R k a:1 TAG", "E R k unavailable TAG none"] {
         let mut h = Harness::connected(&["a:1"]);
