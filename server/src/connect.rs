@@ -140,27 +140,25 @@ impl AcquireOptions {
             return Ok(());
         }
         // Compare tokens, because the outer command may hold the same key on another cluster.
-        let blocks_us = |holder: &HeldLock| {
-            let compatible = match holder.mode {
-                Mode::Exclusive => false,
-                Mode::Shared => mode.shared,
-                Mode::Permit(limit) => limit.get() > 1,
-            };
-            !compatible
-                && tokens
-                    .split(' ')
-                    .any(|text| values::token(text) == Ok(holder.token))
+        let holders = client.holders(key, limits::ROWS_MAX).block();
+        let mut enclosing = holders.map_or_else(|_| Vec::new(), |holders| holders.first);
+        enclosing.retain(|holder| {
+            let mut tokens = tokens.split(' ');
+            tokens.any(|text| values::token(text) == Ok(holder.token))
+        });
+        let blocks_us = |holder: &HeldLock| match holder.mode {
+            Mode::Exclusive => true,
+            Mode::Shared => !mode.shared,
+            Mode::Permit(limit) => enclosing.len() >= limit.get() as usize,
         };
-        match client.holders(key, limits::ROWS_MAX).block() {
-            Ok(holders) if holders.first.iter().any(blocks_us) => {
-                let key = text::key(key);
-                Err(Failure::usage(format_args!(
-                    "deadlock: an enclosing `fairlock run` holds lock {key}; use --wait or \
-                     --no-wait, or unset FAIRLOCK_KEY if it does not wait for this command"
-                )))
-            }
-            _ => Ok(()),
+        if enclosing.iter().any(blocks_us) {
+            let key = text::key(key);
+            return Err(Failure::usage(format_args!(
+                "deadlock: an enclosing `fairlock run` holds lock {key}; use --wait or \
+                 --no-wait, or unset FAIRLOCK_KEY if it does not wait for this command"
+            )));
         }
+        Ok(())
     }
 
     /// Starts acquiring `keys`. With `--no-wait`, `done` receives `None` if the lock is held.

@@ -56,7 +56,7 @@ pub trait Host: Send + Sync {
 /// A committed change.
 #[derive(Clone, Debug)]
 pub struct Payload {
-    /// When this node learned of the commit.
+    /// When this node learned of the commit or, for an entry from before a restart, wrote it.
     pub time: Instant,
     /// The proposed bytes.
     pub data: Bytes,
@@ -67,7 +67,7 @@ pub struct Payload {
 pub struct History {
     /// The chunks of the last snapshot. Empty if there is none.
     pub snapshot: Vec<Bytes>,
-    /// When this node took, received or loaded the snapshot.
+    /// When this node stored the snapshot.
     pub snapshot_time: Instant,
     /// The changes since the snapshot.
     pub payloads: Vec<Payload>,

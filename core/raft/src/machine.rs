@@ -3,7 +3,7 @@
 //! A compaction folds these on another thread, so its duration delays no commit or heartbeat.
 
 use crate::api::{Event, History, Host, Payload};
-use crate::storage::Files;
+use crate::storage::{Files, Recovered};
 use crate::types::{
     Command, Entry, LogId, Membership, Snapshot, SnapshotData, SnapshotMeta, Types, entry_size,
     lock,
@@ -24,6 +24,8 @@ struct State {
     snapshot: Option<(Instant, Snapshot)>,
     /// The payloads after the snapshot, by log index.
     payloads: BTreeMap<u64, Payload>,
+    /// When this node wrote the recovered entries that it has not applied yet.
+    entry_times: BTreeMap<LogId, Instant>,
     /// The size of the entries since the last compaction started.
     log_bytes: usize,
     /// The payloads that the application lacks, or `None` if it needs the whole history.
@@ -35,6 +37,7 @@ impl State {
         let index = entry.log_id.index;
         self.applied.last_log_id = Some(entry.log_id);
         self.log_bytes += entry_size(&entry);
+        let written = self.entry_times.remove(&entry.log_id);
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(membership) => {
@@ -46,7 +49,7 @@ impl State {
                     return false;
                 }
                 let payload = Payload {
-                    time: Instant::now(),
+                    time: written.unwrap_or_else(Instant::now),
                     data,
                 };
                 if let Some(undelivered) = &mut self.undelivered {
@@ -62,7 +65,7 @@ impl State {
         self.snapshot.as_ref().map(|(_, snapshot)| snapshot)
     }
 
-    fn set_snapshot(&mut self, snapshot: Snapshot) {
+    fn set_snapshot(&mut self, time: Instant, snapshot: Snapshot) {
         let last = snapshot.meta.last_log_id;
         if last > self.applied.last_log_id {
             *self = Self {
@@ -72,7 +75,7 @@ impl State {
             };
         }
         self.payloads = self.payloads.split_off(&last.map_or(0, |id| id.index + 1));
-        self.snapshot = Some((Instant::now(), snapshot));
+        self.snapshot = Some((time, snapshot));
     }
 
     fn history(&self) -> History {
@@ -97,11 +100,12 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(files: Arc<Files>, snapshot: Option<Snapshot>, host: Arc<dyn Host>) -> Self {
+    pub(crate) fn new(files: Arc<Files>, recovered: Recovered, host: Arc<dyn Host>) -> Self {
         let mut state = State::default();
-        if let Some(snapshot) = snapshot {
-            state.set_snapshot(snapshot);
+        if let Some((time, snapshot)) = recovered.snapshot {
+            state.set_snapshot(time, snapshot);
         }
+        state.entry_times = recovered.entry_times;
         Self {
             state: Arc::new(state.into()),
             files: Arc::new(files.into()),
@@ -150,7 +154,7 @@ impl Machine {
         if snapshot.meta.last_log_id >= current {
             let (files, copy) = (guard.clone(), snapshot.clone());
             spawn_blocking(move || files.write_snapshot(&copy)).await??;
-            lock(&self.state).set_snapshot(snapshot);
+            lock(&self.state).set_snapshot(Instant::now(), snapshot);
         }
         Ok(())
     }

@@ -67,7 +67,7 @@ impl RaftNode {
                 .map_err(io::Error::other)?,
         );
         let log = Log::new(storage.files.clone(), storage.log);
-        let machine = Machine::new(storage.files, storage.snapshot, host.clone());
+        let machine = Machine::new(storage.files, storage.machine, host.clone());
         let network = Network {
             id: storage.id,
             cluster: Arc::new(OnceCell::new_with(storage.cluster)),

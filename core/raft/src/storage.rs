@@ -10,8 +10,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::time::Instant;
 
-const FORMAT_VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 2;
 const CACHE_BYTES: usize = 4 << 20;
 /// Spreads the deletion of purged entries over later writes, so that none of them is slow.
 const DELETIONS_PER_WRITE: usize = 32;
@@ -37,6 +39,14 @@ pub(crate) struct LogContents {
     pub(crate) entries: BTreeMap<u64, Entry>,
 }
 
+/// The state machine's part of the recovered state.
+pub(crate) struct Recovered {
+    /// The snapshot, and when this node wrote it.
+    pub(crate) snapshot: Option<(Instant, Snapshot)>,
+    /// When this node wrote each log entry.
+    pub(crate) entry_times: BTreeMap<LogId, Instant>,
+}
+
 pub(crate) enum Write {
     Cluster(u64),
     Vote(Vote),
@@ -52,7 +62,7 @@ pub struct Storage {
     pub(crate) id: u64,
     pub(crate) cluster: Option<u64>,
     pub(crate) log: LogContents,
-    pub(crate) snapshot: Option<Snapshot>,
+    pub(crate) machine: Recovered,
 }
 
 impl Storage {
@@ -101,14 +111,15 @@ impl Storage {
             if purged
                 > snapshot
                     .as_ref()
-                    .and_then(|snapshot| snapshot.meta.last_log_id)
+                    .and_then(|(_, snapshot)| snapshot.meta.last_log_id)
             {
                 return Err("the snapshot is missing or older than the log".into());
             }
-            let mut entries = BTreeMap::new();
+            let (mut entries, mut entry_times) = (BTreeMap::new(), BTreeMap::new());
             for row in tables.rows.range(purged.map_or(0, |id| id.index + 1)..)? {
-                let (index, entry) = row?;
-                entries.insert(index.value(), decode(entry.value())?);
+                let (entry, written): (Entry, _) = decode(row?.1.value())?;
+                entry_times.insert(entry.log_id, to_instant(written));
+                entries.insert(entry.log_id.index, entry);
             }
             Ok(Self {
                 files: files.clone(),
@@ -119,7 +130,10 @@ impl Storage {
                     purged,
                     entries,
                 },
-                snapshot,
+                machine: Recovered {
+                    snapshot,
+                    entry_times,
+                },
             })
         })
     }
@@ -140,7 +154,8 @@ impl Files {
                     Write::Purge(id) => tables.set("purged", id)?,
                     Write::Truncate(index) => tables.truncate(*index)?,
                     Write::Entry(entry) => {
-                        tables.rows.insert(entry.log_id.index, &*encode(entry))?;
+                        let row = encode(&(entry, wall_clock()));
+                        tables.rows.insert(entry.log_id.index, &*row)?;
                     }
                 }
             }
@@ -162,13 +177,13 @@ impl Files {
             for (index, chunk) in (0..).zip(&snapshot.chunks) {
                 tables.rows.insert(index, &chunk[..])?;
             }
-            tables.set("meta", &(meta, snapshot.epoch))
+            tables.set("meta", &(meta, snapshot.epoch, wall_clock()))
         })
     }
 
-    fn read_snapshot(&self) -> io::Result<Option<Snapshot>> {
+    fn read_snapshot(&self) -> io::Result<Option<(Instant, Snapshot)>> {
         transact(&self.snapshot, |tables| {
-            let Some((meta, epoch)) = tables.get("meta")? else {
+            let Some((meta, epoch, written)) = tables.get("meta")? else {
                 return Ok(None);
             };
             let mut chunks = Vec::new();
@@ -176,9 +191,21 @@ impl Files {
                 chunks.push(Bytes::copy_from_slice(row?.1.value()));
             }
             let snapshot = SnapshotData { epoch, chunks };
-            Ok(Some(Snapshot { meta, snapshot }))
+            Ok(Some((to_instant(written), Snapshot { meta, snapshot })))
         })
     }
+}
+
+/// Returns the time since the Unix epoch, or `None` if the clock is earlier.
+fn wall_clock() -> Option<Duration> {
+    SystemTime::UNIX_EPOCH.elapsed().ok()
+}
+
+/// Converts an earlier reading of [`wall_clock`]. Returns the present if its age is unknown.
+fn to_instant(reading: Option<Duration>) -> Instant {
+    let now = Instant::now();
+    let past = || now.checked_sub(wall_clock()?.checked_sub(reading?)?);
+    past().unwrap_or(now)
 }
 
 struct Tables<'a> {

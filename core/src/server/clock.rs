@@ -1,6 +1,7 @@
 //! Reads the clocks for the node.
 
 use crate::sys;
+use fairlock_protocol::limits::TIME_MAX_MS;
 use fairlock_state::time::{Now, Time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,9 +9,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const TERM_EPOCH: u64 = 1_767_225_600;
 /// Later wall clock readings are ignored, because they would exhaust the terms.
 const YEAR_2090: u64 = 3_786_912_000;
+/// Lets recovery represent the start of a minimum hold time from before the machine booted.
+const ORIGIN_MICROS: u64 = TIME_MAX_MS * 1000;
 
 pub(super) fn time() -> Time {
-    Time(sys::clock::now())
+    Time(ORIGIN_MICROS + sys::clock::now())
+}
+
+/// Converts to the clock that timers use.
+pub(super) fn to_system(time: Time) -> u64 {
+    time.0.saturating_sub(ORIGIN_MICROS)
 }
 
 pub(super) fn now() -> Now {
@@ -44,6 +52,11 @@ fn wall_seconds(unix_time: Duration) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_reaches_back_before_boot() {
+        assert!(time().0 >= TIME_MAX_MS * 1000);
+    }
 
     #[test]
     fn wall_clock_range() {

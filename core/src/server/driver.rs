@@ -139,7 +139,7 @@ impl Driver {
             } else {
                 self.resources
                     .timer
-                    .wake_by(deadline.0, &mut self.control.context());
+                    .wake_by(clock::to_system(deadline), &mut self.control.context());
                 self.ready.wait().await;
             }
 

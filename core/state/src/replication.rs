@@ -1,7 +1,7 @@
 //! The seam between the node and the two cluster modes.
 
 use crate::cluster::{
-    Cluster, Context, Input, LinkId, NodeId, NodeView, Output, Rejection, ServingMode,
+    Cluster, Context, Input, LinkId, NodeId, NodeView, Output, Rejection, ServingMode, handshake,
 };
 use crate::engine::Engine;
 use crate::log::Log;
@@ -88,7 +88,13 @@ impl Replication {
                 return cluster.accept(now, remote, line).map(Peer::Link);
             }
             (Self::Priority(_), true) => Err(mixed("priority", "raft")),
-            (Self::Raft(_), false) => Err(mixed("raft", "priority")),
+            (Self::Raft(raft), false) => {
+                let mut rejection = mixed("raft", "priority");
+                if raft.active_address().is_some() {
+                    rejection.text = handshake::active_rejection(&rejection.text);
+                }
+                Err(rejection)
+            }
             (Self::Raft(raft), true) => raft.authenticate(line).map(|()| Peer::Raft),
         }
         .inspect_err(|Rejection { text: reason, .. }| {
@@ -152,9 +158,9 @@ impl Replication {
         self.priority().is_some_and(Cluster::delays_redirects)
     }
 
-    /// Returns the reason why the peers exclude this node.
+    /// Returns why this node is not part of its cluster, and what to change.
     pub fn config_error(&self) -> Option<String> {
-        self.priority()?.config_error()
+        delegate!(self.config_error())
     }
 
     /// Returns whether there can be other nodes.

@@ -193,6 +193,26 @@ fn restart_recovers_compacted_log() {
 }
 
 #[test]
+fn restart_keeps_elapsed_min_hold() {
+    let mut cluster = Cluster::planned(1);
+    cluster.start(0);
+    let mut client = cluster.settle(0, 0);
+    client.acquire("A k 0.001 0 min_hold=600");
+    let remaining = |reply: &str| -> f64 {
+        let field = reply.split(' ').nth(4).expect("a held key");
+        field.parse().expect("seconds")
+    };
+    until(&mut client, "I k", |reply| {
+        (1.0..598.0).contains(&remaining(reply))
+    });
+    cluster.kill(0);
+    cluster.start(0);
+    let mut client = cluster.settle(0, 0);
+    let first = remaining(&client.request("I k"));
+    assert!(first < 599.0, "{first}");
+}
+
+#[test]
 fn replaces_adds_and_removes_members() {
     let mut cluster = Cluster::running();
     let held = cluster.connect(0).acquire("A k 60 0");
@@ -211,7 +231,11 @@ fn replaces_adds_and_removes_members() {
     fs::remove_dir_all(cluster.directory(1)).unwrap();
     cluster.start(1);
     cluster.settle(0, 1);
-    assert!(cluster.connect(1).request("S").contains("role=starting"));
+    let status = cluster.connect(1).request("S");
+    assert!(status.contains("role=starting") && status.contains("member%20add"));
+    let newcomer = blocking::Client::new(names[1].as_str()).unwrap();
+    let lock = newcomer.acquire_with("other", |acquire| acquire.wait(Duration::from_secs(4)));
+    lock.expect("the client finds the cluster through the empty node");
     let after = admin.add_member(&names[1]).unwrap();
     assert_eq!((after.len(), &after[1].address), (3, &names[1]));
     assert_ne!(after[1].id, before[1].id);
@@ -227,6 +251,24 @@ fn replaces_adds_and_removes_members() {
         "R k ok"
     );
     assert_eq!(admin.members().unwrap()[0].role, MemberRole::Leader);
+}
+
+#[test]
+fn priority_node_yields_to_raft_cluster() {
+    let mut cluster = Cluster::running();
+    (0..3).rev().for_each(|index| cluster.kill(index));
+    fs::remove_dir_all(cluster.directory(0)).unwrap();
+    let misconfigured = cluster.try_start(0, |settings| {
+        settings.cluster_mode = ClusterMode::Priority;
+        settings.discovery_timeout = Duration::from_millis(100);
+    });
+    cluster.nodes[0] = Some(misconfigured.unwrap());
+    let mut client = cluster.settle(0, 0);
+    cluster.start(1);
+    cluster.start(2);
+    until(&mut client, "S", |status| {
+        status.contains("role=starting") && status.contains("mixed%20cluster%20modes")
+    });
 }
 
 #[test]

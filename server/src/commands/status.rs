@@ -219,10 +219,12 @@ fn config_warning(response: &Response) -> Option<String> {
 }
 
 fn split_brain_warning(responses: &[Response]) -> Option<String> {
+    let (mut active, leaders): (Vec<_>, Vec<_>) = statuses(responses)
+        .filter(|status| status.role == Role::Active)
+        .partition(|status| status.voters.is_none());
     // A deposed Raft leader can still report `active`, but cannot grant.
-    let active =
-        statuses(responses).filter(|status| status.role == Role::Active && status.voters.is_none());
-    let mut nodes: Vec<&str> = active.map(|status| &*status.node).collect();
+    active.extend(leaders.into_iter().max_by_key(|status| status.term));
+    let mut nodes: Vec<&str> = active.iter().map(|status| &*status.node).collect();
     nodes.sort_unstable();
     // A node may have been queried under two addresses.
     nodes.dedup();

@@ -391,6 +391,10 @@ fn detects_self_deadlock() {
         let timed_out = inside(inner);
         assert_eq!(timed_out.out, "75\n", "{timed_out:?}");
     }
+    let permit = format!("run --limit 2 gpu -- {binary}");
+    assert_eq!(inside(&format!("{permit} {permit} status")).code, 0);
+    let refused = inside(&format!("{permit} {permit} {permit} status"));
+    assert_eq!(refused.out, "64\n", "{refused:?}");
     let mut other = server.fairlock(["run", "k", "--", "true"]);
     other.env("FAIRLOCK_KEY", "k").env("FAIRLOCK_TOKEN", "1");
     assert_eq!(outcome(other).code, 0);

@@ -13,7 +13,7 @@ fn open(files: &Arc<Files>) -> (Log, Machine) {
     let storage = Storage::recover(files.clone(), "a", 1).unwrap();
     let machine = Machine::new(
         files.clone(),
-        storage.snapshot,
+        storage.machine,
         Arc::new(TestHost::default()),
     );
     (Log::new(storage.files, storage.log), machine)

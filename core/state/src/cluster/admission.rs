@@ -40,9 +40,9 @@ impl<'a> Admission<'a> {
     pub(super) fn exclusion(&self) -> Option<ConfigError<'a>> {
         let node = self.node;
         self.links.values().find_map(|link| {
-            let (peer, last_handshake) = (link.address(), link.last_handshake()?);
-            let responder = last_handshake.responder()?;
-            match last_handshake {
+            let (peer, result) = (link.address(), link.last_handshake()?);
+            let responder = result.responder()?;
+            match result {
                 // For an established node, the likelier cause is a wrong DNS record of the peer.
                 _ if responder.incarnation == self.incarnation => self
                     .joining
@@ -87,7 +87,7 @@ impl<'a> Admission<'a> {
         let yields = excluded
             && (self.node, self.incarnation) > (sender.node, sender.incarnation)
             && self
-                .verdicts()
+                .results()
                 .filter_map(HandshakeResult::responder)
                 .any(|responder| responder.incarnation == sender.incarnation);
         let standing = if self.active && !yields {
@@ -106,11 +106,11 @@ impl<'a> Admission<'a> {
     }
 
     fn is_accepted(&self) -> bool {
-        self.verdicts()
-            .any(|last_handshake| matches!(last_handshake, HandshakeResult::Accepted(_)))
+        self.results()
+            .any(|result| matches!(result, HandshakeResult::Accepted(_)))
     }
 
-    fn verdicts(&self) -> impl Iterator<Item = &'a HandshakeResult> {
+    fn results(&self) -> impl Iterator<Item = &'a HandshakeResult> {
         self.links.values().filter_map(Link::last_handshake)
     }
 }

@@ -88,6 +88,16 @@ impl fmt::Display for Responder {
     }
 }
 
+/// Encodes a rejection on behalf of a serving Raft cluster. Like that of an active node, it stops a
+/// sender that no peer accepts.
+pub(crate) fn active_rejection(reason: &str) -> String {
+    let responder = Responder {
+        incarnation: 0,
+        standing: Standing::Active,
+    };
+    format!("{responder} {reason}")
+}
+
 /// Returns whether `line` is a peer handshake of any version.
 pub fn is_handshake(line: &[u8]) -> bool {
     line.starts_with(b"J ")

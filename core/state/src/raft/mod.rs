@@ -269,6 +269,17 @@ impl Raft {
         }
     }
 
+    pub(crate) fn config_error(&self) -> Option<String> {
+        let is_member = self.status.members.iter().any(|member| member.is_self);
+        (!is_member && self.state == State::Following).then(|| {
+            let node = self.config.membership.own_address();
+            format!(
+                "not a cluster member; start all `peers` to form a new cluster, or run \
+                 `fairlock member add {node}` to join an existing one"
+            )
+        })
+    }
+
     pub(crate) fn is_handing_off(&self) -> bool {
         self.mode() == ServingMode::Freeze
     }
@@ -280,8 +291,14 @@ impl Raft {
         }
     }
 
+    /// Until this node has joined, lists the configured peers so that clients turn to them.
     pub(crate) fn node_list(&self) -> String {
-        self.advertised_addresses(|_| true)
+        if !self.status.members.is_empty() {
+            return self.advertised_addresses(|_| true);
+        }
+        let peers = &self.config.membership;
+        let ids = (0..peers.id_count() as u8).map(NodeId);
+        Vec::from_iter(ids.filter_map(|id| peers.address(id))).join(",")
     }
 
     pub(crate) fn standby_list(&self) -> String {

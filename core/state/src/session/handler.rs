@@ -211,8 +211,9 @@ impl Handler {
                 _ => ("lease", lease),
             };
             if longest > cx.config.max_lease {
-                let seconds = cx.config.max_lease.duration().as_secs_f64();
-                let text = format!("{field} exceeds max_lease of {seconds} seconds");
+                let [limit, got] =
+                    [cx.config.max_lease, longest].map(|ms| ms.duration().as_secs_f64());
+                let text = format!("{field} exceeds max_lease of {limit} seconds, got {got}");
                 return self.reply(cx, &subject.error(ErrorCode::Lease, &text));
             }
             if cx.store.journal.rejects_grants() {
