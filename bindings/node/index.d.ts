@@ -33,7 +33,10 @@ export interface ClientOptions {
   servers?: string | readonly string[]
   /** Identifies this client in lock listings; 1 to 128 bytes. Default: host name and process id. */
   name?: string
-  /** A literal prefix for all keys. Results and errors omit it. Default: `FAIRLOCK_NAMESPACE`. */
+  /**
+   * A literal prefix for all keys. Results and `error.key` omit it, but error messages include it.
+   * Default: `FAIRLOCK_NAMESPACE`.
+   */
   namespace?: string
   /** Shared secret, or `user:password`, for authentication. Default: `FAIRLOCK_SECRET`. */
   secret?: string | Uint8Array
@@ -172,6 +175,7 @@ export class Client implements AsyncDisposable {
    *
    * @throws The error of `body`, or else {@link LockLost} if the lock was lost before `body` ended.
    * To ignore a loss, call {@link Lock.release} in `body`.
+   * @throws `TypeError` if `body` returns a generator, which would run without the lock.
    * @example
    * await client.withLock('order:42', { waitMs: 5_000 }, (lock) => updateOrder(lock.token))
    */
@@ -268,7 +272,10 @@ export class Election {
    */
   campaign(
     value: string | Uint8Array,
-    options?: Pick<AcquireOptions, 'leaseMs' | 'waitMs' | 'maxHoldMs' | 'onLost' | 'signal'>,
+    options?: Pick<
+      AcquireOptions,
+      'leaseMs' | 'waitMs' | 'blocking' | 'maxHoldMs' | 'onLost' | 'signal'
+    >,
   ): Promise<Lock>
 
   /** Returns the current leader, or `null`. */

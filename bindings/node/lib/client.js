@@ -1,8 +1,9 @@
 'use strict'
 
+const { isGeneratorObject } = require('node:util').types
 const { throwIfAborted } = require('./abort')
 const { Election } = require('./election')
-const { convertErrors, rangeError, typeError } = require('./errors')
+const { convertErrors, typeError } = require('./errors')
 const { Lock, RENEW_OPTIONS } = require('./lock')
 const native = require('./native')
 const { call, getQueue } = require('./queue')
@@ -91,10 +92,8 @@ class Client {
 
   async #acquire(key, options, scoped) {
     key = ownedKeys(key)
-    const { blocking, waitMs, onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
-    if (blocking === false && waitMs !== undefined) {
-      throw rangeError(`waitMs cannot be combined with blocking: false, got ${waitMs}`)
-    }
+    const { onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
+    validate.waiting(options ?? {})
     const nativeLock = await call((id) => this.#native.acquire(id, key, options, scoped), signal)
     return new Lock(internal, nativeLock, key, onLost)
   }
@@ -120,13 +119,15 @@ class Client {
       throw typeError('options must come before the function: withLock(key, options, body)')
     }
     validate.callback(body, 'body')
-    if (body[Symbol.toStringTag]?.endsWith('GeneratorFunction')) {
-      throw typeError('body must not be a generator, which would run without the lock')
-    }
     const lock = await this.#acquire(key, options, true)
     let result
     try {
       result = await body(lock)
+      if (isGeneratorObject(result)) {
+        throw typeError(
+          'body must not be a generator or return one, which would run without the lock',
+        )
+      }
     } catch (error) {
       // A lost lock must not mask the body's error.
       await lock[asyncDispose]().catch(() => {})

@@ -11,6 +11,7 @@ const CAMPAIGN_OPTIONS = {
   ...CALL_OPTIONS,
   leaseMs: validate.number,
   waitMs: validate.number,
+  blocking: validate.boolean,
   maxHoldMs: validate.number,
   onLost: validate.callback,
 }
@@ -29,6 +30,7 @@ class Election {
   async campaign(value, options = {}) {
     validate.bytes(value, 'value')
     const { onLost, signal } = validate.options(options, CAMPAIGN_OPTIONS)
+    validate.waiting(options)
     const start = (id) => this.#client.campaign(id, this.#key, value, options)
     return new Lock(internal, await call(start, signal), this.#key, onLost)
   }

@@ -43,11 +43,13 @@ function load() {
       failures += `  ${filename}: ${error.message.replace(`${filename}: `, '').split('\n')[0]}\n`
     }
   }
+  const abi = { linux: '-gnu (-musl on Alpine)', win32: '-msvc' }[platform] ?? ''
   throw new Error(
     `cannot load the fairlock addon for ${platform}-${arch} on Node ${process.version}; tried:\n` +
       failures +
       'if this program is bundled, mark "fairlock" as external in the bundler\n' +
-      'otherwise reinstall it with optional dependencies, or run `npm run build` in a source tree',
+      `otherwise install its optional dependency @fairlock/${platform}-${arch}${abi}, ` +
+      'or run `npm run build` in a source tree',
   )
 }
 

@@ -3,12 +3,21 @@
 // Checks argument types and option names; the Rust core checks ranges. Each validator takes a
 // value and the name to use in its error message.
 
+const { inspect } = require('node:util')
 const { isUint8Array } = require('node:util').types
 const { rangeError, typeError } = require('./errors')
 
-/** Reports only the type of the value, which may be a secret. */
+/** Addresses can be URLs with credentials, and a string in place of options can be a secret. */
+function mayBeSecret(value, name) {
+  return /secret$|^servers|^peers/i.test(name) || (name === 'options' && typeof value === 'string')
+}
+
+/** Shows only primitive values, because an object can contain a secret. */
 function invalidType(value, name, expected) {
-  const actual = value === null ? 'null' : Array.isArray(value) ? 'array' : typeof value
+  let actual = value === null ? 'null' : Array.isArray(value) ? 'array' : typeof value
+  if (value != null && Object(value) !== value && !mayBeSecret(value, name)) {
+    actual += ` (${inspect(value, { maxStringLength: 40 })})`
+  }
   return typeError(`${name} must be ${expected}, got ${actual}`)
 }
 
@@ -64,6 +73,13 @@ function mode(value, name) {
   }
 }
 
+/** Rejects options that ask both to wait and not to wait. */
+function waiting({ blocking, waitMs }) {
+  if (blocking === false && waitMs !== undefined) {
+    throw rangeError(`waitMs cannot be combined with blocking: false, got ${waitMs}`)
+  }
+}
+
 function scalar(value, name) {
   if (!['string', 'number', 'boolean'].includes(typeof value)) {
     throw invalidType(value, name, 'a string, a number or a boolean')
@@ -107,4 +123,5 @@ module.exports = {
   signal,
   string,
   token,
+  waiting,
 }

@@ -106,7 +106,17 @@ fn to_settings(mut options: HashMap<String, OptionValue>) -> Result<Settings> {
 fn format_value(kind: SettingKind, name: &str, value: OptionValue) -> Result<String> {
     use SettingKind::{BusyPoll, Bytes, Choice, Flag, Number, Path, Seconds, Secret, Text};
 
-    let expected = |what| Err(ErrorInfo::type_error(format!("{name} must be {what}")));
+    let actual = match &value {
+        Either3::A(_) if matches!(kind, Secret) => "string".to_owned(),
+        Either3::B(_) if matches!(kind, Secret) => "number".to_owned(),
+        Either3::A(text) => format!("string ({text:?})"),
+        Either3::B(number) => format!("number ({number})"),
+        Either3::C(flag) => format!("boolean ({flag})"),
+    };
+    let expected = |what| {
+        let message = format!("{name} must be {what}, got {actual}");
+        Err(ErrorInfo::type_error(message))
+    };
     match (kind, value) {
         (Seconds, Either3::B(millis)) => Ok(to_duration(name, millis)?.as_secs_f64().to_string()),
         (Number | Bytes | BusyPoll, Either3::B(number)) => Ok(number.to_string()),

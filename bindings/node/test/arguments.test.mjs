@@ -428,3 +428,24 @@ test('a password in an address is not echoed', (t) => {
     assert.throws(() => new Client(), isRedacted)
   }
 })
+
+test('type errors show the value unless it may be a secret', async (t) => {
+  const client = newClient(t, '127.0.0.1:1')
+  await assert.rejects(client.acquire('k', { leaseMs: '30' }), {
+    message: "leaseMs must be a number, got string ('30')",
+  })
+  await assert.rejects(client.release('k', 7), /token must be .*, got number \(7\)$/)
+  await assert.rejects(Server.start({ maxKeys: '7' }), /maxKeys must be .*7/)
+  for (const call of [
+    async () => new Client({ secret: 314159 }),
+    async () => new Client({ servers: [new URL('fairlock://:314159@a')] }),
+    async () => new Client({ tls: { key: '314159' } }),
+    () => Client.connect('127.0.0.1:1', '314159'),
+    () => Server.start({ secret: 314159 }),
+    () => Server.start({ secret: 314159n }),
+  ]) {
+    const error = await rejection(call())
+    assert.equal(error.name, 'TypeError')
+    assert.doesNotMatch(error.message, /314159/)
+  }
+})

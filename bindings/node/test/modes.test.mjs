@@ -82,3 +82,11 @@ test('an observer follows the leader', async (t) => {
   await assert.rejects(next(), { name: 'AbortError' })
   await assert.rejects(election.campaign('x'.repeat(513)), /at most 512 bytes long, got 513/)
 })
+
+test('a campaign can be non-blocking', async (t) => {
+  const election = newClient(t, server).election(newKey())
+  const term = await election.campaign('first', { blocking: false })
+  await assert.rejects(election.campaign('second', { blocking: false }), { name: 'WaitTimeout' })
+  await assert.rejects(election.campaign('second', { blocking: false, waitMs: 5 }), RangeError)
+  await term.resign()
+})

@@ -98,6 +98,7 @@ test('the loader tries the override', async (t) => {
       { cwd: dir, env: { ...process.env, ...env } },
     )
   await assert.rejects(use(), /cannot load the fairlock addon for .*tried:[^]*fairlock\.node/)
+  await assert.rejects(use(), new RegExp(`@fairlock/${process.platform}-${process.arch}`))
   assert.equal(
     (await use({ FAIRLOCK_NODE_ADDON: path.join(packageDir, addon) })).stdout,
     'loaded\n',

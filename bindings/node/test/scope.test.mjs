@@ -79,3 +79,14 @@ test('a URL authenticates and its secret is not shown', async (t) => {
   assert.deepEqual(roundTrip(client), { servers: [address], namespace: 'app:', closed: false })
   assert.doesNotMatch(inspect(client), /hunter2/)
 })
+
+test('a scope rejects a returned generator', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  for (const generate of [function* () {}, async function* () {}]) {
+    for (const body of [() => generate(), async () => generate()]) {
+      await assert.rejects(client.withLock(key, body), /would run without the lock/)
+    }
+  }
+  assert.equal(await client.locked(key), false)
+})

@@ -9,7 +9,7 @@ use fairlock::CancelHandle;
 use pyo3::prelude::*;
 use std::sync::{Mutex, OnceLock};
 
-type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
+pub(crate) type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
 
 /// An operation that sends nothing until `block` or `submit` starts it.
 #[pyclass(frozen, generic, module = "fairlock._native")]

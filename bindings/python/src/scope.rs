@@ -3,7 +3,7 @@
 //! An `__exit__` written in Python can receive `KeyboardInterrupt` before its first statement,
 //! which would leave the lock held. A native method always starts the release.
 
-use crate::call::Call;
+use crate::call::{Call, Recover};
 use crate::error;
 use crate::lock::Lock;
 use fairlock::ErrorKind;
@@ -46,25 +46,48 @@ impl Entry {
 }
 
 impl ActiveEntry {
+    fn clone_ref(&self, py: Python<'_>) -> Self {
+        Self {
+            lock: self.lock.clone_ref(py),
+            handle: self.handle.clone_ref(py),
+            raise_on_lost: self.raise_on_lost,
+            run: self.run.as_ref().map(|run| run.clone_ref(py)),
+        }
+    }
+
     /// Returns the release to run, unless another block still uses the lock.
     fn leave(&self, py: Python<'_>, body_failed: bool) -> PyResult<Option<Call>> {
         let handle = self.handle.get();
-        let ignore: fn(_) -> _ = if self.raise_on_lost && !body_failed {
+        if !handle.leave_scope() {
+            return self.check(py, body_failed).map(|()| None);
+        }
+        let ignore = self.error_filter(body_failed);
+        let release = Call::recovering(handle.inner.finish(), identity, ignore);
+        Ok(Some(release))
+    }
+
+    /// Fails if the exit has to report that the lock was lost.
+    fn check(&self, py: Python<'_>, body_failed: bool) -> PyResult<()> {
+        let result = self.handle.get().inner.check();
+        result
+            .or_else(self.error_filter(body_failed))
+            .map_err(|error| error::from_client(py, &error))
+    }
+
+    fn error_filter(&self, body_failed: bool) -> Recover<()> {
+        if self.raise_on_lost && !body_failed {
             ignore_unless_lost
         } else {
             |_| Ok(())
-        };
-        if handle.leave_scope() {
-            return Ok(Some(Call::recovering(
-                handle.inner.finish(),
-                identity,
-                ignore,
-            )));
         }
-        match handle.inner.check().or_else(ignore) {
-            Ok(()) => Ok(None),
-            Err(error) => Err(error::from_client(py, &error)),
+    }
+
+    /// Ends the block and releases its lock in the background.
+    fn abandon(self, py: Python<'_>) -> PyResult<()> {
+        if let Some(release) = self.leave(py, true)? {
+            release.spawn();
         }
+        Ok(())
     }
 }
 
@@ -79,32 +102,97 @@ fn ignore_unless_lost(error: fairlock::Error) -> Result<(), fairlock::Error> {
 #[pyclass(frozen, subclass, module = "fairlock._native")]
 #[derive(Default)]
 pub(crate) struct Scope {
-    entries: Mutex<Vec<Py<Entry>>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    blocks: Vec<Block>,
+    /// The number of `blocks` that have ended but could not be identified.
+    ambiguous_exits: usize,
+}
+
+struct Block {
+    entry: Py<Entry>,
+    /// The `id` of the generator frame that began the block, if any.
+    generator: Option<usize>,
+}
+
+impl Block {
+    fn take(self) -> Option<ActiveEntry> {
+        guard(&self.entry.get().0).take()
+    }
 }
 
 impl Scope {
-    /// Removes the caller's innermost entry. If the block ends in another context than it began,
-    /// as in a generator that moves between threads, removes the oldest entry.
-    fn pop(slf: &Bound<'_, Self>) -> PyResult<ActiveEntry> {
-        let scope = slf.get();
-        let frames: Vec<(Py<Entry>, u64, u64)> = if guard(&scope.entries).len() > 1 {
-            slf.getattr("_frames")?.call_method0("get")?.extract()?
-        } else {
-            Vec::new()
+    /// Removes the block that the Python frame at `depth` is leaving. If that block cannot be
+    /// identified, returns `None` and keeps all locks held until every block has ended.
+    fn pop(slf: &Bound<'_, Self>, depth: u8, body_failed: bool) -> PyResult<Option<ActiveEntry>> {
+        let (scope, py) = (slf.get(), slf.py());
+        let count = guard(&scope.state).blocks.len();
+        let own = match count {
+            0 => return Err(PyRuntimeError::new_err("scope has not been entered")),
+            1 => scope.remove(|_| true),
+            _ => Self::remove_own(slf, depth)?,
         };
-        let own = frames
-            .iter()
-            .rev()
-            .find_map(|frame| scope.remove(|entry| entry.is(&frame.0)));
-        own.or_else(|| scope.remove(|_| true))
-            .ok_or_else(|| PyRuntimeError::new_err("scope has not been entered"))
+        let result = match own {
+            Some(_) => Ok(own),
+            None => scope.exit_ambiguously(py, body_failed).map(|()| None),
+        };
+        scope.release_ended(py)?;
+        result
     }
 
-    fn remove(&self, predicate: impl Fn(&Py<Entry>) -> bool) -> Option<ActiveEntry> {
-        let mut entries = guard(&self.entries);
-        let index = entries.iter().position(predicate)?;
-        let entry = entries.remove(index);
-        guard(&entry.get().0).take()
+    /// Identifies a block by its generator, which can resume in any context, or else by context.
+    fn remove_own(slf: &Bound<'_, Self>, depth: u8) -> PyResult<Option<ActiveEntry>> {
+        let scope = slf.get();
+        if let Ok(caller) = slf.call_method1("_getframe", (depth,))
+            && let Some(own) = scope.remove(|block| block.generator == Some(caller.as_ptr().addr()))
+        {
+            return Ok(Some(own));
+        }
+        let frames: Vec<(Py<Entry>, u64, u64)> =
+            slf.getattr("_frames")?.call_method0("get")?.extract()?;
+        Ok(frames.iter().rev().find_map(|(entry, ..)| {
+            scope.remove(|block| block.generator.is_none() && block.entry.is(entry))
+        }))
+    }
+
+    /// Records the exit. Fails if any lock was lost, because it may be the caller's.
+    fn exit_ambiguously(&self, py: Python<'_>, body_failed: bool) -> PyResult<()> {
+        let mut state = guard(&self.state);
+        state.ambiguous_exits += 1;
+        // Creating an exception can run Python code, so no mutex may be held during the check.
+        let candidates: Vec<_> = state
+            .blocks
+            .iter()
+            .filter_map(|block| Some(guard(&block.entry.get().0).as_ref()?.clone_ref(py)))
+            .collect();
+        drop(state);
+        candidates
+            .iter()
+            .try_for_each(|entry| entry.check(py, body_failed))
+    }
+
+    /// Releases the locks of the remaining blocks if all of them have ended.
+    fn release_ended(&self, py: Python<'_>) -> PyResult<()> {
+        let mut state = guard(&self.state);
+        if state.ambiguous_exits < state.blocks.len() {
+            return Ok(());
+        }
+        let ended = std::mem::take(&mut *state).blocks;
+        drop(state);
+        ended
+            .into_iter()
+            .filter_map(Block::take)
+            .try_for_each(|entry| entry.abandon(py))
+    }
+
+    /// Removes the newest block that matches.
+    fn remove(&self, predicate: impl Fn(&Block) -> bool) -> Option<ActiveEntry> {
+        let mut state = guard(&self.state);
+        let index = state.blocks.iter().rposition(predicate)?;
+        state.blocks.remove(index).take()
     }
 }
 
@@ -118,27 +206,25 @@ impl Scope {
     }
 
     /// Begins a block in the thread or greenlet `owner`.
-    fn _push(&self, entry: Py<Entry>, owner: u64) {
+    fn _push(&self, entry: Py<Entry>, owner: u64, generator: Option<usize>) {
         if let Some(active) = &*guard(&entry.get().0) {
             active.handle.get().enter_scope(owner);
         }
-        guard(&self.entries).push(entry);
+        guard(&self.state).blocks.push(Block { entry, generator });
     }
 
     /// Undoes an interrupted `__enter__`, whether or not it reached `_push`.
     fn _abort(&self, py: Python<'_>, entry: &Bound<'_, Entry>) -> PyResult<()> {
-        if let Some(active) = self.remove(|other| other.is(entry))
-            && let Some(release) = active.leave(py, true)?
-        {
-            release.spawn();
+        if let Some(active) = self.remove(|block| block.entry.is(entry)) {
+            active.abandon(py)?;
         }
         let _unpushed = guard(&entry.get().0).take();
-        Ok(())
+        self.release_ended(py)
     }
 
-    /// Ends a block and returns the release that the caller must run, if any.
+    /// Ends a block for `__aexit__` and returns the release that it must run, if any.
     fn _leave(slf: &Bound<'_, Self>, body_failed: bool) -> PyResult<Option<Call>> {
-        Self::pop(slf)?.leave(slf.py(), body_failed)
+        Self::pop(slf, 1, body_failed)?.map_or(Ok(None), |entry| entry.leave(slf.py(), body_failed))
     }
 
     #[pyo3(signature = (exc_type, _exc, _traceback, /))]
@@ -149,8 +235,11 @@ impl Scope {
         _traceback: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
         let py = slf.py();
-        let entry = Self::pop(slf)?;
-        let Some(release) = entry.leave(py, !exc_type.is_none())? else {
+        let body_failed = !exc_type.is_none();
+        let Some(entry) = Self::pop(slf, 0, body_failed)? else {
+            return Ok(());
+        };
+        let Some(release) = entry.leave(py, body_failed)? else {
             return Ok(());
         };
         let Some(run) = &entry.run else {

@@ -394,3 +394,15 @@ def test_attributes_are_read_only(client: fairlock.Client) -> None:
         client.servers = "elsewhere"  # type: ignore[attr-defined]
     with client.lock("key") as lock, pytest.raises(AttributeError):
         lock.token = 1  # type: ignore[misc]
+
+
+def test_campaign_attribute_error_has_hint(idle_server: FakeServer) -> None:
+    for client_type, prefix in [(fairlock.Client, ""), (fairlock.AsyncClient, "async ")]:
+        client: Any = client_type(idle_server.address)
+        with pytest.raises(AttributeError, match=rf"`{prefix}with election\.campaign.* as term"):
+            client.election("key").campaign("").resign()
+
+
+def test_bool_is_not_a_token() -> None:
+    with pytest.raises(TypeError, match=r"token must be int, not bool \(True\)"):
+        fairlock.Fence().check("key", True)

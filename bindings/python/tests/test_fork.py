@@ -65,6 +65,17 @@ def check(source: str, address: str, timeout: float = 30) -> None:
     assert result.stdout.endswith("done\n")
 
 
+def test_inherited_lock_cannot_be_entered(address: str) -> None:
+    check(
+        """
+lock = fairlock.Client().acquire("parent")
+join(fork(lambda: raises(fairlock.ForkedClient, lock.__enter__)))
+assert lock.release()
+""",
+        address,
+    )
+
+
 def test_inherited_client_reconnects(address: str) -> None:
     check(
         """

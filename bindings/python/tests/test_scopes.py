@@ -239,3 +239,120 @@ async def test_current_lock(scope: Any, other: fairlock.Client) -> None:
         assert fairlock.current_lock() is outer
     with pytest.raises(RuntimeError, match="outside"):
         fairlock.current_lock()
+
+
+@pytest.mark.parametrize("end", ["release", "detach", "lose"])
+def test_entry_needs_held_lock(client: fairlock.Client, address: str, end: str) -> None:
+    async def end_lock(lock: Any) -> None:
+        await resolve(lock.wait_lost() if end == "lose" else getattr(lock, end)())
+
+    async def main() -> None:
+        error = fairlock.LockLost if end == "lose" else ValueError
+        lease = 0.2 if end == "lose" else 30
+        lock = client.acquire("blocking", lease=lease)
+        await end_lock(lock)
+        with pytest.raises(error), lock:
+            pytest.fail("ran without the lock")
+        async with fairlock.AsyncClient(address) as async_client:
+            async_lock = await async_client.acquire("asyncio", lease=lease)
+            await end_lock(async_lock)
+            with pytest.raises(error):
+                async with async_lock:
+                    pytest.fail("ran without the lock")
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("exit_thread", [0, 1, 2])
+def test_generator_exits_own_grant(client: fairlock.Client, exit_thread: int) -> None:
+    scope = client.semaphore("key", 2)
+
+    def hold() -> Iterator[fairlock.Lock]:
+        with scope as permit:
+            yield permit
+
+    with contextlib.ExitStack() as stack:
+        threads = [stack.enter_context(ThreadPoolExecutor(1)) for _ in range(3)]
+        blocks = [hold(), hold()]
+        first, second = (threads[i].submit(blocks[i].__next__).result() for i in range(2))
+        threads[exit_thread].submit(lambda: list(blocks[1])).result()
+        assert first.held and not second.held
+        list(blocks[0])
+    assert not client.locked("key")
+
+
+def test_async_generator_exits_own_grant(address: str) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client:
+            scope = client.semaphore("key", 2)
+
+            async def hold() -> AsyncIterator[fairlock.AsyncLock]:
+                async with scope as permit:
+                    yield permit
+
+            async def step(block: AsyncIterator[fairlock.AsyncLock]) -> Any:
+                return await anext(block, None)
+
+            blocks = [hold(), hold()]
+            first, second = [await asyncio.create_task(step(block)) for block in blocks]
+            await asyncio.create_task(step(blocks[1]))
+            assert first.held and not second.held
+            await step(blocks[0])
+            assert not first.held
+
+    asyncio.run(main())
+
+
+def test_ambiguous_exit_defers_release(client: fairlock.Client) -> None:
+    scope = client.semaphore("key", 3)
+    first, second = (contextvars.Context().run(scope.__enter__) for _ in range(2))
+    with scope:
+        contextvars.Context().run(scope.__exit__, None, None, None)
+    assert first.held and second.held
+    scope.__exit__(None, None, None)
+    until(lambda: not client.locked("key"))
+
+    with scope as own:
+        moved = contextvars.Context().run(scope.__enter__)
+        contextvars.Context().run(scope.__exit__, None, None, None)
+        assert own.held and moved.held
+    until(lambda: not client.locked("key"))
+
+
+def test_ambiguous_exit_reports_loss(client: fairlock.Client) -> None:
+    scope = client.semaphore("key", 2)
+    permits = [contextvars.Context().run(scope.__enter__) for _ in range(2)]
+    client.release("key", permits[1].token)
+    with pytest.raises(fairlock.LockLost):
+        permits[1].renew()
+    for _ in permits:
+        assert permits[0].held
+        with pytest.raises(fairlock.LockLost):
+            scope.__exit__(None, None, None)
+    until(lambda: not client.locked("key"))
+
+
+def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
+    def generator() -> Iterator[None]:
+        yield
+
+    async def async_generator() -> AsyncIterator[None]:
+        yield
+
+    async def main() -> None:
+        task = asyncio.create_task(asyncio.sleep(0))
+        decorated: Callable[[Any], Any] = client.lock("key")(lambda result: result)
+        for result in (generator(), async_generator(), task):
+            with pytest.raises(TypeError, match="without the lock"):
+                decorated(result)
+        await asyncio.wait([task])
+        assert task.cancelled() and not client.locked("key")
+        assert list(decorated(iter([1]))) == [1]
+
+    asyncio.run(main())
+
+
+def test_nested_semaphore_hint(client: fairlock.Client) -> None:
+    scope = client.semaphore("key", 2)
+    with scope, pytest.raises(fairlock.WouldDeadlock, match=r"acquire\(.*limit=2\)"), scope:
+        pass

@@ -48,8 +48,8 @@ class _AsyncScope(Scope):
 class AsyncLock(BaseLock, _AsyncScope):
     """A lock granted by `AsyncClient.acquire`. Any task on any event loop may use it.
 
-    Call `release()` or use `async with lock:`, which raises `LockLost` on exit after a loss.
-    Garbage collection never releases the lock; it issues a `RuntimeWarning`.
+    Call `release()` or use `async with lock:`, which calls `check()` on entry and raises `LockLost`
+    on exit after a loss. Garbage collection never releases the lock; it issues a `RuntimeWarning`.
     """
 
     # Keyed by id(loop). The loop's dispatcher keeps a future alive until it is resolved.
@@ -85,6 +85,7 @@ class AsyncLock(BaseLock, _AsyncScope):
         return await shield(future)
 
     async def __aenter__(self) -> AsyncLock:
+        self.check()
         entry = _native.Entry(self, self._handle, True, None)
         self._enter(entry, _owner.current(), id(current_task()))
         return self
@@ -95,6 +96,8 @@ class AsyncLock(BaseLock, _AsyncScope):
 
 class AsyncLockScope(BaseLockScope, _AsyncScope):
     """The context manager and decorator from `AsyncClient.lock`. Tasks can reuse and share it."""
+
+    _usage = "`async with client.lock(...) as lock:` or `await client.acquire(...)`"
 
     async def __aenter__(self) -> AsyncLock:
         owner, task = _owner.current(), id(current_task())
@@ -113,9 +116,13 @@ class AsyncLockScope(BaseLockScope, _AsyncScope):
 
         def __getattr__(self, name):
             raise AttributeError(
-                f"'AsyncLockScope' object has no attribute {name!r}; to get a lock, "
-                "use `async with client.lock(...) as lock:` or `await client.acquire(...)`"
+                f"{type(self).__name__!r} object has no attribute {name!r}; "
+                f"to get a lock, use {self._usage}"
             )
+
+
+class AsyncCampaignScope(AsyncLockScope):
+    _usage = "`async with election.campaign(value) as term:`"
 
 
 class AsyncElection(BaseElection):
@@ -139,7 +146,7 @@ class AsyncElection(BaseElection):
         options = _convert.acquire_options(
             lease, True, max_hold, on_lost, wait=wait, blocking=blocking, value=value
         )
-        return AsyncLockScope(self._client, self._key, options, on_lost, False, raise_on_lost)
+        return AsyncCampaignScope(self._client, self._key, options, on_lost, False, raise_on_lost)
 
     async def leader(self) -> Leader | None:
         """Return the current leader, if any. Requires the `inspect` permission."""

@@ -40,7 +40,7 @@ class BaseClient:
                 `fairlock://user:password@a:7420,b:7420` (`fairlocks://` for TLS). The default port
                 is 7420. Default: `FAIRLOCK_SERVERS`, or `127.0.0.1:7420`.
             namespace: A literal prefix for every key, such as `"billing:"`. Keys in results and
-                errors omit it. Default: `FAIRLOCK_NAMESPACE`.
+                `Error.key` omit it, but error messages include it. Default: `FAIRLOCK_NAMESPACE`.
             name: Identifies the client to operators; 1 to 128 bytes. Default: the host name and
                 process id.
             secret: Shared secret, or `user:password`. Default: `FAIRLOCK_SECRET`.

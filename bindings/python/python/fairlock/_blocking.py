@@ -30,8 +30,8 @@ from ._types import (
 class Lock(BaseLock):
     """A lock granted by `Client.acquire`. Any thread may use it.
 
-    Call `release()` or use `with lock:`, which raises `LockLost` on exit after a loss.
-    Garbage collection never releases the lock; it issues a `RuntimeWarning`.
+    Call `release()` or use `with lock:`, which calls `check()` on entry and raises `LockLost` on
+    exit after a loss. Garbage collection never releases the lock; it issues a `RuntimeWarning`.
     """
 
     _lost_futures: dict[Dispatcher, Any] | None = None
@@ -79,10 +79,11 @@ class Lock(BaseLock):
             self._handle.notify_lost(dispatcher.queue, completion_id)
         deadline = math.inf if limit is None else time.monotonic() + limit
         while not futures[dispatcher].ready() and (remaining := deadline - time.monotonic()) > 0:
-            futures[dispatcher].wait(dispatcher.wait_step if limit is None else remaining)
+            futures[dispatcher].wait(dispatcher.wait_timeout if limit is None else remaining)
         return self.lost_reason
 
     def __enter__(self) -> Lock:
+        self.check()
         entry = self._new_entry(True)
         try:
             self._enter(entry, _owner.current(), 0)
@@ -101,6 +102,8 @@ class Lock(BaseLock):
 
 class LockScope(BaseLockScope):
     """The context manager and decorator from `Client.lock`. Threads can reuse and share it."""
+
+    _usage = "`with client.lock(...) as lock:` or `client.acquire(...)`"
 
     def __enter__(self) -> Lock:
         owner = _owner.current()
@@ -126,9 +129,13 @@ class LockScope(BaseLockScope):
 
         def __getattr__(self, name):
             raise AttributeError(
-                f"'LockScope' object has no attribute {name!r}; "
-                "to get a lock, use `with client.lock(...) as lock:` or `client.acquire(...)`"
+                f"{type(self).__name__!r} object has no attribute {name!r}; "
+                f"to get a lock, use {self._usage}"
             )
+
+
+class CampaignScope(LockScope):
+    _usage = "`with election.campaign(value) as term:`"
 
 
 class Election(BaseElection):
@@ -166,7 +173,7 @@ class Election(BaseElection):
         options = _convert.acquire_options(
             lease, True, max_hold, on_lost, wait=wait, blocking=blocking, value=value
         )
-        return LockScope(self._client, self._key, options, on_lost, False, raise_on_lost)
+        return CampaignScope(self._client, self._key, options, on_lost, False, raise_on_lost)
 
     def leader(self) -> Leader | None:
         """Return the current leader, if any. Requires the `inspect` permission."""

@@ -114,6 +114,8 @@ def flag(value: bool, name: str) -> bool:
 
 
 def _positive_int(value: int, name: str, maximum: int) -> int:
+    if isinstance(value, bool):
+        raise _type_error(name, "int", value)
     try:
         number = operator.index(value)
     except TypeError:
@@ -132,8 +134,6 @@ def limit(value: int) -> int:
 
 
 def permits(value: int) -> int:
-    if isinstance(value, bool):
-        raise _type_error("limit", "int", value)
     return _positive_int(value, "limit", 2**32 - 1)
 
 

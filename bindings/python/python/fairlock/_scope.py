@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+import sys
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 _LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
+_CO_ANY_GENERATOR = 0x220  # inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
 # The caller's blocks, outermost first, as (entry, thread or greenlet id, task id or 0). The ids are
 # needed because tasks and threads can inherit a context. The context is needed because a pool
@@ -47,9 +49,12 @@ def current_lock() -> Lock | AsyncLock:
 class Scope(_native.Scope):
     __slots__ = ()
 
-    _frames = _frames  # Read by `src/scope.rs`.
+    # Used by `src/scope.rs`.
+    _frames = _frames
+    _getframe = sys._getframe
 
     def _enter(self, entry: _native.Entry, owner: int, task: int) -> None:
+        """Begin a block. Must be called directly by `__enter__` or `__aenter__`."""
         # Exit may run in another context, so ended blocks are removed here.
         frames = _frames.get()
         while frames and frames[-1][0].lock is None:
@@ -57,7 +62,9 @@ class Scope(_native.Scope):
         if frames:  # Blocks in generators can end in any order.
             frames = tuple(frame for frame in frames if frame[0].lock is not None)
         _frames.set(frames + ((entry, owner, task),))
-        self._push(entry, owner)
+        caller = sys._getframe(1).f_back
+        in_generator = caller is not None and caller.f_code.co_flags & _CO_ANY_GENERATOR
+        self._push(entry, owner, id(caller) if in_generator else None)
 
 
 class BaseLockScope(Scope):
@@ -113,6 +120,8 @@ class BaseLockScope(Scope):
                 hint = "overlapping lock sets cannot be nested"
             elif not self._reentrant:
                 hint = "pass reentrant=True to share it"
+                if (mode := self._options[-1]) and (limit := mode[1]):
+                    hint += f", or use acquire(key, limit={limit}) to take another permit"
             else:
                 lock.check()
                 return lock
@@ -128,9 +137,8 @@ class BaseLockScope(Scope):
 
         if not callable(function):
             raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
-        generator_error = f"cannot decorate generator {function!r}; use `with` in its body"
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(generator_error)
+            raise TypeError(f"cannot decorate generator {function!r}; use `with` in its body")
         inner = inspect.unwrap(function)
         wraps_generator = inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)
         settings = (self._options, self._on_lost, self._reentrant, self._raise_on_lost)
@@ -154,18 +162,28 @@ class BaseLockScope(Scope):
         def wrapper(*args: Any, **kwargs: Any) -> Any:
             with LockScope(self._client, key(*args, **kwargs), *settings):
                 result = function(*args, **kwargs)
-            # A wrapper may consume its generator, so only the result shows whether the body ran.
-            if wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS):
-                raise TypeError(generator_error)
-            if inspect.iscoroutine(result):
-                result.close()
-                raise TypeError(
-                    f"{function!r} returned a coroutine, which would run without the lock; "
-                    "decorate the `async def` function directly"
-                )
-            return result
+                # A wrapper may consume its generator or turn it into a context manager.
+                if isinstance(result, Generator | AsyncGenerator | Awaitable) or (
+                    wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
+                ):
+                    _cancel(result)
+                    raise TypeError(
+                        f"{function!r} returned {result!r}, which would run without the lock; "
+                        "use `with` inside the generator or coroutine"
+                    )
+                return result
 
         return cast(F, wrapper)
 
     def __repr__(self) -> str:
         return f"<fairlock.{type(self).__name__} {self._key!r}>"
+
+
+def _cancel(result: object) -> None:
+    """Prevent a task from running, and a coroutine from warning that it was never awaited."""
+    import asyncio
+
+    if isinstance(result, asyncio.Task):
+        result.cancel()
+    elif isinstance(result, Coroutine):
+        result.close()
