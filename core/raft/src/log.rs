@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, oneshot};
 
 const MAX_PENDING_JOBS: usize = 256;
-/// The target size of a replication message. A slow link must carry one within the call's timeout.
+/// The target size of a replication message. Its timeout grows with its size.
 const BATCH_BYTES: usize = 128 << 10;
 
 type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;

@@ -25,8 +25,9 @@ use tokio::time::{self, Instant};
 /// A server closes a connection that is idle for this long. A client reuses it for half as long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_FRAME_BYTES: usize = 1 << 30;
-/// Extends the timeout of calls that transfer or store much data.
-const MIN_BYTES_PER_SECOND: usize = 1 << 20;
+/// The slowest supported link and disk, in bytes per second. They extend the timeout of large calls.
+const MIN_LINK_RATE: f64 = 100e3;
+const MIN_DISK_RATE: f64 = 1e6;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Message {
@@ -179,11 +180,14 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// `earlier_bytes` is the size of earlier calls whose data the peer stores during this one.
-    async fn call<T: DeserializeOwned>(
+    async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<T, Unreachable<Types>> {
+        self.call_with_extra_time(call, Duration::ZERO).await
+    }
+
+    async fn call_with_extra_time<T: DeserializeOwned>(
         &self,
         call: Call,
-        earlier_bytes: usize,
+        extra_time: Duration,
     ) -> Result<T, Unreachable<Types>> {
         let Network {
             id,
@@ -200,8 +204,8 @@ impl Client {
             advertise: config.advertise.clone(),
         };
         let request = encode(&Message::Call(header, Box::new(call)));
-        let seconds = (request.len() + earlier_bytes) / MIN_BYTES_PER_SECOND;
-        let timeout = config.failure_timeout * 2 + Duration::from_secs(seconds as u64);
+        let transfer_time = Duration::from_secs_f64(request.len() as f64 / MIN_LINK_RATE);
+        let timeout = config.failure_timeout * 2 + transfer_time + extra_time;
         let (response, result) = oneshot::channel();
         let _ = self
             .jobs
@@ -228,7 +232,7 @@ impl RaftNetworkV2<Types> for Client {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
-        Ok(self.call(Call::Append(request), 0).await?)
+        Ok(self.call(Call::Append(request)).await?)
     }
 
     async fn pre_vote(
@@ -236,7 +240,7 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        Ok(self.call(Call::PreVote(request), 0).await?)
+        Ok(self.call(Call::PreVote(request)).await?)
     }
 
     async fn vote(
@@ -244,7 +248,7 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        Ok(self.call(Call::Vote(request), 0).await?)
+        Ok(self.call(Call::Vote(request)).await?)
     }
 
     async fn transfer_leader(
@@ -252,7 +256,7 @@ impl RaftNetworkV2<Types> for Client {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
-        Ok(self.call(Call::Transfer(request), 0).await?)
+        Ok(self.call(Call::Transfer(request)).await?)
     }
 
     async fn full_snapshot(
@@ -263,22 +267,19 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let SnapshotData { epoch, chunks } = snapshot;
-        let (count, bytes) = (chunks.len(), chunks.iter().map(Bytes::len).sum());
+        let (count, bytes) = (chunks.len(), chunks.iter().map(Bytes::len).sum::<usize>());
+        let write_time = Duration::from_secs_f64(bytes as f64 / MIN_DISK_RATE);
         let send = async {
             for (index, data) in chunks.into_iter().enumerate() {
-                self.call::<()>(Call::SnapshotChunk { index, data }, 0)
-                    .await?;
+                self.call::<()>(Call::SnapshotChunk { index, data }).await?;
             }
-            self.call(
-                Call::SnapshotEnd {
-                    vote,
-                    meta,
-                    epoch,
-                    count,
-                },
-                bytes,
-            )
-            .await
+            let end = Call::SnapshotEnd {
+                vote,
+                meta,
+                epoch,
+                count,
+            };
+            self.call_with_extra_time(end, write_time).await
         };
         tokio::select! {
             response = send => Ok(response?),

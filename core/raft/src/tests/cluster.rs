@@ -98,6 +98,18 @@ async fn leader_changes_during_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_entry_crosses_slow_link() {
+    for seed in 0..3 {
+        // The links carry 80 to 400 kB/s.
+        let mut world = World::running(3, seed).await;
+        let epoch = world.nodes[0].app.epoch;
+        world.nodes[0].app.padding = 400_000;
+        world.settle(0, 3).await;
+        assert_eq!(world.nodes[0].app.epoch, epoch);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_disk_cannot_vote_until_added() {
     let mut world = World::running(3, 0).await;
     world.kill(2).await;

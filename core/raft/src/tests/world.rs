@@ -150,6 +150,8 @@ pub(super) struct Application {
     pub(super) status: Status,
     pub(super) resets: usize,
     pub(super) freezing: bool,
+    /// The number of bytes to append to the next proposal.
+    pub(super) padding: usize,
     proposing: bool,
     changed: Option<Result<(), ChangeError>>,
 }
@@ -363,7 +365,8 @@ impl Node {
             let request = if app.freezing {
                 Request::Frozen { epoch }
             } else {
-                let data = encode(&(app.list.len(), epoch)).into();
+                let padding = vec![0u8; std::mem::take(&mut app.padding)];
+                let data = encode(&(app.list.len(), epoch, padding)).into();
                 app.list.push(epoch);
                 Request::Propose { epoch, data }
             };
