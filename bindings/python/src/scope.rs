@@ -129,11 +129,16 @@ impl Scope {
     /// identified, returns `None` and keeps all locks held until every block has ended.
     fn pop(slf: &Bound<'_, Self>, depth: u8, body_failed: bool) -> PyResult<Option<ActiveEntry>> {
         let (scope, py) = (slf.get(), slf.py());
-        let count = guard(&scope.state).blocks.len();
-        let own = match count {
-            0 => return Err(PyRuntimeError::new_err("scope has not been entered")),
-            1 => scope.remove(|_| true),
-            _ => Self::remove_own(slf, depth)?,
+        let only = match &mut guard(&scope.state).blocks {
+            blocks if blocks.len() > 1 => None,
+            blocks => {
+                let not_entered = || PyRuntimeError::new_err("scope has not been entered");
+                Some(blocks.pop().ok_or_else(not_entered)?)
+            }
+        };
+        let own = match only {
+            Some(block) => block.take(),
+            None => Self::remove_own(slf, depth)?,
         };
         let result = match own {
             Some(_) => Ok(own),

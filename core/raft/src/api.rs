@@ -152,6 +152,8 @@ pub struct Status {
     pub has_quorum: bool,
     /// Whether this node has a quorum and has applied all but the latest commits.
     pub synced: bool,
+    /// Whether this node is known not to be a member. False while it recovers its log.
+    pub needs_membership: bool,
     /// The advertised address of the leader, if it is another node.
     pub leader: Option<String>,
     /// The members in priority order.

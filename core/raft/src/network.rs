@@ -25,8 +25,9 @@ use tokio::time::{self, Instant};
 /// A server closes a connection that is idle for this long. A client reuses it for half as long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_FRAME_BYTES: usize = 1 << 30;
-/// The slowest supported link and disk, in bytes per second. They extend the timeout of large calls.
+/// The slowest supported link, in bytes per second. It extends the timeout of large calls.
 const MIN_LINK_RATE: f64 = 100e3;
+/// The slowest supported disk, in bytes per second. It extends the timeout of a snapshot.
 const MIN_DISK_RATE: f64 = 1e6;
 
 #[derive(Serialize, Deserialize)]

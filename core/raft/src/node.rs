@@ -47,6 +47,8 @@ pub(crate) struct RaftNode {
     pub(crate) network: Network,
     /// Notified when a leader is found or lost.
     pub(crate) leader_changed: Notify,
+    /// Set if this node started without a log.
+    started_empty: bool,
     log: Log,
     contact: Mutex<Option<Contact>>,
     commits: Mutex<CommitSamples>,
@@ -66,6 +68,7 @@ impl RaftNode {
                 .validate()
                 .map_err(io::Error::other)?,
         );
+        let started_empty = storage.log.entries.is_empty() && storage.machine.snapshot.is_none();
         let log = Log::new(storage.files.clone(), storage.log);
         let machine = Machine::new(storage.files, storage.machine, host.clone());
         let network = Network {
@@ -86,6 +89,7 @@ impl RaftNode {
             machine,
             network,
             leader_changed: Notify::new(),
+            started_empty,
             log,
             contact: Mutex::default(),
             commits: Mutex::new(CommitSamples {
@@ -196,6 +200,9 @@ impl RaftNode {
         };
         let mut members: Vec<_> = membership.nodes().collect();
         members.sort_by_key(|(_, member)| member.rank);
+        // The metrics list no members until openraft has started.
+        let is_known = self.started_empty || !members.is_empty();
+        let needs_membership = is_known && members.iter().all(|(id, _)| **id != metrics.id);
         let members = members.into_iter().map(|(&id, member)| {
             let is_self = id == metrics.id;
             let contact = contact.as_ref().filter(|contact| contact.leader == id);
@@ -220,6 +227,7 @@ impl RaftNode {
             snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
             has_quorum,
             synced: has_quorum && metrics.last_applied >= sync_point,
+            needs_membership,
             members: members.collect(),
             leader: contact.map(|contact| contact.advertise),
         }

@@ -183,6 +183,8 @@ fn restart_recovers_compacted_log() {
     cluster.kill(2);
     cluster.start(0);
     cluster.start(1);
+    let status = cluster.connect(1).request("S");
+    assert!(!status.contains("config_error"), "{status}");
     let mut client = cluster.settle(0, 1);
     let held = format!(" held={count} ");
     assert!(client.request("S").contains(&held));
@@ -231,8 +233,9 @@ fn replaces_adds_and_removes_members() {
     fs::remove_dir_all(cluster.directory(1)).unwrap();
     cluster.start(1);
     cluster.settle(0, 1);
-    let status = cluster.connect(1).request("S");
-    assert!(status.contains("role=starting") && status.contains("member%20add"));
+    until(&mut cluster.connect(1), "S", |status| {
+        status.contains("role=starting") && status.contains("member%20add")
+    });
     let newcomer = blocking::Client::new(names[1].as_str()).unwrap();
     let lock = newcomer.acquire_with("other", |acquire| acquire.wait(Duration::from_secs(4)));
     lock.expect("the client finds the cluster through the empty node");

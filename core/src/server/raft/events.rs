@@ -26,6 +26,7 @@ pub(super) async fn convert(event: log::Event) -> io::Result<Event> {
             snapshot_index: status.snapshot_index,
             has_quorum: status.has_quorum,
             synced: status.synced,
+            needs_membership: status.needs_membership,
             leader: status.leader,
             members: status.members.into_iter().map(member).collect(),
         }),

@@ -13,7 +13,7 @@ use crate::sys;
 use fairlock_protocol::MemberChange;
 use fairlock_raft::{self as log, Change, Channels, Config, Connecting, Host, Storage};
 use fairlock_state::SocketId;
-use fairlock_state::raft::{Event, Request, handshake};
+use fairlock_state::raft::{Event, RaftStatus, Request, handshake};
 use host::LockHost;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -67,6 +67,11 @@ impl RaftThread {
             let storage = match storage {
                 Some(storage) => storage,
                 None => {
+                    let status = RaftStatus {
+                        needs_membership: true,
+                        ..RaftStatus::default()
+                    };
+                    let _ = to_node.send(Event::Status(status)).await;
                     await_peer(&config, &host, &inbound).await;
                     open(&path, &config)?
                 }

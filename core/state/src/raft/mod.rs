@@ -270,8 +270,7 @@ impl Raft {
     }
 
     pub(crate) fn config_error(&self) -> Option<String> {
-        let is_member = self.status.members.iter().any(|member| member.is_self);
-        (!is_member && self.state == State::Following).then(|| {
+        (self.status.needs_membership && self.state == State::Following).then(|| {
             let node = self.config.membership.own_address();
             format!(
                 "not a cluster member; start all `peers` to form a new cluster, or run \

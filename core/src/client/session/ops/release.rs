@@ -29,15 +29,9 @@ pub(crate) struct Release {
     /// Whether a `stale` reply reveals a loss that has not been logged.
     logs_loss: bool,
     retransmit: Retransmit,
-    stale: Option<StaleReply>,
-}
-
-/// A `stale` reply that is inconclusive, because a later transmission may have overtaken its request.
-#[derive(Clone, Copy)]
-struct StaleReply {
-    slot: Slot,
-    /// When to stop waiting for the remaining replies.
-    deadline: Micros,
+    /// Set by a `stale` reply whose request a later transmission may have overtaken. The release
+    /// waits until then for the remaining replies.
+    stale_deadline: Option<Micros>,
 }
 
 impl Release {
@@ -168,7 +162,7 @@ impl Release {
             ends_scope: false,
             logs_loss: false,
             retransmit: Retransmit::new(now),
-            stale: None,
+            stale_deadline: None,
         }
     }
 
@@ -204,17 +198,18 @@ impl Release {
         exchange: &mut Exchange,
         cx: &mut Context,
     ) {
-        let slot = request.connection.slot;
         let earliest = exchange.unanswered().map(|sent| sent.sent_at).min();
-        if !ok && earliest.is_some_and(|sent_at| sent_at > request.sent_at) {
+        if !ok && exchange.call.is_some() && earliest.is_some_and(|at| at > request.sent_at) {
             let deadline = cx.now + 2 * (cx.now - request.sent_at);
-            self.stale = Some(StaleReply { slot, deadline });
+            let limit = self.retransmit.started_at() + RETRANSMIT_TIMEOUT;
+            self.stale_deadline = Some(deadline.min(limit));
         } else {
-            self.complete(ok, slot, exchange, cx);
+            self.complete(ok, exchange, cx);
         }
+        self.prepare_for_failover(ok, request.connection.slot, cx);
     }
 
-    fn complete(&self, ok: bool, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
+    fn complete(&self, ok: bool, exchange: &mut Exchange, cx: &mut Context) {
         // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
         // redirect or an error was not executed.
         let confirmed = ok || exchange.is_in_doubt();
@@ -232,7 +227,10 @@ impl Release {
             (true, false) => Err(lost()),
         };
         cx.finish(exchange, result);
+    }
 
+    /// Handles the possibility that the answered release, or the grant, was not replicated.
+    fn prepare_for_failover(&self, ok: bool, slot: Slot, cx: &mut Context) {
         if !cx.router.pool.can_fail_over() {
             return;
         }
@@ -287,13 +285,13 @@ impl Release {
 impl Operation for Release {
     fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
         match input {
-            Input::Trigger(trigger) => match (self.stale, trigger) {
-                (Some(stale), _) => self.complete(false, stale.slot, exchange, cx),
-                (None, Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
-                    self.time_out(exchange, cx)
-                }
-                (None, trigger) => self.deliver(trigger, exchange, cx),
-            },
+            Input::Trigger(_) if self.stale_deadline.is_some() => {
+                self.complete(false, exchange, cx)
+            }
+            Input::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                self.time_out(exchange, cx)
+            }
+            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
             Input::Reply { reply, request, .. } => {
                 let ok = matches!(reply, Reply::Released { ok: true, .. });
                 self.handle_reply(ok, request, exchange, cx);
@@ -309,9 +307,7 @@ impl Operation for Release {
     }
 
     fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
-        match self.stale {
-            Some(stale) => Some(stale.deadline),
-            None => self.retransmit.deadline(exchange),
-        }
+        self.stale_deadline
+            .or_else(|| self.retransmit.deadline(exchange))
     }
 }

@@ -162,6 +162,23 @@ fn stale_waits_for_later_transmission() {
 }
 
 #[test]
+fn failover_during_stale_wait_replays_release() {
+    let mut h = Harness::new(&["a:1", "a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "active", "a:1", "a:1,b:1");
+    h.accept_as(2, "standby", "a:1", "a:1,b:1");
+    let grant = h.hold("k", 60_000, false);
+    let call = release(&mut h, grant.lock);
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.advance(250 * MS);
+    h.reply(index, &format!("R k stale {}", tag(&line)));
+    h.all_lines();
+    assert_eq!(h.result(call), None);
+    h.reply(2, "N b:1");
+    assert!(h.lines(2).iter().any(|line| line.starts_with("R k 100 ")));
+}
+
+#[test]
 fn stale_after_redirect_or_unavailable_is_stale() {
     for reply in ["M R k a:1 TAG", "E R k unavailable TAG none"] {
         let mut h = Harness::connected(&["a:1"]);
