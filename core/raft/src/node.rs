@@ -163,14 +163,16 @@ impl RaftNode {
     }
 
     /// Returns the entry that a synced member must have: one that was committed between a quarter
-    /// and half of `failure_timeout` ago.
+    /// and half of `failure_timeout` ago or, until there is one, the first known commit.
     fn sync_point(&self, committed: Option<LogId>) -> Option<LogId> {
         let mut samples = lock(&self.commits);
         if samples.sampled_at.elapsed() >= self.config().failure_timeout / 4 {
             samples.previous = mem::replace(&mut samples.latest, committed);
             samples.sampled_at = Instant::now();
         }
-        samples.previous.or(committed)
+        samples.latest = samples.latest.or(committed);
+        samples.previous = samples.previous.or(samples.latest);
+        samples.previous
     }
 
     pub(crate) fn status(&self) -> Status {

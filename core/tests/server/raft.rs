@@ -238,7 +238,7 @@ fn replaces_adds_and_removes_members() {
     });
     let newcomer = blocking::Client::new(names[1].as_str()).unwrap();
     let lock = newcomer.acquire_with("other", |acquire| acquire.wait(Duration::from_secs(4)));
-    lock.expect("the client finds the cluster through the empty node");
+    assert!(lock.is_ok(), "{lock:?}");
     let after = admin.add_member(&names[1]).unwrap();
     assert_eq!((after.len(), &after[1].address), (3, &names[1]));
     assert_ne!(after[1].id, before[1].id);
