@@ -7,33 +7,36 @@ use fairlock_processes::cluster::Cluster;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+type Fault = fn(&mut Cluster);
+
 const LEASE: Duration = Duration::from_secs(600);
 
 #[test]
-fn survive_in_priority_mode() {
-    survive_faults(&["--sync-standbys", "2"]);
+fn survive_in_priority_mode() -> TestResult {
+    survive_faults(&["--sync-standbys", "2"])
 }
 
 #[test]
-fn survive_in_raft_mode() {
-    survive_faults(&["--cluster-mode", "raft"]);
+fn survive_in_raft_mode() -> TestResult {
+    survive_faults(&["--cluster-mode", "raft"])
 }
 
-fn survive_faults(arguments: &[&str]) {
+fn survive_faults(arguments: &[&str]) -> TestResult {
     let mut cluster = Cluster::start_with(3, arguments);
     let builder = Client::builder().servers(cluster.servers());
-    let client = builder.retry_for(TIMEOUT).build().unwrap();
+    let client = builder.retry_for(TIMEOUT).build()?;
     let reader = || client.try_acquire("doc").shared().lease(LEASE).block();
     let permit = || client.try_acquire("gpu").limit(2).lease(LEASE).block();
-    let holders = [reader(), reader(), permit(), permit()].map(|lock| lock.unwrap().unwrap());
-    let job = client.acquire("job").min_hold(LEASE).block().unwrap();
-    job.release().block().unwrap();
+    let holders = [reader()?, reader()?, permit()?, permit()?].map(|lock| lock.expect("granted"));
+    let job = client.acquire("job").min_hold(LEASE).block()?;
+    job.release().block()?;
     let election = client.election("scheduler");
-    let mut term = election.campaign("first").lease(LEASE).block().unwrap();
+    let mut term = election.campaign("first").lease(LEASE).block()?;
     let leaders = observe(&client, "scheduler");
-    assert_eq!(leaders.recv_timeout(TIMEOUT).unwrap().value, b"first");
+    assert_eq!(leaders.recv_timeout(TIMEOUT)?.value, b"first");
 
-    let faults: [(&str, fn(&mut Cluster)); 3] = [
+    let faults: [(&str, Fault); 3] = [
         ("failover", |cluster| {
             cluster.kill(0);
             cluster.until_synced(1);
@@ -51,23 +54,27 @@ fn survive_faults(arguments: &[&str]) {
     for (name, inject) in faults {
         inject(&mut cluster);
         for holder in &holders {
-            holder.renew().block().unwrap();
+            holder.renew().block()?;
         }
         for key in ["doc", "job"] {
-            assert!(client.try_acquire(key).block().unwrap().is_none(), "{name}");
+            assert!(client.try_acquire(key).block()?.is_none(), "{name}");
         }
-        assert!(permit().unwrap().is_none(), "{name}");
-        let error = client.try_acquire("gpu").limit(3).block().unwrap_err();
+        assert!(permit()?.is_none(), "{name}");
+        let error = client
+            .try_acquire("gpu")
+            .limit(3)
+            .block()
+            .expect_err("another limit");
         assert!(error.to_string().contains("conflict"), "{name}: {error}");
 
-        let leader = election.leader().block().unwrap().unwrap();
+        let leader = election.leader().block()?.expect("a leader");
         assert_eq!(leader.token, term.token(), "{name}");
-        term.resign().block().unwrap();
-        term = election.campaign(name).lease(LEASE).block().unwrap();
-        let leader = leaders.recv_timeout(TIMEOUT).unwrap();
+        term.resign().block()?;
+        term = election.campaign(name).lease(LEASE).block()?;
+        let leader = leaders.recv_timeout(TIMEOUT)?;
         assert_eq!((leader.token, leader.value), (term.token(), name.into()));
     }
-    client.close().block().unwrap();
+    Ok(client.close().block()?)
 }
 
 /// Reports each leader until the client closes.
