@@ -44,7 +44,7 @@ export interface ClientOptions {
   secretFile?: string
   /**
    * Timeout of one connection attempt, and how long a call waits while disconnected. A call may
-   * exceed this timeout because it tries every server before failing; attempts are 3 s apart.
+   * exceed this timeout because it tries every server before failing.
    * Default: 3,000.
    */
   connectTimeoutMs?: number

@@ -332,7 +332,7 @@ typedef struct fairlock_client_options {
    * The limit for each connection attempt, including TLS and authentication. Default: 3000.
    *
    * While the client is disconnected, a call waits this long for a connection. A call may exceed
-   * this timeout because it tries every server before failing. The client reconnects every 3 s.
+   * this timeout because it tries every server before failing.
    */
   uint64_t connect_timeout_ms;
   /**

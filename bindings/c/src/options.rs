@@ -58,7 +58,7 @@ pub struct fairlock_client_options {
     /// The limit for each connection attempt, including TLS and authentication. Default: 3000.
     ///
     /// While the client is disconnected, a call waits this long for a connection. A call may exceed
-    /// this timeout because it tries every server before failing. The client reconnects every 3 s.
+    /// this timeout because it tries every server before failing.
     pub connect_timeout_ms: u64,
     /// How long an acquire keeps retrying before it fails with FAIRLOCK_CONNECTION_FAILED.
     /// Default: 0, which allows one attempt per connection.

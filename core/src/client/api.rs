@@ -656,7 +656,7 @@ impl ClientBuilder {
     /// Limits each connection attempt, including TLS and authentication. The default is 3 s.
     ///
     /// While the client is disconnected, a call waits this long for a connection. A call may exceed
-    /// this timeout because it tries every server before failing. The client reconnects every 3 s.
+    /// this timeout because it tries every server before failing.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.0.connect_timeout = Some(timeout);
         self

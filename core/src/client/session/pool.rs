@@ -16,8 +16,8 @@ use std::ops::{Index, IndexMut};
 const RECONNECT_INTERVAL: Micros = 3 * SECOND;
 /// The backoff limit for a discovered connection that no request depends on.
 const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
-/// The minimum time between a failure and a reconnect triggered by a redirect.
-const REDIAL_DELAY: Micros = 100 * MILLISECOND;
+/// The minimum time between a failure and a reconnect triggered by a redirect or a waiting call.
+pub(super) const REDIAL_DELAY: Micros = 100 * MILLISECOND;
 /// The limit on discovered connections, which equals the maximum cluster size.
 const MAX_DISCOVERED: usize = 16;
 
@@ -544,15 +544,6 @@ impl Pool {
             {
                 self.connect(slot, now);
             }
-        }
-    }
-
-    /// Reconnects early if no connection is up and the backoff could last beyond `deadline`.
-    pub(super) fn reconnect_before(&mut self, deadline: Micros, now: Micros) {
-        if !self.is_any_up()
-            && deadline <= now + RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL)
-        {
-            self.reconnect_seeds(REDIAL_DELAY, now);
         }
     }
 

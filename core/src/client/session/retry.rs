@@ -11,7 +11,7 @@
 use super::connection::Failure;
 use super::errors;
 use super::exchange::{Action, Exchange, RouteState, Trigger};
-use super::pool::Pool;
+use super::pool::{Pool, REDIAL_DELAY};
 use super::router::{Route, Router};
 use super::time::{MILLISECOND, Micros, SECOND};
 use super::types::{ConnectionId, Slot};
@@ -83,12 +83,14 @@ impl Retry {
         if exchange.state != RouteState::AwaitingAny {
             return exchange.backoff_deadline();
         }
-        // When both have passed, the next failed connection attempt ends the wait.
-        let connect_deadline = self.waiting_since? + self.config.connect_timeout;
-        [Some(connect_deadline), self.retry_deadline]
+        let since = self.waiting_since?;
+        // The reconnect delay grows with the length of the outage.
+        let reconnect_at = now + (now.saturating_sub(since) / 4).max(REDIAL_DELAY);
+        [reconnect_at, since + self.config.connect_timeout]
             .into_iter()
-            .flatten()
-            .find(|deadline| *deadline > now)
+            .chain(self.retry_deadline)
+            .filter(|deadline| *deadline > now)
+            .min()
     }
 
     /// Returns whether the request is waiting for a server to become available.
@@ -119,12 +121,16 @@ impl Retry {
             Trigger::Ready | Trigger::Superseded => self.route(exchange, router, now),
             Trigger::Timeout => match exchange.state {
                 RouteState::Backoff { until } if now >= until => self.resume(exchange, router, now),
-                RouteState::AwaitingAny => self.keep_waiting(&router.pool, now),
+                RouteState::AwaitingAny => self.reconnect(&mut router.pool, now),
                 _ => Action::Wait,
             },
             Trigger::Connected(slot) => self.handle_connected(slot, exchange, router, now),
             Trigger::ConnectFailed(slot) => {
-                if self.awaiting_reconnect && router.pool[slot].is_seed {
+                // The server is down, so the earlier attempts failed because it is restarting.
+                let outage = self.failed_attempts > 0
+                    && !router.pool.is_any_up()
+                    && self.tolerate_restart(now);
+                if router.pool[slot].is_seed && (self.awaiting_reconnect || outage) {
                     self.reset_attempts();
                 }
                 self.keep_waiting(&router.pool, now)
@@ -204,9 +210,18 @@ impl Retry {
             Route::Unavailable => {
                 exchange.state = RouteState::AwaitingAny;
                 self.waiting_since.get_or_insert(now);
-                self.keep_waiting(&router.pool, now)
+                self.reconnect(&mut router.pool, now)
             }
         }
+    }
+
+    /// Reconnects early, because the pool's regular reconnect interval could outlast the call.
+    fn reconnect(&mut self, pool: &mut Pool, now: Micros) -> Action {
+        let action = self.keep_waiting(pool, now);
+        if matches!(action, Action::Wait) {
+            pool.reconnect_seeds(REDIAL_DELAY, now);
+        }
+        action
     }
 
     /// Waits until every seed has been attempted and `connect_timeout` and `retry_for` have passed.

@@ -77,9 +77,6 @@ impl Acquire {
             released: Vec::new(),
             retry: Retry::new(retry, &cx.router.pool),
         };
-        if let Some(deadline) = acquire.wait_deadline() {
-            cx.router.pool.reconnect_before(deadline, cx.now);
-        }
         cx.start(exchange, acquire);
     }
 

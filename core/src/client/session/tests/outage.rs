@@ -76,6 +76,24 @@ fn release_survives_two_restarts() {
 }
 
 #[test]
+fn waiting_call_finds_starting_server() {
+    // The outage, `retry_for`, and the longest delay after the server has started.
+    for (outage, retry_for, delay) in [(10, 0, 110), (2_000, 0, 510), (8_000, 11_000, 2_010)] {
+        for seed in 0..50 {
+            let mut h = Harness::with(&["a:1"], |config| {
+                config.seed = seed;
+                config.retry_for = Duration::from_millis(retry_for);
+            });
+            let up_at = h.now + outage * MS;
+            let call = h.submit(Command::Connect);
+            serve(&mut h, |now| now >= up_at, up_at + delay * MS);
+            let result = h.result(call);
+            assert_eq!(result, Some(Ok(Outcome::Done)), "{outage} ms, seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn call_survives_crash_behind_load_balancer() {
     let hello = |node: &str| {
         format!("H 1 role=active node={node} active={node} peers=n0:1,n1:1,n2:1 server=0")

@@ -104,6 +104,7 @@ fn call_fails_during_crash_loop() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let began = h.now;
+    let mut down_until = began;
     let error = loop {
         if let Some(result) = h.result(call) {
             break result.expect_err("never granted");
@@ -111,8 +112,11 @@ fn call_fails_during_crash_loop() {
         assert!(h.now < began + 20 * SECOND, "call did not complete");
         for index in [0, 1] {
             match h.sockets.get(&index) {
-                Some(socket) if socket.connected => h.disconnect(index),
-                Some(_) if h.now % (2 * SECOND) < SECOND => h.refuse(index),
+                Some(socket) if socket.connected => {
+                    h.disconnect(index);
+                    down_until = h.now + 500 * MS;
+                }
+                Some(_) if h.now < down_until => h.refuse(index),
                 Some(_) => {
                     h.accept(index);
                 }
