@@ -102,6 +102,13 @@ class TestPython:
     def test_install(self, dist):
         check_pip_install("--no-index", only(dist, WHEEL))
 
+    @linux
+    def test_interpreter_exit(self, dist):
+        # Python unwinds the stacks of daemon threads, so this depends on how the wheel is linked.
+        run(sys.executable, "-m", "pip", "install", "--no-index", "--target=.", only(dist, WHEEL))
+        tests = f"{ROOT}/bindings/python/tests/test_exit.py::test_exit_is_prompt_and_clean"
+        run(sys.executable, "-Bm", "pytest", "-pno:cacheprovider", "-c", os.devnull, tests)
+
     def test_contents(self, dist):
         names = set(members(only(dist, WHEEL)))
         assert {"py.typed", "_native.pyi", "_native.pyd" if WINDOWS else "_native.abi3.so"} <= names
