@@ -16,8 +16,8 @@ use std::ops::{Index, IndexMut};
 const RECONNECT_INTERVAL: Micros = 3 * SECOND;
 /// The backoff limit for a discovered connection that no request depends on.
 const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
-/// The minimum time between a failure and a reconnect triggered by a redirect or a waiting call.
-pub(super) const REDIAL_DELAY: Micros = 100 * MILLISECOND;
+/// The minimum time between a failure and an early reconnect, for a redirect or a waiting call.
+pub(super) const MIN_RECONNECT_DELAY: Micros = 100 * MILLISECOND;
 /// The limit on discovered connections, which equals the maximum cluster size.
 const MAX_DISCOVERED: usize = 16;
 
@@ -331,7 +331,7 @@ impl Pool {
 
     fn start_redial(&mut self, now: Micros) {
         self.redial = Some(Redial {
-            next_at: self.redial_deadline().unwrap_or(now + REDIAL_DELAY),
+            next_at: self.redial_deadline().unwrap_or(now + MIN_RECONNECT_DELAY),
             until: now + self.connect_timeout,
         });
     }
@@ -347,7 +347,7 @@ impl Pool {
         if now > until || self.iter().any(|c| self.is_serving(c.id.slot)) {
             return None;
         }
-        let next_at = now + REDIAL_DELAY;
+        let next_at = now + MIN_RECONNECT_DELAY;
         self.redial = Some(Redial { next_at, until });
         let seeds = self.seeds().iter().filter(|c| c.is_up() && c.is_indirect());
         let (busy, _, slot) = seeds
@@ -405,7 +405,7 @@ impl Pool {
             && let Some(failed_at) = self[slot].failed_at()
         {
             self[slot].state = State::Backoff {
-                until: failed_at + REDIAL_DELAY,
+                until: failed_at + MIN_RECONNECT_DELAY,
             };
         }
         reachability
@@ -459,7 +459,7 @@ impl Pool {
         }
         let known = self.iter().position(|c| c.leads_to(address));
         match known.or_else(|| self.add_discovered(address)) {
-            Some(slot) if !self[slot].failed_within(REDIAL_DELAY, now) => {
+            Some(slot) if !self[slot].failed_within(MIN_RECONNECT_DELAY, now) => {
                 self.connect(slot, now);
                 Reachability::Connecting(slot)
             }

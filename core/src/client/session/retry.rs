@@ -1,19 +1,19 @@
-//! The delivery policy for acquires and queries: send once, and retry when that attempt fails.
+//! The delivery policy for acquires and queries: resend only after an attempt fails.
 //!
 //! A call gets one attempt per seed connection and then keeps retrying for `retry_for`. A
-//! connection from before the call may have been dead all along, so its loss never uses up the last
+//! connection opened before the call may be half-open, so its failure never consumes the last
 //! attempt. A failover resets the count.
 //!
 //! A server restart breaks all connections together and would use up the attempts at once. So
 //! before giving up, the policy checks whether the server is restarting. If it is, the call waits
 //! for a connection as a new call would.
 
-use super::connection::Failure;
+use super::connection::{Connection, Failure};
 use super::errors;
 use super::exchange::{Action, Exchange, RouteState, Trigger};
-use super::pool::{Pool, REDIAL_DELAY};
+use super::pool::{MIN_RECONNECT_DELAY, Pool};
 use super::router::{Route, Router};
-use super::time::{MILLISECOND, Micros, SECOND};
+use super::time::{MAX_DURATION, MILLISECOND, Micros, SECOND};
 use super::types::{ConnectionId, Slot};
 use crate::error::Error;
 use crate::net::Address;
@@ -39,7 +39,7 @@ impl RetryConfig {
     /// Retries until the call is cancelled or every server rejects the client.
     pub(super) fn forever(self) -> Self {
         Self {
-            retry_for: Micros::MAX / 4,
+            retry_for: MAX_DURATION,
             ..self
         }
     }
@@ -48,8 +48,9 @@ impl RetryConfig {
 #[derive(Default)]
 pub(super) struct Retry {
     config: RetryConfig,
-    /// The pool's generation when the call started.
-    generation: u64,
+    /// Connections up to this generation predate the attempts that are being counted. `None` from a
+    /// reset of the count until the next attempt.
+    generation: Option<u64>,
     /// The pool's failover count when it was last checked.
     failovers: u64,
     failed_attempts: usize,
@@ -59,7 +60,7 @@ pub(super) struct Retry {
     waiting_since: Option<Micros>,
     /// The end of `retry_for`, once the attempts are exhausted.
     retry_deadline: Option<Micros>,
-    /// After this time, restarts no longer excuse failed attempts.
+    /// After this time, a server restart no longer resets the attempt count.
     restart_deadline: Option<Micros>,
     /// The last connection broke, and the reconnect will show whether the server is restarting.
     awaiting_reconnect: bool,
@@ -73,7 +74,7 @@ impl Retry {
     pub(super) fn new(config: RetryConfig, pool: &Pool) -> Retry {
         Retry {
             config,
-            generation: pool.generation(),
+            generation: Some(pool.generation()),
             failovers: pool.failovers(),
             ..Retry::default()
         }
@@ -84,13 +85,19 @@ impl Retry {
             return exchange.backoff_deadline();
         }
         let since = self.waiting_since?;
-        // The reconnect delay grows with the length of the outage.
-        let reconnect_at = now + (now.saturating_sub(since) / 4).max(REDIAL_DELAY);
-        [reconnect_at, since + self.config.connect_timeout]
-            .into_iter()
-            .chain(self.retry_deadline)
-            .filter(|deadline| *deadline > now)
-            .min()
+        let Some(deadline) = [
+            Some(since + self.config.connect_timeout),
+            self.retry_deadline,
+        ]
+        .into_iter()
+        .flatten()
+        .find(|deadline| *deadline > now) else {
+            // The call ends when every seed has been attempted.
+            return Some(now + MIN_RECONNECT_DELAY);
+        };
+        // Back off during a long outage, but do not give up on the basis of an old attempt.
+        let delay = (now.saturating_sub(since) / 4).min((deadline - now) / 2);
+        Some(deadline.min(now + delay.max(MIN_RECONNECT_DELAY)))
     }
 
     /// Returns whether the request is waiting for a server to become available.
@@ -115,7 +122,7 @@ impl Retry {
     ) -> Action {
         if self.failovers != router.pool.failovers() {
             self.failovers = router.pool.failovers();
-            self.forget_failures();
+            self.reset_budget();
         }
         match trigger {
             Trigger::Ready | Trigger::Superseded => self.route(exchange, router, now),
@@ -126,10 +133,11 @@ impl Retry {
             },
             Trigger::Connected(slot) => self.handle_connected(slot, exchange, router, now),
             Trigger::ConnectFailed(slot) => {
+                self.record_failure(&router.pool[slot]);
                 // The server is down, so the earlier attempts failed because it is restarting.
                 let outage = self.failed_attempts > 0
                     && !router.pool.is_any_up()
-                    && self.tolerate_restart(now);
+                    && self.start_restart_grace(now);
                 if router.pool[slot].is_seed && (self.awaiting_reconnect || outage) {
                     self.reset_attempts();
                 }
@@ -139,13 +147,10 @@ impl Retry {
                 connection: ConnectionId { slot, generation },
                 accepted,
             } => {
-                let connection = &router.pool[slot];
-                if let Some(failure) = connection.failure() {
-                    self.failures
-                        .insert(connection.address.clone(), failure.clone());
-                }
+                self.record_failure(&router.pool[slot]);
                 self.count_failure(accepted, exchange);
-                if generation <= self.generation {
+                if self.generation.is_none_or(|newest| generation <= newest) {
+                    // Keep an attempt for a new connection.
                     self.failed_attempts = self.failed_attempts.min(router.pool.seeds().len() - 1);
                 }
                 self.handle_disconnected(slot, exchange, router, now)
@@ -195,6 +200,7 @@ impl Retry {
     fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Action {
         match exchange.route(router) {
             Route::Ready(slot) => {
+                self.generation.get_or_insert(router.pool.generation());
                 self.waiting_since = None;
                 self.awaiting_reconnect = false;
                 self.awaiting_shutdown = None;
@@ -219,7 +225,7 @@ impl Retry {
     fn reconnect(&mut self, pool: &mut Pool, now: Micros) -> Action {
         let action = self.keep_waiting(pool, now);
         if matches!(action, Action::Wait) {
-            pool.reconnect_seeds(REDIAL_DELAY, now);
+            pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
         }
         action
     }
@@ -249,7 +255,8 @@ impl Retry {
         now: Micros,
     ) -> Action {
         let pool = &router.pool;
-        // Exclude the reconnect that starts at this instant: it is too early for a restart.
+        // `+ 1` excludes the pool's immediate reconnect from `all_attempted_since`, because a
+        // restarting server cannot be listening yet.
         self.waiting_since = Some(now + 1);
         if self.has_attempts_left(pool) {
             return self.route(exchange, router, now);
@@ -257,7 +264,7 @@ impl Retry {
         if pool.is_seed_up() {
             return self.retry_later(exchange, pool, now);
         }
-        if !self.tolerate_restart(now) {
+        if !self.start_restart_grace(now) {
             return self.give_up(pool);
         }
         if pool.is_any_up() {
@@ -287,7 +294,7 @@ impl Retry {
                 .waiting_since
                 .is_none_or(|since| now < since + RECONNECT_WINDOW);
             if prompt && !connection.is_leaving() && !connection.node_changed {
-                // The server was up all along, so the failed attempts count.
+                // The server did not restart, so the failed attempts count.
                 return self.retry_later(exchange, &router.pool, now);
             }
             self.reset_attempts();
@@ -307,7 +314,7 @@ impl Retry {
         if self.has_attempts_left(&router.pool) || self.failed_attempts < established {
             return self.route(exchange, router, now);
         }
-        if self.config.retry_for > 0 || !self.tolerate_restart(now) {
+        if self.config.retry_for > 0 || !self.start_restart_grace(now) {
             return self.retry_later(exchange, &router.pool, now);
         }
         self.awaiting_shutdown = Some(router.pool[slot].id);
@@ -345,18 +352,25 @@ impl Retry {
         Action::Fail(errors::rejected_by_all(pool).unwrap_or_else(|| self.connection_failed(pool)))
     }
 
-    /// If the active node had `accepted` the request, earlier failures are forgotten. This lets a
-    /// long wait survive any number of unrelated disconnects.
+    fn record_failure(&mut self, connection: &Connection) {
+        if let Some(failure) = connection.failure() {
+            self.failures
+                .insert(connection.address.clone(), failure.clone());
+        }
+    }
+
+    /// Counts a failed attempt. If the active node had `accepted` the request, first resets the
+    /// budget, so that a long wait survives any number of unrelated disconnects.
     fn count_failure(&mut self, accepted: bool, exchange: &mut Exchange) {
         if accepted {
-            self.forget_failures();
+            self.reset_budget();
         }
         self.failed_attempts += 1;
         self.unreachable = None;
         exchange.redirects = 0;
     }
 
-    pub(super) fn forget_failures(&mut self) {
+    pub(super) fn reset_budget(&mut self) {
         self.reset_attempts();
         self.retry_deadline = None;
         self.restart_deadline = None;
@@ -370,18 +384,19 @@ impl Retry {
 
     fn reset_attempts(&mut self) {
         self.failed_attempts = 0;
+        self.generation = None;
         self.awaiting_reconnect = false;
     }
 
-    /// Returns the end of `retry_for`, counted from the first call.
+    /// Starts the `retry_for` period unless it has started, and returns its deadline.
     fn start_retry_period(&mut self, now: Micros) -> Micros {
         *self
             .retry_deadline
             .get_or_insert(now + self.config.retry_for)
     }
 
-    /// Returns whether the call may still wait for a restart, counted from the first call.
-    fn tolerate_restart(&mut self, now: Micros) -> bool {
+    /// Starts the restart grace period unless it has started, and returns whether it is running.
+    fn start_restart_grace(&mut self, now: Micros) -> bool {
         let limit = self.config.connect_timeout.max(self.config.retry_for);
         now < *self.restart_deadline.get_or_insert(now + limit)
     }

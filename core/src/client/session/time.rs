@@ -11,14 +11,16 @@ pub type Micros = u64;
 
 pub(super) const MILLISECOND: Micros = 1_000;
 pub(super) const SECOND: Micros = 1_000_000;
+/// The longest duration that can be added to an instant without overflow.
+pub(super) const MAX_DURATION: Micros = Micros::MAX / 4;
 
 pub(super) fn micros(time: Millis) -> Micros {
     time.0 * MILLISECOND
 }
 
-/// Converts a duration, capped so that adding it to an instant cannot overflow.
+/// Converts a duration, capped at [`MAX_DURATION`].
 pub(super) fn from_duration(duration: Duration) -> Micros {
-    duration.as_micros().min(u128::from(Micros::MAX / 4)) as Micros
+    duration.as_micros().min(u128::from(MAX_DURATION)) as Micros
 }
 
 pub(super) fn seconds(time: Micros) -> f64 {

@@ -244,7 +244,7 @@ impl Acquire {
         });
         self.key = next.clone();
         self.last_sent_attempt = None;
-        self.retry.forget_failures();
+        self.retry.reset_budget();
         exchange.restart_with(next, &mut cx.router);
         self.restart(exchange, cx);
     }

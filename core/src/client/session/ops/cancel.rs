@@ -11,19 +11,19 @@ use crate::protocol::{Key, Opcode, Request, Tag};
 
 pub(crate) struct Cancel {
     key: Key,
-    /// The acquire's tag, with an attempt number above all that were sent.
+    /// The tag of the request to cancel. For an acquire, its attempt number exceeds all sent.
     tag: Tag,
-    /// The acquire's only transmission. The first cancel follows it on the same connection, where
-    /// it cannot overtake it, and reuses its attempt number.
-    follows: Option<Transmission>,
+    /// The request's only transmission. The first cancel uses the same connection and tag, so it
+    /// arrives after the request.
+    in_flight: Option<Transmission>,
     is_replay: bool,
     retransmit: Retransmit,
 }
 
 impl Cancel {
-    pub(super) fn start(key: Key, tag: Tag, follows: Option<Transmission>, cx: &mut Context) {
+    pub(super) fn start(key: Key, tag: Tag, in_flight: Option<Transmission>, cx: &mut Context) {
         Cancel {
-            follows,
+            in_flight,
             ..Cancel::new(key, tag, cx.now)
         }
         .spawn(cx);
@@ -44,7 +44,7 @@ impl Cancel {
         Cancel {
             key,
             tag,
-            follows: None,
+            in_flight: None,
             is_replay: false,
             retransmit: Retransmit::new(now),
         }
@@ -57,7 +57,7 @@ impl Cancel {
     }
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
-        let (tag, action) = match self.follows.take() {
+        let (tag, action) = match self.in_flight.take() {
             Some(acquire) => (
                 acquire.tag,
                 self.retransmit.send_on(acquire.connection.slot),

@@ -119,7 +119,8 @@ fn only_unavailable_is_retried() {
 fn accepted_request_resets_attempts() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
-    for round in 0..5_u32 {
+    // Round 3 is the last reset. Rounds 4 and 5 use connections from before its retry.
+    for round in 0..7_u32 {
         let (index, _) = h.all_lines().pop().expect("sent again");
         assert_eq!(h.result(call), None, "round {round}");
         if round < 4 {
@@ -134,7 +135,7 @@ fn accepted_request_resets_attempts() {
     assert_eq!(
         h.error(call),
         ErrorKind::ConnectionFailed,
-        "two consecutive failures"
+        "a new connection failed too"
     );
 }
 

@@ -78,7 +78,13 @@ fn release_survives_two_restarts() {
 #[test]
 fn waiting_call_finds_starting_server() {
     // The outage, `retry_for`, and the longest delay after the server has started.
-    for (outage, retry_for, delay) in [(10, 0, 110), (2_000, 0, 510), (8_000, 11_000, 2_010)] {
+    for (outage, retry_for, delay) in [
+        (10, 0, 110),
+        (1_000, 0, 260),
+        (2_850, 0, 110),
+        (8_000, 10_000, 2_010),
+        (12_850, 10_000, 110),
+    ] {
         for seed in 0..50 {
             let mut h = Harness::with(&["a:1"], |config| {
                 config.seed = seed;

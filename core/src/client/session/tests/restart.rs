@@ -77,6 +77,39 @@ fn call_survives_restart() {
 }
 
 #[test]
+fn call_survives_repeated_restarts() {
+    // With the longer uptime, a ping confirms that the request is queued.
+    for (restarts, uptime) in [(2, 4 * SECOND), (5, 8 * SECOND)] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = h.acquire("k", Wait::Forever);
+        for restart in 0..restarts {
+            let mut queued_on = 0;
+            let until = h.now + uptime;
+            while h.now < until {
+                h.accept_all();
+                for (slot, line) in h.all_lines() {
+                    if line.starts_with('P') {
+                        h.reply(slot, &line);
+                    } else {
+                        queued_on = slot;
+                    }
+                }
+                h.advance(100 * MS);
+            }
+            h.disconnect(queued_on);
+            if uptime > 5 * SECOND {
+                // The stopping server completes one more handshake.
+                h.accept(queued_on);
+            }
+            h.disconnect(1 - queued_on);
+            h.disconnect(queued_on);
+            h.refuse_all();
+            assert_eq!(h.result(call), None, "restart {restart} of {restarts}");
+        }
+    }
+}
+
+#[test]
 fn call_fails_if_server_stays_down() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
@@ -97,6 +130,7 @@ fn call_fails_if_server_stays_down() {
     };
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
     assert!(h.now >= broken + 3 * SECOND, "the connect timeout");
+    assert!(error.to_string().contains("connection refused"), "{error}");
 }
 
 #[test]
