@@ -127,7 +127,7 @@ grant the same lock. With --cluster-mode raft, only a majority grants.";
 
 const STATUS_HELP: &str = "\
 Queries the given servers and all their peers. STANDBYS lists the synchronized replicas. \
-A node that cannot be queried is shown as `down`, with the error.\n\n\
+An unreachable node is shown as `down`, and one that refuses the query as `error`.\n\n\
 Exits with 69 if no node is reachable, and with 1 if more than one node is active (split brain), \
 a node is misconfigured, or a Raft cluster has no quorum.";
 

@@ -47,16 +47,21 @@ impl Response {
 
 pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
     let connection = &arguments.connection;
+    let given = connection.addresses()?;
     let mut nodes = Vec::new();
-    for address in connection.addresses()? {
-        nodes.push(target(connection, address)?);
+    for address in &given {
+        nodes.push(target(connection, address.clone())?);
     }
     let in_place = arguments.watch && !arguments.json && terminal::enable_escape_sequences();
-    let mut printed_lines = 0;
     loop {
         let responses = query_cluster(connection, &mut nodes)?;
         if !arguments.watch && responses.iter().all(|response| response.result.is_err()) {
             return Err(combine_errors(responses));
+        }
+        if statuses(&responses).next().is_some() {
+            // Stop watching nodes that have left the cluster.
+            let peers = peer_names(&responses);
+            nodes.retain(|node| given.contains(&node.server) || peers.contains(&node.server));
         }
         let mut warnings: Vec<_> = responses.iter().filter_map(config_warning).collect();
         warnings.extend(split_brain_warning(&responses));
@@ -80,11 +85,10 @@ pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
             }
         }
         let mut out = io::stdout().lock();
-        if in_place && printed_lines > 0 {
-            // Move the cursor up and erase the previous table.
-            write!(out, "\x1b[{printed_lines}A\x1b[J")?;
+        if in_place {
+            // Clear the screen, as watch(1) does.
+            write!(out, "\x1b[H\x1b[J")?;
         }
-        printed_lines = lines.iter().filter(|byte| **byte == b'\n').count();
         out.write_all(&lines)?;
         out.flush()?;
         if !arguments.watch {
@@ -143,14 +147,14 @@ fn peer_names(responses: &[Response]) -> Vec<String> {
 /// Queries the nodes concurrently, within one [`QUERY_TIMEOUT`].
 fn query(nodes: &[Target]) -> Vec<Response> {
     let (sender, receiver) = mpsc::channel();
-    let query = |(index, node): (usize, &Target)| {
+    let submit = |(index, node): (usize, &Target)| {
         let sender = sender.clone();
         node.client.status().submit(move |response| {
             // The receiver is gone after a timeout.
             let _ = sender.send((index, response));
         })
     };
-    let pending: Vec<CancelHandle> = nodes.iter().enumerate().map(query).collect();
+    let pending: Vec<CancelHandle> = nodes.iter().enumerate().map(submit).collect();
     let mut responses: Vec<Response> = nodes
         .iter()
         .map(|node| Response {
@@ -236,6 +240,10 @@ fn split_brain_warning(responses: &[Response]) -> Option<String> {
     })
 }
 
+fn quorum(voters: u64) -> u64 {
+    voters / 2 + 1
+}
+
 fn quorum_warning(responses: &[Response]) -> Option<String> {
     let voters = statuses(responses)
         .filter_map(|status| status.voters)
@@ -245,7 +253,7 @@ fn quorum_warning(responses: &[Response]) -> Option<String> {
         0 => "no quorum: waiting for all peers to start, or for `fairlock member add`".to_owned(),
         _ => format!(
             "no quorum: {} of {voters} voters must be connected",
-            voters / 2 + 1
+            quorum(voters)
         ),
     })
 }
@@ -254,7 +262,7 @@ fn quorum_summary(responses: &[Response]) -> Option<String> {
     let active = statuses(responses).filter(|status| status.role == Role::Active);
     let leader = active.max_by_key(|status| status.term)?;
     let (synced, voters) = (leader.standbys.len() + 1, leader.voters?);
-    let quorum = voters / 2 + 1;
+    let quorum = quorum(voters);
     Some(format!(
         "raft: {synced} of {voters} voters synced, quorum {quorum}"
     ))
@@ -304,9 +312,13 @@ fn table_lines(responses: &[Response]) -> io::Result<Vec<u8>> {
             Err(error) => {
                 let none = || "-".to_owned();
                 let reason = text::sanitize(&error.reason);
+                let role = match error.failure.code {
+                    exit::UNREACHABLE => "down",
+                    _ => "error",
+                };
                 [
                     address,
-                    "down".to_owned(),
+                    role.to_owned(),
                     none(),
                     none(),
                     none(),

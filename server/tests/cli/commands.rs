@@ -297,6 +297,16 @@ fn status_shows_down_nodes() {
 }
 
 #[test]
+fn status_distinguishes_rejection_from_outage() {
+    let open = Server::start();
+    let protected = Server::start_with(&[], &[("FAIRLOCK_SECRET", "open sesame")]);
+    let both = format!("{},{}", open.address, protected.address);
+    let table = outcome(fairlock(["status", "--servers", &both]));
+    let roles = table.out.lines().map(|row| row.split_whitespace().nth(1));
+    assert!(roles.eq(["ROLE", "active", "error"].map(Some)), "{table:?}");
+}
+
+#[test]
 fn status_lists_all_errors() {
     let output = outcome(fairlock(["status", "--servers", "127.0.0.1:1,127.0.0.1:2"]));
     assert_eq!(output.code, 69, "{output:?}");
