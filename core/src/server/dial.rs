@@ -78,7 +78,7 @@ fn classify(error: &ConnectionError) -> DialError {
         | ErrorKind::NotConnected
         | ErrorKind::UnexpectedEof => DialError::Aborted,
         _ if error.is_tls() => DialError::Rejected(error.to_string()),
-        _ => DialError::TimedOut,
+        _ => DialError::Other(error.io_error().to_string()),
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
         assert!(matches!(of(ErrorKind::UnexpectedEof), DialError::Aborted));
         assert!(matches!(
             of(ErrorKind::HostUnreachable),
-            DialError::TimedOut
+            DialError::Other(text) if text == "host unreachable"
         ));
     }
 }

@@ -247,3 +247,44 @@ fn logs_peer_handshake_failures() {
         );
     }
 }
+
+#[test]
+fn status_watch_forgets_removed_peers() {
+    let mut cluster = Cluster::start("watch");
+    let first = cluster.addresses[0].clone();
+    let arguments = ["status", "--json", "--watch", "--servers", &first];
+    let mut watch = Process::start(fairlock(arguments));
+    let mut rows = || watch.line().matches("\"server\":").count();
+    assert_eq!(rows(), 3);
+
+    cluster.nodes.clear();
+    let _alone = Process::start(fairlock(["--listen", &first, "--ephemeral"]));
+    eventually("only the remaining node is listed", || rows() == 1);
+}
+
+#[test]
+fn raft_node_logs_rejection_during_outage() {
+    let dir = TempDir::new("raft-rejection");
+    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    let addresses = listeners.map(|one| one.local_addr().expect("local address").to_string());
+    let start = |index: usize| {
+        let mut command = fairlock(["--cluster-mode", "raft", "--peers", &addresses.join(",")]);
+        let secret = dir.write(
+            &format!("secret-{index}"),
+            &format!("secret number {index}"),
+        );
+        command.args([
+            "--node",
+            &addresses[index],
+            "--cluster-secret-file",
+            &secret,
+        ]);
+        command.args(["--data-dir", &dir.file(&index.to_string())]);
+        Process::start(command)
+    };
+    let mut node = start(1);
+    node.wait_for_stderr("WARN cannot connect to peer");
+    let _other = start(0);
+    let line = node.wait_for_stderr("ERROR peer rejected this node");
+    assert!(line.contains("cluster secret"), "{line}");
+}

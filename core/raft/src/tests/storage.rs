@@ -54,7 +54,7 @@ async fn ignores_stale_epoch_after_restart() {
     let files = empty_files();
     let (_, mut machine) = open(&files);
     apply(&mut machine, 1, Command::Begin).await;
-    let mut overtaken = machine.get_snapshot_builder().await;
+    let mut stale_builder = machine.get_snapshot_builder().await;
     apply(&mut machine, 2, Command::Begin).await;
     machine
         .get_snapshot_builder()
@@ -62,7 +62,8 @@ async fn ignores_stale_epoch_after_restart() {
         .build_snapshot()
         .await
         .unwrap();
-    overtaken.build_snapshot().await.unwrap();
+    // An older snapshot that finishes last must not replace the newer one.
+    stale_builder.build_snapshot().await.unwrap();
 
     let (_, mut machine) = open(&files);
     for (index, epoch) in [(3, 1), (4, 2)] {

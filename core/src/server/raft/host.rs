@@ -36,13 +36,15 @@ impl LockHost {
     }
 
     async fn dial(self, address: String) -> io::Result<fairlock_raft::Stream> {
+        let rejected = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text);
         let mut stream = match dial::dial(self.dialer, address, 0).await {
             Outcome::Connected(stream) => stream,
             Outcome::DialFailed(DialError::Refused) => {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             Outcome::DialFailed(DialError::TimedOut) => return Err(io::ErrorKind::TimedOut.into()),
-            Outcome::DialFailed(DialError::Unresolved(text) | DialError::Rejected(text)) => {
+            Outcome::DialFailed(DialError::Rejected(text)) => return Err(rejected(&text)),
+            Outcome::DialFailed(DialError::Unresolved(text) | DialError::Other(text)) => {
                 return Err(io::Error::other(text));
             }
             _ => return Err(io::ErrorKind::ConnectionAborted.into()),
@@ -55,8 +57,8 @@ impl LockHost {
         match Reply::parse(line.trim_ascii_end()) {
             _ if line == ACK => Ok(Box::pin(stream)),
             _ if line.is_empty() => Err(io::ErrorKind::ConnectionAborted.into()),
-            Some(Reply::Error { text, .. }) => Err(io::Error::other(text)),
-            _ => Err(io::Error::other("not a fairlock server")),
+            Some(Reply::Error { text, .. }) => Err(rejected(text)),
+            _ => Err(rejected("not a fairlock server")),
         }
     }
 }
@@ -66,7 +68,13 @@ impl Host for LockHost {
         let (host, peer) = (self.clone(), address.to_owned());
         Box::pin(async move {
             host.dial(peer.clone()).await.inspect_err(|error| {
-                log_rate_limited!(clock::time(), warn, peer, %error, "cannot connect to peer");
+                // Each message has its own rate limit, so an outage cannot hide a misconfiguration.
+                let now = clock::time();
+                if error.kind() == io::ErrorKind::InvalidData {
+                    log_rate_limited!(now, error, peer, reason = %error, "peer rejected this node");
+                } else {
+                    log_rate_limited!(now, warn, peer, %error, "cannot connect to peer");
+                }
             })
         })
     }

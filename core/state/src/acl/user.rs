@@ -7,12 +7,12 @@ use blake2::{Blake2s256, Digest};
 use fairlock_protocol::{ClientId, Key, KeyRef, Request};
 use std::num::NonZeroU64;
 
-/// An operation that a user may perform on its keys (Authorization 3).
+/// An operation that a user may perform on its keys (`docs/semantics.md`, Authorization 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     /// Acquire locks, and renew the user's own grants.
     Lock,
-    /// See a key's holder and waiters.
+    /// See a key's holders and waiters, and observe its leader.
     Inspect,
     /// List held keys.
     List,
@@ -104,7 +104,7 @@ impl User {
         self.permissions[permission as usize] && prefixes.is_none_or(|all| all.iter().any(matches))
     }
 
-    /// Checks a request against Authorization 3 to 5. The error is the message for the client.
+    /// Checks that the user may send a request. The error is the message for the client.
     pub(crate) fn authorize(
         &self,
         request: &Request<'_>,
@@ -116,6 +116,7 @@ impl User {
         let can_force = |key| self.can(Permission::ReleaseOthers, key);
         let (allowed, message) = match *request {
             Request::Acquire { key, .. } => (can_lock(key), "no permission to lock this key"),
+            // A retried release no longer owns the key, and must get `stale` rather than `denied`.
             Request::Release { key, token, .. } => (
                 can_force(key) || owns(key, token).unwrap_or_else(|| can_lock(key)),
                 "no permission to release this lock",

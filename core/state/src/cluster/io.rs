@@ -32,8 +32,10 @@ pub enum DialError {
     Refused,
     /// The connection was closed or reset before the handshake completed.
     Aborted,
-    /// The peer did not answer in time, or the network is unreachable.
+    /// The peer did not answer in time.
     TimedOut,
+    /// Any other I/O error, such as a missing route. The peer may be running.
+    Other(String),
     /// The address does not resolve to a fairlock server.
     Unresolved(String),
     /// The peer is running, but the TLS or peer handshake failed.

@@ -225,7 +225,7 @@ impl Link {
                 "connection closed during handshake",
             ),
             DialError::TimedOut => (None, "timed out"),
-            DialError::Unresolved(reason) => (None, reason.as_str()),
+            DialError::Unresolved(reason) | DialError::Other(reason) => (None, reason.as_str()),
             DialError::Rejected(text) => {
                 let (responder, reason) = Responder::split(text).unzip();
                 let reason = reason.unwrap_or(text);
@@ -234,7 +234,10 @@ impl Link {
             }
         };
         self.incoming.extend(event.map(Incoming::Event));
-        let unspecific = matches!(error, DialError::Aborted | DialError::TimedOut);
+        let unspecific = matches!(
+            error,
+            DialError::Aborted | DialError::TimedOut | DialError::Other(_)
+        );
         if self
             .last_error
             .as_ref()
