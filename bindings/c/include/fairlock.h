@@ -376,7 +376,8 @@ typedef struct fairlock_client_options {
    */
   fairlock_log_callback on_log;
   /**
-   * The `data` argument of `on_log`.
+   * The `data` argument of `on_log`. If the client is closed from a callback, `on_log` may still
+   * be running on another thread, and this must stay valid until it returns.
    */
   void *on_log_data;
 } fairlock_client_options;

@@ -73,13 +73,24 @@ impl<T: Send + Default> Monitor<T> {
     }
 }
 
-/// Counts the completion callbacks of a client that have not returned yet.
+/// Counts the callbacks of a client that have not returned yet.
 #[derive(Clone, Default)]
 pub(crate) struct WaitGroup(Arc<Monitor<usize>>);
 
 impl WaitGroup {
     pub(crate) fn wait(&self) {
         drop(self.0.wait_while(|count| *count > 0));
+    }
+
+    /// Invokes a callback now, and counts it until it returns.
+    pub(crate) fn run(&self, callback: impl FnOnce()) {
+        let generation = fork_generation();
+        self.add();
+        invoke(callback);
+        // If the callback forked, the child's count has restarted at zero.
+        if generation == fork_generation() {
+            self.done();
+        }
     }
 
     fn add(&self) {

@@ -1,6 +1,6 @@
 //! The log callback of a client.
 
-use crate::callback::{CallbackGuard, UserData, WaitGroup};
+use crate::callback::{UserData, WaitGroup};
 use crate::types::nul_terminated;
 use fairlock::{ClientBuilder, LogLevel};
 use std::ffi::{c_char, c_void};
@@ -68,11 +68,10 @@ impl Logger {
                 nul_terminated(record.event),
                 nul_terminated(&record.message),
             );
-            let stopped = self.stopped.clone();
-            let log = move |_, ()| {
-                if !stopped.load(SeqCst) {
-                    // SAFETY: `data` is valid until the client is closed. Closing stops the logger
-                    // and then waits for `callbacks`.
+            self.callbacks.run(|| {
+                if !self.stopped.load(SeqCst) {
+                    // SAFETY: `data` is valid as long as `on_log_data` requires. Closing stops the
+                    // logger and then, unless it runs in a callback, waits for `callbacks`.
                     unsafe {
                         callback(
                             data.get(),
@@ -82,8 +81,7 @@ impl Logger {
                         )
                     };
                 }
-            };
-            CallbackGuard::new(&self.callbacks, log).complete(Ok(()));
+            });
         })
     }
 

@@ -82,7 +82,8 @@ pub struct fairlock_client_options {
     /// Receives reconnects, failovers, lost locks and failed releases, until
     /// fairlock_client_close() returns. It also runs in forked children. Default: NULL.
     pub on_log: fairlock_log_callback,
-    /// The `data` argument of `on_log`.
+    /// The `data` argument of `on_log`. If the client is closed from a callback, `on_log` may still
+    /// be running on another thread, and this must stay valid until it returns.
     pub on_log_data: *mut c_void,
 }
 

@@ -93,7 +93,7 @@ class Client {
   async #acquire(key, options, scoped) {
     key = ownedKeys(key)
     const { onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
-    validate.waiting(options ?? {})
+    validate.waitOptions(options ?? {})
     const nativeLock = await call((id) => this.#native.acquire(id, key, options, scoped), signal)
     return new Lock(internal, nativeLock, key, onLost)
   }

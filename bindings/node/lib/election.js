@@ -30,7 +30,7 @@ class Election {
   async campaign(value, options = {}) {
     validate.bytes(value, 'value')
     const { onLost, signal } = validate.options(options, CAMPAIGN_OPTIONS)
-    validate.waiting(options)
+    validate.waitOptions(options)
     const start = (id) => this.#client.campaign(id, this.#key, value, options)
     return new Lock(internal, await call(start, signal), this.#key, onLost)
   }

@@ -24,7 +24,7 @@ let exiting = false
 /** The number of pending calls and running servers that keep the event loop alive. */
 let refCount = 0
 let referenced = false
-/** True from `drain` until the tasks that it resumed have run. */
+/** True from `drain` until the promise continuations that it triggered have run. */
 let inBatch = false
 
 function getQueue() {
@@ -53,7 +53,7 @@ function unrefLoop() {
 }
 
 function updateReference() {
-  // Resumed tasks usually start new calls, so the update waits for the end of the batch.
+  // Continuations usually start new calls, so the update waits for the end of the batch.
   const needed = refCount > 0
   if (inBatch || referenced === needed) return
   referenced = needed

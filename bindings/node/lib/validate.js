@@ -1,7 +1,7 @@
 'use strict'
 
-// Checks argument types and option names; the Rust core checks ranges. Each validator takes a
-// value and the name to use in its error message.
+// Checks argument types and option names; the Rust core checks most ranges. A validator in a schema
+// takes a value and the name to use in its error message.
 
 const { inspect } = require('node:util')
 const { isUint8Array } = require('node:util').types
@@ -74,7 +74,7 @@ function mode(value, name) {
 }
 
 /** Rejects options that ask both to wait and not to wait. */
-function waiting({ blocking, waitMs }) {
+function waitOptions({ blocking, waitMs }) {
   if (blocking === false && waitMs !== undefined) {
     throw rangeError(`waitMs cannot be combined with blocking: false, got ${waitMs}`)
   }
@@ -123,5 +123,5 @@ module.exports = {
   signal,
   string,
   token,
-  waiting,
+  waitOptions,
 }
