@@ -1,6 +1,7 @@
 //! The error type of the client.
 
 use crate::protocol::ErrorCode;
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,32 @@ impl LostReason {
 }
 
 impl fmt::Display for LostReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// How a lock ended. Returned by [`Lock::wait_lost`](crate::Lock::wait_lost).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum LockEnd {
+    /// The application released, dropped or detached the lock.
+    Released,
+    /// The lock was lost.
+    Lost(LostReason),
+}
+
+impl LockEnd {
+    /// Returns `"released"` or the name of the reason, which are the same in every language.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Released => "released",
+            Self::Lost(reason) => reason.as_str(),
+        }
+    }
+}
+
+impl fmt::Display for LockEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
@@ -120,8 +147,15 @@ impl Error {
     /// Returns the key of the failed operation, without the client's namespace.
     ///
     /// This is `None` if the operation has no key or its arguments were invalid.
+    /// Invalid UTF-8 is replaced with U+FFFD.
     #[must_use]
-    pub fn key(&self) -> Option<&[u8]> {
+    pub fn key(&self) -> Option<Cow<'_, str>> {
+        self.key_bytes().map(String::from_utf8_lossy)
+    }
+
+    /// Returns the exact bytes of [`key`](Self::key).
+    #[must_use]
+    pub fn key_bytes(&self) -> Option<&[u8]> {
         self.0.key.as_deref()
     }
 

@@ -11,12 +11,12 @@ mod sys;
 use fairlock_protocol as protocol;
 
 pub use client::{
-    Acquire, Call, CallFuture, CancelHandle, Client, ClientBuilder, DEFAULT_CONNECT_TIMEOUT,
-    DEFAULT_LEASE, Election, FollowRedirects, HeldLock, Holders, IntoServers, KeyState, Leader,
-    Lock, LockPage, LogLevel, LogRecord, Member, Observer, Status, TryAcquire, Waiter, Waiters,
-    blocking,
+    Acquire, Attach, Call, CallFuture, CancelHandle, Client, ClientBuilder,
+    DEFAULT_CONNECT_TIMEOUT, DEFAULT_LEASE, Election, FollowRedirects, HeldLock, Holders,
+    IntoServers, KeyState, Leader, Lock, LockPage, LogLevel, LogRecord, Member, Observer, Status,
+    TryAcquire, Waiter, Waiters, blocking,
 };
-pub use error::{Error, ErrorKind, LostReason};
+pub use error::{Error, ErrorKind, LockEnd, LostReason};
 pub use fence::Fence;
 pub use protocol::{ErrorCode, MemberHealth, MemberRole, Mode, Role, Token};
 #[cfg(feature = "server")]

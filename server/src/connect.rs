@@ -147,9 +147,9 @@ impl AcquireOptions {
             tokens.any(|text| values::token(text) == Ok(holder.token))
         });
         let blocks_us = |holder: &HeldLock| match holder.mode {
-            Mode::Exclusive => true,
             Mode::Shared => !mode.shared,
             Mode::Permit(limit) => enclosing.len() >= limit.get() as usize,
+            _ => true,
         };
         if enclosing.iter().any(blocks_us) {
             let key = text::key(key);

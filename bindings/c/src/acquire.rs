@@ -90,7 +90,7 @@ pub unsafe extern "C" fn fairlock_attach(
             client,
             bytes(key, key_length, "key"),
             options,
-            |client, key, wait| client.attach(key, token).wait(wait),
+            |client, key, wait| client.attach(key, token).into_acquire().wait(wait),
         );
         acquire_blocking(request, lock)
     })

@@ -101,8 +101,8 @@ impl fairlock_result {
 
     fn push_lock(&mut self, lock: HeldLock) {
         let lock = fairlock_held_lock {
-            key: self.store(&lock.key),
-            key_length: lock.key.len(),
+            key: self.store(&lock.key_bytes),
+            key_length: lock.key_bytes.len(),
             token: lock.token.get(),
             remaining_ms: millis(lock.remaining),
             waiters: lock.waiters,
@@ -147,9 +147,9 @@ impl fairlock_result {
 
 fn mode(mode: Mode) -> c_int {
     match mode {
-        Mode::Exclusive => FAIRLOCK_EXCLUSIVE,
         Mode::Shared => FAIRLOCK_SHARED,
         Mode::Permit(_) => FAIRLOCK_PERMIT,
+        _ => FAIRLOCK_EXCLUSIVE,
     }
 }
 

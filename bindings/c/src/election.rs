@@ -47,8 +47,8 @@ impl From<Option<Leader>> for fairlock_leader {
     fn from(leader: Option<Leader>) -> Self {
         leader.map_or_else(Self::default, |leader| Self {
             token: leader.token.get(),
-            value_length: leader.value.len(),
-            value: to_array(&leader.value),
+            value_length: leader.value_bytes.len(),
+            value: to_array(&leader.value_bytes),
             name: to_array(&leader.name.unwrap_or_default()),
         })
     }

@@ -26,7 +26,7 @@ pub struct fairlock_lock {
 impl fairlock_lock {
     pub(crate) fn new(inner: Lock, listener: LossListener, callbacks: WaitGroup) -> Box<Self> {
         Box::new(Self {
-            key: nul_terminated(inner.key()),
+            key: nul_terminated(inner.key_bytes()),
             inner,
             listener,
             callbacks,

@@ -97,7 +97,11 @@ impl Client {
         token: BigInt,
         options: AcquireOptions,
     ) -> Result<()> {
-        let attach = options.apply(self.inner.attach(key_bytes(&key), to_token(&token)?))?;
+        let attach = options.apply(
+            self.inner
+                .attach(key_bytes(&key), to_token(&token)?)
+                .into_acquire(),
+        )?;
         self.queue.submit(id, attach.into(), self.wrap_lock());
         Ok(())
     }

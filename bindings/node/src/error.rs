@@ -68,7 +68,7 @@ impl From<Error> for ErrorInfo {
             code,
             message,
             reason: reason.map(str::to_owned),
-            key: error.key().map(to_owned_key),
+            key: error.key_bytes().map(to_owned_key),
             is_retryable: error.is_retryable(),
         }
     }

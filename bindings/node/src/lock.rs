@@ -60,7 +60,7 @@ impl Lock {
     #[napi(catch_unwind)]
     pub fn lost_error(&self) -> Option<ErrorInfo> {
         let reason = self.inner.lost_reason()?;
-        Some(lost_error(reason, self.inner.key()))
+        Some(lost_error(reason, self.inner.key_bytes()))
     }
 
     /// Returns an error unless the lock is held.
@@ -82,7 +82,7 @@ impl Lock {
     /// Fails with `LockLost` when the lock is lost, or succeeds when it is released or detached.
     #[napi(catch_unwind)]
     pub fn watch(&self, id: CallId) {
-        let key = self.inner.key().to_vec();
+        let key = self.inner.key_bytes().to_vec();
         let mut guard = WatchGuard(Some(self.queue.register(id)));
         self.inner
             .on_lost(move |reason| guard.complete(Err(lost_error(reason, &key))));
@@ -107,11 +107,11 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         if self.inner.is_held() {
-            let key = String::from_utf8_lossy(self.inner.key());
+            let key = String::from_utf8_lossy(self.inner.key_bytes());
             self.queue.log(LogRecord {
                 level: "warn",
                 event: "lock_discarded",
-                key: Some(to_owned_key(self.inner.key())),
+                key: Some(to_owned_key(self.inner.key_bytes())),
                 server: None,
                 message: format!(
                     "lock {key:?} was garbage collected without release() or detach(); it stays held"

@@ -111,7 +111,7 @@ impl From<fairlock::KeyState> for KeyState {
                 mode: Some(lock.mode.as_str()),
                 limit: lock.mode.limit().map(u32::from),
                 holders: lock.holders as f64,
-                value: lock.value.as_deref().map(to_owned_key),
+                value: lock.value_bytes.as_deref().map(to_owned_key),
                 waiters: lock.waiters as f64,
                 token: Some(BigInt::from(lock.token.get())),
                 remaining_ms: Some(to_millis(lock.remaining)),
@@ -126,14 +126,14 @@ impl From<fairlock::KeyState> for KeyState {
 impl From<fairlock::HeldLock> for HeldLock {
     fn from(lock: fairlock::HeldLock) -> Self {
         Self {
-            key: lossy_string(lock.key.clone()),
-            key_bytes: Uint8Array::new(lock.key),
+            key: lossy_string(lock.key_bytes.clone()),
+            key_bytes: Uint8Array::new(lock.key_bytes),
             token: BigInt::from(lock.token.get()),
             remaining_ms: to_millis(lock.remaining),
             mode: lock.mode.as_str(),
             limit: lock.mode.limit().map(u32::from),
             holders: lock.holders as f64,
-            value: lock.value.as_deref().map(to_owned_key),
+            value: lock.value_bytes.as_deref().map(to_owned_key),
             waiters: lock.waiters as f64,
             name: lock.name.map(lossy_string),
             address: lock.address,
@@ -153,7 +153,7 @@ impl From<fairlock::Holders> for Holders {
 impl From<fairlock::Leader> for Leader {
     fn from(leader: fairlock::Leader) -> Self {
         Self {
-            value: to_owned_key(&leader.value),
+            value: to_owned_key(&leader.value_bytes),
             token: leader.token.get().into(),
             name: leader.name.map(lossy_string),
         }

@@ -64,7 +64,7 @@ impl Client {
     }
 
     fn attach(&self, key: &[u8], token: u64, options: AcquireOptions) -> PyResult<Call> {
-        let attach = options.apply(self.0.attach(key, convert::token(token)?))?;
+        let attach = options.apply(self.0.attach(key, convert::token(token)?).into_acquire())?;
         Ok(Call::new(attach.into(), Lock::attached))
     }
 

@@ -58,7 +58,13 @@ pub(crate) fn holders(holders: Holders) -> impl Value {
 }
 
 pub(crate) fn leader(leader: Option<Leader>) -> impl Value {
-    leader.map(|leader| (leader.value, leader.token.get(), client_name(leader.name)))
+    leader.map(|leader| {
+        (
+            leader.value_bytes,
+            leader.token.get(),
+            client_name(leader.name),
+        )
+    })
 }
 
 pub(crate) fn lock_page(page: LockPage) -> impl Value {
@@ -84,7 +90,7 @@ pub(crate) fn status(status: Status) -> impl Value {
 
 fn held_lock(lock: HeldLock) -> impl Value {
     (
-        lock.key,
+        lock.key_bytes,
         lock.token.get(),
         lock.remaining.as_secs_f64(),
         lock.waiters,
@@ -93,7 +99,7 @@ fn held_lock(lock: HeldLock) -> impl Value {
         lock.mode.as_str(),
         lock.mode.limit(),
         lock.holders,
-        lock.value,
+        lock.value_bytes,
     )
 }
 

@@ -26,7 +26,7 @@ pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
     };
     new_exception(py, class, &message, |exception| {
         exception.setattr("is_retryable", error.is_retryable())?;
-        if let Some(key) = error.key() {
+        if let Some(key) = error.key_bytes() {
             match std::str::from_utf8(key) {
                 Ok(text) => exception.setattr("key", text)?,
                 Err(_) => exception.setattr("key", key)?,

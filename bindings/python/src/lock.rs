@@ -140,8 +140,8 @@ impl Lock {
     /// Blocks until the lock is lost. Returns `None` on release or timeout.
     fn wait_lost(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Option<&'static str>> {
         let timeout = timeout.map_or(Ok(Duration::MAX), convert::duration)?;
-        let reason = blocking::run_future(py, self.inner.lost(), timeout)?;
-        Ok(reason.flatten().map(LostReason::as_str))
+        let end = blocking::run_future(py, self.inner.wait_lost().into_future(), timeout)?;
+        Ok(end.and(self.inner.lost_reason()).map(LostReason::as_str))
     }
 
     /// Completes `id` with the reason when the lock is lost, or with `None` when it is released.

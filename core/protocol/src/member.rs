@@ -23,6 +23,7 @@ impl<A: AsRef<str>> MemberChange<A> {
 
 /// A member's role in Raft.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub enum MemberRole {
     /// The active node.
     Leader,
@@ -57,6 +58,7 @@ impl fmt::Display for MemberRole {
 
 /// The state of a member, as seen from the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub enum MemberHealth {
     /// It is close to the end of the log.
     Synced,

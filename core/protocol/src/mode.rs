@@ -20,6 +20,7 @@ use std::num::NonZeroU32;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub enum Mode {
     /// The only holder: a mutex, or the writer of a read-write lock.
     #[default]
@@ -47,6 +48,16 @@ impl Mode {
         match self {
             Mode::Permit(limit) => Some(limit),
             Mode::Exclusive | Mode::Shared => None,
+        }
+    }
+
+    /// Returns how many grants of this mode can hold a key at the same time.
+    #[must_use]
+    pub const fn capacity(self) -> u32 {
+        match self {
+            Mode::Exclusive => 1,
+            Mode::Shared => u32::MAX,
+            Mode::Permit(limit) => limit.get(),
         }
     }
 

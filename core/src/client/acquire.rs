@@ -20,7 +20,7 @@ const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
 
 /// The builder returned by [`Client::acquire`](crate::Client::acquire). Set options, then await it.
 ///
-/// Durations are rounded down to whole milliseconds.
+/// Durations are rounded up to whole milliseconds.
 #[must_use = "the lock is not requested until this is awaited or submitted"]
 pub struct Acquire<T = Lock> {
     handle: Result<Arc<Handle>, Error>,
@@ -40,6 +40,8 @@ pub struct Acquire<T = Lock> {
     on_lost: Option<OnLost>,
     /// Returns `None` if the call must fail because the key is held.
     convert: fn(Option<Lock>) -> Option<T>,
+    /// Disposes of the result of a cancelled call.
+    discard: fn(T),
 }
 
 #[derive(Clone, Debug)]
@@ -71,11 +73,6 @@ impl TryAcquire {
 impl Acquire<Lock> {
     pub(super) fn waiting(handle: Result<Arc<Handle>, Error>, keys: Result<Keys, Error>) -> Self {
         Self::new(handle, keys, Waiting::Wait(Duration::ZERO), |lock| lock)
-    }
-
-    pub(super) fn attach(mut self, token: Token) -> Self {
-        self.attach = Some(token);
-        self
     }
 
     pub(super) fn campaign(mut self) -> Self {
@@ -110,7 +107,8 @@ impl Acquire<Lock> {
     /// # Errors
     ///
     /// The errors of [`Client::acquire`](crate::Client::acquire), the error of `body`, or else
-    /// [`LockLost`](ErrorKind::LockLost) if the lock was lost before `body` finished.
+    /// [`LockLost`](ErrorKind::LockLost) if the lock was lost before `body` finished. `body` does not
+    /// start if the lock is lost by the time that this future is polled.
     ///
     /// # Examples
     ///
@@ -125,6 +123,7 @@ impl Acquire<Lock> {
         body: impl AsyncFnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.scoped().await?;
+        lock.check()?;
         let result = body(&lock).await;
         let finished = lock.finish().await;
         let value = result?;
@@ -156,6 +155,7 @@ impl<T: Send + 'static> Acquire<T> {
             max_hold: None,
             on_lost: None,
             convert,
+            discard: drop,
         }
     }
 
@@ -320,6 +320,7 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
             handle,
             on_lost,
             convert,
+            discard,
             ..
         } = acquire;
         Call::fallible(handle, command, move |outcome, handle| {
@@ -339,6 +340,7 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
             };
             convert(lock).ok_or_else(|| Error::new(ErrorKind::WaitTimeout, "lock is already held"))
         })
+        .with_discard(discard)
     }
 }
 
@@ -363,5 +365,79 @@ impl<T> fmt::Debug for Acquire<T> {
             .field("min_hold", &self.min_hold)
             .field("max_hold", &self.max_hold)
             .finish_non_exhaustive()
+    }
+}
+
+/// The builder returned by [`Client::attach`](crate::Client::attach). Set options, then await it.
+#[derive(Debug)]
+#[must_use = "the lock is not attached until this is awaited or submitted"]
+pub struct Attach(Acquire);
+
+impl Attach {
+    pub(super) fn new(mut acquire: Acquire, token: Token) -> Self {
+        acquire.attach = Some(token);
+        acquire.discard = |lock| lock.discard();
+        Self(acquire)
+    }
+
+    /// Sets the new lease. See [`Acquire::lease`].
+    pub fn lease(self, lease: Duration) -> Self {
+        Self(self.0.lease(lease))
+    }
+
+    /// Renews the lock in the background. See [`Acquire::keep_alive`].
+    pub fn keep_alive(self) -> Self {
+        Self(self.0.keep_alive())
+    }
+
+    /// Stops renewing this long after attaching. See [`Acquire::max_hold`].
+    pub fn max_hold(self, max_hold: Duration) -> Self {
+        Self(self.0.max_hold(max_hold))
+    }
+
+    /// Registers `callback` with [`Lock::on_lost`] as soon as the lock is attached.
+    pub fn on_lost(self, callback: impl FnOnce(LostReason) + Send + 'static) -> Self {
+        Self(self.0.on_lost(callback))
+    }
+
+    /// Attaches the lock, runs `body` to completion and releases the lock.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Client::attach`](crate::Client::attach) and of [`Acquire::run`].
+    pub async fn run<R, E: From<Error>>(
+        self,
+        body: impl AsyncFnOnce(&Lock) -> Result<R, E>,
+    ) -> Result<R, E> {
+        self.0.run(body).await
+    }
+
+    /// Attaches the lock and passes the result to `callback`. See [`Call::submit`].
+    pub fn submit(
+        self,
+        callback: impl FnOnce(Result<Lock, Error>) + Send + 'static,
+    ) -> CancelHandle {
+        Call::from(self).submit(callback)
+    }
+
+    /// Lets a binding apply its options as for an acquire. Those that do not apply fail the call.
+    #[doc(hidden)]
+    pub fn into_acquire(self) -> Acquire {
+        self.0
+    }
+}
+
+impl From<Attach> for Call<Lock> {
+    fn from(attach: Attach) -> Self {
+        attach.0.into()
+    }
+}
+
+impl IntoFuture for Attach {
+    type Output = Result<Lock, Error>;
+    type IntoFuture = CallFuture<Lock>;
+
+    fn into_future(self) -> CallFuture<Lock> {
+        Call::from(self).into_future()
     }
 }

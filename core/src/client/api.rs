@@ -1,6 +1,6 @@
 //! [`Client`] and its builder.
 
-use super::acquire::{Acquire, Keys, TryAcquire};
+use super::acquire::{Acquire, Attach, Keys, TryAcquire};
 use super::call::Call;
 use super::config::{Config, IntoServers, Options};
 use super::election::Election;
@@ -219,8 +219,8 @@ impl Client {
     /// let lock = worker.attach("export", token).keep_alive().await?;
     /// # Ok(()) }
     /// ```
-    pub fn attach(&self, key: impl AsRef<[u8]>, token: Token) -> Acquire {
-        self.acquire(key).attach(token)
+    pub fn attach(&self, key: impl AsRef<[u8]>, token: Token) -> Attach {
+        Attach::new(self.acquire(key), token)
     }
 
     /// Returns whether any client holds `key`. The answer can be out of date when it arrives.
@@ -340,7 +340,7 @@ impl Client {
         Call::new(self.handle(), command, |outcome, handle| match outcome {
             Outcome::Key(mut state) => {
                 if let KeyState::Held(held) = &mut state {
-                    handle.namespace.strip(&mut held.key);
+                    handle.namespace.strip(&mut held.key_bytes);
                 }
                 state
             }
@@ -371,7 +371,7 @@ impl Client {
         Call::new(self.handle(), command, |outcome, handle| match outcome {
             Outcome::Holders(mut holders) => {
                 for held in &mut holders.first {
-                    handle.namespace.strip(&mut held.key);
+                    handle.namespace.strip(&mut held.key_bytes);
                 }
                 holders
             }
@@ -441,7 +441,7 @@ impl Client {
         });
         Call::new(self.handle(), command, |outcome, handle| match outcome {
             Outcome::Locks(mut page) => {
-                let keys = page.locks.iter_mut().map(|held| &mut held.key);
+                let keys = page.locks.iter_mut().map(|held| &mut held.key_bytes);
                 keys.chain(&mut page.next)
                     .for_each(|key| handle.namespace.strip(key));
                 page

@@ -21,11 +21,11 @@
 //! [`InvalidArgument`](crate::ErrorKind::InvalidArgument) instead of deadlocking. A release that
 //! fails this way still proceeds in the background.
 
-use super::acquire::{Acquire, TryAcquire};
-use super::call::{Block, block};
+use super::acquire::{Acquire, Attach, TryAcquire};
+use super::call::{Block, block, block_timeout};
 use super::config::IntoServers;
 use super::types::{Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
-use crate::error::Error;
+use crate::error::{Error, LockEnd};
 use crate::protocol::Token;
 use std::ops::Deref;
 use std::time::Duration;
@@ -121,6 +121,7 @@ impl Client {
         body: impl FnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.acquire_with(key, |acquire| options(acquire).scoped())?;
+        lock.check()?;
         let result = body(&lock);
         let finished = lock.finish();
         let value = result?;
@@ -128,12 +129,21 @@ impl Client {
         Ok(value)
     }
 
-    /// Acquires a lock set with the options that the closure sets.
+    /// Acquires a lock set with a 30 s lease, waiting without limit.
     ///
     /// # Errors
     ///
     /// See [`fairlock::Client::acquire_all`](crate::Client::acquire_all).
-    pub fn acquire_all(
+    pub fn acquire_all(&self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<Lock, Error> {
+        self.acquire_all_with(keys, |options| options)
+    }
+
+    /// Like [`acquire_all`](Self::acquire_all), with the options that the closure sets.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::acquire_all`](crate::Client::acquire_all).
+    pub fn acquire_all_with(
         &self,
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
         options: impl FnOnce(Acquire) -> Acquire,
@@ -141,12 +151,24 @@ impl Client {
         options(self.0.acquire_all(keys)).block().map(Lock)
     }
 
-    /// Acquires a lock set if that needs no waiting.
+    /// Acquires a lock set with a 30 s lease if that needs no waiting.
     ///
     /// # Errors
     ///
     /// See [`fairlock::Client::try_acquire_all`](crate::Client::try_acquire_all).
     pub fn try_acquire_all(
+        &self,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Option<Lock>, Error> {
+        self.try_acquire_all_with(keys, |options| options)
+    }
+
+    /// Like [`try_acquire_all`](Self::try_acquire_all), with the options that the closure sets.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::try_acquire_all`](crate::Client::try_acquire_all).
+    pub fn try_acquire_all_with(
         &self,
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
         options: impl FnOnce(TryAcquire) -> TryAcquire,
@@ -159,16 +181,25 @@ impl Client {
         Election(self.0.election(key))
     }
 
-    /// Takes over a detached lock, with the options that the closure sets.
+    /// Takes over a detached lock, with a new token and a 30 s lease.
     ///
     /// # Errors
     ///
     /// See [`fairlock::Client::attach`](crate::Client::attach).
-    pub fn attach(
+    pub fn attach(&self, key: impl AsRef<[u8]>, token: Token) -> Result<Lock, Error> {
+        self.attach_with(key, token, |options| options)
+    }
+
+    /// Like [`attach`](Self::attach), with the options that the closure sets.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Client::attach`](crate::Client::attach).
+    pub fn attach_with(
         &self,
         key: impl AsRef<[u8]>,
         token: Token,
-        options: impl FnOnce(Acquire) -> Acquire,
+        options: impl FnOnce(Attach) -> Attach,
     ) -> Result<Lock, Error> {
         options(self.0.attach(key, token)).block().map(Lock)
     }
@@ -349,6 +380,32 @@ impl Lock {
         self.0.renew_for(lease).block()
     }
 
+    /// Waits until the lock is no longer held, and returns whether it was lost or released.
+    ///
+    /// Returns `None` if the lock is still held after `timeout`. [`Duration::MAX`] sets no limit.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Lock::wait_lost`](crate::Lock::wait_lost).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # fn example(term: fairlock::blocking::Lock) -> Result<(), fairlock::Error> {
+    /// while term.wait_lost(std::time::Duration::from_secs(1))?.is_none() {
+    ///     println!("still the leader");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn wait_lost(&self, timeout: Duration) -> Result<Option<LockEnd>, Error> {
+        let end = block_timeout(self.0.wait_lost().into_future(), timeout)?;
+        // The lock may have ended while this thread was waking up.
+        match end {
+            None if !self.is_held() => self.0.wait_lost().block().map(Some),
+            end => Ok(end),
+        }
+    }
+
     /// Releases the lock, and fails if it was not held throughout.
     ///
     /// # Errors
@@ -378,12 +435,21 @@ impl Deref for Lock {
 pub struct Election(crate::Election);
 
 impl Election {
-    /// Waits to become the leader, with the options that the closure sets.
+    /// Waits to become the leader, and then publishes `value`.
     ///
     /// # Errors
     ///
     /// See [`fairlock::Election::campaign`](crate::Election::campaign).
-    pub fn campaign(
+    pub fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Lock, Error> {
+        self.campaign_with(value, |options| options)
+    }
+
+    /// Like [`campaign`](Self::campaign), with the options that the closure sets.
+    ///
+    /// # Errors
+    ///
+    /// See [`fairlock::Election::campaign`](crate::Election::campaign).
+    pub fn campaign_with(
         &self,
         value: impl AsRef<[u8]>,
         options: impl FnOnce(Acquire) -> Acquire,

@@ -3,7 +3,7 @@
 use super::handle::Handle;
 use super::session::{CallId, Command, Outcome};
 use super::{callback, runtime};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::protocol::Key;
 use crate::sys::fork;
 use futures_channel::oneshot;
@@ -11,7 +11,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// An operation that has not started yet. Await it, or [`submit`](Self::submit) it with a callback.
 ///
@@ -24,6 +24,8 @@ pub struct Call<T> {
     /// The key to report in errors that have none.
     key: Option<Key>,
     convert: Convert<T>,
+    /// Disposes of a result that arrives too late for a cancelled future.
+    discard: fn(T),
 }
 
 type Convert<T> = Box<dyn FnOnce(Outcome, &Arc<Handle>) -> Result<T, Error> + Send>;
@@ -48,11 +50,17 @@ impl<T: Send + 'static> Call<T> {
             key: command.as_ref().ok().and_then(Command::key).cloned(),
             request: command.and_then(|command| Ok((handle?, command))),
             convert: Box::new(convert),
+            discard: drop,
         }
     }
 
     pub(super) fn with_key(mut self, key: Key) -> Self {
         self.key = Some(key);
+        self
+    }
+
+    pub(super) fn with_discard(mut self, discard: fn(T)) -> Self {
+        self.discard = discard;
         self
     }
 
@@ -81,7 +89,7 @@ impl<T: Send + 'static> Call<T> {
                 let convert = move |result: Result<Outcome, Error>| {
                     let result = result.and_then(|outcome| (self.convert)(outcome, &owner));
                     result.map_err(|error| {
-                        let key = error.key().map(<[u8]>::to_vec);
+                        let key = error.key_bytes().map(<[u8]>::to_vec);
                         let Some(mut key) = key.or(self.key.map(|key| key.decode())) else {
                             return error;
                         };
@@ -111,6 +119,7 @@ impl<T: Send + 'static> IntoFuture for Call<T> {
     fn into_future(self) -> CallFuture<T> {
         let (sender, receiver) = oneshot::channel();
         CallFuture {
+            discard: self.discard,
             unstarted: Some((self, sender)),
             receiver,
             cancel: CancelHandle(None),
@@ -146,6 +155,7 @@ pub struct CallFuture<T> {
     unstarted: Option<(Call<T>, ResultSender<T>)>,
     receiver: oneshot::Receiver<Result<T, Error>>,
     cancel: CancelHandle,
+    discard: fn(T),
     fork_generation: u32,
 }
 
@@ -154,8 +164,12 @@ impl<T: Send + 'static> Future for CallFuture<T> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         if let Some((call, sender)) = self.unstarted.take() {
-            // If the future is gone by then, the result is dropped, which releases a granted lock.
-            self.cancel = call.start(|result| drop(sender.send(result)));
+            let discard = self.discard;
+            self.cancel = call.start(move |result| {
+                if let Err(Ok(unwanted)) = sender.send(result) {
+                    discard(unwanted);
+                }
+            });
         }
         if self.fork_generation != fork::generation() {
             return Poll::Ready(Err(Error::forked()));
@@ -169,6 +183,10 @@ impl<T: Send + 'static> Future for CallFuture<T> {
 impl<T> Drop for CallFuture<T> {
     fn drop(&mut self) {
         self.cancel.cancel();
+        self.receiver.close();
+        if let Ok(Some(Ok(unwanted))) = self.receiver.try_recv() {
+            (self.discard)(unwanted);
+        }
     }
 }
 
@@ -199,6 +217,21 @@ pub(super) fn block<T>(future: impl Future<Output = Result<T, Error>>) -> Result
         parker.park();
         true
     })
+}
+
+/// Blocks until `future` completes, or cancels it after `timeout` and returns `None`.
+pub(super) fn block_timeout<T>(
+    future: impl Future<Output = Result<T, Error>>,
+    timeout: Duration,
+) -> Result<Option<T>, Error> {
+    let started = Instant::now();
+    let result = block_on(future, |parker| {
+        parker.park_timeout(timeout.saturating_sub(started.elapsed()))
+    });
+    match result {
+        Err(error) if *error.kind() == ErrorKind::Cancelled => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Polls `future` until it completes or `park` returns false.

@@ -11,8 +11,8 @@ use crate::protocol::{Key, Token};
 /// A leader election, created by [`Client::election`].
 ///
 /// The leader is the holder of an exclusive lock, and the other candidates wait in its queue. A
-/// leader can be deposed like any holder, so it must watch [`Lock::lost`](crate::Lock::lost) and
-/// fence its writes. See "Elections" under "Clients" in `docs/semantics.md`.
+/// leader can be deposed like any holder, so it must watch [`Lock::wait_lost`](crate::Lock::wait_lost)
+/// and fence its writes. See "Elections" under "Clients" in `docs/semantics.md`.
 ///
 /// ```
 /// # async fn schedule_jobs() {}
@@ -20,7 +20,7 @@ use crate::protocol::{Key, Token};
 /// let term = client.election("scheduler").campaign("10.0.0.5:80").await?;
 /// tokio::select! {
 ///     () = schedule_jobs() => {}
-///     _ = term.lost() => eprintln!("no longer the leader"),
+///     _ = term.wait_lost() => eprintln!("no longer the leader"),
 /// }
 /// term.resign().await?;
 /// # Ok(()) }

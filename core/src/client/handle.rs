@@ -10,7 +10,6 @@ use crate::protocol::ClientId;
 use crate::sys::clock;
 use std::io;
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// With at most this many operations in flight, a caller writes its own request, which saves a
 /// thread switch. With more, the driver writes, which batches the requests.
@@ -75,19 +74,11 @@ impl Handle {
             if let Some(reason) = state.session.lock_status(lock, now).lost {
                 state.defer(move || on_lost(reason));
             } else if let Some(watchers) = state.watchers(lock) {
-                watchers.callbacks.push(on_lost);
+                watchers.push(on_lost);
             } else {
                 state.defer(move || drop(on_lost));
             }
         });
-    }
-
-    /// Returns a channel that closes when the lock is lost or released, unless it already is.
-    pub(super) fn watch_lock(&self, lock: LockId) -> Option<watch::Receiver<()>> {
-        self.shared.with(|state, _| {
-            let ended = state.watchers(lock)?.ended.get_or_insert_default();
-            Some(ended.subscribe())
-        })?
     }
 
     pub(super) fn drop_lock(&self, lock: LockId) {
@@ -101,6 +92,14 @@ impl Handle {
             if status.held || state.session.in_flight() != in_flight {
                 state.flush(now);
             }
+        });
+    }
+
+    pub(super) fn discard_lock(&self, lock: LockId) {
+        self.shared.with(|state, now| {
+            state.unwatch(lock);
+            state.session.discard_lock(lock, now);
+            state.flush(now);
         });
     }
 

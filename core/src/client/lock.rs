@@ -4,8 +4,9 @@ use super::call::Call;
 use super::handle::Handle;
 use super::session::{Command, LockId, LockStatus, Outcome};
 use super::validate;
-use crate::error::{Error, LostReason};
+use crate::error::{Error, LockEnd, LostReason};
 use crate::protocol::{Key, Token};
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,8 +82,16 @@ impl Lock {
     }
 
     /// Returns the locked key, without the client's namespace. For a set, this is the first key.
+    ///
+    /// Invalid UTF-8 is replaced with U+FFFD.
     #[must_use]
-    pub fn key(&self) -> &[u8] {
+    pub fn key(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(self.key_bytes())
+    }
+
+    /// Returns the exact bytes of [`key`](Self::key).
+    #[must_use]
+    pub fn key_bytes(&self) -> &[u8] {
         &self.0.key
     }
 
@@ -95,7 +104,7 @@ impl Lock {
     /// Returns each key of a set with its fencing token, in key order. A single lock has one.
     pub fn tokens(&self) -> impl Iterator<Item = (&[u8], Token)> {
         let others = self.0.others.iter().map(|(key, token)| (&key[..], *token));
-        std::iter::once((self.key(), self.token())).chain(others)
+        std::iter::once((self.key_bytes(), self.token())).chain(others)
     }
 
     /// Returns the fencing token of `key`, or `None` if the lock does not cover it.
@@ -154,7 +163,7 @@ impl Lock {
             None if self.0.handle.is_inherited() => Error::forked(),
             None => Error::invalid_argument("lock was released or detached"),
         };
-        Err(error.with_key(self.key()))
+        Err(error.with_key(self.key_bytes()))
     }
 
     /// Renews the lease for its full length.
@@ -264,26 +273,36 @@ impl Lock {
         self.call(Ok(Command::FinishLock { lock: self.0.id }), drop)
     }
 
-    /// Waits until the lock is lost and returns the reason, or `None` if it is released instead.
+    /// Waits until the lock is no longer held, and returns whether it was lost or released.
     ///
-    /// This method is cancel safe.
+    /// Cancelling the call does not affect the lock. See "Leases" in `docs/semantics.md`.
+    ///
+    /// # Errors
+    ///
+    /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
     ///
     /// # Examples
     ///
     /// ```
     /// # async fn work() {}
-    /// # async fn example(lock: fairlock::Lock) {
+    /// # async fn example(lock: fairlock::Lock) -> Result<(), fairlock::Error> {
     /// tokio::select! {
     ///     () = work() => {}
-    ///     Some(reason) = lock.lost() => eprintln!("lock lost: {reason}"),
+    ///     end = lock.wait_lost() => eprintln!("no longer holding the lock: {}", end?),
     /// }
-    /// # }
+    /// # Ok(()) }
     /// ```
-    pub async fn lost(&self) -> Option<LostReason> {
-        if let Some(mut ended) = self.0.handle.watch_lock(self.0.id) {
-            let _ = ended.changed().await;
-        }
-        self.lost_reason()
+    pub fn wait_lost(&self) -> Call<LockEnd> {
+        // Unlike other calls, this one must not keep the lock alive, or it would wait for itself.
+        let command = Ok(Command::WaitLost { lock: self.0.id });
+        Call::new(
+            Ok(self.0.handle.clone()),
+            command,
+            |outcome, _| match outcome {
+                Outcome::Ended(end) => end,
+                other => unreachable!("wait_lost returned {other:?}"),
+            },
+        )
     }
 
     /// Calls `callback` once when the lock is lost, or immediately if it already is.
@@ -322,6 +341,12 @@ impl Lock {
         self.0.token
     }
 
+    /// Disposes of a lock that the caller never received, because its call was cancelled.
+    #[doc(hidden)]
+    pub fn discard(&self) {
+        self.0.handle.discard_lock(self.0.id);
+    }
+
     fn status(&self) -> LockStatus {
         self.0.handle.lock_status(self.0.id)
     }
@@ -343,7 +368,7 @@ impl Lock {
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lock")
-            .field("key", &String::from_utf8_lossy(&self.0.key))
+            .field("key", &self.key())
             .field("token", &self.0.token)
             .finish_non_exhaustive()
     }

@@ -39,7 +39,7 @@ mod election;
 
 pub mod blocking;
 
-pub use acquire::{Acquire, DEFAULT_LEASE, TryAcquire};
+pub use acquire::{Acquire, Attach, DEFAULT_LEASE, TryAcquire};
 pub use api::{Client, ClientBuilder};
 pub use call::{Call, CallFuture, CancelHandle};
 pub use config::{DEFAULT_CONNECT_TIMEOUT, IntoServers};

@@ -18,7 +18,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::{io, mem};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::watch;
 
 /// The driver's longest sleep while locks are held. Tokio's timers stop during system suspend, so
 /// this bounds how late an expired lease is reported after resuming.
@@ -68,14 +67,6 @@ impl Shared {
     }
 }
 
-/// The listeners for the loss of one lock.
-#[derive(Default)]
-pub(super) struct Watchers {
-    pub(super) callbacks: Vec<OnLost>,
-    /// Never sends. Receivers are woken when it is dropped.
-    pub(super) ended: Option<watch::Sender<()>>,
-}
-
 pub(super) struct State {
     pub(super) session: Session,
     dialer: Arc<Dialer>,
@@ -84,8 +75,8 @@ pub(super) struct State {
     dials: BTreeMap<ConnectionId, Dial>,
     transports: BTreeMap<ConnectionId, Box<dyn Transport>>,
     completions: HashMap<CallId, Completion>,
-    /// One entry per held lock.
-    watchers: HashMap<LockId, Watchers>,
+    /// The loss callbacks of each held lock.
+    watchers: HashMap<LockId, Vec<OnLost>>,
     /// Application code to run once the mutex is unlocked.
     deferred: Vec<Action>,
     driver: Waker,
@@ -136,7 +127,7 @@ impl State {
     }
 
     /// Returns a lock's listeners, or `None` if it is no longer held.
-    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Watchers> {
+    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Vec<OnLost>> {
         self.watchers.get_mut(&lock)
     }
 
@@ -270,16 +261,14 @@ impl State {
             }
             Event::Completed { call, result } => {
                 if let Ok(Outcome::Acquired { lock, .. }) = result {
-                    self.watchers.insert(lock, Watchers::default());
+                    self.watchers.insert(lock, Vec::new());
                 }
                 if let Some(complete) = self.completions.remove(&call) {
                     self.defer(move || complete(result));
                 }
             }
             Event::Lost { lock, reason } => {
-                let Watchers { callbacks, ended } = self.watchers.remove(&lock).unwrap_or_default();
-                self.defer(move || drop(ended));
-                for on_lost in callbacks {
+                for on_lost in self.watchers.remove(&lock).unwrap_or_default() {
                     self.defer(move || callback::dispatch(move || on_lost(reason)));
                 }
             }

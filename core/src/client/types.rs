@@ -1,6 +1,7 @@
 //! Plain data types of the public API.
 
 use crate::protocol::{MemberHealth, MemberRole, Mode, Role, Token};
+use std::borrow::Cow;
 use std::time::Duration;
 
 /// Which redirects to the active node a client follows.
@@ -18,16 +19,16 @@ pub enum FollowRedirects {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct HeldLock {
-    /// The locked key.
-    pub key: Vec<u8>,
+    /// The locked key. [`key`](Self::key) returns it as text.
+    pub key_bytes: Vec<u8>,
     /// The holder's fencing token.
     pub token: Token,
     /// The mode of the grant.
     pub mode: Mode,
     /// The number of holders of the key. [`Client::holders`](crate::Client::holders) lists them.
     pub holders: u64,
-    /// The value that the holder published.
-    pub value: Option<Vec<u8>>,
+    /// The value that the holder published. [`value`](Self::value) returns it as text.
+    pub value_bytes: Option<Vec<u8>>,
     /// The time until the lease expires.
     pub remaining: Duration,
     /// The number of requests queued for the key.
@@ -36,6 +37,20 @@ pub struct HeldLock {
     pub name: Option<Vec<u8>>,
     /// The holder's `ip:port`, as seen by the server.
     pub address: String,
+}
+
+impl HeldLock {
+    /// Returns the locked key. Invalid UTF-8 is replaced with U+FFFD.
+    #[must_use]
+    pub fn key(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.key_bytes)
+    }
+
+    /// Returns the value that the holder published. Invalid UTF-8 is replaced with U+FFFD.
+    #[must_use]
+    pub fn value(&self) -> Option<Cow<'_, str>> {
+        self.value_bytes.as_deref().map(String::from_utf8_lossy)
+    }
 }
 
 /// The result of [`Client::inspect`](crate::Client::inspect).
@@ -66,12 +81,20 @@ pub struct Holders {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Leader {
-    /// The value that the leader campaigned with.
-    pub value: Vec<u8>,
+    /// The value that the leader campaigned with. [`value`](Self::value) returns it as text.
+    pub value_bytes: Vec<u8>,
     /// The fencing token of this leadership.
     pub token: Token,
     /// The leader's client name, if it sent one.
     pub name: Option<Vec<u8>>,
+}
+
+impl Leader {
+    /// Returns the value that the leader campaigned with. Invalid UTF-8 is replaced with U+FFFD.
+    #[must_use]
+    pub fn value(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.value_bytes)
+    }
 }
 
 /// A queued acquire request.

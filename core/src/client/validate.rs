@@ -4,10 +4,10 @@ use crate::error::Error;
 use crate::protocol::{Millis, Value, Wait, limits};
 use std::time::{Duration, Instant};
 
-/// Rounds down to whole milliseconds. `option` names the argument in the error.
+/// Rounds up to whole milliseconds. `option` names the argument in the error.
 pub(super) fn duration(option: &'static str, value: Duration) -> Result<Millis, Error> {
-    match u64::try_from(value.as_millis()) {
-        Ok(millis @ limits::TIME_MIN_MS..=limits::TIME_MAX_MS) => Ok(Millis(millis)),
+    match Millis::at_least(value) {
+        millis @ Millis(limits::TIME_MIN_MS..=limits::TIME_MAX_MS) => Ok(millis),
         _ => Err(Error::invalid_duration(
             option,
             value,
@@ -25,11 +25,10 @@ pub(super) fn wait(value: Duration) -> Result<Wait, Error> {
     })
 }
 
-/// Rounds up, so that the wait does not end before the deadline.
 pub(super) fn deadline(deadline: Instant) -> Result<Wait, Error> {
     match deadline.saturating_duration_since(Instant::now()) {
         Duration::ZERO => Ok(Wait::No),
-        remaining => duration("deadline", Millis::at_least(remaining).duration()).map(Wait::For),
+        remaining => duration("deadline", remaining).map(Wait::For),
     }
 }
 

@@ -21,7 +21,7 @@ fn scope_reports_loss_unless_body_fails() {
         }))
     };
     let error = run(Ok(())).unwrap_err();
-    assert_eq!((error.kind(), error.key()), (&TAKEN, Some(&b"k"[..])));
+    assert_eq!((error.kind(), error.key_bytes()), (&TAKEN, Some(&b"k"[..])));
     let failure = Error::new(ErrorKind::StaleToken, "body");
     assert_eq!(run(Err(failure.clone())), Err(failure));
     assert_eq!(client.force_release("k").block(), Ok(false));
@@ -93,19 +93,22 @@ fn namespace_is_hidden_from_results() {
         .unwrap();
     let _others = ["k", "app:"].map(|key| plain.acquire(key).block().unwrap());
     let lock = client.acquire("k").block().unwrap();
-    assert_eq!(lock.key(), b"k");
+    assert_eq!(lock.key_bytes(), b"k");
 
     let mut page = client.locks("", None, 1).block().unwrap();
     let mut keys = Vec::new();
     while let Some(after) = page.next {
-        keys.push(page.locks[0].key.clone());
+        keys.push(page.locks[0].key_bytes.clone());
         page = client.locks("", Some(&after), 1).block().unwrap();
     }
     keys.sort();
     assert_eq!(keys, [&b""[..], b"k"]);
 
     assert_eq!(plain.force_release("app:k").block(), Ok(true));
-    assert_eq!(lock.renew().block().unwrap_err().key(), Some(&b"k"[..]));
+    assert_eq!(
+        lock.renew().block().unwrap_err().key_bytes(),
+        Some(&b"k"[..])
+    );
     assert_eq!(logged_keys.recv_timeout(TIMEOUT).unwrap(), b"k");
     for key in [&b""[..], &[b'x'; 509]] {
         let error = client.acquire(key).block().unwrap_err();

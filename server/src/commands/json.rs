@@ -49,7 +49,7 @@ pub(super) struct Lock {
 impl From<&HeldLock> for Lock {
     fn from(lock: &HeldLock) -> Lock {
         Lock {
-            key: lock.key.as_slice().into(),
+            key: lock.key_bytes.as_slice().into(),
             token: lock.token.to_string(),
             remaining: seconds(lock.remaining),
             waiters: lock.waiters,
@@ -58,7 +58,7 @@ impl From<&HeldLock> for Lock {
             mode: lock.mode.as_str(),
             limit: lock.mode.limit().map(u32::from),
             holder_count: lock.holders,
-            value: text(lock.value.as_deref()),
+            value: text(lock.value_bytes.as_deref()),
         }
     }
 }
@@ -95,7 +95,7 @@ pub(super) struct Leader {
 impl From<&fairlock::Leader> for Leader {
     fn from(leader: &fairlock::Leader) -> Leader {
         Leader {
-            value: text(Some(&leader.value)),
+            value: text(Some(&leader.value_bytes)),
             token: leader.token.to_string(),
             name: text(leader.name.as_deref()),
         }
@@ -249,7 +249,7 @@ mod tests {
             encode(&held),
             r#"{"key":"café bar","token":"123695058124800001","remaining":1.5,"waiters":2,"name":null,"address":"127.0.0.1:5","mode":"exclusive","holder_count":1}"#
         );
-        held.key = vec![0xff, 0];
+        held.key_bytes = vec![0xff, 0];
         assert!(encode(&held).starts_with(r#"{"key":null,"key_hex":"ff00","token":"#));
     }
 }

@@ -71,7 +71,7 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
                     text::name(lock.name.as_deref()),
                     text::escape(lock.address.as_bytes())
                 )?;
-                if let Some(value) = &lock.value {
+                if let Some(value) = &lock.value_bytes {
                     writeln!(out, "value    {}", text::line(value))?;
                 }
             }
@@ -97,8 +97,8 @@ pub(crate) fn leader(Leader { query, watch }: &Leader) -> Result<u8, Failure> {
         let leader = leader?;
         match &leader {
             _ if query.json => json::print(&mut out, &leader.as_ref().map(json::Leader::from))?,
-            Some(leader) if leader.value.is_empty() => writeln!(out, "-")?,
-            Some(leader) => writeln!(out, "{}", text::line(&leader.value))?,
+            Some(leader) if leader.value_bytes.is_empty() => writeln!(out, "-")?,
+            Some(leader) => writeln!(out, "{}", text::line(&leader.value_bytes))?,
             None if *watch => writeln!(out)?,
             None => exit::report(format_args!(
                 "{} has no leader",
@@ -240,7 +240,7 @@ impl Printer {
                 describe_mode(lock),
                 text::escape(lock.address.as_bytes()),
                 text::name(lock.name.as_deref()),
-                text::key(&lock.key),
+                text::key(&lock.key_bytes),
             ]),
         }
         Ok(())

@@ -172,7 +172,7 @@ impl Context {
         let (client, key) = (self.client(), command.key());
         let mut acquire = match command.verb {
             "acquire_all" => client.acquire_all(command.arguments[0].split(',').map(decode)),
-            "attach" => client.attach(key, command.token()),
+            "attach" => client.attach(key, command.token()).into_acquire(),
             "campaign" => client.election(key).campaign(decode(command.arguments[1])),
             "enter_scope" => client.acquire(key).scoped(),
             _ => client.acquire(key),
@@ -268,7 +268,7 @@ impl Context {
         let (locks, op) = (self.locks.clone(), op.to_owned());
         move |lock| match lock {
             Some(lock) => {
-                let text = format!("granted {} {}", encode(lock.key()), lock.token());
+                let text = format!("granted {} {}", encode(lock.key_bytes()), lock.token());
                 let mut locks = locks.lock().expect("mutex poisoned");
                 locks.insert(op, Arc::new(lock));
                 text
@@ -348,7 +348,7 @@ fn format_check(result: Result<(), Error>) -> String {
 
 fn format_leader(leader: Option<Leader>) -> String {
     match leader {
-        Some(leader) => format!("leader {} {}", leader.token, encode(&leader.value)),
+        Some(leader) => format!("leader {} {}", leader.token, encode(&leader.value_bytes)),
         None => "leader none".to_owned(),
     }
 }

@@ -439,11 +439,7 @@ fn check_exclusion(engine: &Engine, now: Time, key: &Key) {
     let holders = engine.table().holders(now, key.as_ref(), None);
     let modes: Vec<_> = holders.map(|row| row.mode).collect();
     assert!(modes.iter().all(|&mode| mode == modes[0]), "{modes:?}");
-    match modes[0] {
-        Mode::Exclusive => assert_eq!(modes.len(), 1),
-        Mode::Shared => {}
-        Mode::Permit(limit) => assert!(modes.len() <= limit.get() as usize),
-    }
+    assert!(modes.len() <= modes[0].capacity() as usize);
 }
 
 fn term(number: u32, first_counter: u32) -> Term {

@@ -328,9 +328,9 @@ impl Model {
             .filter(|r| r.key == request.key);
         let count = earlier.clone().count() as u32;
         let fits = match request.mode {
-            Mode::Exclusive => count == 0,
             Mode::Shared => earlier.clone().all(|r| r.mode == Mode::Shared),
             Mode::Permit(limit) => count < limit.get(),
+            _ => count == 0,
         };
         fits && count < self.config.max_holders_per_key
             && earlier.clone().all(|r| r.token.is_some())

@@ -2,10 +2,10 @@
 
 use super::lease::Lease;
 use super::time::{Micros, Timers, micros};
-use super::types::{AcquireOptions, LockId, LockStatus, OperationId};
-use crate::error::LostReason;
+use super::types::{AcquireOptions, CallId, Event, LockId, LockStatus, OperationId, Outcome};
+use crate::error::{Error, LockEnd, LostReason};
 use crate::protocol::{Key, Tag, Token};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +57,8 @@ pub(super) struct Lock {
     pub(super) has_handle: bool,
     /// Whether the application has asked to release the lock.
     pub(super) release_called: bool,
+    /// The calls that wait for the lock to end.
+    waits: Vec<CallId>,
     /// When automatic renewal stops. `None` if it is disabled.
     renew_until: Option<Micros>,
     /// Whether a release that failed may nevertheless have reached a server.
@@ -87,6 +89,7 @@ impl Lock {
             verification: None,
             has_handle: true,
             release_called: false,
+            waits: Vec::new(),
             renew_until: options.keep_alive.then_some(hold_until),
             maybe_released: false,
         }
@@ -137,6 +140,15 @@ impl Lock {
         self.maybe_released |= maybe_released;
     }
 
+    /// Returns how the lock ended, or `None` while it is held.
+    fn end(&self) -> Option<LockEnd> {
+        match self.state {
+            LockState::Held => None,
+            LockState::Lost { reason, .. } => Some(LockEnd::Lost(reason)),
+            _ => Some(LockEnd::Released),
+        }
+    }
+
     fn deadline(&self) -> Option<Micros> {
         if self.state != LockState::Held {
             return None;
@@ -159,6 +171,10 @@ pub(super) struct Locks {
     /// Detached grants that a node may still send in reply to an earlier attempt.
     detached: BTreeSet<Token>,
     timers: Timers<LockId>,
+    /// The lock that each pending wait belongs to.
+    waits: BTreeMap<CallId, LockId>,
+    /// The results of waits that have ended.
+    events: VecDeque<Event>,
     last_id: u64,
 }
 
@@ -219,9 +235,13 @@ impl Locks {
     ) -> Option<T> {
         let lock = self.locks.get_mut(&id)?;
         let result = modify(lock);
-        if lock.has_handle || lock.state == LockState::Releasing {
-            self.timers.set(id, lock.deadline());
-        } else {
+        let keep = lock.has_handle || lock.state == LockState::Releasing;
+        self.timers.set(id, lock.deadline());
+        if let Some(end) = lock.end() {
+            let waits = std::mem::take(&mut lock.waits);
+            self.end_waits(waits, end);
+        }
+        if !keep {
             self.remove(id);
         }
         Some(result)
@@ -243,7 +263,37 @@ impl Locks {
         if let Some(lock) = self.locks.remove(&id) {
             self.tokens.remove(&(lock.token, id));
             self.timers.set(id, None);
+            self.end_waits(lock.waits, LockEnd::Released);
         }
+    }
+
+    /// Completes `call` once the lock is no longer held. An unknown lock was dropped or detached.
+    pub(super) fn wait(&mut self, id: LockId, call: CallId) {
+        self.waits.insert(call, id);
+        if self.update(id, |lock| lock.waits.push(call)).is_none() {
+            self.end_waits([call], LockEnd::Released);
+        }
+    }
+
+    /// Fails `call` if it is a pending wait.
+    pub(super) fn cancel_wait(&mut self, call: CallId) {
+        if let Some(id) = self.waits.remove(&call) {
+            self.update(id, |lock| lock.waits.retain(|wait| *wait != call));
+            let result = Err(Error::cancelled());
+            self.events.push_back(Event::Completed { call, result });
+        }
+    }
+
+    fn end_waits(&mut self, calls: impl IntoIterator<Item = CallId>, end: LockEnd) {
+        for call in calls {
+            self.waits.remove(&call);
+            let result = Ok(Outcome::Ended(end));
+            self.events.push_back(Event::Completed { call, result });
+        }
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Micros> {

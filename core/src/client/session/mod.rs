@@ -125,7 +125,8 @@ impl Session {
     /// An acquire is withdrawn from the server. A release continues in the background, and `Close`
     /// cannot be cancelled.
     pub fn cancel(&mut self, call: CallId, now: Micros) {
-        for part in self.context(now).joins.parts(call) {
+        self.context(now).locks.cancel_wait(call);
+        for part in self.cx.joins.parts(call) {
             self.cx.dispatch(part.0, Input::Abort(Error::cancelled()));
         }
         self.finish_if_done();
@@ -160,6 +161,15 @@ impl Session {
             cx.check_expiry(lock);
             cx.stop_renewals(lock, Error::cancelled);
             cx.locks.detach(lock);
+        }
+    }
+
+    /// Disposes of a lock that the caller never received. It is released unless it was attached,
+    /// because only its previous holder knows whether the work under it has ended.
+    pub fn discard_lock(&mut self, lock: LockId, now: Micros) {
+        match self.cx.locks.get(lock) {
+            Some(held) if held.cancel_tag.is_none() => self.detach_lock(lock, now),
+            _ => self.drop_lock(lock, now),
         }
     }
 
@@ -249,6 +259,7 @@ impl Session {
             .pool
             .poll_event()
             .or_else(|| self.cx.events.pop_front())
+            .or_else(|| self.cx.locks.poll_event())
     }
 
     /// Returns the unsent bytes of an open connection. The driver removes what it has written.
@@ -281,7 +292,7 @@ impl Session {
 
     fn admit(&self, command: &Command) -> Result<(), Error> {
         match command {
-            Command::Close | Command::FinishLock { .. } => Ok(()),
+            Command::Close | Command::FinishLock { .. } | Command::WaitLost { .. } => Ok(()),
             Command::ReleaseLock { lock } if self.cx.locks.is_lost_or_released(*lock) => Ok(()),
             _ if !matches!(self.lifecycle, Lifecycle::Open) => Err(Error::closed()),
             Command::ReleaseLock { .. } | Command::Release { .. } => Ok(()),
@@ -317,6 +328,12 @@ impl Session {
             Command::AcquireAll { keys, options } => Acquire::start(keys, options, retry, call, cx),
             Command::ReleaseLock { lock } => Release::explicit(lock, call, cx),
             Command::FinishLock { lock } => Release::end_scope(lock, call, cx),
+            Command::WaitLost { lock } => {
+                cx.locks
+                    .members(lock)
+                    .for_each(|lock| cx.check_expiry(lock));
+                cx.locks.wait(lock, call);
+            }
             Command::Attach {
                 key,
                 token,

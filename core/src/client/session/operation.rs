@@ -157,7 +157,7 @@ impl Context {
         exchange.state = RouteState::Finished;
         if let Some(call) = exchange.call.take() {
             let result = result.map_err(|error| match exchange.key() {
-                Some(key) if error.key().is_none() => error.with_key(key.decode()),
+                Some(key) if error.key_bytes().is_none() => error.with_key(key.decode()),
                 _ => error,
             });
             self.complete(call, result);

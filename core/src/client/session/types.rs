@@ -4,7 +4,7 @@ use crate::client::log::LogRecord;
 use crate::client::types::{
     FollowRedirects, Holders, KeyState, Leader, LockPage, Member, Status, Waiters,
 };
-use crate::error::{Error, LostReason};
+use crate::error::{Error, LockEnd, LostReason};
 use crate::net::Address;
 use crate::protocol::{ClientId, Key, MemberChange, Millis, Mode, Token, Value, Wait};
 use std::time::Duration;
@@ -96,6 +96,8 @@ pub enum Command {
     ReleaseLock { lock: LockId },
     /// Renews a lock of this session, by default for its current lease: `Done`.
     RenewLock { lock: LockId, lease: Option<Millis> },
+    /// Waits until a lock of this session is no longer held: `Ended`.
+    WaitLost { lock: LockId },
     /// Releases any lock by token: `Confirmed` or `Stale`.
     Release { key: Key, token: Token },
     /// Releases the current grants of a key, ignoring minimum holds: `Confirmed` or `Stale`.
@@ -180,6 +182,8 @@ pub enum Outcome {
     Confirmed,
     /// The token did not hold the key.
     Stale,
+    /// The lock is no longer held.
+    Ended(LockEnd),
     /// The state of a key.
     Key(KeyState),
     /// The head of a key's queue.

@@ -21,9 +21,9 @@ impl HolderCounts {
 
     pub(super) fn of(&mut self, mode: Mode) -> &mut u64 {
         match mode {
-            Mode::Exclusive => &mut self.exclusive,
             Mode::Shared => &mut self.shared,
             Mode::Permit(_) => &mut self.permit,
+            _ => &mut self.exclusive,
         }
     }
 }

@@ -17,7 +17,7 @@ async fn lead(name: &str, lock: Lock, work_time: Duration) -> Result<(), Error> 
     let work = tokio::time::sleep(work_time);
     tokio::select! {
         () = work => println!("{name} steps down"),
-        _ = lock.lost() => println!("{name} lost the lock"),
+        _ = lock.wait_lost() => println!("{name} lost the lock"),
     }
     lock.resign().await?;
     Ok(())

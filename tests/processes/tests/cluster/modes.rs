@@ -34,7 +34,7 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
     let election = client.election("scheduler");
     let mut term = election.campaign("first").lease(LEASE).block()?;
     let leaders = observe(&client, "scheduler");
-    assert_eq!(leaders.recv_timeout(TIMEOUT)?.value, b"first");
+    assert_eq!(leaders.recv_timeout(TIMEOUT)?.value_bytes, b"first");
 
     let faults: [(&str, Fault); 3] = [
         ("failover", |cluster| {
@@ -72,7 +72,10 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
         term.resign().block()?;
         term = election.campaign(name).lease(LEASE).block()?;
         let leader = leaders.recv_timeout(TIMEOUT)?;
-        assert_eq!((leader.token, leader.value), (term.token(), name.into()));
+        assert_eq!(
+            (leader.token, leader.value_bytes),
+            (term.token(), name.into())
+        );
     }
     Ok(client.close().block()?)
 }

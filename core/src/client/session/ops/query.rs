@@ -212,14 +212,17 @@ impl Query {
                 first: std::mem::take(&mut self.locks),
             }),
             Reply::Observed { leader, .. } => Outcome::Leader(leader.map(|leader| Leader {
-                value: leader.value.map(ValueRef::decode).unwrap_or_default(),
+                value_bytes: leader.value.map(ValueRef::decode).unwrap_or_default(),
                 token: leader.token,
                 name: leader.name.decode(),
             })),
             Reply::Listed { .. } => {
                 let locks = std::mem::take(&mut self.locks);
                 let full = locks.len() == self.row_limit();
-                let next = locks.last().filter(|_| full).map(|last| last.key.clone());
+                let next = locks
+                    .last()
+                    .filter(|_| full)
+                    .map(|last| last.key_bytes.clone());
                 Outcome::Locks(LockPage { locks, next })
             }
             Reply::Members { .. } => Outcome::Members(std::mem::take(&mut self.members)),
@@ -276,11 +279,11 @@ impl Operation for Query {
 
 fn held_lock(holder: &Holder<'_>) -> HeldLock {
     HeldLock {
-        key: holder.key.decode(),
+        key_bytes: holder.key.decode(),
         token: holder.token,
         mode: holder.mode,
         holders: holder.holders,
-        value: holder.value.map(ValueRef::decode),
+        value_bytes: holder.value.map(ValueRef::decode),
         remaining: holder.remaining.duration(),
         waiters: holder.waiters,
         name: holder.name.decode(),

@@ -50,7 +50,7 @@ fn renews_earlier_keys_and_rolls_back() {
     h.respond("A b 3 3.75 ", "T b");
     let error = h.result(call).unwrap().unwrap_err();
     assert_eq!(
-        (error.kind(), error.key()),
+        (error.kind(), error.key_bytes()),
         (&ErrorKind::WaitTimeout, Some(&b"b"[..]))
     );
     h.respond("R a 1", "R a ok");

@@ -129,12 +129,7 @@ impl Holders {
         additional: u32,
         key_of: impl Fn(Slot) -> HolderKey,
     ) -> bool {
-        let capacity = match mode {
-            Mode::Exclusive => 1,
-            Mode::Shared => u32::MAX,
-            Mode::Permit(limit) => limit.get(),
-        };
-        self.len() + additional <= capacity
+        self.len() + additional <= mode.capacity()
             && match self {
                 Self::Many(index) => index.modes.iter().all(|&(other, _)| other == mode),
                 _ => self.single().is_none_or(|slot| key_of(slot).mode == mode),
