@@ -83,6 +83,10 @@ pub enum Record {
     TokensReleased { first: Token, last: Token },
     /// A client released a token that did not hold the key here, but may hold it on another node.
     ReleaseRemembered { token: Token, release: StaleRelease },
+    /// In Raft mode, the following records were created this much later than the preceding ones.
+    Elapsed { micros: u64 },
+    /// In Raft mode, the leader stopped serving in order to hand off.
+    HandoffStarted,
 }
 
 impl Record {
@@ -102,6 +106,8 @@ impl Record {
             Record::Seeded { .. }
             | Record::TermStarted { .. }
             | Record::LeasesRestarted
+            | Record::Elapsed { .. }
+            | Record::HandoffStarted
             | Record::DedupInserted { .. }
             | Record::DedupRemoved { .. }
             | Record::TokensReleased { .. }

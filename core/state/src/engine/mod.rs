@@ -681,8 +681,15 @@ impl Engine {
 
     // Transitions that requests, timeouts and merges share.
 
-    /// Logs and applies a record. This is the only way in which an active engine changes its table.
+    /// Logs and applies a record. An active engine changes its table only through records.
     fn commit(&mut self, now: Time, record: Record) -> Option<Slot> {
+        if self.table.clock().is_some_and(|clock| clock.time < now) {
+            self.record_time(now);
+        }
+        self.append(now, record)
+    }
+
+    fn append(&mut self, now: Time, record: Record) -> Option<Slot> {
         debug_assert!(self.is_active());
         record.encode(&mut self.records);
         self.observers.mark_changed(&record);
@@ -910,6 +917,7 @@ impl Engine {
     ) -> Result<(), TermError> {
         self.tokens.start(term, self.highest_term())?;
         self.paused = false;
+        self.table.align_clock();
         // The table may have changed while the engine was inactive.
         self.observers.mark_all_changed();
         if self.table.needs_seed() {
@@ -993,6 +1001,25 @@ impl Engine {
     }
 
     // Replication.
+
+    /// Logs the time since the last record. After the first call, the engine does so before every
+    /// record, and replicas no longer depend on when an entry arrives.
+    pub(crate) fn record_time(&mut self, now: Time) {
+        let last = self.table.clock().map_or(now, |clock| clock.time);
+        let micros = now.0.saturating_sub(last.0);
+        self.append(now, Record::Elapsed { micros });
+    }
+
+    /// Logs that this engine stops serving for a handoff. Requires [`Self::record_time`].
+    pub(crate) fn record_handoff(&mut self, now: Time) {
+        self.commit(now, Record::HandoffStarted);
+    }
+
+    /// Converts the deadlines of an inactive engine to local time. Takes linear time.
+    pub(crate) fn align_clock(&mut self) {
+        debug_assert!(!self.is_active());
+        self.table.align_clock();
+    }
 
     /// Returns whether there are records to take.
     pub fn has_records(&self) -> bool {

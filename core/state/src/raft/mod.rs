@@ -17,12 +17,17 @@ use crate::engine::{Engine, Leases, Term};
 use crate::log_rate_limited;
 use crate::socket::SocketId;
 use crate::time::Time;
-use fairlock_protocol::{MemberChange, MemberHealth, MemberRole, Role, Tag};
+use fairlock_protocol::{MemberChange, MemberHealth, MemberRole, Millis, Role, Tag};
 use std::collections::VecDeque;
 use std::ops::Range;
 
 /// The placeholder ID of the leader in redirects.
 const LEADER: NodeId = NodeId(0);
+/// A handoff that takes more failure timeouts than this counts as a failover, because holders could
+/// not renew meanwhile.
+const HANDOFF_TIMEOUT_FACTOR: u64 = 2;
+/// A follower converts its deadlines, which only the admin endpoint shows, if they are off by more.
+const MAX_SKEW: Millis = Millis(1000);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -118,6 +123,7 @@ impl Raft {
                 if let State::Leading(epoch) = self.state {
                     self.state = State::Freezing(epoch);
                     cx.engine.set_paused(true);
+                    cx.engine.record_handoff(cx.now.time);
                 }
             }
             Event::SteppedDown => self.demote(cx.engine),
@@ -126,9 +132,22 @@ impl Raft {
                 if !self.status.members.is_empty() && status.voters() != self.status.voters() {
                     tracing::info!(voters = status.voters(), "voter count changed");
                 }
+                // A voter that has just caught up cannot tell how old the last entry is.
+                if matches!(self.state, State::Leading(_))
+                    && live_voters(&status) > live_voters(&self.status)
+                {
+                    cx.engine.record_time(cx.now.time);
+                }
                 self.status = status;
             }
             Event::MembershipChanged(_) => self.requester = None,
+        }
+        if self.state == State::Following
+            && self.status.synced
+            && let Some(clock) = cx.engine.table().clock()
+            && clock.skew() > MAX_SKEW.micros()
+        {
+            cx.engine.align_clock();
         }
         self.has_seen_leader |= self.active_address().is_some();
         if self.mode() != mode || leader_changed {
@@ -153,9 +172,19 @@ impl Raft {
             true => self.config.failover_grace,
             false => self.config.restart_grace,
         };
+        let limit = Millis(self.config.timing.failure_timeout.0 * HANDOFF_TIMEOUT_FACTOR);
+        // Every acknowledged renewal is committed, so keeping the deadlines is always safe.
+        let leases = match cx.engine.table().clock() {
+            Some(clock) if clock.handing_off && cx.now.time.since(clock.arrived) <= limit => {
+                Leases::Exact
+            }
+            _ => Leases::Restart,
+        };
         self.state = State::Leading(epoch);
-        let promoted = cx.engine.promote(cx.now.time, term, Leases::Restart, grace);
-        promoted.map_err(|error| format!("terms exhausted: {error}"))
+        let promoted = cx.engine.promote(cx.now.time, term, leases, grace);
+        promoted.map_err(|error| format!("terms exhausted: {error}"))?;
+        cx.engine.record_time(cx.now.time);
+        Ok(())
     }
 
     fn demote(&mut self, engine: &mut Engine) {
@@ -346,6 +375,14 @@ impl Raft {
         };
         self.status.members.iter().filter_map(view).collect()
     }
+}
+
+fn live_voters(status: &RaftStatus) -> usize {
+    let is_live = |member: &&MemberStatus| {
+        member.role != MemberRole::Learner
+            && (member.health).is_some_and(|health| health != MemberHealth::Unreachable)
+    };
+    status.members.iter().filter(is_live).count()
 }
 
 fn next_term(cx: &Context<'_>) -> u32 {

@@ -36,6 +36,12 @@ impl MinHolds {
         self.holders.remove(&slot);
     }
 
+    pub(super) fn map_times(&mut self, convert: impl Fn(Time) -> Time) {
+        for end in self.holders.values_mut() {
+            *end = convert(*end);
+        }
+    }
+
     /// Returns a waiter's minimum hold time, or zero.
     pub(super) fn requested(&self, slot: Slot) -> Millis {
         self.waiters.get(&slot).copied().unwrap_or_default()

@@ -1,5 +1,6 @@
 //! The lock table: all replicated state.
 
+mod clock;
 mod dedup;
 mod hasher;
 mod holders;
@@ -18,6 +19,7 @@ use super::tokens::{TERM_END, term_of};
 use crate::record::RecordError::{self, Inconsistent};
 use crate::record::{Grant, Owner, Record, RequestId, Waiter, WaiterId};
 use crate::time::Time;
+use clock::LogClock;
 use dedup::{DedupCache, DedupEntry};
 use fairlock_protocol::{Key, KeyRef, Leader, Millis, Mode, Token, Value};
 use hasher::SeededHasher;
@@ -32,6 +34,8 @@ use tombstones::Tombstones;
 
 /// A snapshot captures the tombstones last, so they include the releases in every other shard.
 const TOMBSTONE_SHARD: usize = SHARDS - 1;
+/// A snapshot starts the clock first, because the other records refer to it.
+const CLOCK_SHARD: usize = 0;
 
 /// The state that belongs to no shard. The seed is set once, and the other fields only increase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -49,6 +53,8 @@ pub(super) struct Metadata {
 #[derive(Default)]
 pub struct LockTable {
     metadata: Metadata,
+    /// Set in Raft mode.
+    clock: Option<LogClock>,
     locks: Slab<Lock>,
     requests: Slab<LockRequest>,
     owners: Owners,
@@ -68,7 +74,13 @@ impl LockTable {
     /// Applies a record that was created at `now`, and returns the slot of the request that it
     /// added, if any. A rejected record leaves the table unchanged.
     pub(super) fn apply(&mut self, now: Time, record: Record) -> Result<Option<Slot>, RecordError> {
+        let (arrived, now) = (now, self.time(now));
         match record {
+            Record::Elapsed { micros } => self
+                .clock
+                .get_or_insert(LogClock::starting_at(arrived))
+                .advance(arrived, micros),
+            Record::HandoffStarted => self.clock.as_mut().ok_or(Inconsistent)?.handing_off = true,
             Record::Seeded { seed } => {
                 self.merge_metadata(Metadata {
                     seed: Some(seed),
@@ -179,7 +191,7 @@ impl LockTable {
         selected: impl Fn(usize) -> bool,
     ) -> Result<(), RecordError> {
         if record == Record::LeasesRestarted {
-            self.restart_leases(now, |table, slot| {
+            self.restart_leases(self.time(now), |table, slot| {
                 selected(table.shard_of_key(table.key(slot).as_ref()))
             });
         } else if self.shard_of_record(&record).is_none_or(&selected) {
@@ -294,6 +306,26 @@ impl LockTable {
         self.owners
             .release(std::mem::replace(&mut request.owner, owner));
         Ok(())
+    }
+
+    /// Converts all times from the log's clock to the local one. Takes linear time.
+    pub(super) fn align_clock(&mut self) {
+        let Some(clock) = self.clock.filter(|clock| clock.skew() > 0) else {
+            return;
+        };
+        for slot in 0..self.requests.end() {
+            if self.requests.get(slot).is_some() {
+                let request = &mut self.requests[slot];
+                request.since = clock.to_local(request.since);
+                request.deadline = clock.to_local(request.deadline);
+            }
+        }
+        self.min_holds.map_times(|time| clock.to_local(time));
+        self.dedup.map_times(|time| clock.to_local(time));
+        self.clock = Some(LogClock {
+            time: clock.arrived,
+            ..clock
+        });
     }
 
     pub(crate) fn restart_all_leases(&mut self, now: Time) {
@@ -581,6 +613,15 @@ impl LockTable {
         self.metadata
     }
 
+    pub(crate) fn clock(&self) -> Option<LogClock> {
+        self.clock
+    }
+
+    /// Returns the time that durations in records refer to: the log's clock, or else `now`.
+    fn time(&self, now: Time) -> Time {
+        self.clock.map_or(now, |clock| clock.time)
+    }
+
     pub(super) fn needs_seed(&self) -> bool {
         self.metadata.seed.is_none() && self.locks.len() == 0 && self.dedup.len() == 0
     }
@@ -716,6 +757,7 @@ impl LockTable {
     /// Returns the shard that a record changes, or `None` if it concerns the whole table.
     pub(super) fn shard_of_record(&self, record: &Record) -> Option<usize> {
         match record {
+            Record::Elapsed { .. } => Some(CLOCK_SHARD),
             Record::TokensReleased { .. } | Record::ReleaseRemembered { .. } => {
                 Some(TOMBSTONE_SHARD)
             }
@@ -735,14 +777,16 @@ impl LockTable {
 
     /// Returns the records that rebuild a shard.
     pub(super) fn shard_records(&self, now: Time, shard: usize) -> impl Iterator<Item = Record> {
+        let now = self.time(now);
+        let clock = self.clock.filter(|_| shard == CLOCK_SHARD);
         let dedup = self.dedup.shard(shard).into_iter();
         let tombstones = (shard == TOMBSTONE_SHARD).then(|| self.tombstones.records());
-        self.shard_locks(shard)
-            .flat_map(|lock| {
-                let holders = lock.holders.iter(None, self.holder_keys());
-                holders.chain(lock.queue.iter(&self.requests))
-            })
-            .map(move |slot| self.to_record(now, slot))
+        let requests = self.shard_locks(shard).flat_map(|lock| {
+            let holders = lock.holders.iter(None, self.holder_keys());
+            holders.chain(lock.queue.iter(&self.requests))
+        });
+        (clock.map(|_| Record::Elapsed { micros: 0 }).into_iter())
+            .chain(requests.map(move |slot| self.to_record(now, slot)))
             .chain(dedup.map(move |entry| Record::DedupInserted {
                 request: entry.request,
                 attempt: entry.attempt,

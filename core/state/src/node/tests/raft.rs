@@ -1,18 +1,24 @@
 //! A node in Raft mode, with a scripted log.
 
 use super::harness::Harness;
+use crate::engine::{SnapshotCursor, SnapshotLoader};
 use crate::journal::Durability;
-use crate::raft::{Event, RaftStatus, Request};
+use crate::raft::{Event, MemberStatus, RaftStatus, Request};
 use crate::{Config, Input};
 use bytes::Bytes;
+use fairlock_protocol::{MemberHealth, MemberRole};
 use std::mem::take;
 
-fn leader() -> Harness {
+fn follower() -> Harness {
     let config = Config {
         raft: true,
         ..Config::default()
     };
-    let mut node = Harness::new(config, Durability::Ephemeral);
+    Harness::new(config, Durability::Ephemeral)
+}
+
+fn leader() -> Harness {
+    let mut node = follower();
     node.input(Input::Raft(Event::BecameLeader { epoch: 1 }));
     commit(&mut node);
     node
@@ -111,6 +117,7 @@ fn handoff_commits_then_redirects() {
     commit(&mut node);
     assert!(node.read(client).starts_with("A k "));
     node.advance(1500);
+    commit(&mut node);
     assert_eq!(node.raft, [Request::Frozen { epoch: 1 }]);
     let status = RaftStatus {
         leader: Some("b:1".into()),
@@ -134,4 +141,103 @@ fn observers_see_only_committed_leaders() {
     assert!(node.read(observer).ends_with(" value=v #1"));
     node.input(Input::Raft(Event::SteppedDown));
     assert!(node.read(observer).starts_with("E O other unavailable #2 "));
+}
+
+/// Returns a leader and its log, 10 s after it granted a lease and a `min_hold` of 60 s each.
+fn leader_with_deadlines() -> (Harness, Vec<Bytes>) {
+    let mut node = follower();
+    node.input(Input::Raft(Event::BecameLeader { epoch: 1 }));
+    let mut log = vec![commit(&mut node)];
+    let client = node.connect();
+    node.advance(3000);
+    node.request(client, "A lease 60 0\nA hold 1 0 min_hold=60");
+    for _ in 0..10 {
+        while !node.raft.is_empty() {
+            log.push(commit(&mut node));
+        }
+        node.advance(1000);
+    }
+    (node, log)
+}
+
+/// Delivers a whole log at once, as to a new member.
+fn catch_up(node: &mut Harness, log: &[Bytes]) {
+    let payloads = log.iter().map(|payload| (node.now.time, payload.clone()));
+    node.input(Input::Raft(Event::Apply(payloads.collect())));
+}
+
+/// Returns the remaining milliseconds of the keys of [`leader_with_deadlines`].
+fn remaining(node: &Harness) -> [u64; 2] {
+    ["lease", "hold"].map(|key| {
+        let key = fairlock_protocol::KeyRef::parse(key.as_bytes()).unwrap();
+        let row = node.node.engine().table().inspect(node.now.time, key);
+        row.unwrap().remaining.0
+    })
+}
+
+#[test]
+fn prompt_handoff_keeps_deadlines() {
+    let (mut old, mut log) = leader_with_deadlines();
+    old.input(Input::Raft(Event::Freeze));
+    log.push(commit(&mut old));
+    for (delay, expected) in [(100, [49_900, 49_900]), (5000, [60_000, 45_000])] {
+        let mut new = follower();
+        new.advance(777_000);
+        catch_up(&mut new, &log);
+        new.advance(delay);
+        new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
+        assert_eq!(remaining(&new), expected);
+        new.node.engine().check_invariants();
+        new.advance(expected[1] - 1);
+        assert_eq!(new.node.status().stats.held, 2);
+        new.advance(expected[0] - expected[1] + 20);
+        assert_eq!(new.node.status().stats.held, 0);
+    }
+}
+
+#[test]
+fn snapshot_keeps_deadlines() {
+    let (mut old, log) = leader_with_deadlines();
+    let (mut compactor, mut new) = (follower(), follower());
+    catch_up(&mut compactor, &log);
+    // The time of the compaction must not count in addition to the time in later entries.
+    compactor.advance(7000);
+    let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
+    let table = compactor.node.engine().table();
+    while let Some(chunk) = cursor.next_chunk(table, compactor.now.time, 1) {
+        loader.load_chunk(new.now.time, 0, &chunk).unwrap();
+    }
+    old.input(Input::Raft(Event::Freeze));
+    loader.apply(new.now.time, 1, &commit(&mut old)).unwrap();
+    let table = Box::new(loader.finish().unwrap());
+    new.input(Input::Raft(Event::Reset(table)));
+    new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
+    assert_eq!(remaining(&new), [50_000, 50_000]);
+}
+
+#[test]
+fn new_voter_keeps_min_hold_in_failover() {
+    let (mut old, mut log) = leader_with_deadlines();
+    let status = RaftStatus {
+        synced: true,
+        members: vec![MemberStatus {
+            id: 2,
+            address: "b:1".into(),
+            advertise: "b:1".into(),
+            role: MemberRole::Follower,
+            is_self: false,
+            health: Some(MemberHealth::Synced),
+            lag: Some(0),
+        }],
+        ..RaftStatus::default()
+    };
+    old.input(Input::Raft(Event::Status(status.clone())));
+    log.push(commit(&mut old));
+    let mut new = follower();
+    catch_up(&mut new, &log);
+    new.input(Input::Raft(Event::Status(status)));
+    assert_eq!(remaining(&new), [50_000, 50_000]);
+    new.advance(1500);
+    new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
+    assert_eq!(remaining(&new), [60_000, 48_500]);
 }

@@ -1,0 +1,48 @@
+//! The clock of a Raft log, which gives every replica the leader's deadlines.
+//!
+//! An entry can arrive at any time after it was created, for example at a new member. So the leader
+//! records how much time passes between records, and a replica applies them on that time line. Its
+//! deadlines are then exact relative to each other, and one shift converts them to local time.
+
+use crate::time::Time;
+
+/// The position of a table on the log's time line.
+#[derive(Clone, Copy)]
+pub(crate) struct LogClock {
+    /// The time of the last record, on the same scale as the table's deadlines.
+    pub(crate) time: Time,
+    /// The local time at which that record arrived. It was created no later, so a deadline that is
+    /// converted with this value can be late, but never early.
+    pub(crate) arrived: Time,
+    /// Whether the last record began a handoff.
+    pub(crate) handing_off: bool,
+}
+
+impl LogClock {
+    pub(super) fn starting_at(now: Time) -> Self {
+        Self {
+            time: now,
+            arrived: now,
+            handing_off: false,
+        }
+    }
+
+    pub(super) fn advance(&mut self, now: Time, micros: u64) {
+        self.time = Time(self.time.0.saturating_add(micros));
+        self.arrived = self.arrived.max(now);
+        self.handing_off = false;
+    }
+
+    /// Returns by how many microseconds the table's deadlines differ from local time.
+    pub(crate) fn skew(self) -> u64 {
+        self.time.0.abs_diff(self.arrived.0)
+    }
+
+    pub(super) fn to_local(self, time: Time) -> Time {
+        match time {
+            Time::NEVER => time,
+            _ if self.arrived < self.time => Time(time.0.saturating_sub(self.skew())),
+            _ => Time(time.0.saturating_add(self.skew())),
+        }
+    }
+}
