@@ -5,6 +5,7 @@ use crate::coverage::Coverage;
 use crate::history::FaultEvent;
 use crate::network::Network;
 use crate::plan::Plan;
+use crate::raft::RaftModel;
 use crate::time::Micros;
 use fastrand::Rng;
 
@@ -13,6 +14,7 @@ pub(crate) struct Context {
     pub(crate) plan: Plan,
     pub(crate) rng: Rng,
     pub(crate) network: Network,
+    pub(crate) raft: RaftModel,
     pub(crate) checker: Checker,
     pub(crate) coverage: Coverage,
     /// Set far from any fault, where requests cost time and find few bugs.
@@ -26,6 +28,7 @@ impl Context {
         Self {
             now: 0,
             network: Network::new(&plan, rng.fork()),
+            raft: RaftModel::new(&plan, rng.fork()),
             checker: Checker::new(&plan),
             plan,
             rng,
@@ -35,6 +38,7 @@ impl Context {
     }
 
     pub(crate) fn record(&mut self, event: FaultEvent) {
+        self.raft.fault(self.now, event);
         self.checker.fault(self.now, event);
     }
 }

@@ -1,36 +1,62 @@
 //! Counts the situations that runs reach, so that a test fails if the seeds stop covering one.
 
+use crate::plan::ClusterMode;
 use std::fmt;
 
 macro_rules! cases {
-    ($($case:ident)+) => {
+    ($($modes:tt { $($case:ident)+ })+) => {
         #[derive(Clone, Copy, Debug)]
-        pub(crate) enum Case { $($case),+ }
-        const CASES: &[Case] = &[$(Case::$case),+];
+        pub(crate) enum Case { $($($case),+),+ }
+        /// Each case, with the modes whose seeds must reach it.
+        const CASES: &[(Case, &[ClusterMode])] = {
+            use ClusterMode::*;
+            &[$($((Case::$case, &$modes)),+),+]
+        };
     };
 }
 
 cases! {
-    // Settings
-    OneNode TwoNodes ThreeNodes FourNodes FiveNodes
-    Ephemeral JournalOff JournalWrite JournalSync SyncStandbys
-    // Faults
-    Fault GracefulStop Kill PowerLoss TornWrite NodePause WallClockStep
-    DiskError DiskStall DiskWiped DiskRestored
-    LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
-    ContradictoryPeers PartialHeal FaultDuringMerge
-    // Requests
-    Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
-    SharedTogether PermitsTogether SetGranted
-    // Nodes
-    WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
-    Promotion Demotion TermAdvance SplitBrain Merge SnapshotResync IncrementalResync
-    Compaction LocksRecovered JournalFailure FatalError
-    // Checks that applied, and so could have failed
-    SurvivedCrash SurvivedOutage SurvivedMerge QueuePositionKept TokenOrderAcrossNodes
-    RedirectAfterMerge FencedWrite FenceRejection
-    // Checks that the faults excused
-    ExcusedLoss ExcusedOverlap ExcusedDuplicate
+    [Priority, Raft] {
+        // Settings
+        ThreeNodes FiveNodes
+        // Faults
+        Fault GracefulStop Kill PowerLoss NodePause WallClockStep DiskError DiskStall
+        LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
+        PartialHeal
+        // Requests
+        Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
+        SharedTogether PermitsTogether SetGranted Elected LeaderObserved VacancyObserved
+        ObserverRedirected
+        // Nodes
+        WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
+        Promotion Demotion SnapshotResync Compaction
+        // Checks that applied, and so could have failed
+        SurvivedCrash SurvivedOutage QueuePositionKept FencedWrite
+    }
+    [Priority] {
+        // Settings
+        OneNode TwoNodes FourNodes Ephemeral JournalOff JournalWrite JournalSync SyncStandbys
+        // Faults
+        TornWrite DiskWiped DiskRestored ContradictoryPeers FaultDuringMerge
+        // Nodes
+        TermAdvance SplitBrain Merge IncrementalResync LocksRecovered JournalFailure FatalError
+        // Checks that applied
+        SurvivedMerge TokenOrderAcrossNodes RedirectAfterMerge FenceRejection
+        // Checks that the faults excused
+        ExcusedLoss ExcusedOverlap
+    }
+    [Raft] {
+        // A leader serves after its successor has begun, and proposes or learns of a commit.
+        StaleLeader StaleProposal LateAcknowledgement
+        // The last batch of an epoch is decided after the epoch has ended.
+        OrphanCommitted OrphanDiscarded RequestAfterEpoch
+        // Nodes
+        LeadershipLost Handoff HandoffFailed HandoffInterrupted BatchesApplied TableReloaded
+        // Checks that applied
+        SurvivedPartition TokenOrderAcrossTerms
+    }
+    // A duplicate needs a lost term file, a reused term and a nearly equal first counter.
+    [] { ExcusedDuplicate }
 }
 
 /// How often each situation occurred. Displays as a table.
@@ -57,23 +83,22 @@ impl Coverage {
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
-        for (case, count) in CASES.iter().zip(other.0) {
+        for ((case, _), count) in CASES.iter().zip(other.0) {
             self.add(*case, count);
         }
     }
 
-    /// Returns the names of the situations that never occurred.
-    pub fn missing(&self) -> Vec<String> {
-        let missing = CASES.iter().zip(self.0).filter(|(_, count)| *count == 0);
-        // A duplicate needs a lost term file, a reused term and a nearly equal first counter.
-        let missing = missing.filter(|(case, _)| !matches!(case, Case::ExcusedDuplicate));
+    /// Returns the names of the situations that `mode` requires and that never occurred.
+    pub fn missing(&self, mode: ClusterMode) -> Vec<String> {
+        let required = CASES.iter().filter(|(_, modes)| modes.contains(&mode));
+        let missing = required.filter(|(case, _)| self.count(*case) == 0);
         missing.map(|(case, _)| format!("{case:?}")).collect()
     }
 }
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut rows = CASES.iter().zip(self.0);
-        rows.try_for_each(|(case, count)| writeln!(f, "{count:>10}  {case:?}"))
+        let mut rows = CASES.iter().zip(self.0).filter(|(_, count)| *count > 0);
+        rows.try_for_each(|((case, _), count)| writeln!(f, "{count:>10}  {case:?}"))
     }
 }

@@ -22,12 +22,15 @@ pub enum Fault {
     Pause(usize, Micros),
     /// Breaks or repairs a disk.
     Disk(usize, DiskState),
-    /// Empties the disk of a stopped node.
+    /// Empties the disk of a stopped node. Priority mode only.
     WipeDisk(usize),
-    /// Restores the disk of a stopped node to its state at the previous start.
+    /// Restores the disk of a stopped node to its state at the previous start. Priority mode only.
     RestoreDisk(usize),
     /// Steps a wall clock by this many seconds.
     StepWallClock(usize, i64),
+    /// Makes a Raft node start an election in which the voters abandon their leader, as after a
+    /// delayed request to take over.
+    Elect(usize),
     /// Drops all packets in one direction.
     Cut(Host, Host),
     /// Delays all packets in one direction.

@@ -27,6 +27,8 @@ pub(crate) enum FaultEvent {
     /// A link between two nodes was cut or slowed down.
     Partitioned,
     Healed,
+    /// A Raft node starts an election although the leader may be healthy.
+    ForcedElection(usize),
     PeerLinkReset,
     PeerLinkStalled {
         until: Micros,

@@ -1,13 +1,13 @@
 //! Replays one seed with a trace, or searches a range of seeds.
 
-use fairlock_simulation::{parse_seeds, print_trace, run_seed, run_seeds};
+use fairlock_simulation::{ClusterMode, parse_seeds, print_trace, run_seed, run_seeds};
 use std::num::NonZeroUsize;
 use std::ops::{ControlFlow, Range};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: simulate SEED                      replay one seed and print its trace
-       simulate FIRST..END [--threads N]  run many seeds (default: one thread per core)";
+usage: simulate [--raft] SEED                      replay one seed and print its trace
+       simulate [--raft] FIRST..END [--threads N]  run many seeds (default: one thread per core)";
 const PROGRESS_INTERVAL: u64 = 1000;
 
 fn main() -> ExitCode {
@@ -21,26 +21,32 @@ fn main() -> ExitCode {
 
 /// Returns whether all seeds passed, or `None` if the arguments are invalid.
 fn execute(arguments: &[String]) -> Option<bool> {
+    let (mode, arguments) = match arguments {
+        [flag, rest @ ..] if flag == "--raft" => (ClusterMode::Raft, rest),
+        _ => (ClusterMode::Priority, arguments),
+    };
     match arguments {
-        [seed] if !seed.contains("..") => Some(replay(seed.parse().ok()?)),
-        [seeds] => Some(search(parse_seeds(seeds)?, None)),
-        [seeds, flag, threads] if flag == "--threads" => {
-            Some(search(parse_seeds(seeds)?, Some(threads.parse().ok()?)))
-        }
+        [seed] if !seed.contains("..") => Some(replay(mode, seed.parse().ok()?)),
+        [seeds] => Some(search(mode, parse_seeds(seeds)?, None)),
+        [seeds, flag, threads] if flag == "--threads" => Some(search(
+            mode,
+            parse_seeds(seeds)?,
+            Some(threads.parse().ok()?),
+        )),
         _ => None,
     }
 }
 
-fn replay(seed: u64) -> bool {
+fn replay(mode: ClusterMode, seed: u64) -> bool {
     let _trace = print_trace();
-    let result = run_seed(seed).result;
+    let result = run_seed(mode, seed).result;
     result
         .inspect_err(|violation| println!("{violation}"))
         .is_ok()
 }
 
-fn search(seeds: Range<u64>, threads: Option<NonZeroUsize>) -> bool {
-    let report = run_seeds(seeds, threads, |seed, report| {
+fn search(mode: ClusterMode, seeds: Range<u64>, threads: Option<NonZeroUsize>) -> bool {
+    let report = run_seeds(mode, seeds, threads, |seed, report| {
         if let Some(violation) = report.failures.get(&seed) {
             println!("seed {seed}: {violation}");
         }

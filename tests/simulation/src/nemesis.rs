@@ -17,12 +17,14 @@ pub(crate) struct Nemesis<'a> {
     world: &'a mut World,
     rng: Rng,
     nodes: usize,
+    raft: bool,
 }
 
 impl<'a> Nemesis<'a> {
     pub(crate) fn new(world: &'a mut World, rng: Rng) -> Self {
         Self {
             nodes: world.plan().nodes,
+            raft: world.plan().config.raft,
             world,
             rng,
         }
@@ -73,11 +75,12 @@ impl<'a> Nemesis<'a> {
     fn single_fault(&mut self) -> Result {
         let node = self.target();
         let fault = match (self.stopped_node(), self.rng.u8(..10)) {
-            (Some(stopped), ..2) => return self.misconfigure(stopped),
+            (Some(stopped), ..2) if !self.raft => return self.misconfigure(stopped),
             (Some(stopped), ..7) => Fault::Start(stopped),
             (Some(_), _) | (_, ..4) => return self.crash(node),
             (_, 4..7) => Fault::Pause(node, self.rng.u64(100 * MS..4 * SECOND)),
             (_, 7) => Fault::Stop(node),
+            (_, 8) if self.raft && self.rng.bool() => return self.depose(),
             (_, 8) => return self.break_connection(),
             _ => self.client_fault(),
         };
@@ -93,6 +96,20 @@ impl<'a> Nemesis<'a> {
         self.wait(3 * SECOND..4 * SECOND)?;
         self.world.inject(Fault::Crash(node, Crash::Kill));
         self.world.inject(Fault::Start(node));
+        Ok(())
+    }
+
+    /// Replaces a Raft leader without its knowledge, so that it keeps executing requests.
+    fn depose(&mut self) -> Result {
+        let leader = self.rng.choice(self.world.serving()).unwrap_or(0);
+        for peer in (0..self.nodes).filter(|peer| *peer != leader) {
+            self.world
+                .inject(Fault::Cut(Host::Node(peer), Host::Node(leader)));
+        }
+        let successor = (leader + self.rng.usize(1..self.nodes)) % self.nodes;
+        self.world.inject(Fault::Elect(successor));
+        self.wait(0..2 * SECOND)?;
+        self.world.inject(Fault::Heal);
         Ok(())
     }
 
@@ -189,6 +206,7 @@ impl<'a> Nemesis<'a> {
             (4..7, _) => self.world.inject(Fault::Stop(node)),
             (7..9, _) => self.crash(node)?,
             (9, _) => self.partition(),
+            _ if self.raft => self.world.inject(Fault::Elect(node)),
             _ => {
                 for socket in self.world.network().open_sockets() {
                     if self.world.network().is_peer_link(socket) && one_in(&mut self.rng, 3) {
@@ -202,7 +220,11 @@ impl<'a> Nemesis<'a> {
 
     /// Sometimes interrupts the merge with another network fault.
     fn flapping_partition(&mut self) -> Result {
-        self.partition_and_heal(false)?;
+        if self.raft && self.rng.bool() {
+            self.depose()?;
+        } else {
+            self.partition_and_heal(false)?;
+        }
         while one_in(&mut self.rng, 3) {
             self.wait(0..400 * MS)?;
             if self.rng.bool() {
@@ -218,6 +240,12 @@ impl<'a> Nemesis<'a> {
         let node = self.target();
         match self.rng.u8(..8) {
             0 | 1 if self.nodes > 1 => self.partition_and_heal(true),
+            // A handoff that loses its quorum.
+            5 if self.raft => {
+                self.world.inject(Fault::Stop(node));
+                self.wait_round_trips()?;
+                self.depose()
+            }
             // A crash during a handoff.
             2 => {
                 self.world.inject(Fault::Stop(node));
@@ -252,6 +280,8 @@ impl<'a> Nemesis<'a> {
         rng.shuffle(&mut link);
         let fault = match (rng.u8(..36), stopped) {
             (0..8, Some(stopped)) => Fault::Start(stopped),
+            (0..2, None) if self.raft => return self.depose(),
+            (8, _) if self.raft => Fault::Elect(node),
             (8, Some(stopped)) => pick(
                 rng,
                 &[Fault::WipeDisk(stopped), Fault::RestoreDisk(stopped)],
@@ -363,7 +393,8 @@ impl<'a> Nemesis<'a> {
         let start = self.world.now();
         let deadline = start + 20 * SECOND;
         while !self.world.checker().is_settled() && self.world.now() < deadline {
-            if (0..self.nodes).all(|node| self.world.node(node).is_none()) {
+            let running = (0..self.nodes).filter_map(|node| self.world.node(node));
+            if running.count() < self.world.plan().quorum() {
                 self.start_all()?;
             }
             self.world

@@ -228,6 +228,11 @@ impl Network {
         self.impaired.insert((from, to), delay);
     }
 
+    /// Returns the extra delay of one direction, or `NEVER` if it is cut.
+    pub(crate) fn impairment(&self, from: Host, to: Host) -> Micros {
+        self.impaired.get(&(from, to)).copied().unwrap_or(0)
+    }
+
     pub(crate) fn impaired_links(&self) -> Vec<(Host, Host)> {
         self.impaired.keys().copied().collect()
     }
@@ -305,8 +310,7 @@ impl Network {
         }
         self.unblock(socket);
         let (from, to) = self.route(socket);
-        let reachable =
-            self.powered.contains(&to) && self.impaired.get(&(from, to)) != Some(&NEVER);
+        let reachable = self.powered.contains(&to) && self.impairment(from, to) != NEVER;
         while let Some(&(due, _)) = self.endpoints[socket.0].in_flight.front() {
             if due > now {
                 return self.timers.push(Reverse((due, socket)));

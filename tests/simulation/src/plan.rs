@@ -12,6 +12,15 @@ pub(crate) const MAX_NODES: usize = 5;
 /// A lease that outlasts the run. Such a lock ends only if it is released or lost.
 pub(crate) const LONG_LEASE: Millis = Millis(3_600_000);
 
+/// How the nodes of a run replicate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClusterMode {
+    /// Priority failover, on one to five nodes.
+    Priority,
+    /// Raft mode, on three or five nodes and a model of the log.
+    Raft,
+}
+
 /// The kinds of fault in a run. The milder they are, the more guarantees apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Profile {
@@ -21,7 +30,7 @@ pub(crate) enum Profile {
     SingleFaults,
     /// Partitions that heal.
     Partitions,
-    /// Partitions with pauses, handoffs and crashes before, during and after the merge.
+    /// Partitions with pauses, handoffs and crashes before, during and after the healing.
     Merges,
     /// Crashes during handoffs, resyncs and partitions, and restarts of the whole cluster.
     Outages,
@@ -74,7 +83,7 @@ impl Plan {
         }
     }
 
-    pub(crate) fn random(rng: &mut Rng) -> Self {
+    pub(crate) fn random(rng: &mut Rng, mode: ClusterMode) -> Self {
         use {Durability::*, Profile::*};
         let profile = pick(
             rng,
@@ -127,7 +136,7 @@ impl Plan {
         let clients = if one_in(rng, 12) { 8..21 } else { clients };
         let clients = rng.usize(clients);
         let busy = clients < 6 && one_in(rng, 6);
-        Self {
+        let plan = Self {
             config,
             journal,
             profile,
@@ -143,12 +152,35 @@ impl Plan {
             long_keys: rng.usize(4..=32),
             think_time: if busy { MS..80 * MS } else { 20 * MS..600 * MS },
             lease_ms: pick(rng, &[1000..3000, 1000..8000, 4000..12_000]),
+        };
+        match mode {
+            ClusterMode::Priority => plan,
+            ClusterMode::Raft => plan.with_raft(pick(rng, &[3, 5])),
+        }
+    }
+
+    fn with_raft(mut self, nodes: usize) -> Self {
+        (self.nodes, self.extra_peer) = (nodes, false);
+        (self.config.raft, self.config.cluster.sync_standbys) = (true, 0);
+        // The Raft log replaces the journal.
+        self.journal.durability = Durability::Ephemeral;
+        self
+    }
+
+    /// Returns how many nodes must run for the cluster to serve.
+    pub(crate) fn quorum(&self) -> usize {
+        match self.config.raft {
+            true => self.nodes / 2 + 1,
+            false => 1,
         }
     }
 
     pub(crate) fn record_coverage(&self, coverage: &mut Coverage) {
         use Case::*;
         coverage.hit([OneNode, TwoNodes, ThreeNodes, FourNodes, FiveNodes][self.nodes - 1]);
+        if self.config.raft {
+            return;
+        }
         coverage.add(SyncStandbys, self.config.cluster.sync_standbys > 0);
         coverage.hit(match self.journal.durability {
             Durability::Ephemeral => Ephemeral,

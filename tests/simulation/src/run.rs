@@ -5,12 +5,14 @@ use crate::client::Client;
 use crate::coverage::Coverage;
 use crate::fault::Fault;
 use crate::nemesis::Nemesis;
-use crate::plan::{Plan, one_in};
+use crate::network::node_address;
+use crate::plan::{ClusterMode, Plan, one_in};
 use crate::time::{MS, Micros, SECOND};
 use crate::workload::LONG_PREFIX;
 use crate::world::World;
 use fairlock_state::Node;
-use fairlock_state::cluster::{NodeId, ServingMode};
+use fairlock_state::cluster::ServingMode;
+use fairlock_state::engine::LockTable;
 use fairlock_state::time::Time;
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,9 +32,9 @@ pub struct Run {
 }
 
 /// Runs one seed. A panic counts as a violation.
-pub fn run_seed(seed: u64) -> Run {
+pub fn run_seed(mode: ClusterMode, seed: u64) -> Run {
     let mut rng = Rng::with_seed(seed);
-    let plan = Plan::random(&mut rng);
+    let plan = Plan::random(&mut rng, mode);
     tracing::info!("{plan:?}");
     let mut world = World::new(plan, rng.u64(..));
     let result = catch_unwind(AssertUnwindSafe(|| run(&mut world, rng))).unwrap_or_else(|panic| {
@@ -124,38 +126,45 @@ fn nodes(world: &World) -> impl Iterator<Item = &Node> {
 fn wrong_roles(world: &World) -> Option<String> {
     let active = match world.serving()[..] {
         [active] if active == 0 || !world.plan().config.cluster.timing.preempt => {
-            NodeId(active as u8)
+            node_address(active)
         }
         ref serving => return Some(format!("nodes {serving:?} are serving")),
     };
     nodes(world).enumerate().find_map(|(index, node)| {
         let (mode, status) = (node.cluster().mode(), node.status());
         let problem = status.not_ready.as_deref().or(status.journal_error);
-        let expected = [ServingMode::Serve, ServingMode::Redirect(active)].contains(&mode);
+        let expected = match mode {
+            ServingMode::Redirect(_) => status.active.as_ref() == Some(&active),
+            mode => mode == ServingMode::Serve,
+        };
         (!expected || problem.is_some())
             .then(|| format!("node {index} is in {mode:?}: {problem:?}"))
     })
 }
 
-/// Nodes at the same log position must have the same grants and queue lengths.
+/// Nodes at the same log position must have the same grants and queue lengths. A Raft follower is
+/// compared with a replay of the committed log.
 fn compare_replicas(world: &World) -> Result<(), Violation> {
+    let summarize = |table: &LockTable| {
+        BTreeSet::from_iter(table.grants(Time(0)).map(|grant| {
+            (
+                table.queue_length(grant.key.as_ref()),
+                grant.key,
+                grant.token,
+                grant.tag,
+                grant.lease,
+                grant.mode,
+            )
+        }))
+    };
     let mut tables = BTreeMap::new();
-    for node in nodes(world) {
-        let table = node.engine().table();
-        let grants: BTreeSet<_> = table
-            .grants(Time(0))
-            .map(|grant| {
-                (
-                    table.queue_length(grant.key.as_ref()),
-                    grant.key,
-                    grant.token,
-                    grant.tag,
-                    grant.lease,
-                    grant.mode,
-                )
-            })
-            .collect();
-        if let Some(other) = tables.insert(node.log().last(), grants.clone())
+    for (index, node) in nodes(world).enumerate() {
+        let grants = summarize(node.engine().table());
+        let expected = match world.plan().config.raft {
+            true => world.expected_table(index).as_ref().map(summarize),
+            false => tables.insert(node.log().last(), grants.clone()),
+        };
+        if let Some(other) = expected
             && let Some(grant) = grants.symmetric_difference(&other).next()
         {
             let message = format!("replicas at the same position disagree on {grant:?}");

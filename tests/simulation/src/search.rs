@@ -2,6 +2,7 @@
 
 use crate::checker::Violation;
 use crate::coverage::{Case, Coverage};
+use crate::plan::ClusterMode;
 use crate::run::run_seed;
 use crate::time::{Micros, SECOND};
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ pub struct Report {
 ///
 /// `progress` receives each finished seed and the totals so far, and can end the search.
 pub fn run_seeds(
+    mode: ClusterMode,
     seeds: Range<u64>,
     threads: Option<NonZeroUsize>,
     progress: impl Fn(u64, &Report) -> ControlFlow<()> + Sync,
@@ -34,7 +36,7 @@ pub fn run_seeds(
     let next_seed = || seeds.lock().expect("not poisoned").next();
     let work = || {
         while let Some(seed) = next_seed() {
-            let run = run_seed(seed);
+            let run = run_seed(mode, seed);
             let mut report = report.lock().expect("not poisoned");
             report.runs += 1;
             report.duration += run.duration;

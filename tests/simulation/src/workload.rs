@@ -1,7 +1,8 @@
 //! The application that uses a client session.
 //!
 //! It competes for a few contended keys with short leases, and holds other keys through many
-//! faults. It reports what it holds to the checker, and checks the session's own deadlines.
+//! faults. It also campaigns in one election and observes it. It reports what it holds to the
+//! checker, and checks the session's own deadlines.
 
 use crate::checker::Property;
 use crate::context::Context;
@@ -11,7 +12,7 @@ use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock::__internal::session::{AcquireOptions, CallId, Command, LockId, Outcome, Session};
 use fairlock::{Error, ErrorKind, LostReason};
-use fairlock_protocol::{Key, Millis, Mode, Wait};
+use fairlock_protocol::{Key, Millis, Mode, Token, Value, Wait};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
@@ -21,6 +22,7 @@ const PERMIT: Mode = Mode::Permit(NonZeroU32::new(2).expect("nonzero"));
 const WAIT_SLACK: Micros = 1060 * MS;
 
 pub(crate) const LONG_PREFIX: &str = "long";
+pub(crate) const ELECTION: &[u8] = b"election";
 
 enum Call {
     Acquire {
@@ -29,6 +31,8 @@ enum Call {
         deadline: Micros,
     },
     Release(LockId),
+    /// Looks up the leader or, given the known one, waits for a change.
+    Observe(Option<Option<Token>>),
     Other,
 }
 
@@ -45,6 +49,8 @@ pub(crate) struct Workload {
     clock: Clock,
     calls: BTreeMap<CallId, Call>,
     locks: BTreeMap<LockId, Lock>,
+    /// The last leader that it observed, once it has observed.
+    leader: Option<Option<Token>>,
     next_step: Micros,
     paused_until: Micros,
     finishing: bool,
@@ -57,6 +63,7 @@ impl Workload {
             clock,
             calls: BTreeMap::new(),
             locks: BTreeMap::new(),
+            leader: None,
             next_step: 0,
             paused_until: 0,
             finishing: false,
@@ -102,6 +109,12 @@ impl Workload {
             self.release(cx, session, lock);
         }
         if self.finishing {
+            // Every leader resigns or expires, so all other observers must be notified.
+            for (id, call) in &self.calls {
+                if matches!(call, Call::Observe(Some(None))) {
+                    session.cancel(*id, now);
+                }
+            }
             if self.calls.is_empty() {
                 session.drain(now);
             }
@@ -131,7 +144,9 @@ impl Workload {
             Key::encode(format!("{prefix}{}", rng.usize(..count)).as_bytes()).expect("a valid key")
         };
         let key = random_key(rng);
-        let (command, call) = match (rng.u8(..10), rng.choice(self.locks.keys())) {
+        let election = || Key::encode(ELECTION).expect("a valid key");
+        let observing = (self.calls.values()).any(|call| matches!(call, Call::Observe(_)));
+        let (command, call) = match (rng.u8(..12), rng.choice(self.locks.keys())) {
             (0, _) => {
                 if let Some(call) = rng.choice(self.calls.keys()) {
                     session.cancel(*call, now);
@@ -141,6 +156,33 @@ impl Workload {
             _ if self.calls.len() >= MAX_CALLS => return,
             (1, Some(&lock)) => (Command::RenewLock { lock, lease: None }, Call::Other),
             (1..=3, _) => (Command::Inspect { key }, Call::Other),
+            (4, _) if !observing => {
+                let (key, leader) = (election(), self.leader.filter(|_| !one_in(rng, 4)));
+                let command = match leader {
+                    Some(known) => Command::Observe { key, known },
+                    None => Command::Leader { key },
+                };
+                (command, Call::Observe(leader))
+            }
+            (5, _) => {
+                let name = format!("c{}", self.client);
+                let options = AcquireOptions {
+                    mode: Mode::Exclusive,
+                    value: Some(Value::encode(name.as_bytes()).expect("a valid value")),
+                    lease: Millis(rng.u64(plan.lease_ms.clone())),
+                    wait: Wait::Forever,
+                    keep_alive: true,
+                    min_hold: None,
+                    max_hold: None,
+                };
+                let key = election();
+                let call = Call::Acquire {
+                    long: false,
+                    mode: Mode::Exclusive,
+                    deadline: NEVER,
+                };
+                (Command::Acquire { key, options }, call)
+            }
             _ => {
                 let wait = match rng.u8(..6) {
                     _ if long => Wait::No,
@@ -248,6 +290,7 @@ impl Workload {
                         false if one_in(&mut cx.rng, 12) => 15 * SECOND,
                         false => pick(&mut cx.rng, &[10 * MS, 500 * MS]),
                     };
+                    cx.coverage.add(Case::Elected, key.encoded() == ELECTION);
                     cx.coverage.add(Case::SetGranted, !others.is_empty());
                     let grants = [(key, token)].into_iter().chain(others);
                     let holds = grants
@@ -272,6 +315,13 @@ impl Workload {
                 }
             }
             Call::Release(lock) => session.drop_lock(lock, self.clock.read(cx.now)),
+            Call::Observe(known) => {
+                // An observer outlasts any outage (Elections 3).
+                may_fail &= known.is_none();
+                if let Ok(Outcome::Leader(leader)) = &result {
+                    self.leader = Some(leader.as_ref().map(|leader| leader.token));
+                }
+            }
             // A renewal fails if its lock is released or expires first.
             Call::Other => may_fail = true,
         }

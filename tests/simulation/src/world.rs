@@ -12,6 +12,7 @@ use crate::server::Server;
 use crate::time::{MS, Micros, NEVER, SECOND};
 use crate::trace;
 use fairlock_state::Node;
+use fairlock_state::engine::LockTable;
 use fastrand::Rng;
 use std::collections::BTreeMap;
 
@@ -72,11 +73,14 @@ impl World {
             }
             let (host_due, host) = self.next_host();
             let network_due = self.cx.network.next_step();
-            self.cx.now = host_due.min(network_due).min(end);
+            let (raft_due, replica) = self.cx.raft.next_step();
+            self.cx.now = host_due.min(network_due).min(raft_due).min(end);
             if self.cx.now == end {
                 return Ok(());
             } else if self.cx.now == network_due {
                 self.cx.network.step(network_due);
+            } else if self.cx.now == raft_due {
+                self.cx.raft.step(raft_due, &self.cx.network, replica);
             } else {
                 self.step(host);
             }
@@ -109,6 +113,7 @@ impl World {
             Fault::WipeDisk(node) => servers[node].replace_disk(cx, false),
             Fault::RestoreDisk(node) => servers[node].replace_disk(cx, true),
             Fault::StepWallClock(node, seconds) => servers[node].step_wall_clock(cx, seconds),
+            Fault::Elect(node) => cx.record(FaultEvent::ForcedElection(node)),
             Fault::CrashClient(client, crash) => clients[client].restart(cx, crash),
             Fault::PauseClient(client, duration) => clients[client].pause(cx, duration),
             Fault::Cut(from, to) => self.impair(from, to, NEVER, Case::LinkCut),
@@ -229,10 +234,20 @@ impl World {
         self.cx.light_load = light;
     }
 
-    /// Compares the table of a settled cluster's active node with the history.
+    /// Returns the table that a Raft follower must have now, if that is known.
+    pub(crate) fn expected_table(&self, node: usize) -> Option<LockTable> {
+        self.cx.raft.expected_table(node)
+    }
+
+    /// Compares the history with the table of a settled cluster's active node, or with that of the
+    /// latest Raft leader at any time.
     pub(crate) fn audit(&mut self) {
-        if self.cx.checker.is_settled()
-            && let [active] = self.serving()[..]
+        let mut serving = self.serving();
+        serving.retain(|node| match self.cx.plan.config.raft {
+            true => self.cx.raft.is_current(*node),
+            false => self.cx.checker.is_settled(),
+        });
+        if let [active] = serving[..]
             && let Some(node) = self.servers[active].node()
         {
             let clock = self.servers[active].read_clocks(&self.cx).time;
@@ -250,6 +265,7 @@ impl World {
     pub(crate) fn coverage(&self) -> Coverage {
         let mut coverage = self.cx.coverage.clone();
         coverage.merge(self.cx.checker.coverage());
+        coverage.merge(self.cx.raft.coverage());
         self.servers
             .iter()
             .for_each(|server| server.record_coverage(&mut coverage));
@@ -259,8 +275,9 @@ impl World {
     fn next_host(&self) -> (Micros, Host) {
         let mut next = (self.next_check, Host::Operator);
         for (index, server) in self.servers.iter().enumerate() {
-            if server.next_step() < next.0 {
-                next = (server.next_step(), Host::Node(index));
+            let due = server.next_step(&self.cx);
+            if due < next.0 {
+                next = (due, Host::Node(index));
             }
         }
         for (index, client) in self.clients.iter().enumerate() {
@@ -280,7 +297,12 @@ impl World {
                 self.servers[node].step(&mut self.cx);
                 if !was_serving && self.servers[node].is_serving() {
                     let serving = self.serving();
-                    self.cx.coverage.add(Case::SplitBrain, serving.len() > 1);
+                    if self.cx.plan.config.raft {
+                        self.cx.coverage.add(Case::StaleLeader, serving.len() > 1);
+                        self.audit();
+                    } else {
+                        self.cx.coverage.add(Case::SplitBrain, serving.len() > 1);
+                    }
                     self.cx.checker.serving(now, &serving);
                 }
                 if let Some((demoted_at, to)) = self.servers[node].poll_redirect()

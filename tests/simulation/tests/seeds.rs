@@ -1,31 +1,39 @@
 //! Random runs. Set `FAIRLOCK_SEEDS` to `COUNT` or `FIRST..END` to run other seeds.
 
-use fairlock_simulation::{parse_seeds, run_seed, run_seeds};
+use fairlock_simulation::{ClusterMode, parse_seeds, run_seed, run_seeds};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 const DEFAULT_SEEDS: u64 = 2500;
 
 #[test]
-fn random_faults() {
+fn priority_mode() {
+    search(ClusterMode::Priority, "");
+}
+
+#[test]
+fn raft_mode() {
+    search(ClusterMode::Raft, "--raft ");
+}
+
+fn search(mode: ClusterMode, flag: &str) {
     let seeds = match std::env::var("FAIRLOCK_SEEDS") {
         Ok(text) => parse_seeds(&text).expect("FAIRLOCK_SEEDS must be COUNT or FIRST..END"),
         Err(_) => 0..DEFAULT_SEEDS,
     };
-    let report = run_seeds(seeds.clone(), None, |_, report| {
+    let report = run_seeds(mode, seeds.clone(), None, |_, report| {
         match report.failures.len() {
             0 => ControlFlow::Continue(()),
             _ => ControlFlow::Break(()),
         }
     });
     if let Some((seed, violation)) = report.failures.first_key_value() {
-        panic!(
-            "{violation}\nreplay: cargo run --profile simulation -p fairlock-simulation -- {seed}"
-        );
+        let command = "cargo run --profile simulation -p fairlock-simulation";
+        panic!("{violation}\nreplay: {command} -- {flag}{seed}");
     }
     println!("{}{report}", report.coverage);
     if seeds.end - seeds.start >= DEFAULT_SEEDS {
-        let missing = report.coverage.missing();
+        let missing = report.coverage.missing(mode);
         assert!(missing.is_empty(), "not covered: {missing:?}");
     }
 }
@@ -33,9 +41,11 @@ fn random_faults() {
 #[test]
 fn runs_are_deterministic() {
     let mut digests = BTreeSet::new();
-    for seed in 0..32 {
-        let digest = run_seed(seed).digest;
-        assert_eq!(run_seed(seed).digest, digest, "seed {seed}");
-        assert!(digests.insert(digest), "seed {seed} repeats another run");
+    for mode in [ClusterMode::Priority, ClusterMode::Raft] {
+        for seed in 0..32 {
+            let digest = run_seed(mode, seed).digest;
+            assert_eq!(run_seed(mode, seed).digest, digest, "{mode:?} {seed}");
+            assert!(digests.insert(digest), "{mode:?} {seed} repeats a run");
+        }
     }
 }

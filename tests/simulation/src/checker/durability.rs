@@ -3,6 +3,8 @@
 //! For each grant it tracks the nodes that must have a copy. The grant is guaranteed until a node
 //! without a copy may legitimately become active. A long-held lock that every node has therefore
 //! survives any combination of partitions, pauses, handoffs and kills.
+//!
+//! In Raft mode, every grant is always guaranteed.
 
 use super::model::{Model, NodeModel, PerNode};
 use super::replies::{Acquire, AcquireId};
@@ -55,9 +57,10 @@ impl Grant {
 
     /// Handles a possible failover, in which a standby that lags behind can win (Clustering 4).
     fn fail_over(&mut self, model: &Model) {
-        if self
-            .nodes(model, false)
-            .any(|node| node.started_at <= self.confirmed_at)
+        if !model.is_raft()
+            && self
+                .nodes(model, false)
+                .any(|node| node.started_at <= self.confirmed_at)
         {
             match self.acknowledgements {
                 0 => self.status = Status::InDoubt,
@@ -67,6 +70,9 @@ impl Grant {
     }
 
     fn reassess(&mut self, now: Micros, token: Token, model: &Model) {
+        if model.is_raft() {
+            return;
+        }
         // A short lease can expire on the side that does not get its renewals.
         let on_every_side = self.long && self.nodes(model, false).next().is_none();
         let may_win = |node: &NodeModel| {
@@ -121,8 +127,9 @@ impl Durability {
             return false;
         }
         // The issuer may have made the grant just before a pause in which it was replaced.
-        let deposed =
-            model.nodes().len() > 1 && model.nodes()[usize::from(node_of(token))].was_paused;
+        let deposed = !model.is_raft()
+            && model.nodes().len() > 1
+            && model.nodes()[usize::from(node_of(token))].was_paused;
         let standbys = if model.is_settled() {
             model.running() - 1
         } else {
@@ -191,6 +198,9 @@ impl Durability {
                     });
                 }
                 FaultEvent::Paused(_) => grant.fail_over(model),
+                FaultEvent::Partitioned if model.is_raft() => {
+                    grant.survived = Some(Case::SurvivedPartition);
+                }
                 FaultEvent::DiskReplaced(node) => grant.copies[node] = false,
                 _ => {}
             }

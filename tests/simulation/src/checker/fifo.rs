@@ -126,7 +126,11 @@ impl Fifo {
             term_of(other) == term_of(token)
                 && [other, token].map(node_of) == [request.node as u8; 2]
         };
-        let comparable = |other| same_queue(other) || model.is_continuous_since(queued.read_at);
+        let comparable = |other| match model.is_raft() {
+            // A node without a leader defers requests while the leader executes later ones.
+            true => !queued.deferred,
+            false => same_queue(other) || model.is_continuous_since(queued.read_at),
+        };
         let grants = self.grants.entry(key).or_default();
         grants.insert(self.first_read[&id], token);
         let mut later = grants.range(queued.sequence + 1..).map(|(_, other)| *other);

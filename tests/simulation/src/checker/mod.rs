@@ -5,6 +5,7 @@
 
 mod counter;
 mod durability;
+mod endings;
 mod fifo;
 mod holders;
 mod model;
@@ -15,11 +16,13 @@ mod tokens;
 use crate::coverage::{Case, Coverage};
 use crate::history::{Connection, FaultEvent, Hold, Traffic};
 use crate::plan::Plan;
-use crate::time::{MS, Micros, seconds};
-use crate::workload::LONG_PREFIX;
+use crate::time::{MS, Micros, NEVER, seconds};
+use crate::workload::{ELECTION, LONG_PREFIX};
 use counter::Counters;
 use durability::Durability;
-use fairlock_protocol::{KeyRef, Millis, Mode, Reply, Token};
+use endings::Endings;
+use fairlock_protocol::{KeyRef, Leader, Millis, Mode, Opcode, Reply, Token, ValueRef};
+use fairlock_state::cluster::ServingMode;
 use fairlock_state::engine::node_of;
 use fairlock_state::log::Position;
 use fairlock_state::time::Time;
@@ -42,6 +45,8 @@ pub enum Property {
     MutualExclusion,
     /// An acknowledged grant exists until it is released or expires.
     Durability,
+    /// In Raft mode, a grant that was reported as released or expired never returns.
+    EndsAreFinal,
     /// After healing, every grant that a surviving node knew is held.
     MergeKeepsGrants,
     /// After healing, no grant is held whose release a surviving node knew.
@@ -62,6 +67,8 @@ pub enum Property {
     TokenOrder,
     /// Each request gets one reply, on time.
     Replies,
+    /// An observer receives only changes, each with the value that the leader published.
+    Observers,
     /// Clients end waits and report lost locks on time.
     Deadlines,
     /// No call fails in a rolling restart, and no node with a healthy disk exits by itself.
@@ -107,6 +114,7 @@ pub(crate) struct Checker {
     grants: Durability,
     holders: Holders,
     survivors: Survivors,
+    endings: Endings,
     counters: Counters,
     ever_settled: bool,
     coverage: Coverage,
@@ -115,7 +123,8 @@ pub(crate) struct Checker {
 
 impl Checker {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let ephemeral = plan.journal.durability == journal::Durability::Ephemeral;
+        let ephemeral =
+            !plan.config.raft && plan.journal.durability == journal::Durability::Ephemeral;
         Self {
             model: Model::new(plan),
             replies: Replies::default(),
@@ -124,6 +133,7 @@ impl Checker {
             grants: Durability::new(plan),
             holders: Holders::default(),
             survivors: Survivors::new(ephemeral),
+            endings: Endings::default(),
             counters: Counters::default(),
             ever_settled: false,
             coverage: Coverage::default(),
@@ -162,15 +172,25 @@ impl Checker {
         self.ever_settled |= self.model.is_settled();
         self.grants.tick(now, &self.model);
         self.fifo.tick(now, &self.model);
-        self.check(
-            now,
-            Property::Replies,
-            self.replies.check_overdue(now, &self.model),
-        );
+        let changed = |known, since| self.leader_changed(now, known, since);
+        let result = self.replies.check_overdue(now, &self.model, changed);
+        self.check(now, Property::Replies, result);
+    }
+
+    /// Returns whether the election's leader has certainly differed from `known` since `time`.
+    fn leader_changed(&self, now: Micros, known: Option<Token>, time: Micros) -> bool {
+        let ended_at = known.map_or(NEVER, |token| self.endings.time(token));
+        let replaced = self.holders.valid(now).any(|hold| {
+            hold.key.encoded() == ELECTION
+                && Some(hold.token) > known
+                && self.grants.sent_at(hold.token) < time
+                && self.grants.is_guaranteed_since(hold.token, time)
+        });
+        replaced || (ended_at < time && self.model.is_settled_since(ended_at))
     }
 
     pub(crate) fn fault(&mut self, now: Micros, event: FaultEvent) {
-        use FaultEvent::{Crashed, Paused, Stopped};
+        use FaultEvent::{Crashed, DiskFailed, ForcedElection, Partitioned, Paused, Stopped};
         self.model.apply(now, event);
         tracing::info!("{event:?}: {:?}", self.model.allowed());
         self.survivors.fault(event);
@@ -179,6 +199,11 @@ impl Checker {
         if let Stopped(node) | Crashed(node, _) | Paused(node) = event {
             self.fifo
                 .detach_all(now, FAILOVER_GRACE, |connection| connection.node == node);
+        }
+        // The grace period can start before the old leader knows that it must redirect its waiters.
+        if self.model.is_raft() && matches!(event, Partitioned | ForcedElection(_) | DiskFailed(_))
+        {
+            self.fifo.detach_all(now, FAILOVER_GRACE, |_| true);
         }
         if let Stopped(node) | Crashed(node, _) = event {
             self.replies.node_exited(node);
@@ -211,7 +236,7 @@ impl Checker {
         self.survivors.reached(node, position);
     }
 
-    /// Checks the table of a settled cluster's active node, whose clock shows `clock`.
+    /// Checks the table of the only rightful active node, whose clock shows `clock`.
     pub(crate) fn audit(&mut self, now: Micros, index: usize, node: &Node, clock: Time) {
         let table = node.engine().table();
         let holds = self
@@ -238,6 +263,7 @@ impl Checker {
             }
         }
         for grant in table.grants(clock).filter(|grant| grant.retained.is_none()) {
+            self.check_not_ended(now, grant.token, now);
             if let Some(survivor) = self.survivors.of_release(grant.token)
                 && !self.tokens.may_repeat(grant.token)
             {
@@ -318,7 +344,8 @@ impl Checker {
                             expirations: node.engine().stats().expired,
                         })
                 };
-                for request in self.replies.read(now, connection, data, blocker) {
+                let deferred = node.cluster().mode() != ServingMode::Serve;
+                for request in self.replies.read(now, connection, data, deferred, blocker) {
                     if let Some(acquire) = request.acquire {
                         self.tokens.requested(now, acquire.id);
                         self.fifo.requested(connection, request, acquire);
@@ -351,27 +378,37 @@ impl Checker {
         let position = node.log().last();
         match reply {
             Reply::Granted { key, token, .. } => self.granted(now, request, key, token, node),
-            Reply::Released { .. } => self
-                .survivors
-                .released(request.token.expect("a release"), position),
+            Reply::Released { .. } => {
+                let token = request.token.expect("a release");
+                self.survivors.released(token, position);
+                self.endings.record(now, token);
+            }
+            Reply::Observed { key, leader, .. } => self.observed(now, request, key, leader),
             Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
             Reply::Renewed { ok: false, key, .. } => {
                 self.coverage.hit(Case::StaleReply);
+                self.endings.record(now, request.token.expect("a renewal"));
                 self.denied(now, request, |hold| {
                     hold.key.as_ref() == key && Some(hold.token) == request.token
                 });
             }
             Reply::Renewed { .. } => {
                 self.coverage.hit(Case::Renewal);
-                if let Some(token) = request.token
-                    && request.renewal > Some(VERIFICATION)
-                {
+                let token = request.token.expect("a renewal");
+                self.check_not_ended(now, token, request.read_at);
+                if request.renewal > Some(VERIFICATION) {
                     self.survivors.extended(token, request.read_at, position);
                 }
             }
             Reply::TimedOut { .. } => self.coverage.hit(Case::WaitTimeout),
             Reply::Cancelled { found, .. } => self.coverage.add(Case::Cancel, found),
-            Reply::Redirect { .. } => self.coverage.hit(Case::Redirect),
+            Reply::Redirect { opcode, .. } => {
+                self.coverage.hit(Case::Redirect);
+                self.coverage.add(
+                    Case::ObserverRedirected,
+                    opcode == Opcode::Observe && !request.deferred,
+                );
+            }
             Reply::Error {
                 code: "unavailable",
                 ..
@@ -397,6 +434,7 @@ impl Checker {
         let Some(acquire) = request.acquire else {
             return;
         };
+        self.check_not_ended(now, token, request.read_at);
         self.survivors
             .extended(token, request.read_at, node.log().last());
         let holder = |token| {
@@ -438,6 +476,49 @@ impl Checker {
         self.check(now, Property::TokenUniqueness, unique);
         self.check(now, Property::TokenOrder, ordered);
         self.check(now, Property::Fifo, fair);
+    }
+
+    fn observed(
+        &mut self,
+        now: Micros,
+        request: Pending,
+        key: KeyRef<'_>,
+        leader: Option<Leader<'_>>,
+    ) {
+        let token = leader.map(|leader| leader.token);
+        if request.known == Some(token) {
+            self.fail(now, Property::Observers, format!("{token:?} is no change"));
+        }
+        self.denied(now, request, |hold| {
+            hold.key.as_ref() == key && Some(hold.token) > token
+        });
+        if let Some(known) = request.known.flatten()
+            && self.model.is_raft()
+        {
+            self.endings.record(now, known);
+        }
+        let Some(leader) = leader else {
+            return self.coverage.hit(Case::VacancyObserved);
+        };
+        self.coverage.hit(Case::LeaderObserved);
+        self.check_not_ended(now, leader.token, request.read_at);
+        // Each candidate publishes its name.
+        if leader.value.map(ValueRef::decode) != leader.name.decode() {
+            self.fail(
+                now,
+                Property::Observers,
+                format!("wrong value in {leader:?}"),
+            );
+        }
+    }
+
+    /// Checks a grant that a node presents as held to a request that it read at `read_at`.
+    fn check_not_ended(&mut self, now: Micros, token: Token, read_at: Micros) {
+        let ended_at = self.endings.time(token);
+        if self.model.is_raft() && ended_at < read_at {
+            let message = format!("{token} is held, but ended at {:.6} s", seconds(ended_at));
+            self.fail(now, Property::EndsAreFinal, message);
+        }
     }
 
     fn denied(&mut self, now: Micros, request: Pending, denied: impl Fn(&Hold) -> bool) {

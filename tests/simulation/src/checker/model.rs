@@ -20,7 +20,8 @@ const JOURNAL_RETRY: Micros = 6 * SECOND;
 /// What the faults since the cluster last settled allow until it settles again.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Allowed {
-    /// Two nodes may serve at once. Only a network fault between nodes allows that.
+    /// Two nodes may serve at once. In priority mode, only a network fault between nodes allows
+    /// that. A deposed Raft leader may serve after any fault, but can confirm nothing.
     pub(super) split_brain: bool,
     /// A node may serve without the changes of a node that it cannot reach, until they merge.
     pub(super) divergence: bool,
@@ -44,6 +45,8 @@ pub(super) struct NodeModel {
 
 pub(super) struct Model {
     nodes: Vec<NodeModel>,
+    raft: bool,
+    quorum: usize,
     durability: Durability,
     replication_lag: Micros,
     partitioned: bool,
@@ -61,15 +64,22 @@ impl Model {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
             nodes: vec![NodeModel::default(); plan.nodes],
+            raft: plan.config.raft,
+            quorum: plan.quorum(),
             durability: plan.journal.durability,
             replication_lag: 200 * MS + 20 * (plan.latency.end + plan.disk_latency.end),
             partitioned: false,
             allowed: Allowed::default(),
             settles_at: 0,
             settled_since: NEVER,
-            continuous_since: NEVER,
+            continuous_since: if plan.config.raft { 0 } else { NEVER },
             last_exit: 0,
         }
+    }
+
+    /// In Raft mode, no fault excuses a lost change or a regressing token.
+    pub(super) fn is_raft(&self) -> bool {
+        self.raft
     }
 
     pub(super) fn nodes(&self) -> &[NodeModel] {
@@ -129,11 +139,15 @@ impl Model {
         if matches!(event, WallClockStepped(_)) || (matches!(event, Healed) && !self.partitioned) {
             return;
         }
-        self.allowed.split_brain |= self.may_split(event);
-        self.allowed.divergence |= self.allowed.split_brain || self.may_diverge(event);
-        self.allowed.lost_terms |= matches!(event, Stopped(_) | Crashed(..));
-        if self.allowed.divergence || self.breaks_continuity(now, event) {
-            self.continuous_since = NEVER;
+        if self.raft {
+            self.allowed.split_brain = true;
+        } else {
+            self.allowed.split_brain |= self.may_split(event);
+            self.allowed.divergence |= self.allowed.split_brain || self.may_diverge(event);
+            self.allowed.lost_terms |= matches!(event, Stopped(_) | Crashed(..));
+            if self.allowed.divergence || self.breaks_continuity(now, event) {
+                self.continuous_since = NEVER;
+            }
         }
         self.settled_since = NEVER;
         self.settles_at = self.settles_at.max(match event {
@@ -167,7 +181,11 @@ impl Model {
             DiskRepaired(node) => self.nodes[node].journal_healthy_at = now + JOURNAL_RETRY,
             Partitioned => self.partitioned = true,
             Healed => self.partitioned = false,
-            PeerLinkStalled { .. } | DiskReplaced(_) | WallClockStepped(_) | PeerLinkReset => {}
+            PeerLinkStalled { .. }
+            | DiskReplaced(_)
+            | ForcedElection(_)
+            | WallClockStepped(_)
+            | PeerLinkReset => {}
         }
     }
 
@@ -178,7 +196,7 @@ impl Model {
         if self.is_settled()
             || !quiet
             || self.partitioned
-            || self.running() == 0
+            || self.running() < self.quorum
             || self.nodes.iter().any(faulty)
         {
             return;

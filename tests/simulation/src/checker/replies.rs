@@ -21,6 +21,8 @@ pub(super) struct Pending {
     pub(super) read_at: Micros,
     /// Whether backpressure may have delayed its execution.
     pub(super) backpressured: bool,
+    /// Whether the node was not serving.
+    pub(super) deferred: bool,
     /// Orders all reads of the run.
     pub(super) sequence: u64,
     pub(super) acquire: Option<Acquire>,
@@ -28,6 +30,8 @@ pub(super) struct Pending {
     pub(super) token: Option<Token>,
     /// The duration of a renewal.
     pub(super) renewal: Option<Millis>,
+    /// The leader that an observer knows, if it waits for a change.
+    pub(super) known: Option<Option<Token>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +73,7 @@ struct Stream {
 #[derive(Default)]
 pub(super) struct Replies {
     streams: BTreeMap<Connection, Stream>,
-    /// How many attempts and cancellations of each acquire were read.
+    /// How many attempts and cancellations of each acquire or observer were read.
     attempts: BTreeMap<AcquireId, u32>,
     sequence: u64,
 }
@@ -81,17 +85,18 @@ impl Replies {
         now: Micros,
         connection: Connection,
         data: &[u8],
+        deferred: bool,
         blocker: impl Fn(KeyRef<'_>, Mode, AcquireId) -> Option<Blocker>,
     ) -> Vec<Pending> {
         let stream = self.streams.entry(connection).or_default();
-        let known = stream.pending.len();
+        let earlier = stream.pending.len();
         for piece in data.split_inclusive(|byte| *byte == b'\n') {
             stream.partial_line.extend_from_slice(piece);
             let Some(line) = stream.partial_line.strip_suffix(b"\n") else {
                 break;
             };
             tracing::debug!("{:?} > {}", connection.socket, line.escape_ascii());
-            let (mut acquire, mut token, mut renewal) = (None, None, None);
+            let (mut acquire, mut token, mut renewal, mut known) = (None, None, None, None);
             let (opcode, tag) = match Request::parse(line).expect("a valid request") {
                 Request::Hello(hello) => {
                     stream.client = hello.id;
@@ -135,13 +140,18 @@ impl Replies {
                 Request::Inspect { tag, .. } => (Opcode::Inspect, tag),
                 Request::Waiters { tag, .. } => (Opcode::Waiters, tag),
                 Request::Holders { tag, .. } => (Opcode::Holders, tag),
-                Request::Observe { tag, .. } => (Opcode::Observe, Some(tag)),
+                Request::Observe {
+                    tag, known: leader, ..
+                } => {
+                    known = leader;
+                    (Opcode::Observe, Some(tag))
+                }
                 Request::List { tag, .. } => (Opcode::List, tag),
                 Request::Ping { tag } => (Opcode::Ping, tag),
                 Request::Members { tag, .. } => (Opcode::Members, tag),
                 Request::Status => (Opcode::Status, None),
             };
-            if let (Opcode::Acquire | Opcode::Cancel, Some(client), Some(tag)) =
+            if let (Opcode::Acquire | Opcode::Observe | Opcode::Cancel, Some(client), Some(tag)) =
                 (opcode, stream.client, tag)
             {
                 *self.attempts.entry((client, tag.number)).or_default() += 1;
@@ -153,14 +163,16 @@ impl Replies {
                 node: connection.node,
                 read_at: now,
                 backpressured: stream.backpressured,
+                deferred,
                 sequence: self.sequence,
                 acquire,
                 token,
                 renewal,
+                known,
             });
             stream.partial_line.clear();
         }
-        stream.pending[known..].to_vec()
+        stream.pending[earlier..].to_vec()
     }
 
     /// Returns the request that `reply` completes, or `None` for rows and notifications.
@@ -214,7 +226,13 @@ impl Replies {
         self.streams.retain(|connection, _| connection.node != node);
     }
 
-    pub(super) fn check_overdue(&self, now: Micros, model: &Model) -> Result<(), String> {
+    /// `changed` returns whether the leader has differed from the given one since the given time.
+    pub(super) fn check_overdue(
+        &self,
+        now: Micros,
+        model: &Model,
+        changed: impl Fn(Option<Token>, Micros) -> bool,
+    ) -> Result<(), String> {
         let cutoff = now.saturating_sub(REPLY_TIMEOUT + model.replication_lag());
         if !model.is_settled_since(cutoff) {
             return Ok(());
@@ -225,7 +243,13 @@ impl Replies {
             .filter(|(_, stream)| !stream.backpressured)
         {
             let overdue = |request: &&Pending| {
-                request.wait_end(103) < cutoff && self.is_only_attempt(request)
+                let notified = |known| {
+                    let id = stream.client.zip(request.tag.map(|tag| tag.number));
+                    id.is_some_and(|id| self.attempts[&id] == 1) && changed(known, cutoff)
+                };
+                request.wait_end(103) < cutoff
+                    && self.is_only_attempt(request)
+                    && request.known.is_none_or(notified)
             };
             if let Some(request) = stream.pending.iter().find(overdue) {
                 return Err(format!("no reply to {request:?} on {connection:?}"));

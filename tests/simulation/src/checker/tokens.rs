@@ -96,6 +96,10 @@ impl Tokens {
             Case::TokenOrderAcrossNodes,
             cluster.is_some_and(|other| node_of(other) != node_of(token)),
         );
+        coverage.add(
+            Case::TokenOrderAcrossTerms,
+            cluster.is_some_and(|other| term_of(other) != term_of(token)),
+        );
         match own.max(cluster) {
             Some(earlier) if earlier >= token => {
                 Err(format!("token {token} was granted after {earlier}"))

@@ -40,9 +40,13 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn new(cx: &mut Context, index: usize) -> Self {
         let skew = cx.plan.wall_skew_seconds;
+        let clock = Clock::random(&mut cx.rng, cx.plan.drift_ppm);
+        if cx.plan.config.raft {
+            cx.raft.add_replica(clock);
+        }
         Self {
             index,
-            clock: Clock::random(&mut cx.rng, cx.plan.drift_ppm),
+            clock,
             wall_offset: WALL_START + cx.rng.i64(-skew..=skew),
             disk: Disk::default(),
             process: None,
@@ -155,7 +159,7 @@ impl Server {
     }
 
     pub(crate) fn replace_disk(&mut self, cx: &mut Context, from_backup: bool) {
-        if self.process.is_none() {
+        if self.process.is_none() && !cx.plan.config.raft {
             cx.coverage.hit(if from_backup {
                 Case::DiskRestored
             } else {
@@ -179,8 +183,11 @@ impl Server {
         }
     }
 
-    pub(crate) fn next_step(&self) -> Micros {
-        self.next_step
+    pub(crate) fn next_step(&self, cx: &Context) -> Micros {
+        match self.paused {
+            true => self.next_step,
+            false => self.next_step.min(cx.raft.next_event(self.index)),
+        }
     }
 
     pub(crate) fn step(&mut self, cx: &mut Context) {
@@ -202,7 +209,7 @@ impl Server {
         if let Some(case) = transition(before, process.node()) {
             tracing::info!(position = ?process.node().log().last(), "{case:?}");
             cx.coverage.hit(case);
-            if matches!(case, Case::Demotion) {
+            if matches!(case, Case::Demotion) && !cx.plan.config.raft {
                 self.demoted_at = Some(cx.now);
                 let nodes = process.node().status().nodes;
                 cx.coverage.add(

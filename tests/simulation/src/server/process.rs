@@ -71,10 +71,15 @@ impl Process {
         while let Some(completion) = disk.poll(cx) {
             self.node.handle(now, Input::Disk(completion));
         }
+        // Events from the Raft thread can arrive between any two reads.
         for socket in cx.network.take_ready(Host::Node(self.index)) {
+            if cx.plan.config.raft && cx.rng.bool() {
+                self.receive_raft_events(cx, now);
+            }
             self.read(cx, now, socket);
             self.write(cx, now, socket);
         }
+        self.receive_raft_events(cx, now);
         if timed_out && !timer_first {
             self.node.handle(now, Input::Timeout);
         }
@@ -143,7 +148,7 @@ impl Process {
                 }
             }
             Output::CheckPassword(_) => unreachable!("no user has a password hash"),
-            Output::Raft(_) => unreachable!("simulated nodes use priority mode"),
+            Output::Raft(request) => cx.raft.submit(cx.now, &cx.network, self.index, request),
             Output::StopListening => cx.network.stop_listening(host),
             Output::Stopped => return Err(Exit::Stopped),
             Output::Fatal(error) => {
@@ -152,6 +157,12 @@ impl Process {
             }
         }
         Ok(())
+    }
+
+    fn receive_raft_events(&mut self, cx: &mut Context, now: Now) {
+        while let Some(event) = cx.raft.poll_event(cx.now, self.index) {
+            self.node.handle(now, Input::Raft(event));
+        }
     }
 
     fn read(&mut self, cx: &mut Context, now: Now, socket: Socket) {

@@ -1,0 +1,178 @@
+//! The committed log, and each node's copy of it.
+
+use crate::coverage::{Case, Coverage};
+use bytes::Bytes;
+use fairlock_state::engine::{LockTable, SnapshotCursor, SnapshotLoader};
+use fairlock_state::raft::Event;
+use fairlock_state::time::Time;
+
+const CHUNK_BYTES: usize = 512;
+
+/// What consensus has decided. There is only one, so the model cannot disagree with itself.
+#[derive(Default)]
+pub(super) struct Log {
+    epoch: u64,
+    batches: Vec<Bytes>,
+    /// The current epoch's uncommitted batch, which outlives the process that proposed it.
+    proposed: Option<Bytes>,
+}
+
+impl Log {
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.batches.len()
+    }
+
+    /// Ignores the batch if another epoch has begun.
+    pub(super) fn propose(&mut self, epoch: u64, data: Bytes, coverage: &mut Coverage) {
+        if epoch == self.epoch {
+            assert!(self.proposed.is_none(), "two proposals are pending");
+            self.proposed = Some(data);
+        } else {
+            coverage.hit(Case::StaleProposal);
+        }
+    }
+
+    pub(super) fn commit(&mut self) {
+        self.batches.extend(self.proposed.take());
+    }
+
+    /// Begins an epoch, after committing or discarding the last proposal of the previous one.
+    pub(super) fn begin(&mut self, commit: bool, coverage: &mut Coverage) {
+        match self.proposed.take().filter(|data| !data.is_empty()) {
+            Some(data) if commit => {
+                coverage.hit(Case::OrphanCommitted);
+                self.batches.push(data);
+            }
+            Some(_) => coverage.hit(Case::OrphanDiscarded),
+            None => {}
+        }
+        self.epoch += 1;
+    }
+
+    /// Builds the table of the first `len` batches without using any node's snapshot.
+    pub(super) fn replay(&self, len: usize) -> LockTable {
+        let mut copy = LogCopy::default();
+        copy.apply_until(Time(0), len);
+        copy.restore(self)
+    }
+}
+
+/// One node's snapshot and the batches after it. Indexes count batches from the start of the log.
+pub(super) struct LogCopy {
+    snapshot: Vec<Bytes>,
+    snapshot_index: usize,
+    snapshot_time: Time,
+    /// When each batch after the snapshot arrived.
+    times: Vec<Time>,
+    /// How many batches this process knows to be committed.
+    applied: usize,
+    /// How many batches the node's table reflects, or `None` if it must be replaced.
+    delivered: Option<usize>,
+}
+
+impl Default for LogCopy {
+    fn default() -> Self {
+        Self {
+            snapshot: encode(&LockTable::default(), Time(0)),
+            snapshot_index: 0,
+            snapshot_time: Time(0),
+            times: Vec::new(),
+            applied: 0,
+            delivered: None,
+        }
+    }
+}
+
+impl LogCopy {
+    pub(super) fn applied(&self) -> usize {
+        self.applied
+    }
+
+    pub(super) fn delivered(&self) -> Option<usize> {
+        self.delivered
+    }
+
+    pub(super) fn snapshot_index(&self) -> usize {
+        self.snapshot_index
+    }
+
+    /// The commit index is not stored, so a new process starts from the snapshot.
+    pub(super) fn restart(&mut self) {
+        (self.applied, self.delivered) = (self.snapshot_index, None);
+    }
+
+    pub(super) fn apply_until(&mut self, now: Time, index: usize) {
+        self.applied = self.applied.max(index);
+        let len = self.times.len().max(self.applied - self.snapshot_index);
+        self.times.resize(len, now);
+    }
+
+    /// Returns a copy that has only this one's snapshot, received at `now`.
+    pub(super) fn send_snapshot(&self, now: Time) -> Self {
+        Self {
+            snapshot: self.snapshot.clone(),
+            snapshot_index: self.snapshot_index,
+            snapshot_time: now,
+            times: Vec::new(),
+            applied: self.snapshot_index,
+            delivered: None,
+        }
+    }
+
+    /// Replaces the snapshot if the batches after it exceed `min_bytes`. Returns whether it did.
+    pub(super) fn compact(&mut self, now: Time, log: &Log, min_bytes: usize) -> bool {
+        let batches = &log.batches[self.snapshot_index..self.applied];
+        let due = self.delivered == Some(self.applied)
+            && batches.iter().map(Bytes::len).sum::<usize>() > min_bytes;
+        if due {
+            self.snapshot = encode(&self.restore(log), now);
+            self.times.drain(..batches.len());
+            (self.snapshot_index, self.snapshot_time) = (self.applied, now);
+        }
+        due
+    }
+
+    /// Omits the node's own batch, which ends at `index`, from the next update.
+    pub(super) fn mark_delivered(&mut self, index: usize) {
+        self.delivered = self.delivered.map(|_| index);
+    }
+
+    pub(super) fn mark_diverged(&mut self) {
+        self.delivered = None;
+    }
+
+    /// Returns the event that brings the node up to date.
+    pub(super) fn take_update(&mut self, log: &Log) -> Option<Event> {
+        match self.delivered.replace(self.applied) {
+            None => Some(Event::Reset(Box::new(self.restore(log)))),
+            Some(from) if from == self.applied => None,
+            Some(from) => Some(Event::Apply(self.batches(log, from).collect())),
+        }
+    }
+
+    fn batches(&self, log: &Log, from: usize) -> impl Iterator<Item = (Time, Bytes)> {
+        let times = self.times[from - self.snapshot_index..].iter().copied();
+        times.zip(log.batches[from..self.applied].iter().cloned())
+    }
+
+    fn restore(&self, log: &Log) -> LockTable {
+        let mut loader = SnapshotLoader::default();
+        for chunk in &self.snapshot {
+            let loaded = loader.load_chunk(self.snapshot_time, 0, chunk);
+            loaded.expect("a valid snapshot");
+        }
+        for (index, (time, data)) in (1..).zip(self.batches(log, self.snapshot_index)) {
+            loader.apply(time, index, &data).expect("a valid batch");
+        }
+        loader.finish().expect("a complete snapshot")
+    }
+}
+
+fn encode(table: &LockTable, now: Time) -> Vec<Bytes> {
+    let mut cursor = SnapshotCursor::default();
+    std::iter::from_fn(|| cursor.next_chunk(table, now, CHUNK_BYTES)).collect()
+}

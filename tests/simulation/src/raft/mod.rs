@@ -1,0 +1,482 @@
+//! A model of the replicated log behind `fairlock_state::raft::{Request, Event}`.
+//!
+//! It replaces `fairlock-raft`, whose timers and threads a seed cannot reproduce. Replicas exchange
+//! no packets: they read each other's state if the network connects them. The model promises the
+//! node only what the interface does, so it is harsher than Raft. Any node can win an election,
+//! however stale its log, and [`Fault::Elect`](crate::Fault::Elect) ignores the leader's lease.
+
+mod log;
+mod replica;
+
+use crate::coverage::{Case, Coverage};
+use crate::fault::Crash;
+use crate::history::FaultEvent;
+use crate::network::{Host, Network};
+use crate::plan::{Plan, one_in};
+use crate::time::{Clock, MS, Micros, NEVER};
+use fairlock_state::engine::LockTable;
+use fairlock_state::raft::{Event, Request};
+use fastrand::Rng;
+use log::{Log, LogCopy};
+use replica::{Phase, Progress, Replica, Thread, View, Write};
+use std::ops::Range;
+
+const TICK: Range<Micros> = 20 * MS..120 * MS;
+
+/// The replicas of all nodes. There are none in priority mode.
+pub(crate) struct RaftModel {
+    plan: Plan,
+    rng: Rng,
+    now: Micros,
+    log: Log,
+    replicas: Vec<Replica>,
+    coverage: Coverage,
+}
+
+impl RaftModel {
+    pub(crate) fn new(plan: &Plan, rng: Rng) -> Self {
+        Self {
+            plan: plan.clone(),
+            rng,
+            now: 0,
+            log: Log::default(),
+            replicas: Vec::new(),
+            coverage: Coverage::default(),
+        }
+    }
+
+    /// Adds the replica of the next node.
+    pub(crate) fn add_replica(&mut self, clock: Clock) {
+        self.replicas.push(Replica {
+            clock,
+            term: 0,
+            copy: LogCopy::default(),
+            disk_failed: false,
+            thread: Thread::default(),
+        });
+    }
+
+    pub(crate) fn coverage(&self) -> &Coverage {
+        &self.coverage
+    }
+
+    /// Returns whether `node` leads the latest epoch and has received all its events.
+    pub(crate) fn is_current(&self, node: usize) -> bool {
+        self.replicas
+            .get(node)
+            .is_some_and(|Replica { thread, .. }| {
+                thread.phase == Phase::Leading(self.log.epoch()) && thread.next_event() == NEVER
+            })
+    }
+
+    /// Returns the table that `node` must have, if it is a follower with no events pending.
+    pub(crate) fn expected_table(&self, node: usize) -> Option<LockTable> {
+        let Replica { thread, copy, .. } = self.replicas.get(node)?;
+        let idle = thread.phase == Phase::Following && thread.next_event() == NEVER;
+        Some(self.log.replay(copy.delivered().filter(|_| idle)?))
+    }
+
+    pub(crate) fn fault(&mut self, now: Micros, event: FaultEvent) {
+        if self.replicas.is_empty() {
+            return;
+        }
+        self.now = now;
+        match event {
+            FaultEvent::Started { node, .. } => {
+                self.replicas[node].copy.restart();
+                self.follow(node, None);
+                if now == 0 {
+                    self.replicas[node].thread.timer = self.rng.u64(..300 * MS);
+                }
+                self.wake(node);
+            }
+            FaultEvent::Stopped(node) => self.exit(node, Crash::Kill),
+            FaultEvent::Crashed(node, crash) => self.exit(node, crash),
+            FaultEvent::Paused(node) => self.replicas[node].thread.awake = false,
+            FaultEvent::Resumed(node) => self.wake(node),
+            FaultEvent::DiskFailed(node) => self.replicas[node].disk_failed = true,
+            FaultEvent::DiskRepaired(node) => self.replicas[node].disk_failed = false,
+            FaultEvent::ForcedElection(node) => self.force_election(node, now),
+            _ => {}
+        }
+    }
+
+    /// Handles a request of `node`.
+    pub(crate) fn submit(&mut self, now: Micros, network: &Network, node: usize, request: Request) {
+        self.now = now;
+        let phase = self.replicas[node].thread.phase;
+        match (request, phase) {
+            (
+                Request::Propose { epoch, data },
+                Phase::Leading(current) | Phase::Freezing(current, _),
+            ) if epoch == current => {
+                self.log.propose(epoch, data, &mut self.coverage);
+                self.start_write(network, node);
+            }
+            (Request::Frozen { epoch }, Phase::Freezing(current, successor))
+                if epoch == current =>
+            {
+                let pending = self.replicas[node].thread.write.is_some();
+                assert!(!pending, "node {node} froze with a proposal pending");
+                let mut until = now;
+                if let Some(successor) = successor {
+                    self.transfer(network, node, successor);
+                    until += self.failure_timeout();
+                }
+                self.replicas[node].thread.phase = Phase::Transferring(until);
+            }
+            (Request::Propose { .. } | Request::Frozen { .. }, _) => {
+                self.coverage.hit(Case::RequestAfterEpoch);
+            }
+            (Request::Leave, _) => {
+                self.replicas[node].thread.leaving = true;
+                self.wake(node);
+            }
+            (request, _) => unreachable!("{request:?} is not simulated"),
+        }
+    }
+
+    /// Returns when the next event for `node` is due.
+    pub(crate) fn next_event(&self, node: usize) -> Micros {
+        let replica = self.replicas.get(node);
+        replica.map_or(NEVER, |replica| replica.thread.next_event())
+    }
+
+    pub(crate) fn poll_event(&mut self, now: Micros, node: usize) -> Option<Event> {
+        let event = self.replicas.get_mut(node)?.thread.poll_event(now)?;
+        match &event {
+            Event::Reset(_) => tracing::debug!("Reset"),
+            Event::Apply(batches) => tracing::debug!("Apply({} batches)", batches.len()),
+            Event::Status(status) => tracing::debug!(status.term, status.leader, "Status"),
+            event => tracing::debug!("{event:?}"),
+        }
+        Some(event)
+    }
+
+    /// Returns the time and the node of the next call to [`Self::step`].
+    pub(crate) fn next_step(&self) -> (Micros, usize) {
+        let threads = self.replicas.iter().map(|replica| &replica.thread);
+        let awake = threads.zip(0..).filter(|(thread, _)| thread.awake);
+        let steps = awake.map(|(thread, node)| (thread.next_step, node));
+        steps.min().unwrap_or((NEVER, 0))
+    }
+
+    pub(crate) fn step(&mut self, now: Micros, network: &Network, node: usize) {
+        self.now = now;
+        // This comes first, so a leader that was paused can learn of a commit after its deposal.
+        self.advance_write(network, node);
+        let thread = &mut self.replicas[node].thread;
+        if now >= thread.timer && thread.peers.is_some() {
+            self.replicate(network, node);
+        } else if now >= thread.timer {
+            self.campaign(network, node);
+        }
+        let (view, nodes) = (self.view(node), self.replicas.len());
+        if let Some(status) = self.replicas[node].thread.update_view(view, node, nodes) {
+            self.send(node, status);
+        }
+        self.advance_phase(network, node, view.leader);
+
+        let replica = &mut self.replicas[node];
+        let (time, min_bytes) = (replica.time(now), self.plan.journal.compaction_bytes);
+        if one_in(&mut self.rng, 8) && replica.copy.compact(time, &self.log, min_bytes as usize) {
+            self.coverage.hit(Case::Compaction);
+        }
+        let thread = &mut replica.thread;
+        let write = thread.write.map_or(NEVER, |write| write.due);
+        thread.next_step = (now + self.rng.u64(TICK)).min(thread.timer).min(write);
+    }
+
+    /// Begins, freezes and ends epochs, in the order of `core/raft/src/replica.rs`.
+    fn advance_phase(&mut self, network: &Network, node: usize, leader: Option<usize>) {
+        let Thread { phase, leaving, .. } = self.replicas[node].thread;
+        let leads = leader == Some(node);
+        self.replicas[node].thread.phase = match phase {
+            Phase::Following if leads && !leaving => {
+                self.start_write(network, node);
+                Phase::Beginning
+            }
+            Phase::Following => {
+                if leads && let Some(successor) = self.choose_successor(network, node) {
+                    self.transfer(network, node, successor);
+                }
+                // A follower's table can be far behind its log.
+                if one_in(&mut self.rng, 4) {
+                    self.deliver(node);
+                }
+                return;
+            }
+            Phase::Beginning if !leads => {
+                self.replicas[node].thread.write = None;
+                Phase::Following
+            }
+            Phase::Leading(_) | Phase::Freezing(..) if !leads => {
+                self.coverage.hit(Case::LeadershipLost);
+                self.coverage.add(
+                    Case::HandoffInterrupted,
+                    matches!(phase, Phase::Freezing(..)),
+                );
+                self.replicas[node].thread.write = None;
+                self.replicas[node].copy.mark_diverged();
+                self.send(node, Event::SteppedDown);
+                self.deliver(node);
+                Phase::Following
+            }
+            Phase::Leading(epoch) => {
+                let successor = self.choose_successor(network, node);
+                if !leaving && successor.is_none() {
+                    return;
+                }
+                self.send(node, Event::Freeze);
+                Phase::Freezing(epoch, successor)
+            }
+            Phase::Transferring(until) if self.now >= until || leader.is_some() => {
+                self.coverage.hit(match leader {
+                    Some(leader) if leader != node => Case::Handoff,
+                    _ => Case::HandoffFailed,
+                });
+                self.send(node, Event::SteppedDown);
+                Phase::Following
+            }
+            Phase::Beginning | Phase::Freezing(..) | Phase::Transferring(_) => return,
+        };
+    }
+
+    fn start_write(&mut self, network: &Network, node: usize) {
+        let due = self.now + self.delay(network, node);
+        let thread = &mut self.replicas[node].thread;
+        let committed = None;
+        thread.write = Some(Write { due, committed });
+        thread.next_step = thread.next_step.min(due);
+    }
+
+    /// Commits the pending entry, or lets the leader learn that it was committed.
+    fn advance_write(&mut self, network: &Network, node: usize) {
+        let Thread { write, phase, .. } = self.replicas[node].thread;
+        let Some(mut write) = write.filter(|write| write.due <= self.now) else {
+            return;
+        };
+        let Some((epoch, index)) = write.committed else {
+            write.due = self.now + self.rng.u64(TICK);
+            // A majority in this term proves that no other node has begun an epoch.
+            if self.replicate(network, node) {
+                match phase {
+                    Phase::Beginning => self.log.begin(self.rng.bool(), &mut self.coverage),
+                    _ => self.log.commit(),
+                }
+                write.due = self.now + self.delay(network, node);
+                write.committed = Some((self.log.epoch(), self.log.len()));
+            }
+            self.replicas[node].thread.write = Some(write);
+            return;
+        };
+        self.coverage
+            .add(Case::LateAcknowledgement, epoch != self.log.epoch());
+        let replica = &mut self.replicas[node];
+        replica.thread.write = None;
+        replica.copy.apply_until(replica.time(self.now), index);
+        if phase == Phase::Beginning {
+            replica.thread.phase = Phase::Leading(epoch);
+            self.deliver(node);
+            self.send(node, Event::BecameLeader { epoch });
+        } else {
+            replica.copy.mark_delivered(index);
+            self.send(node, Event::Committed);
+        }
+    }
+
+    /// Contacts the followers. Returns whether a majority has acknowledged this leader.
+    fn replicate(&mut self, network: &Network, node: usize) -> bool {
+        let (now, term) = (self.now, self.replicas[node].term);
+        let Some(mut peers) = self.replicas[node].thread.peers else {
+            return false;
+        };
+        let (mut acknowledgements, mut highest_term) = (1, term);
+        for (peer, progress) in peers.iter_mut().enumerate().take(self.replicas.len()) {
+            if self.extra_delay(network, node, peer).is_none() {
+                continue;
+            }
+            highest_term = highest_term.max(self.replicas[peer].term);
+            if self.replicas[peer].term > term {
+                continue;
+            }
+            acknowledgements += 1;
+            let recent = progress.filter(|progress| self.is_recent(progress.acknowledged_at));
+            *progress = Some(Progress {
+                synced_since: recent.map_or(now, |progress| progress.synced_since),
+                acknowledged_at: now,
+            });
+            self.replicas[peer].term = term;
+            self.follow(peer, Some(node));
+            self.catch_up(peer, node);
+        }
+        let replica = &mut self.replicas[node];
+        replica.thread.peers = Some(peers);
+        replica.thread.timer = now + self.plan.config.cluster.timing.heartbeat_interval.0 * MS;
+        if highest_term > term {
+            replica.term = highest_term;
+            self.follow(node, None);
+        }
+        acknowledgements >= self.plan.quorum()
+    }
+
+    fn catch_up(&mut self, follower: usize, leader: usize) {
+        let [to, from] = (self.replicas.get_disjoint_mut([follower, leader])).expect("two nodes");
+        let time = to.time(self.now);
+        if to.copy.applied() < from.copy.snapshot_index() {
+            self.coverage.hit(Case::SnapshotResync);
+            to.copy = from.copy.send_snapshot(time);
+        }
+        to.copy.apply_until(time, from.copy.applied());
+    }
+
+    /// Holds an election. Only a bare majority learns of it, so the old leader may not.
+    fn campaign(&mut self, network: &Network, node: usize) {
+        let Thread {
+            forced, leaving, ..
+        } = self.replicas[node].thread;
+        self.follow(node, None);
+        let mut voters: Vec<_> = (0..self.replicas.len())
+            .filter(|peer| self.extra_delay(network, node, *peer).is_some())
+            .filter(|peer| forced || self.view(*peer).leader.is_none())
+            .collect();
+        self.rng.shuffle(&mut voters);
+        voters.truncate(self.plan.quorum() - 1);
+        if voters.len() + 1 < self.plan.quorum() || (leaving && !forced) {
+            return;
+        }
+        let terms = voters.iter().map(|voter| self.replicas[*voter].term);
+        let term = terms.fold(self.replicas[node].term, u64::max) + 1;
+        for voter in voters {
+            self.replicas[voter].term = term;
+            self.follow(voter, None);
+        }
+        let due = self.now + self.delay(network, node);
+        let replica = &mut self.replicas[node];
+        replica.term = term;
+        (replica.thread.peers, replica.thread.timer) = (Some(Default::default()), due);
+    }
+
+    /// Makes `node` a follower, and restarts its election timer (Raft mode 6).
+    fn follow(&mut self, node: usize, leader: Option<usize>) {
+        let timeout = self.failure_timeout();
+        let thread = &mut self.replicas[node].thread;
+        if thread.contact.map(|(leader, _)| leader) != leader {
+            thread.next_step = thread.next_step.min(self.now + self.rng.u64(..MS));
+        }
+        (thread.peers, thread.forced) = (None, false);
+        thread.contact = leader.map(|leader| (leader, self.now));
+        thread.timer = self.now + self.rng.u64(timeout * 5 / 4..timeout * 3 / 2);
+    }
+
+    /// Returns the highest-priority follower that may take over (Raft mode 7).
+    fn choose_successor(&self, network: &Network, node: usize) -> Option<usize> {
+        let Thread { peers, leaving, .. } = self.replicas[node].thread;
+        let timing = self.plan.config.cluster.timing;
+        let (candidates, delay) = match (leaving, timing.preempt) {
+            (true, _) => (self.replicas.len(), 0),
+            (false, true) => (node, timing.preempt_delay.0 * MS),
+            (false, false) => return None,
+        };
+        let peers = peers?;
+        (0..candidates).find(|peer| {
+            peers[*peer].is_some_and(|progress| {
+                self.is_recent(progress.acknowledged_at)
+                    && self.now >= progress.synced_since + delay
+            }) && self.extra_delay(network, node, *peer).is_some()
+                && !self.replicas[*peer].thread.leaving
+        })
+    }
+
+    fn transfer(&mut self, network: &Network, node: usize, successor: usize) {
+        self.follow(node, None);
+        if self.extra_delay(network, node, successor).is_some() {
+            let at = self.now + self.delay(network, node);
+            self.force_election(successor, at);
+        }
+    }
+
+    fn force_election(&mut self, node: usize, at: Micros) {
+        let thread = &mut self.replicas[node].thread;
+        if thread.peers.is_none() {
+            (thread.forced, thread.timer) = (true, at);
+            thread.next_step = thread.next_step.min(at);
+        }
+    }
+
+    fn wake(&mut self, node: usize) {
+        let thread = &mut self.replicas[node].thread;
+        (thread.awake, thread.next_step) = (true, self.now + self.rng.u64(..2 * MS));
+    }
+
+    fn exit(&mut self, node: usize, crash: Crash) {
+        self.replicas[node].thread = Thread::default();
+        // Followers stop redirecting to a leader whose connection closes.
+        for Replica { thread, .. } in &mut self.replicas {
+            let closed = |(leader, _): &mut _| *leader == node && crash == Crash::Kill;
+            thread.contact.take_if(closed);
+        }
+    }
+
+    fn view(&self, node: usize) -> View {
+        let Replica { term, thread, .. } = &self.replicas[node];
+        let followers = thread.peers.unwrap_or_default().map(|progress| {
+            progress.is_some_and(|progress| self.is_recent(progress.acknowledged_at))
+        });
+        let count = followers.iter().filter(|alive| **alive).count();
+        let contact = thread.contact.filter(|(_, time)| self.is_recent(*time));
+        View {
+            term: *term,
+            leader: match count + 1 >= self.plan.quorum() {
+                true => Some(node),
+                false => contact.map(|(leader, _)| leader),
+            },
+            followers,
+        }
+    }
+
+    /// Returns what slow links add to a round trip, or `None` if `peer` cannot answer `node`.
+    fn extra_delay(&self, network: &Network, node: usize, peer: usize) -> Option<Micros> {
+        let works = |node: usize| {
+            let replica = &self.replicas[node];
+            replica.thread.awake && !replica.disk_failed
+        };
+        let [from, to] = [node, peer].map(Host::Node);
+        let delay = (network.impairment(from, to)).saturating_add(network.impairment(to, from));
+        (node != peer && works(node) && works(peer) && delay < self.failure_timeout())
+            .then_some(delay)
+    }
+
+    /// Returns how long a message between `node` and a majority takes, including an fsync.
+    fn delay(&mut self, network: &Network, node: usize) -> Micros {
+        let peers = 0..self.replicas.len();
+        let slowest = peers.filter_map(|peer| self.extra_delay(network, node, peer));
+        let slowest = slowest.max().unwrap_or(0);
+        slowest / 2
+            + self.rng.u64(self.plan.latency.clone())
+            + self.rng.u64(self.plan.disk_latency.clone())
+    }
+
+    fn deliver(&mut self, node: usize) {
+        if let Some(update) = self.replicas[node].copy.take_update(&self.log) {
+            match &update {
+                Event::Reset(table) => self.coverage.add(Case::TableReloaded, table.held() > 0),
+                _ => self.coverage.hit(Case::BatchesApplied),
+            }
+            self.send(node, update);
+        }
+    }
+
+    fn send(&mut self, node: usize, event: Event) {
+        let thread = &mut self.replicas[node].thread;
+        thread.send(self.now, &mut self.rng, event);
+    }
+
+    fn is_recent(&self, time: Micros) -> bool {
+        self.now < time + self.failure_timeout()
+    }
+
+    fn failure_timeout(&self) -> Micros {
+        self.plan.config.cluster.timing.failure_timeout.0 * MS
+    }
+}
