@@ -212,7 +212,7 @@ pub trait Block<T: Send + 'static>: IntoFuture<IntoFuture = CallFuture<T>> + Siz
 impl<T: Send + 'static, F: IntoFuture<IntoFuture = CallFuture<T>>> Block<T> for F {}
 
 /// Blocks until `future` completes.
-pub(super) fn block<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub(crate) fn block<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     block_on(future, |parker| {
         parker.park();
         true

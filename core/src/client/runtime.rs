@@ -3,12 +3,13 @@
 //! One thread serves all clients. It starts with the first client and stops after the last one,
 //! and it never delays process exit.
 
+use super::call::block;
 use crate::sys::fork::{self, PerProcess};
 use crate::sys::thread;
 use futures_channel::oneshot;
 use std::cell::Cell;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -43,24 +44,26 @@ impl RuntimeSlot {
         if let Some(runtime) = self.runtime.upgrade() {
             return Ok(runtime);
         }
-        let (started_tx, started_rx) = mpsc::channel();
-        self.thread = Some(thread::spawn("fairlock", move || {
-            if let Err(error) = run(&started_tx) {
-                let _ = started_tx.send(Err(error));
-            }
-        })?);
-        let runtime = Arc::new(started_rx.recv().map_err(io::Error::other)??);
+        // Waiting on a channel of `std` would allocate a thread handle that valgrind reports as lost.
+        let (started_tx, started_rx) = oneshot::channel();
+        self.thread = Some(thread::spawn("fairlock", move || run(started_tx))?);
+        let started = block(async { Ok(started_rx.await) }).map_err(io::Error::other)?;
+        let runtime = Arc::new(started.map_err(io::Error::other)??);
         self.runtime = Arc::downgrade(&runtime);
         Ok(runtime)
     }
 }
 
-fn run(started: &mpsc::Sender<io::Result<Runtime>>) -> io::Result<()> {
+fn run(started: oneshot::Sender<io::Result<Runtime>>) {
     STARTED_IN.set(Some(fork::generation()));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .thread_name("fairlock-pool")
         .enable_all()
-        .build()?;
+        .build();
+    let runtime = match runtime {
+        Ok(runtime) => runtime,
+        Err(error) => return drop(started.send(Err(error))),
+    };
     let (stop_tx, stop_rx) = oneshot::channel();
     let _ = started.send(Ok(Runtime {
         handle: runtime.handle().clone(),
@@ -68,7 +71,6 @@ fn run(started: &mpsc::Sender<io::Result<Runtime>>) -> io::Result<()> {
     }));
     let _ = runtime.block_on(stop_rx);
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-    Ok(())
 }
 
 /// Runs `task` to completion on the background runtime.

@@ -28,7 +28,10 @@ pub(super) fn seconds(time: Micros) -> f64 {
 }
 
 pub(super) fn earliest<const N: usize>(deadlines: [Option<Micros>; N]) -> Option<Micros> {
-    deadlines.into_iter().flatten().min()
+    // `flatten().min()` compiles to a branch on the unused payload of `None`. That is harmless, but
+    // valgrind reports it in every C program.
+    let deadlines = deadlines.map(|deadline| deadline.unwrap_or(Micros::MAX));
+    deadlines.into_iter().min().filter(|at| *at != Micros::MAX)
 }
 
 /// At most one deadline per key. Equal deadlines expire in key order.
