@@ -2,6 +2,7 @@
 
 use super::ready::Registration;
 use crate::net::Transport;
+use crate::sys::socket::Socket;
 use bytes::{Buf, Bytes};
 use fairlock_state::cluster::DialError;
 use std::collections::VecDeque;
@@ -9,7 +10,6 @@ use std::pin::Pin;
 use std::task::{Poll, ready};
 use std::{io, mem};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 /// A TCP or TLS stream.
@@ -20,11 +20,11 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send {
     }
 }
 
-impl Stream for TcpStream {}
+impl Stream for Socket {}
 
 impl Stream for Box<dyn Transport> {}
 
-impl Stream for TlsStream<TcpStream> {
+impl Stream for TlsStream<Socket> {
     /// One record. A longer write could fail after delivering some records, and the node would
     /// then revoke grants that the client has received.
     fn max_write(&self) -> usize {

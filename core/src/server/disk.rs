@@ -3,6 +3,7 @@
 use super::error::ServerError;
 use super::settings::ClusterMode;
 use crate::sys;
+use crate::sys::fork::CloseOnFork;
 use fairlock_state::journal::format::FormatError;
 use fairlock_state::journal::{
     Completion, Directory, FileId, Files, Job, JournalConfig, Operation, Queue, Recovered, recover,
@@ -111,6 +112,8 @@ impl Drop for Disk {
 /// A data directory, locked until this is dropped or the process exits.
 pub(super) struct DataDir {
     path: PathBuf,
+    // Declared first, so that it is dropped before the file. A child would share the lock.
+    _close_on_fork: CloseOnFork,
     _lock: File,
 }
 
@@ -118,17 +121,14 @@ impl DataDir {
     pub(super) fn lock(path: &Path) -> Result<Self, ServerError> {
         let error = directory_error(path);
         create_directory(path).map_err(&error)?;
-        let lock = File::options()
-            .read(true)
-            .write(true)
-            .truncate(false)
-            .create(true)
-            .open(path.join("lock"));
-        let mut lock = lock.map_err(&error)?;
+        let mut options = File::options();
+        options.read(true).write(true).truncate(false).create(true);
+        let lock = CloseOnFork::open(|| options.open(path.join("lock")));
+        let (mut lock, _close_on_fork) = lock.map_err(&error)?;
         match FileExt::try_lock(&lock) {
             Err(TryLockError::WouldBlock) => {
                 // Windows does not allow reading a locked file.
-                let text = io::read_to_string(lock.take(32)).unwrap_or_default();
+                let text = io::read_to_string((&lock).take(32)).unwrap_or_default();
                 return Err(ServerError::DataDirInUse {
                     path: path.to_owned(),
                     holder: text.trim().parse().ok(),
@@ -140,6 +140,7 @@ impl DataDir {
         writeln!(lock, "{}", std::process::id()).map_err(&error)?;
         Ok(Self {
             path: path.to_owned(),
+            _close_on_fork,
             _lock: lock,
         })
     }

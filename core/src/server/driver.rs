@@ -17,6 +17,7 @@ use super::settings::Settings;
 use super::{clock, dial, tls};
 use crate::net::tls::Acceptor;
 use crate::net::{ConnectionError, Dialer};
+use crate::sys::socket::Socket;
 use crate::sys::{self, timer::Timer};
 use fairlock_protocol::{Millis, Role};
 use fairlock_state::cluster::DialError;
@@ -31,7 +32,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::{io, mem};
 use tokio::io::ReadBuf;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 /// A batch ends after this many sockets or bytes. Larger ones would leave clients idle.
@@ -235,13 +235,13 @@ impl Driver {
         Continue(())
     }
 
-    fn accept(&mut self, stream: TcpStream, remote: SocketAddr) {
+    fn accept(&mut self, stream: Socket, remote: SocketAddr) {
         let now = clock::now();
-        let local = stream.local_addr().ok();
+        let local = stream.stream().local_addr().ok();
         let Some(socket) = local.and_then(|local| self.node.accept(now, remote, local)) else {
             return;
         };
-        sys::server::configure_socket(&stream);
+        sys::server::configure_socket(stream.stream());
         let registration = self.ready.register(Source::Socket(socket));
         let Some(acceptor) = self.resources.acceptor.clone() else {
             let connection = Connection::new(Box::pin(stream), registration, false);

@@ -8,11 +8,12 @@ use super::listener;
 use super::settings::{ClientAuth, Settings};
 use super::startup::{self, Channels};
 use super::view::ServerView;
+use crate::client::call::block;
+use crate::sys::fork;
 use fairlock_state::secret::Secret;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -90,16 +91,19 @@ impl Server {
     /// The server also reloads them when they change. If a file is invalid, it logs an error and
     /// keeps the previous contents.
     pub fn reload(&self) {
-        self.thread.reload.send_replace(());
+        // Waking the parent's runtime would write to an inherited descriptor.
+        if !self.thread.is_inherited() {
+            self.thread.reload.send_replace(());
+        }
     }
 
     /// Waits until the server stops because of a fatal error. [`stop`](Self::stop) then returns
-    /// that error.
+    /// that error. In a forked child, where the server does not run, this returns immediately.
     ///
     /// This method is cancel safe.
     pub async fn stopped(&mut self) {
         // The thread drops the sender when it exits. Polling again after that would panic.
-        if !self.thread.exited.is_terminated() {
+        if !self.thread.is_inherited() && !self.thread.exited.is_terminated() {
             let _ = (&mut self.thread.exited).await;
         }
     }
@@ -310,9 +314,9 @@ impl ServerBuilder {
     ///
     /// The same as for [`start`](Self::start).
     pub fn start_blocking(self) -> Result<Server, ServerError> {
-        let (sender, started) = std::sync::mpsc::sync_channel(1);
+        let (sender, started) = oneshot::channel();
         let thread = ServerThread::spawn(self.settings, move |view| drop(sender.send(view)))?;
-        thread.into_server(started.recv().ok())
+        thread.into_server(block(async { Ok(started.await.ok()) }).unwrap_or_default())
     }
 }
 
@@ -325,7 +329,7 @@ struct ServerThread {
     exited: oneshot::Receiver<()>,
     handle: Option<JoinHandle<Result<(), ServerError>>>,
     /// The ID of the process that owns the thread, to detect a fork.
-    process: u32,
+    fork_generation: u32,
 }
 
 impl ServerThread {
@@ -351,11 +355,15 @@ impl ServerThread {
             reload,
             exited,
             handle: Some(handle),
-            process: process::id(),
+            fork_generation: fork::generation(),
         })
     }
 
     /// Without a view, the server has failed to start and the thread has the error.
+    fn is_inherited(&self) -> bool {
+        self.fork_generation != fork::generation()
+    }
+
     fn into_server(mut self, view: Option<ServerView>) -> Result<Server, ServerError> {
         let Some(view) = view else {
             self.join()?;
@@ -365,7 +373,7 @@ impl ServerThread {
     }
 
     fn request_stop(&mut self, command: Command) -> Result<(), ServerError> {
-        if self.process != process::id() {
+        if self.is_inherited() {
             // These belong to the parent process.
             std::mem::forget((
                 self.commands.take(),

@@ -3,13 +3,15 @@
 use super::error::ServerError;
 use super::settings::Settings;
 use crate::sys;
+use crate::sys::fork::{CloseOnFork, PerProcess};
+use crate::sys::socket::Socket;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{Sleep, sleep};
 
 /// Large enough for the clients that reconnect together after a failover.
@@ -18,6 +20,8 @@ const ESTIMATED_OPEN_FILES: u64 = 16;
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) struct Listener {
+    // Declared first, so that it is dropped before the socket.
+    _close_on_fork: CloseOnFork,
     socket: TcpListener,
     backoff: Option<Pin<Box<Sleep>>>,
 }
@@ -28,9 +32,10 @@ impl Listener {
         let mut error = io::Error::other("no listen address").into();
         for &address in addresses {
             let socket = take_reserved(address).map_or_else(|| bind_socket(address), Ok);
-            error = match socket.and_then(|socket| socket.listen(BACKLOG)) {
-                Ok(socket) => {
+            error = match socket.and_then(|socket| CloseOnFork::open(|| socket.listen(BACKLOG))) {
+                Ok((socket, _close_on_fork)) => {
                     return Ok(Self {
+                        _close_on_fork,
                         socket,
                         backoff: None,
                     });
@@ -52,13 +57,13 @@ impl Listener {
     pub(super) fn poll_accept(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
+    ) -> Poll<io::Result<(Socket, SocketAddr)>> {
         if let Some(backoff) = &mut self.backoff {
             ready!(backoff.as_mut().poll(cx));
             self.backoff = None;
         }
         loop {
-            let result = ready!(self.socket.poll_accept(cx));
+            let result = ready!(Socket::poll_accept(&self.socket, cx));
             match result.as_ref().map_err(io::Error::kind) {
                 Ok(_) => {}
                 // These concern one connection, not the listener.
@@ -103,8 +108,9 @@ fn take_reserved(address: SocketAddr) -> Option<TcpSocket> {
 }
 
 fn reserved() -> MutexGuard<'static, Vec<(SocketAddr, TcpSocket)>> {
-    static RESERVED: Mutex<Vec<(SocketAddr, TcpSocket)>> = Mutex::new(Vec::new());
-    RESERVED.lock().unwrap_or_else(PoisonError::into_inner)
+    static RESERVED: PerProcess<Mutex<Vec<(SocketAddr, TcpSocket)>>> = PerProcess::new();
+    let reserved = RESERVED.get_or_init(Mutex::default);
+    reserved.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Raises the open file limit for `max_connections`, and returns how many connections fit.

@@ -7,12 +7,12 @@ use crate::net::tls::{
     Acceptor, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector, ServerFiles,
     describe_server_error,
 };
+use crate::sys::socket::Socket;
 use fairlock_state::log_rate_limited;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -61,11 +61,7 @@ pub(super) fn connector(settings: &Settings) -> Result<Option<Connector>, Config
 }
 
 /// Performs the handshake on an accepted socket.
-pub(super) fn accept(
-    acceptor: Arc<Acceptor>,
-    socket: TcpStream,
-    address: SocketAddr,
-) -> Connecting {
+pub(super) fn accept(acceptor: Arc<Acceptor>, socket: Socket, address: SocketAddr) -> Connecting {
     Box::pin(async move {
         let result = timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, socket, address)).await;
         result.unwrap_or_else(|_| {
@@ -75,9 +71,9 @@ pub(super) fn accept(
     })
 }
 
-async fn handshake(acceptor: &Acceptor, socket: TcpStream, address: SocketAddr) -> Outcome {
+async fn handshake(acceptor: &Acceptor, socket: Socket, address: SocketAddr) -> Outcome {
     let mut first = [0];
-    let Ok(1) = socket.peek(&mut first).await else {
+    let Ok(1) = socket.stream().peek(&mut first).await else {
         // Health checks connect and close, which is not an error.
         return Outcome::Closed;
     };
@@ -103,7 +99,7 @@ fn failed(address: SocketAddr, reason: &str, close: Connecting) -> Outcome {
 
 /// Sends `reply` and discards input for a while. Closing with unread input would reset the
 /// connection, and the client could lose the reply or the TLS alert.
-fn linger(mut socket: TcpStream, reply: &'static [u8]) -> Connecting {
+fn linger(mut socket: Socket, reply: &'static [u8]) -> Connecting {
     Box::pin(async move {
         let close = async {
             socket.write_all(reply).await?;

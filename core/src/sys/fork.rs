@@ -2,15 +2,16 @@
 //!
 //! A forked child inherits the library's memory but not its threads, so an inherited mutex may be
 //! locked forever. The child therefore never locks or drops inherited state: it leaks that state
-//! and creates its own. It also closes the inherited sockets, which would otherwise keep the
-//! parent's connections open after the parent has died.
+//! and creates its own. It also closes the inherited sockets and file locks, which would otherwise
+//! outlive their owner in the parent. It never touches any other inherited descriptor, because a
+//! daemon closes them all and reuses their numbers.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 
-pub(super) use imp::CloseOnFork;
+pub(crate) use imp::CloseOnFork;
 
 static GENERATION: AtomicU32 = AtomicU32::new(0);
 
@@ -115,25 +116,27 @@ impl<T: Send + Sync> Drop for PerProcess<T> {
 #[cfg(unix)]
 mod imp {
     use super::GENERATION;
+    use crate::sys::thread::without_cancellation;
     use std::cell::Cell;
     use std::io;
     use std::mem::ManuallyDrop;
-    use std::os::fd::{AsRawFd, RawFd};
+    use std::os::fd::AsRawFd;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::{Mutex, MutexGuard, PoisonError};
 
-    type SocketsGuard = MutexGuard<'static, Vec<RawFd>>;
+    type DescriptorsGuard = MutexGuard<'static, Vec<bool>>;
 
-    static SOCKETS: Mutex<Vec<RawFd>> = Mutex::new(Vec::new());
+    /// Whether a child must close the descriptor at each index. It never ends with `false`.
+    static DESCRIPTORS: Mutex<Vec<bool>> = Mutex::new(Vec::new());
 
     thread_local! {
-        /// Keeps `SOCKETS` locked while this thread forks. Without a destructor, it remains
+        /// Keeps `DESCRIPTORS` locked while this thread forks. Without a destructor, it remains
         /// accessible in `atexit` handlers.
-        static FORK_GUARD: Cell<Option<ManuallyDrop<SocketsGuard>>> = const { Cell::new(None) };
+        static FORK_GUARD: Cell<Option<ManuallyDrop<DescriptorsGuard>>> = const { Cell::new(None) };
     }
 
-    fn sockets() -> SocketsGuard {
-        SOCKETS.lock().unwrap_or_else(PoisonError::into_inner)
+    fn descriptors() -> DescriptorsGuard {
+        DESCRIPTORS.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers the fork handlers. `Once` would hang a child that is forked during this call, so
@@ -150,7 +153,7 @@ mod imp {
     extern "C" fn before_fork() {
         let guard = FORK_GUARD
             .take()
-            .unwrap_or_else(|| ManuallyDrop::new(sockets()));
+            .unwrap_or_else(|| ManuallyDrop::new(descriptors()));
         FORK_GUARD.set(Some(guard));
     }
 
@@ -160,38 +163,45 @@ mod imp {
 
     extern "C" fn in_child() {
         GENERATION.fetch_add(1, Ordering::Relaxed);
-        if let Some(mut sockets) = FORK_GUARD.take().map(ManuallyDrop::into_inner) {
-            for fd in sockets.drain(..) {
-                // SAFETY: the socket's owner is inherited state, which the child never uses or drops.
-                unsafe { libc::close(fd) };
-            }
+        if let Some(mut descriptors) = FORK_GUARD.take().map(ManuallyDrop::into_inner) {
+            without_cancellation(|| {
+                for (fd, _) in (0..).zip(descriptors.drain(..)).filter(|(_, close)| *close) {
+                    // SAFETY: the owner is inherited state, which the child never uses or drops.
+                    unsafe { libc::close(fd) };
+                }
+            });
         }
     }
 
-    /// Closes a socket in forked children. Must be dropped before the socket is closed.
+    /// Closes a descriptor in forked children. Must be dropped before the descriptor is closed.
     #[derive(Debug)]
-    pub(crate) struct CloseOnFork(RawFd);
+    pub(crate) struct CloseOnFork(usize);
 
     impl CloseOnFork {
-        /// Opens and registers a socket. No fork can happen between the two steps.
+        /// Opens and registers a descriptor. No fork can happen between the two steps.
         pub(crate) fn open<S: AsRawFd>(
             open: impl FnOnce() -> io::Result<S>,
         ) -> io::Result<(S, Self)> {
-            let mut sockets = sockets();
-            let socket = open()?;
-            let fd = socket.as_raw_fd();
-            sockets.push(fd);
-            Ok((socket, Self(fd)))
+            install_handlers();
+            let mut descriptors = descriptors();
+            let owner = open()?;
+            let fd = owner.as_raw_fd() as usize;
+            if descriptors.len() <= fd {
+                descriptors.resize(fd + 1, false);
+            }
+            descriptors[fd] = true;
+            Ok((owner, Self(fd)))
         }
     }
 
     impl Drop for CloseOnFork {
         fn drop(&mut self) {
-            let mut sockets = sockets();
-            sockets.retain(|&fd| fd != self.0);
+            let mut descriptors = descriptors();
+            descriptors[self.0] = false;
+            while descriptors.pop_if(|close| !*close).is_some() {}
             // Leak checkers would otherwise report the empty list at exit.
-            if sockets.is_empty() {
-                sockets.shrink_to_fit();
+            if descriptors.is_empty() {
+                descriptors.shrink_to_fit();
             }
         }
     }
@@ -200,7 +210,7 @@ mod imp {
     fn tolerates_double_registration() {
         before_fork();
         before_fork();
-        assert!(SOCKETS.try_lock().is_err());
+        assert!(DESCRIPTORS.try_lock().is_err());
         in_parent();
         in_parent();
         assert!(FORK_GUARD.take().is_none());

@@ -1,4 +1,4 @@
-//! An outgoing TCP connection that is safe to use inside any host process.
+//! A TCP connection that is safe to use inside any host process.
 
 use super::fork::CloseOnFork;
 use socket2::{Domain, SockRef, Type};
@@ -42,6 +42,30 @@ impl Socket {
             }
             None => Ok(socket),
         }
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn poll_accept(
+        listener: &tokio::net::TcpListener,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<(Self, SocketAddr)>> {
+        let mut remote = None;
+        let accepted = CloseOnFork::open(|| match listener.poll_accept(cx) {
+            Poll::Ready(result) => result.map(|(stream, address)| {
+                remote = Some(address);
+                stream
+            }),
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        });
+        let (stream, _close_on_fork) = match accepted {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
+            result => result?,
+        };
+        let socket = Self {
+            _close_on_fork,
+            stream,
+        };
+        Poll::Ready(Ok((socket, remote.expect("set with the stream"))))
     }
 
     #[cfg(feature = "server")]

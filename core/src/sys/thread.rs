@@ -4,6 +4,7 @@
 //! library thread, an application that uses `sigwait` would miss the signal or be killed by it.
 
 use std::cell::Cell;
+use std::ffi::c_int;
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
@@ -26,6 +27,34 @@ pub(crate) fn spawn<T: Send + 'static>(
     });
     SignalMask(previous).apply();
     thread
+}
+
+/// Runs `body` with `pthread_cancel` postponed until the caller's next cancellation point.
+///
+/// Cancellation unwinds the stack, which aborts the process if it reaches a Rust frame that catches
+/// panics or has the C ABI. `body` must not unwind either.
+pub fn without_cancellation<T>(body: impl FnOnce() -> T) -> T {
+    let previous = swap_cancel_state(CANCEL_DISABLE);
+    let result = body();
+    swap_cancel_state(previous);
+    result
+}
+
+const CANCEL_DISABLE: c_int = if cfg!(target_vendor = "apple") { 0 } else { 1 };
+
+fn swap_cancel_state(state: c_int) -> c_int {
+    #[cfg(all(unix, not(target_os = "android")))]
+    {
+        // The libc crate does not declare it.
+        unsafe extern "C" {
+            safe fn pthread_setcancelstate(state: c_int, previous: &mut c_int) -> c_int;
+        }
+        let mut previous = state;
+        pthread_setcancelstate(state, &mut previous);
+        previous
+    }
+    #[cfg(not(all(unix, not(target_os = "android"))))]
+    state
 }
 
 /// The set of signals that a thread blocks.

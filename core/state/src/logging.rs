@@ -2,7 +2,7 @@
 
 use crate::time::Time;
 use fairlock_protocol::Millis;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 const BURST: u64 = 3;
 const INTERVAL: Millis = Millis(10_000);
@@ -28,7 +28,8 @@ impl RateLimiter {
 
     /// If a message is allowed, returns the number suppressed since the previous one.
     pub fn check(&self, now: Time) -> Option<u64> {
-        let mut bucket = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Limiters are static, so a forked child can inherit a locked one.
+        let mut bucket = self.0.try_lock().ok()?;
         if bucket.full_at > now.after(Millis(INTERVAL.0 * (BURST - 1))) {
             bucket.suppressed += 1;
             return None;

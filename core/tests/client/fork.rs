@@ -235,3 +235,91 @@ fn child_closes_inherited_sockets() {
     forked(|| assert!(!(0..1024).any(is_connected)));
     assert!((0..1024).any(is_connected));
 }
+
+/// The child reuses every inherited descriptor number, as a daemon does.
+#[cfg(target_os = "linux")]
+#[test]
+fn daemon_keeps_its_descriptors() {
+    use std::io::{ErrorKind::WouldBlock, Read, Write};
+    use std::os::unix::net::UnixStream;
+
+    let server = server();
+    // A host name makes the child use the resolver's threads.
+    let address = format!("localhost:{}", server.address().port());
+    let client = Client::new(&address).unwrap();
+    let reserved = fairlock::Server::free_address().unwrap();
+    let lock = hold(&client, "parent");
+    let mut inherited = Some((server, client, lock));
+    forked(|| {
+        let (server, client, lock) = inherited.take().unwrap();
+        for fd in 3..1024 {
+            // SAFETY: the test does not use the owners again, and the library must not.
+            unsafe { libc::close(fd) };
+        }
+        let pairs: Vec<_> = (0..100).map(|_| UnixStream::pair().unwrap()).collect();
+        let sockets = || pairs.iter().flat_map(|(left, right)| [left, right]);
+        sockets().for_each(|mut socket| socket.write_all(b"x").unwrap());
+
+        let builder = fairlock::Server::builder().listen(reserved.to_string());
+        let own_server = builder.start_blocking().unwrap();
+        for client in [client, Client::new(reserved.to_string()).unwrap()] {
+            assert_eq!(hold(&client, "child").release().block(), Ok(true));
+            client.close().block().unwrap();
+        }
+        server.reload();
+        drop((server, own_server, lock));
+
+        for mut socket in sockets() {
+            socket.set_nonblocking(true).unwrap();
+            assert_eq!(socket.read(&mut [0; 16]).unwrap(), 1);
+            assert_eq!(socket.read(&mut [0]).unwrap_err().kind(), WouldBlock);
+        }
+    });
+    let (_server, _client, lock) = inherited.unwrap();
+    assert_eq!(lock.release().block(), Ok(true));
+}
+
+/// Otherwise the server could not restart, and its clients would not notice that it has stopped.
+#[cfg(target_os = "linux")]
+#[test]
+fn child_does_not_keep_server_open() {
+    use std::io::Read;
+    use std::net::TcpStream;
+
+    let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let directory = directory.join(format!("fork-{}", std::process::id()));
+    let start = |address: &str| {
+        let builder = fairlock::Server::builder().listen(address);
+        builder.data_dir(&directory).start_blocking().unwrap()
+    };
+    let server = start("127.0.0.1:0");
+    let address = server.address();
+    let mut connection = TcpStream::connect(address).unwrap();
+    // Connections are accepted in order.
+    client(&server).status().block().unwrap();
+
+    let (mut started, child_started) = std::io::pipe().unwrap();
+    // SAFETY: the child makes only async-signal-safe calls.
+    let child = unsafe { libc::fork() };
+    assert!(child >= 0, "fork failed");
+    drop(child_started);
+    if child == 0 {
+        // SAFETY: as above.
+        unsafe {
+            libc::sleep(2 * TIMEOUT.as_secs() as u32);
+            libc::_exit(0);
+        }
+    }
+    assert_eq!(started.read(&mut [0]).unwrap(), 0);
+
+    server.kill().unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(connection.read(&mut [0]).unwrap(), 0);
+    drop(start(&address.to_string()));
+    // SAFETY: system calls with valid arguments.
+    unsafe {
+        libc::kill(child, libc::SIGKILL);
+        libc::waitpid(child, std::ptr::null_mut(), 0);
+    }
+    std::fs::remove_dir_all(directory).unwrap();
+}

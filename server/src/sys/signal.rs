@@ -15,15 +15,8 @@ pub(crate) struct Signal {
     pub(crate) sender: i32,
 }
 
-/// Polls one of tokio's signal streams, which have no common type.
+/// Polls for one kind of signal.
 type Source = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<()>> + Send>;
-
-macro_rules! source {
-    ($stream:expr) => {{
-        let mut stream = $stream;
-        Box::new(move |cx: &mut std::task::Context<'_>| stream.poll_recv(cx))
-    }};
-}
 
 /// A stream of signals, for the commands that run on tokio.
 pub(crate) struct Signals(Vec<(i32, Source)>);
@@ -65,10 +58,21 @@ mod imp {
     pub(crate) use libc::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGWINCH};
     use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
     use signal_hook::iterator::{SignalsInfo, exfiltrator::WithRawSiginfo};
+    use std::os::unix::net::UnixStream;
+    use std::pin::Pin;
     use std::{io, mem, ptr, thread};
+    use tokio::io::{AsyncRead, ReadBuf};
 
+    /// Avoids `tokio::signal`, whose feature would also apply to the client libraries.
     pub(super) fn sources(number: i32) -> io::Result<Vec<Source>> {
-        Ok(vec![source!(tokio::signal::unix::signal(number.into())?)])
+        let (receiver, sender) = UnixStream::pair()?;
+        receiver.set_nonblocking(true)?;
+        let mut receiver = tokio::net::UnixStream::from_std(receiver)?;
+        signal_hook::low_level::pipe::register(number, sender)?;
+        Ok(vec![Box::new(move |cx| {
+            let read = Pin::new(&mut receiver).poll_read(cx, &mut ReadBuf::new(&mut [0; 64]));
+            read.map(Result::ok)
+        })])
     }
 
     /// Passes the given signals to `deliver` on a background thread. Signals that are ignored, for
@@ -159,6 +163,13 @@ mod imp {
     pub(crate) const SIGCONT: i32 = 18;
     pub(crate) const SIGTSTP: i32 = 20;
     pub(crate) const SIGWINCH: i32 = 28;
+
+    macro_rules! source {
+        ($stream:expr) => {{
+            let mut stream = $stream;
+            Box::new(move |cx: &mut std::task::Context<'_>| stream.poll_recv(cx))
+        }};
+    }
 
     pub(super) fn sources(number: i32) -> io::Result<Vec<Source>> {
         Ok(match number {
