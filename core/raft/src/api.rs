@@ -26,8 +26,8 @@ pub struct Config {
     pub preempt_delay: Option<Duration>,
     /// The log is compacted when it exceeds both this size and the size of the snapshot.
     pub compaction_bytes: usize,
-    /// The number of entries that a compaction keeps for lagging followers.
-    pub retained_entries: u64,
+    /// The size of the compacted entries that the log keeps for lagging followers.
+    pub retained_bytes: usize,
 }
 
 /// A byte stream.

@@ -12,6 +12,8 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod disk;
+mod files;
 mod log;
 mod machine;
 mod membership;
@@ -22,6 +24,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod types;
+mod wire;
 
 pub use api::{
     Change, ChangeError, Config, Connecting, Event, History, Host, MemberStatus, Payload, Progress,

@@ -1,6 +1,7 @@
 //! Openraft's log store. Reads come from memory, and concurrent writes share an fsync.
 
-use crate::storage::{Files, LogContents, Write};
+use crate::files::LogWriter;
+use crate::storage::{LogContents, Write};
 use crate::types::{Entry, LogId, Types, Vote, entry_size, lock};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogIdOptionExt, LogState, RaftLogReader};
@@ -10,11 +11,17 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, oneshot};
 
 const MAX_PENDING_JOBS: usize = 256;
-/// The target size of a replication message. Its timeout grows with its size.
+/// A replication message has several entries only if they fit in this size.
 const BATCH_BYTES: usize = 128 << 10;
 
 type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
-type Job = (Vec<Write>, Callback);
+
+struct Job {
+    writes: Vec<Write>,
+    /// Whether `writes` are the whole log, and replace the file.
+    replace: bool,
+    done: Callback,
+}
 
 #[derive(Clone)]
 pub(crate) struct Log {
@@ -23,16 +30,31 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) fn new(files: Arc<Files>, contents: LogContents) -> Self {
+    pub(crate) fn new(writer: LogWriter, contents: LogContents) -> Self {
         let (jobs, receiver) = mpsc::channel(MAX_PENDING_JOBS);
-        tokio::spawn(write_jobs(files, receiver));
+        tokio::spawn(write_jobs(writer, receiver));
         let contents = Arc::new(Mutex::new(contents));
         Self { contents, jobs }
     }
 
-    async fn submit(&self, writes: Vec<Write>, done: Callback) -> io::Result<()> {
-        let sent = self.jobs.send((writes, done)).await;
-        sent.map_err(|_| io::Error::other("an earlier write to the log failed"))
+    async fn submit(&self, mut writes: Vec<Write>, done: Callback) -> io::Result<()> {
+        let permit = self.jobs.reserve().await;
+        let permit = permit.map_err(|_| io::Error::other("an earlier write to the log failed"))?;
+        // Jobs must be queued in the order in which they change the contents.
+        let mut contents = lock(&self.contents);
+        let replace = matches!(writes[..], [Write::Purge(_)]);
+        for write in &writes {
+            contents.apply(write.clone());
+        }
+        if replace {
+            writes = contents.to_writes();
+        }
+        permit.send(Job {
+            writes,
+            replace,
+            done,
+        });
+        Ok(())
     }
 
     /// Returns once `write` and all earlier writes are fsynced.
@@ -42,22 +64,53 @@ impl Log {
         self.submit(vec![write], done).await?;
         result.await.map_err(io::Error::other)?
     }
+
+    /// Returns the last index to purge so that at most `retained_bytes` remain up to `index`.
+    pub(crate) fn purge_point(&self, index: u64, retained_bytes: usize) -> Option<u64> {
+        let (contents, mut bytes) = (lock(&self.contents), 0);
+        let last = contents.entries.range(..=index).rfind(|(_, stored)| {
+            bytes += entry_size(&stored.entry);
+            bytes > retained_bytes
+        });
+        last.map(|(index, _)| *index)
+    }
+
+    /// Returns the entries in `range` that fit in `max_bytes`, and at least the first.
+    fn read(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Vec<Entry> {
+        let (contents, mut bytes) = (lock(&self.contents), 0);
+        let mut entries = Vec::new();
+        for (index, stored) in (contents.entries).range((range.start_bound(), Bound::Unbounded)) {
+            bytes += entry_size(&stored.entry);
+            if !range.contains(index) || (bytes > max_bytes && !entries.is_empty()) {
+                break;
+            }
+            entries.push(stored.entry.clone());
+        }
+        entries
+    }
 }
 
-async fn write_jobs(files: Arc<Files>, mut receiver: mpsc::Receiver<Job>) {
+async fn write_jobs(mut writer: LogWriter, mut receiver: mpsc::Receiver<Job>) {
     let mut jobs = Vec::new();
     while receiver.recv_many(&mut jobs, MAX_PENDING_JOBS).await > 0 {
-        let writes: Vec<_> = jobs.iter_mut().flat_map(|job| job.0.drain(..)).collect();
-        let files = files.clone();
-        let result = tokio::task::spawn_blocking(move || files.write_log(&writes)).await;
-        let result = result.unwrap_or_else(|panic| Err(panic.into()));
-        let result = result.map_err(|error| error.to_string());
-        for (_, done) in jobs.drain(..) {
-            done(result.clone().map_err(io::Error::other));
+        // A replacement includes all earlier writes.
+        let replacement = jobs.iter().rposition(|job| job.replace);
+        let needed = jobs[replacement.unwrap_or(0)..].iter_mut();
+        let writes: Vec<_> = needed.flat_map(|job| job.writes.drain(..)).collect();
+        let task = tokio::task::spawn_blocking(move || match replacement {
+            Some(_) => writer.replace(&writes).map(|()| writer),
+            None => writer.append(&writes).map(|()| writer),
+        });
+        let result = task.await.unwrap_or_else(|panic| Err(panic.into()));
+        for job in jobs.drain(..) {
+            (job.done)(match &result {
+                Ok(_) => Ok(()),
+                Err(error) => Err(io::Error::other(error.to_string())),
+            });
         }
-        if result.is_err() {
-            return;
-        }
+        // The file's contents are unknown after an error, so nothing may follow.
+        let Ok(next) = result else { return };
+        writer = next;
     }
 }
 
@@ -66,23 +119,11 @@ impl RaftLogReader<Types> for Log {
         &mut self,
         range: R,
     ) -> io::Result<Vec<Entry>> {
-        let contents = lock(&self.contents);
-        let entries = contents
-            .entries
-            .range((range.start_bound(), Bound::Unbounded));
-        let entries = entries.take_while(|(index, _)| range.contains(*index));
-        Ok(entries.map(|(_, entry)| entry.clone()).collect())
+        Ok(self.read(range, usize::MAX))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let mut entries = self.try_get_log_entries(start..end).await?;
-        let mut bytes = 0;
-        entries.retain(|entry| {
-            let fits = bytes < BATCH_BYTES;
-            bytes += entry_size(entry);
-            fits
-        });
-        Ok(entries)
+        Ok(self.read(start..end, BATCH_BYTES))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -98,7 +139,7 @@ impl RaftLogStorage<Types> for Log {
         let last = contents.entries.values().next_back();
         Ok(LogState {
             last_purged_log_id: contents.purged,
-            last_log_id: last.map(|entry| entry.log_id).or(contents.purged),
+            last_log_id: last.map(|stored| stored.entry.log_id).or(contents.purged),
         })
     }
 
@@ -107,36 +148,26 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        lock(&self.contents).vote = Some(*vote);
-        self.write(Write::Vote(*vote)).await
+        self.write(Write::Vote((*vote).into())).await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
     {
-        let mut writes = Vec::new();
-        for entry in entries {
-            writes.push(Write::Entry(entry.clone()));
-            lock(&self.contents)
-                .entries
-                .insert(entry.log_id.index, entry);
-        }
+        let writes = entries.into_iter().map(Write::entry).collect();
         let done = Box::new(|result| callback.io_completed(result));
         self.submit(writes, done).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        lock(&self.contents).entries.split_off(&last.next_index());
         self.write(Write::Truncate(last.next_index())).await
     }
 
+    /// Does not wait for the new file, which would delay heartbeats. After a crash, the entries
+    /// are purged again.
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
-        {
-            let mut contents = lock(&self.contents);
-            contents.purged = Some(last);
-            contents.entries = contents.entries.split_off(&(last.index + 1));
-        }
-        self.write(Write::Purge(last)).await
+        let writes = vec![Write::Purge(last.into())];
+        self.submit(writes, Box::new(drop)).await
     }
 }

@@ -3,7 +3,8 @@
 //! A compaction folds these on another thread, so its duration delays no commit or heartbeat.
 
 use crate::api::{Event, History, Host, Payload};
-use crate::storage::{Files, Recovered};
+use crate::files::Files;
+use crate::storage::{Recovered, write_snapshot};
 use crate::types::{
     Command, Entry, LogId, Membership, Snapshot, SnapshotData, SnapshotMeta, Types, entry_size,
     lock,
@@ -14,8 +15,14 @@ use openraft::{EntryPayload, RaftSnapshotBuilder};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
+
+/// The time without changes after which a node counts as idle.
+const IDLE_TIME: Duration = Duration::from_secs(5);
+/// A change can shrink the state by up to about this many times its own size.
+const MAX_SHRINK_FACTOR: usize = 64;
 
 #[derive(Default)]
 struct State {
@@ -28,6 +35,8 @@ struct State {
     entry_times: BTreeMap<LogId, Instant>,
     /// The size of the entries since the last compaction started.
     log_bytes: usize,
+    /// When the last payload that was not empty was applied, unless a compaction has started since.
+    changed_at: Option<Instant>,
     /// The payloads that the application lacks, or `None` if it needs the whole history.
     undelivered: Option<BTreeMap<u64, Payload>>,
 }
@@ -47,6 +56,9 @@ impl State {
             EntryPayload::Normal(Command::Append { epoch, data }) => {
                 if epoch != self.epoch {
                     return false;
+                }
+                if !data.is_empty() {
+                    self.changed_at = Some(Instant::now());
                 }
                 let payload = Payload {
                     time: written.unwrap_or_else(Instant::now),
@@ -136,13 +148,25 @@ impl Machine {
     }
 
     /// Returns whether the log exceeds `factor` times both `min_bytes` and the snapshot.
+    ///
+    /// A short log can also delete most of a large snapshot, which would then stay in memory. So an
+    /// idle node compacts any log that is long enough to have done that.
     pub(crate) fn needs_compaction(&self, min_bytes: usize, factor: usize) -> bool {
         let state = lock(&self.state);
         let chunks = state
             .snapshot()
             .into_iter()
             .flat_map(|stored| &stored.snapshot.chunks);
-        state.log_bytes / factor > min_bytes.max(chunks.map(|chunk| chunk.len()).sum())
+        let snapshot_bytes: usize = chunks.map(|chunk| chunk.len()).sum();
+        let log_bytes = state.log_bytes / factor;
+        let is_idle = (state.changed_at).is_some_and(|time| time.elapsed() >= IDLE_TIME);
+        match is_idle && factor == 1 {
+            true => {
+                log_bytes + snapshot_bytes > min_bytes
+                    && log_bytes > snapshot_bytes / MAX_SHRINK_FACTOR
+            }
+            false => log_bytes > min_bytes.max(snapshot_bytes),
+        }
     }
 
     /// Stores a snapshot, unless there is a later one.
@@ -153,7 +177,7 @@ impl Machine {
             .and_then(|stored| stored.meta.last_log_id);
         if snapshot.meta.last_log_id >= current {
             let (files, copy) = (guard.clone(), snapshot.clone());
-            spawn_blocking(move || files.write_snapshot(&copy)).await??;
+            spawn_blocking(move || write_snapshot(&files, &copy)).await??;
             lock(&self.state).set_snapshot(Instant::now(), snapshot);
         }
         Ok(())
@@ -184,7 +208,7 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Compaction {
         let mut state = lock(&self.state);
-        state.log_bytes = 0;
+        (state.log_bytes, state.changed_at) = (0, None);
         Compaction {
             machine: self.clone(),
             meta: state.applied.clone(),

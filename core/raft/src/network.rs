@@ -1,11 +1,17 @@
 //! The peer protocol and its client side.
 //!
-//! A connection carries one call at a time. Each frame is a little-endian `u32` length and a
-//! postcard body. Heartbeats, entries and snapshots use separate connections.
+//! A connection carries one call at a time. Requests and responses are postcard values in the
+//! journal's checksummed frames. A damaged frame closes the connection, and openraft repeats the
+//! call on a new one. Heartbeats, entries and snapshots use separate connections.
+//!
+//! While a request is incomplete, the server acknowledges each read with a zero byte. A call times
+//! out only if it makes no progress, so a large one can cross a slow link.
 
 use crate::api::{Config, Host, Stream};
-use crate::types::{Member, Snapshot, SnapshotData, SnapshotMeta, Types, Vote, decode, encode};
+use crate::types::{Member, Snapshot, SnapshotData, Types, Vote, decode, encode};
+use crate::wire;
 use bytes::Bytes;
+use fairlock_state::journal::format::{FrameError, decode_frame, encode_frame};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -18,16 +24,17 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::{self, Instant};
 
 /// A server closes a connection that is idle for this long. A client reuses it for half as long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_FRAME_BYTES: usize = 1 << 30;
-/// The slowest supported link, in bytes per second. It extends the timeout of large calls.
-const MIN_LINK_RATE: f64 = 100e3;
-/// The slowest supported disk, in bytes per second. It extends the timeout of a snapshot.
+const MIN_READ_BYTES: usize = 1 << 10;
+const MAX_READ_BYTES: usize = 1 << 20;
+const PROGRESS: u8 = 0;
+/// The slowest supported disk, in bytes per second. It extends the timeout of large calls.
 const MIN_DISK_RATE: f64 = 1e6;
 
 #[derive(Serialize, Deserialize)]
@@ -48,18 +55,18 @@ pub(crate) struct Header {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Call {
-    Append(AppendEntriesRequest<Types>),
-    PreVote(VoteRequest<Types>),
-    Vote(VoteRequest<Types>),
-    Transfer(TransferLeaderRequest<Types>),
+    Append(wire::AppendRequest),
+    PreVote(wire::VoteRequest),
+    Vote(wire::VoteRequest),
+    Transfer(wire::TransferRequest),
     SnapshotChunk {
         index: usize,
         data: Bytes,
     },
     /// Installs the `count` chunks that preceded it on this connection.
     SnapshotEnd {
-        vote: Vote,
-        meta: SnapshotMeta,
+        vote: wire::Vote,
+        meta: wire::SnapshotMeta,
         epoch: u64,
         count: usize,
     },
@@ -75,34 +82,82 @@ pub(crate) struct Identity {
     pub(crate) leaving: bool,
 }
 
-pub(crate) struct Connection(BufReader<Stream>);
+pub(crate) struct Connection(Stream);
 
 impl Connection {
     pub(crate) fn new(stream: Stream) -> Self {
-        Self(BufReader::new(stream))
+        Self(stream)
     }
 
+    /// Reads a request.
     pub(crate) async fn read(&mut self) -> io::Result<Vec<u8>> {
-        let length = self.0.read_u32_le().await? as usize;
-        if length > MAX_FRAME_BYTES {
-            return Err(io::Error::other(format!("frame too large: {length} bytes")));
+        let mut input = Vec::new();
+        loop {
+            let step = async {
+                if !input.is_empty() {
+                    send(&mut self.0, &[PROGRESS]).await?;
+                }
+                receive(&mut self.0, &mut input).await
+            };
+            if let Some(body) = time::timeout(IDLE_TIMEOUT, step).await?? {
+                return Ok(body);
+            }
         }
-        let mut body = vec![0; length];
-        self.0.read_exact(&mut body).await?;
-        Ok(body)
     }
 
+    /// Writes a response.
     pub(crate) async fn write(&mut self, body: &[u8]) -> io::Result<()> {
-        let length = u32::try_from(body.len()).map_err(io::Error::other)?;
-        self.0
-            .write_all(&[&length.to_le_bytes(), body].concat())
-            .await?;
-        self.0.flush().await
+        send(&mut self.0, &frame(body)).await
     }
 
-    async fn exchange(&mut self, request: &[u8]) -> io::Result<Vec<u8>> {
-        self.write(request).await?;
-        self.read().await
+    /// Sends a request and returns the response. Fails if the server is silent for `timeout`.
+    pub(crate) async fn exchange(&mut self, body: &[u8], timeout: Duration) -> io::Result<Vec<u8>> {
+        let (mut reader, mut writer) = tokio::io::split(&mut self.0);
+        let (request, mut input) = (frame(body), Vec::new());
+        let response = async {
+            loop {
+                let step = receive(&mut reader, &mut input);
+                if let Some(body) = time::timeout(timeout, step).await?? {
+                    return Ok(body);
+                }
+            }
+        };
+        Ok(tokio::try_join!(send(&mut writer, &request), response)?.1)
+    }
+}
+
+fn frame(body: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::new();
+    encode_frame(&[], body, &mut frame);
+    frame
+}
+
+async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    writer.write_all(bytes).await?;
+    writer.flush().await
+}
+
+/// Reads once into `input`, and returns the body of its frame if that is complete.
+async fn receive(
+    reader: &mut (impl AsyncRead + Unpin),
+    input: &mut Vec<u8>,
+) -> io::Result<Option<Vec<u8>>> {
+    input.reserve(MIN_READ_BYTES);
+    if reader.read_buf(input).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    input.drain(..input.iter().take_while(|byte| **byte == PROGRESS).count());
+    match decode_frame(input) {
+        Ok((body, [])) => Ok(Some(body.to_vec())),
+        Err(FrameError::Incomplete(missing)) if missing <= MAX_FRAME_BYTES => {
+            // The length is not verified yet.
+            input.reserve(missing.min(MAX_READ_BYTES));
+            Ok(None)
+        }
+        _ => {
+            tracing::warn!("received a damaged frame from a peer, closing the connection");
+            Err(io::Error::new(io::ErrorKind::InvalidData, "damaged frame"))
+        }
     }
 }
 
@@ -120,7 +175,11 @@ impl Network {
     pub(crate) async fn identify(&self, address: &str, timeout: Duration) -> io::Result<Identity> {
         let call = async {
             let mut connection = Connection::new(self.host.connect(address).await?);
-            decode(&connection.exchange(&encode(&Message::Identify)).await?)
+            decode(
+                &connection
+                    .exchange(&encode(&Message::Identify), timeout)
+                    .await?,
+            )
         };
         time::timeout(timeout, call).await?
     }
@@ -161,16 +220,14 @@ async fn run_jobs(host: Arc<dyn Host>, address: String, mut jobs: mpsc::Receiver
         let call = async {
             let mut connection = match idle.take() {
                 Some((since, connection)) if since.elapsed() < IDLE_TIMEOUT / 2 => connection,
-                _ => Connection::new(host.connect(&address).await?),
+                _ => Connection::new(time::timeout(job.timeout, host.connect(&address)).await??),
             };
-            let response = connection.exchange(&job.request).await?;
+            let response = connection.exchange(&job.request, job.timeout).await?;
             idle = Some((Instant::now(), connection));
             Ok(response)
         };
-        let result = time::timeout(job.timeout, call).await;
-        let _ = job
-            .response
-            .send(result.unwrap_or_else(|elapsed| Err(elapsed.into())));
+        let result = call.await;
+        let _ = job.response.send(result);
     }
 }
 
@@ -205,8 +262,8 @@ impl Client {
             advertise: config.advertise.clone(),
         };
         let request = encode(&Message::Call(header, Box::new(call)));
-        let transfer_time = Duration::from_secs_f64(request.len() as f64 / MIN_LINK_RATE);
-        let timeout = config.failure_timeout * 2 + transfer_time + extra_time;
+        let write_time = Duration::from_secs_f64(request.len() as f64 / MIN_DISK_RATE);
+        let timeout = config.failure_timeout * 2 + write_time + extra_time;
         let (response, result) = oneshot::channel();
         let _ = self
             .jobs
@@ -233,7 +290,8 @@ impl RaftNetworkV2<Types> for Client {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
-        Ok(self.call(Call::Append(request)).await?)
+        let response: wire::AppendResponse = self.call(Call::Append(request.into())).await?;
+        Ok(response.into())
     }
 
     async fn pre_vote(
@@ -241,7 +299,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        Ok(self.call(Call::PreVote(request)).await?)
+        let response: wire::VoteResponse = self.call(Call::PreVote(request.into())).await?;
+        Ok(response.into())
     }
 
     async fn vote(
@@ -249,7 +308,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        Ok(self.call(Call::Vote(request)).await?)
+        let response: wire::VoteResponse = self.call(Call::Vote(request.into())).await?;
+        Ok(response.into())
     }
 
     async fn transfer_leader(
@@ -257,7 +317,9 @@ impl RaftNetworkV2<Types> for Client {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
-        Ok(self.call(Call::Transfer(request)).await?)
+        let response: Result<(), wire::TransferError> =
+            self.call(Call::Transfer(request.into())).await?;
+        Ok(response.map_err(Into::into))
     }
 
     async fn full_snapshot(
@@ -275,15 +337,16 @@ impl RaftNetworkV2<Types> for Client {
                 self.call::<()>(Call::SnapshotChunk { index, data }).await?;
             }
             let end = Call::SnapshotEnd {
-                vote,
-                meta,
+                vote: vote.into(),
+                meta: meta.into(),
                 epoch,
                 count,
             };
-            self.call_with_extra_time(end, write_time).await
+            self.call_with_extra_time::<wire::Vote>(end, write_time)
+                .await
         };
         tokio::select! {
-            response = send => Ok(response?),
+            vote = send => Ok(SnapshotResponse::new(vote?.into())),
             closed = cancel => Err(closed.into()),
         }
     }

@@ -6,9 +6,10 @@ use crate::machine::Machine;
 use crate::network::{Call, Connection, Header, IDLE_TIMEOUT, Identity, Message, Network};
 use crate::storage::{Storage, Write};
 use crate::types::{LogId, Snapshot, SnapshotData, Types, decode, encode, lock};
+use crate::wire;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -69,7 +70,7 @@ impl RaftNode {
                 .map_err(io::Error::other)?,
         );
         let started_empty = storage.log.entries.is_empty() && storage.machine.snapshot.is_none();
-        let log = Log::new(storage.files.clone(), storage.log);
+        let log = Log::new(storage.writer, storage.log);
         let machine = Machine::new(storage.files, storage.machine, host.clone());
         let network = Network {
             id: storage.id,
@@ -139,6 +140,16 @@ impl RaftNode {
                 .map(|()| cluster)
         };
         Ok(*self.network.cluster.get_or_try_init(store).await? == cluster)
+    }
+
+    /// Removes the entries that a new snapshot covers, except for the last `retained_bytes`.
+    pub(crate) async fn purge_log(&self, snapshot_index: u64) -> io::Result<()> {
+        let retained_bytes = self.config().retained_bytes;
+        let Some(last) = self.log.purge_point(snapshot_index, retained_bytes) else {
+            return Ok(());
+        };
+        let purge = self.raft.trigger().purge_log(last).await;
+        purge.map_err(io::Error::other)
     }
 
     pub(crate) fn record_leader(
@@ -259,7 +270,7 @@ impl RaftNode {
         let mut connection = Connection::new(timeout(IDLE_TIMEOUT, connecting).await??);
         let mut chunks = Vec::new();
         loop {
-            let response = match decode(&timeout(IDLE_TIMEOUT, connection.read()).await??)? {
+            let response = match decode(&connection.read().await?)? {
                 Message::Identify => encode(&self.identity()),
                 Message::Call(header, call) => {
                     let response = self.handle(header, *call, &mut chunks).await;
@@ -296,16 +307,26 @@ impl RaftNode {
         }
         Ok(match call {
             Call::Append(request) => {
+                let request = AppendEntriesRequest::from(request);
                 let (term, committed) = (request.vote.leader_id.term, request.leader_commit);
                 let response = self.raft.append_entries(request).await?;
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                     self.record_leader(header.from, header.advertise, term, committed);
                 }
-                encode(&response)
+                encode(&wire::AppendResponse::from(response))
             }
-            Call::PreVote(request) => encode(&self.raft.pre_vote(request).await?),
-            Call::Vote(request) => encode(&self.raft.vote(request).await?),
-            Call::Transfer(request) => encode(&self.raft.handle_transfer_leader(request).await?),
+            Call::PreVote(request) => {
+                let response = self.raft.pre_vote(request.into()).await?;
+                encode(&wire::VoteResponse::from(response))
+            }
+            Call::Vote(request) => {
+                let response = self.raft.vote(request.into()).await?;
+                encode(&wire::VoteResponse::from(response))
+            }
+            Call::Transfer(request) => {
+                let response = self.raft.handle_transfer_leader(request.into()).await?;
+                encode(&response.map_err(wire::TransferError::from))
+            }
             Call::SnapshotChunk { index, data } if index == 0 || index == chunks.len() => {
                 chunks.truncate(index);
                 chunks.push(data);
@@ -319,10 +340,14 @@ impl RaftNode {
             } if count == chunks.len() => {
                 let chunks = mem::take(chunks);
                 let snapshot = Snapshot {
-                    meta,
+                    meta: meta.into(),
                     snapshot: SnapshotData { epoch, chunks },
                 };
-                encode(&self.raft.install_full_snapshot(vote, snapshot).await?)
+                let response = self
+                    .raft
+                    .install_full_snapshot(vote.into(), snapshot)
+                    .await?;
+                encode(&wire::Vote::from(response.vote))
             }
             Call::SnapshotChunk { .. } | Call::SnapshotEnd { .. } => {
                 return Err("snapshot chunks are missing or out of order".into());
@@ -348,7 +373,8 @@ fn openraft_config(config: &Config) -> openraft::Config {
         removed_leader_step_down: StepDownPolicy::After(failure),
         // Compaction is triggered by size.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: config.retained_entries,
+        // The log is purged by size, too.
+        max_in_snapshot_log_to_keep: u64::MAX,
         backoff: format!("5ms ...{heartbeat}ms"),
         ..openraft::Config::default()
     }

@@ -53,7 +53,9 @@ pub fn spawn(
     tokio::spawn(async move {
         let mut ticks = interval(config.heartbeat_interval / TICKS_PER_HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let node = Arc::new(RaftNode::start(config, storage, host).await?);
+        let files = storage.files.clone();
+        let node = RaftNode::start(config, storage, host).await;
+        let node = Arc::new(node.map_err(|error| files.root_cause(error))?);
         let replica = Replica {
             role_changes: node.raft.server_metrics(),
             node: node.clone(),
@@ -72,7 +74,7 @@ pub fn spawn(
             result = replica.run() => result,
         };
         let _ = node.raft.shutdown().await;
-        result
+        result.map_err(|error| files.root_cause(error))
     })
 }
 
@@ -281,6 +283,9 @@ impl Replica {
             .filter(|member| member.is_voter && member.is_synced() && !member.is_self)
             .map(|member| (member.id, since(member.id)))
             .collect();
+        if status.snapshot_index != self.status.snapshot_index {
+            node.purge_log(status.snapshot_index).await?;
+        }
         if status != self.status {
             self.status = status.clone();
             self.send(Event::Status(status)).await;

@@ -1,4 +1,5 @@
-//! The types with which openraft is instantiated. They are part of the disk and peer formats.
+//! The types with which openraft is instantiated. [`Command`] and [`Member`] are part of the disk
+//! and peer formats.
 
 use bytes::Bytes;
 use openraft::EntryPayload;

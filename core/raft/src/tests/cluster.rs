@@ -1,8 +1,6 @@
-use super::world::{World, empty_files, failing_files};
+use super::world::{World, empty_files};
 use crate::types::lock;
 use crate::{Change, ChangeError, Request};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 fn assert_refused(result: Result<(), ChangeError>, text: &str) {
     let refused = matches!(&result, Err(ChangeError::Refused(reason)) if reason.contains(text));
@@ -158,10 +156,9 @@ async fn refuses_unsafe_changes() {
     let mut world = World::running(3, 0).await;
     world.kill(2).await;
     world.add_node();
-    world.nodes[3]
-        .files
-        .write_log(&[crate::storage::Write::Cluster(7)])
-        .unwrap();
+    let mut storage = crate::Storage::recover(world.nodes[3].files.clone(), "3", 3).unwrap();
+    let cluster = crate::storage::Write::Cluster(7);
+    storage.writer.append(&[cluster]).unwrap();
     world.start(3);
     for (change, text) in [
         (Change::Remove("1".into()), "would lose the quorum"),
@@ -175,15 +172,11 @@ async fn refuses_unsafe_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_fsync_stops_node() {
-    for (node, file) in [(0, 0), (0, 1), (1, 0)] {
-        let flags: [Arc<AtomicBool>; 2] = Default::default();
-        let mut world = World::new(3, 0);
-        world.nodes[node].files = failing_files(flags.clone());
-        (0..3).for_each(|index| world.start(index));
-        world.settle(0, 3).await;
-        flags[file].store(true, Ordering::Relaxed);
+    for (node, file) in [(0, "log"), (0, "snapshot"), (1, "log")] {
+        let mut world = World::running(3, 0).await;
+        world.nodes[node].files.fail_fsync(file);
         let error = world.failure(node).await.to_string();
-        assert!(error.contains("disk is full"), "{error}");
+        assert_eq!(error, format!("cannot write `{file}`: disk is full"));
         world.settle(1 - node, 2).await;
     }
 }

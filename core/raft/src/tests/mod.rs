@@ -1,3 +1,6 @@
 mod cluster;
+mod disk;
+mod network;
+mod recovery;
 mod storage;
 mod world;

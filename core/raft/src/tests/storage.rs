@@ -1,29 +1,33 @@
-use super::world::{TestHost, empty_files, restore};
+use super::disk::MemoryDisk;
+use super::world::{TestHost, World, empty_files, restore};
 use crate::log::Log;
 use crate::machine::Machine;
-use crate::storage::{Files, Write};
-use crate::types::{Command, Entry, LogId, Types, Vote, encode};
+use crate::storage::Write;
+use crate::types::{Command, Entry, LogId, SnapshotData, SnapshotMeta, Types, encode};
 use crate::{Event, Storage};
 use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{EntryPayload, RaftSnapshotBuilder, StorageError};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
 use std::sync::Arc;
+use std::time::Duration;
 
-fn open(files: &Arc<Files>) -> (Log, Machine) {
+fn open(files: &Arc<MemoryDisk>) -> (Log, Machine) {
     let storage = Storage::recover(files.clone(), "a", 1).unwrap();
-    let machine = Machine::new(
-        files.clone(),
-        storage.machine,
-        Arc::new(TestHost::default()),
-    );
-    (Log::new(storage.files, storage.log), machine)
+    let host = Arc::new(TestHost::default());
+    let machine = Machine::new(storage.files, storage.machine, host);
+    (Log::new(storage.writer, storage.log), machine)
 }
 
-fn log_id(index: u64) -> LogId {
+fn append(bytes: usize) -> Command {
+    let data = vec![0; bytes].into();
+    Command::Append { epoch: 0, data }
+}
+
+pub(super) fn log_id(index: u64) -> LogId {
     openraft::testing::log_id::<Types>(1, 1, index)
 }
 
-fn entry(index: u64, command: Command) -> Entry {
+pub(super) fn entry(index: u64, command: Command) -> Entry {
     Entry {
         log_id: log_id(index),
         payload: EntryPayload::Normal(command),
@@ -76,32 +80,49 @@ async fn ignores_stale_epoch_after_restart() {
 }
 
 #[tokio::test]
-async fn recovers_log() {
-    let files = empty_files();
-    let (_, mut machine) = open(&files);
-    let vote = Vote::new(3, 1);
-    let entries = (0..100).map(|index| Write::Entry(entry(index, Command::Begin)));
-    files.write_log(&entries.collect::<Vec<_>>()).unwrap();
-    files
-        .write_log(&[
-            Write::Vote(vote),
-            Write::Truncate(93),
-            Write::Purge(log_id(90)),
-        ])
-        .unwrap();
-    let recover = |address| Storage::recover(files.clone(), address, 2);
-    let error = |address| recover(address).err().unwrap().to_string();
-    assert_eq!(error("b"), "belongs to node a, not b");
-    assert_eq!(error("a"), "the snapshot is missing or older than the log");
+async fn replication_messages_are_bounded_in_bytes() {
+    let (mut log, _) = open(&empty_files());
+    for (index, bytes) in (0..).zip([50_000, 50_000, 50_000, 500_000, 1]) {
+        let write = Write::entry(entry(index, append(bytes)));
+        log.write(write).await.unwrap();
+    }
+    for (start, count) in [(0, 2), (2, 1), (3, 1)] {
+        let entries = log.limited_get_log_entries(start, 5).await.unwrap();
+        assert_eq!(entries.len(), count, "from {start}");
+    }
+}
 
-    apply(&mut machine, 90, Command::Begin).await;
-    machine
-        .get_snapshot_builder()
-        .await
-        .build_snapshot()
-        .await
-        .unwrap();
-    let storage = recover("a").unwrap();
-    assert_eq!((storage.id, storage.log.vote), (1, Some(vote)));
-    assert_eq!(Vec::from_iter(storage.log.entries.into_keys()), [91, 92]);
+#[tokio::test(start_paused = true)]
+async fn retention_is_bounded_in_bytes() {
+    let mut world = World::running(3, 0).await;
+    // A member that is down must not hold back the purge.
+    world.kill(2).await;
+    world.nodes[0].app.padding = 20_000;
+    let log_bytes = |world: &World, node: usize| world.nodes[node].files.files()["log"].len();
+    world.until(|world| log_bytes(world, 1) > 20_000).await;
+    let small = |world: &World| log_bytes(world, 0) + log_bytes(world, 1) < 2000;
+    world.until(small).await;
+    world.start(2);
+    world.settle(0, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_node_compacts_a_log_that_may_have_shrunk_the_state() {
+    let (_, mut machine) = open(&empty_files());
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1)),
+        ..SnapshotMeta::default()
+    };
+    let snapshot = SnapshotData {
+        chunks: vec![vec![0; 640_000].into()],
+        ..SnapshotData::default()
+    };
+    machine.install_snapshot(&meta, snapshot).await.unwrap();
+    for (index, bytes, expected) in [(2, 1000, false), (3, 10_000, true)] {
+        apply(&mut machine, index, append(bytes)).await;
+        assert!(!machine.needs_compaction(100_000, 1));
+        tokio::time::advance(Duration::from_secs(5)).await;
+        assert_eq!(machine.needs_compaction(100_000, 1), expected);
+    }
+    assert!(!machine.needs_compaction(1_000_000, 1));
 }

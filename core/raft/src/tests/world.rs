@@ -3,14 +3,12 @@
 //! The application's state is a list, to which each leader keeps appending its epoch. The
 //! seed determines faults and latencies; openraft draws its own election timeouts.
 
-use crate::storage::Files;
+use super::disk::MemoryDisk;
 use crate::types::{decode, encode, lock};
 use crate::*;
 use bytes::Bytes;
-use redb::backends::InMemoryBackend;
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
@@ -21,50 +19,8 @@ use tokio::time::{Instant, sleep};
 /// Pads snapshot chunks, so that the network can recognize them.
 const CHUNK_MARKER: &[u8] = b"snapshot chunk";
 
-/// A file whose fsync fails once the flag is set.
-#[derive(Debug)]
-struct File(InMemoryBackend, Arc<AtomicBool>);
-
-impl redb::StorageBackend for File {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-
-    fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        self.0.read(offset, len)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
-    }
-
-    fn sync_data(&self, _: bool) -> io::Result<()> {
-        match self.1.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("disk is full")),
-            false => Ok(()),
-        }
-    }
-}
-
-pub(super) fn empty_files() -> Arc<Files> {
-    failing_files(Default::default())
-}
-
-pub(super) fn failing_files([log, snapshot]: [Arc<AtomicBool>; 2]) -> Arc<Files> {
-    let create = |failing| {
-        redb::Builder::new()
-            .create_with_file_format_v3(true)
-            .create_with_backend(File(InMemoryBackend::new(), failing))
-            .unwrap()
-    };
-    Arc::new(Files {
-        log: create(log),
-        snapshot: create(snapshot),
-    })
+pub(super) fn empty_files() -> Arc<MemoryDisk> {
+    Arc::default()
 }
 
 /// Each payload has the length of the list that it extends, and the new number.
@@ -163,7 +119,7 @@ struct Process {
 }
 
 pub(super) struct Node {
-    pub(super) files: Arc<Files>,
+    pub(super) files: Arc<MemoryDisk>,
     pub(super) app: Application,
     process: Option<Process>,
 }
@@ -214,7 +170,7 @@ impl World {
             failure_timeout: Duration::from_secs(1),
             preempt_delay: Some(Duration::from_secs(2)),
             compaction_bytes: 1000,
-            retained_entries: 2,
+            retained_bytes: 250,
         };
         let node = &mut self.nodes[index];
         if node.process.is_some() {

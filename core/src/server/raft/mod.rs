@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 const MAX_PENDING_EVENTS: usize = 16;
 const MAX_PENDING_CONNECTIONS: usize = 64;
 const COMPACTION_BYTES: usize = 8 << 20;
-const RETAINED_ENTRIES: u64 = 1000;
+const RETAINED_BYTES: usize = 4 << 20;
 /// How long a stopping server waits for running writes and compactions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -180,16 +180,20 @@ fn config(settings: &Settings) -> Config {
         failure_timeout: settings.failure_timeout,
         preempt_delay: settings.preempt.then_some(settings.preempt_delay),
         compaction_bytes: COMPACTION_BYTES,
-        retained_entries: RETAINED_ENTRIES,
+        retained_bytes: RETAINED_BYTES,
     }
 }
 
 fn open(directory: &Path, config: &Config) -> io::Result<Storage> {
     create_directory(directory)?;
     // 53 bits are exact in JSON.
-    let storage = Storage::open(directory, &config.address, getrandom::u64()? >> 11)?;
-    sys::server::sync_directory(directory)?;
-    Ok(storage)
+    let new_id = getrandom::u64()? >> 11;
+    Storage::open(
+        directory,
+        sys::server::sync_directory,
+        &config.address,
+        new_id,
+    )
 }
 
 /// Waits for a handshake in either direction, so that a node that was started in the wrong mode

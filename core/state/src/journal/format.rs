@@ -41,6 +41,7 @@ use serde::{Deserialize, Serialize};
 const MAGIC: &str = "fairlock journal, version ";
 const VERSION: u32 = 4;
 const FRAME_MARKER: [u8; 4] = [0xFA, 0x1C, 0x10, 0xC5];
+const FRAME_HEADER_BYTES: usize = 12;
 const TERM_PREFIX: &str = "fairlock term file, version 1\nterm ";
 /// The smallest unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
@@ -76,25 +77,64 @@ impl Frame {
     pub fn encode(&self, payload: &[u8], out: &mut Vec<u8>) {
         let mut buffer = [0; 64];
         let fields = postcard::to_slice(self, &mut buffer).expect("the fields fit in 64 bytes");
-        let len = fields.len() + payload.len();
-        let mut checksum = crc32fast::Hasher::new();
-        checksum.update(fields);
-        checksum.update(payload);
-        out.reserve(12 + len);
-        out.extend_from_slice(&FRAME_MARKER);
-        out.extend_from_slice(&(len as u32).to_le_bytes());
-        out.extend_from_slice(&checksum.finalize().to_le_bytes());
-        out.extend_from_slice(fields);
-        out.extend_from_slice(payload);
+        encode_frame(fields, payload, out);
     }
 
     /// Returns the frame at the start of `bytes`, its payload and the remaining bytes.
     fn decode(bytes: &[u8]) -> Option<(Self, &[u8], &[u8])> {
-        let (len, rest) = bytes.strip_prefix(&FRAME_MARKER)?.split_first_chunk()?;
-        let (checksum, rest) = rest.split_first_chunk()?;
-        let (body, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+        let (body, rest) = decode_frame(bytes).ok()?;
         let (frame, payload) = postcard::take_from_bytes(body).ok()?;
-        (crc32fast::hash(body).to_le_bytes() == *checksum).then_some((frame, payload, rest))
+        Some((frame, payload, rest))
+    }
+}
+
+/// The reason why bytes do not start with a frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FrameError {
+    /// At least this many more bytes are needed.
+    Incomplete(usize),
+    /// The marker or the checksum is wrong.
+    Invalid,
+}
+
+/// Appends a frame whose body is `fields` followed by `payload`. Raft mode uses the same frames in
+/// its files and between peers.
+///
+/// # Panics
+///
+/// Panics if the body has 4 GiB or more.
+pub fn encode_frame(fields: &[u8], payload: &[u8], out: &mut Vec<u8>) {
+    let len = u32::try_from(fields.len() + payload.len()).expect("a frame is smaller than 4 GiB");
+    let mut checksum = crc32fast::Hasher::new();
+    checksum.update(fields);
+    checksum.update(payload);
+    out.reserve(FRAME_HEADER_BYTES + len as usize);
+    out.extend_from_slice(&FRAME_MARKER);
+    out.extend_from_slice(&len.to_le_bytes());
+    out.extend_from_slice(&checksum.finalize().to_le_bytes());
+    out.extend_from_slice(fields);
+    out.extend_from_slice(payload);
+}
+
+/// Returns the body of the frame at the start of `bytes`, and the remaining bytes.
+///
+/// # Errors
+///
+/// The frame is incomplete or damaged.
+pub fn decode_frame(bytes: &[u8]) -> Result<(&[u8], &[u8]), FrameError> {
+    let split = |len: usize, bytes| match <[u8]>::split_at_checked(bytes, len) {
+        Some(parts) => Ok(parts),
+        None => Err(FrameError::Incomplete(len - bytes.len())),
+    };
+    let (header, rest) = split(FRAME_HEADER_BYTES, bytes)?;
+    let word = |offset: usize| u32::from_le_bytes(std::array::from_fn(|i| header[offset + i]));
+    if !header.starts_with(&FRAME_MARKER) {
+        return Err(FrameError::Invalid);
+    }
+    let (body, rest) = split(word(4) as usize, rest)?;
+    match crc32fast::hash(body) == word(8) {
+        true => Ok((body, rest)),
+        false => Err(FrameError::Invalid),
     }
 }
 

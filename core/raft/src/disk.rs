@@ -1,0 +1,73 @@
+//! The file system operations that storage needs. Tests replace them to simulate crashes.
+
+use std::fs;
+use std::io::{self, Seek, Write};
+use std::path::{Path, PathBuf};
+
+/// A directory.
+pub(crate) trait Disk: Send + Sync {
+    fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+    /// Creates a file, or truncates it if it exists.
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    fn remove(&self, name: &str) -> io::Result<()>;
+    fn sync_directory(&self) -> io::Result<()>;
+}
+
+/// A file that is open for writing.
+pub(crate) trait File: Send {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+    /// Replaces contents of the same length in place. They must fit in one sector, which a disk
+    /// writes atomically.
+    fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()>;
+    fn sync(&mut self) -> io::Result<()>;
+}
+
+pub(crate) struct Directory {
+    path: PathBuf,
+    sync: fn(&Path) -> io::Result<()>,
+}
+
+impl Directory {
+    pub(crate) fn new(path: &Path, sync: fn(&Path) -> io::Result<()>) -> Self {
+        let path = path.to_owned();
+        Self { path, sync }
+    }
+}
+
+impl Disk for Directory {
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        fs::read(self.path.join(name))
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
+        Ok(Box::new(fs::File::create(self.path.join(name))?))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path.join(from), self.path.join(to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.path.join(name))
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        (self.sync)(&self.path)
+    }
+}
+
+impl File for fs::File {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.write_all(bytes)
+    }
+
+    fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.rewind()?;
+        self.write_all(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.sync_data()
+    }
+}

@@ -1,0 +1,296 @@
+//! The format of a replica's files, and the order of writes that makes them safe from crashes.
+//!
+//! ```text
+//! log        the member ID, the vote and the entries; appended to, and replaced when it is purged
+//! snapshot   the last snapshot; replaced
+//! synced     the number of the log's last fsynced frame (u64 LE); overwritten
+//!
+//! file = "fairlock raft, version 1\n", frames as in the journal
+//! body = `Position` (postcard), list of records (postcard)
+//! ```
+//!
+//! A file is replaced by writing and fsyncing `NAME.tmp`, and renaming it. All three always exist.
+//!
+//! # Damage or a torn write
+//!
+//! A file is read up to its first invalid frame. If that frame is known to have been fsynced, the
+//! file is damaged, and the node must not start: it would forget a vote or an entry that it has
+//! acknowledged. Otherwise a crash interrupted the write, which nobody relies on.
+//!
+//! `synced` provides that knowledge. It is written after each fsync and before the acknowledgement,
+//! but is not fsynced itself, so it costs neither a second fsync nor a second page per write. Power
+//! loss can leave it out of date, so each frame also records what was fsynced before it.
+
+use crate::disk::{Disk, File};
+use crate::types::{decode, encode};
+use fairlock_state::journal::format::{decode_frame, encode_frame};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::{Arc, OnceLock};
+use std::{io, slice};
+
+pub(crate) const LOG: &str = "log";
+pub(crate) const SNAPSHOT: &str = "snapshot";
+pub(crate) const SYNCED: &str = "synced";
+
+const MAGIC: &str = "fairlock raft, version 1\n";
+const BUFFER_BYTES: usize = 256 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct Position {
+    /// Frames are numbered consecutively. The log's numbers continue when it is replaced.
+    number: u64,
+    /// The last frame that was fsynced before this one became part of the file.
+    synced: u64,
+}
+
+pub(crate) struct Files {
+    disk: Arc<dyn Disk>,
+    /// The first write error.
+    failure: OnceLock<String>,
+}
+
+impl Files {
+    pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
+        let failure = OnceLock::new();
+        Self { disk, failure }
+    }
+
+    /// Returns the write error that stopped the replica, if any, and otherwise `error`. Openraft
+    /// reports a write error as debug text, or only by its consequences.
+    pub(crate) fn root_cause(&self, error: io::Error) -> io::Error {
+        (self.failure.get()).map_or(error, |text| io::Error::other(text.clone()))
+    }
+
+    /// Passes the log's records to `visit`, and returns the number of the next frame. If there are
+    /// no files, creates them with the record `first`.
+    pub(crate) fn read_log<T: Serialize + DeserializeOwned>(
+        &self,
+        first: T,
+        visit: impl FnMut(T),
+    ) -> io::Result<u64> {
+        // The log is created first, as frame 0, so that any other file proves that it existed.
+        let mut log = self.read(LOG)?;
+        let synced = self.read(SYNCED)?;
+        if log.is_none() && synced.is_none() && self.read(SNAPSHOT)?.is_none() {
+            self.replace(LOG, 0, &[first])?;
+            log = self.read(LOG)?;
+        }
+        let log = log.ok_or_else(|| missing(LOG))?;
+        let mut last_synced = 0;
+        if let Some(bytes) = &synced {
+            parse_whole(SYNCED, bytes, |number| {
+                last_synced = u64::from_le_bytes(number)
+            })?;
+        }
+        let (last, torn) = parse(LOG, &log, last_synced, visit)?;
+        if last == 0 {
+            // `LogWriter::new` replaces frame 0, so the other files may never have been created.
+            self.write_snapshot::<()>(&[])?;
+            self.replace(SYNCED, 0, &[last.to_le_bytes()])?;
+        } else if synced.is_none() {
+            return Err(missing(SYNCED));
+        }
+        if torn > 0 {
+            tracing::warn!(
+                bytes = torn,
+                "discarding a torn write at the end of the Raft log"
+            );
+        }
+        Ok(last + 1)
+    }
+
+    pub(crate) fn read_snapshot<T: DeserializeOwned>(
+        &self,
+        visit: impl FnMut(T),
+    ) -> io::Result<()> {
+        let bytes = self.read(SNAPSHOT)?.ok_or_else(|| missing(SNAPSHOT))?;
+        parse_whole(SNAPSHOT, &bytes, visit)
+    }
+
+    pub(crate) fn write_snapshot<T: Serialize>(&self, records: &[T]) -> io::Result<()> {
+        self.replace(SNAPSHOT, 0, records).map(drop)
+    }
+
+    fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        match self.disk.read(name) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => {
+                let text = format!("cannot read `{name}`: {error}");
+                Err(io::Error::new(error.kind(), text))
+            }
+        }
+    }
+
+    /// Replaces a file atomically, with one frame for each record, numbered from `first`. Returns
+    /// the file and the number of its last frame.
+    fn replace<T: Serialize>(
+        &self,
+        name: &str,
+        first: u64,
+        records: &[T],
+    ) -> io::Result<(Box<dyn File>, u64)> {
+        // A file without frames would look truncated.
+        let mut frames = Vec::from_iter(records.iter().map(slice::from_ref));
+        frames.resize(frames.len().max(1), &[]);
+        let synced = first + frames.len() as u64 - 1;
+        self.write(name, || {
+            let temporary = temporary(name);
+            let mut file = self.disk.create(&temporary)?;
+            let mut buffer = Vec::from(MAGIC);
+            for (number, records) in (first..).zip(frames) {
+                push_frame(Position { number, synced }, records, &mut buffer);
+                if buffer.len() >= BUFFER_BYTES || number == synced {
+                    file.append(&buffer)?;
+                    buffer.clear();
+                }
+            }
+            file.sync()?;
+            self.disk.rename(&temporary, name)?;
+            self.disk.sync_directory()?;
+            Ok((file, synced))
+        })
+    }
+
+    /// Runs operations that write the file `name`, and describes their failure.
+    fn write<T>(&self, name: &str, operations: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        operations().map_err(|error| {
+            let text = format!("cannot write `{name}`: {error}");
+            self.failure.get_or_init(|| text.clone());
+            io::Error::new(error.kind(), text)
+        })
+    }
+}
+
+/// Writes the log. Each write is fsynced. The writer must not be used after an error.
+pub(crate) struct LogWriter {
+    files: Arc<Files>,
+    log: Box<dyn File>,
+    synced: Box<dyn File>,
+    /// The number of the log's last frame.
+    last: u64,
+}
+
+impl LogWriter {
+    /// Replaces the log with its recovered `records`. This drops a torn write. It also makes the
+    /// records durable: they may have been read from the page cache, even after a failed fsync.
+    pub(crate) fn new<T: Serialize>(
+        files: Arc<Files>,
+        next: u64,
+        records: &[T],
+    ) -> io::Result<Self> {
+        // An unfinished snapshot may have filled the disk. Usually there is none.
+        let _ = files.disk.remove(&temporary(SNAPSHOT));
+        let (log, last) = files.replace(LOG, next, records)?;
+        let (synced, _) = files.replace(SYNCED, 0, &[last.to_le_bytes()])?;
+        Ok(Self {
+            files,
+            log,
+            synced,
+            last,
+        })
+    }
+
+    /// Appends the records as one frame, so that a crash keeps all of them or none.
+    pub(crate) fn append<T: Serialize>(&mut self, records: &[T]) -> io::Result<()> {
+        let (number, synced) = (self.last + 1, self.last);
+        let mut frame = Vec::new();
+        push_frame(Position { number, synced }, records, &mut frame);
+        self.files.write(LOG, || {
+            self.log.append(&frame)?;
+            self.log.sync()
+        })?;
+        self.record_synced(number)
+    }
+
+    pub(crate) fn replace<T: Serialize>(&mut self, records: &[T]) -> io::Result<()> {
+        let (log, last) = self.files.replace(LOG, self.last + 1, records)?;
+        self.log = log;
+        self.record_synced(last)
+    }
+
+    fn record_synced(&mut self, last: u64) -> io::Result<()> {
+        self.last = last;
+        let (mut bytes, position) = (
+            Vec::from(MAGIC),
+            Position {
+                number: 0,
+                synced: 0,
+            },
+        );
+        push_frame(position, &[last.to_le_bytes()], &mut bytes);
+        self.files.write(SYNCED, || self.synced.overwrite(&bytes))
+    }
+}
+
+fn temporary(name: &str) -> String {
+    format!("{name}.tmp")
+}
+
+fn push_frame<T: Serialize>(position: Position, records: &[T], out: &mut Vec<u8>) {
+    encode_frame(&encode(&position), &encode(&records), out);
+}
+
+/// Returns the position and the records of the frame at the start of `bytes`, and the rest.
+fn split_frame(bytes: &[u8]) -> Option<(Position, &[u8], &[u8])> {
+    let (body, rest) = decode_frame(bytes).ok()?;
+    let (position, records) = postcard::take_from_bytes(body).ok()?;
+    Some((position, records, rest))
+}
+
+/// Passes a file's records to `visit`. Returns the number of its last frame, which must be at least
+/// `synced`, and the length of the torn write that follows.
+fn parse<T: DeserializeOwned>(
+    name: &str,
+    bytes: &[u8],
+    mut synced: u64,
+    mut visit: impl FnMut(T),
+) -> io::Result<(u64, usize)> {
+    let Some(mut rest) = bytes.strip_prefix(MAGIC.as_bytes()) else {
+        let problem = format!("does not start with \"{}\"", MAGIC.trim_end());
+        return Err(damaged(name, &problem));
+    };
+    let mut last = None;
+    while let Some((position, records, next)) = split_frame(rest)
+        && last.is_none_or(|last| position.number == last + 1)
+    {
+        let records: Vec<T> = decode(records).map_err(|_| damaged_at(name, bytes, rest.len()))?;
+        records.into_iter().for_each(&mut visit);
+        (last, synced, rest) = (Some(position.number), synced.max(position.synced), next);
+    }
+    let mut later = (0..rest.len()).filter_map(|offset| split_frame(&rest[offset..]));
+    match last {
+        Some(last) if last >= synced && later.all(|(position, ..)| last >= position.synced) => {
+            Ok((last, rest.len()))
+        }
+        _ => Err(damaged_at(name, bytes, rest.len())),
+    }
+}
+
+/// Parses a file that is never appended to, and so cannot end in a torn write.
+fn parse_whole<T: DeserializeOwned>(
+    name: &str,
+    bytes: &[u8],
+    visit: impl FnMut(T),
+) -> io::Result<()> {
+    match parse(name, bytes, 0, visit)? {
+        (_, 0) => Ok(()),
+        (_, remaining) => Err(damaged_at(name, bytes, remaining)),
+    }
+}
+
+fn missing(name: &str) -> io::Error {
+    damaged(name, "is missing")
+}
+
+fn damaged_at(name: &str, bytes: &[u8], remaining: usize) -> io::Error {
+    let offset = bytes.len() - remaining;
+    damaged(name, &format!("is damaged or truncated at byte {offset}"))
+}
+
+pub(crate) fn damaged(name: &str, problem: &str) -> io::Error {
+    let advice = "start this node with an empty data directory, then run `fairlock member add`";
+    let text = format!("`{name}` {problem}; if the other nodes have a quorum, {advice}");
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}

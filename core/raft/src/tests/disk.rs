@@ -1,0 +1,171 @@
+//! An in-memory directory that tracks what has been fsynced.
+
+use crate::disk::{Disk, File};
+use crate::types::lock;
+use fastrand::Rng;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+pub(super) type Contents = BTreeMap<String, Vec<u8>>;
+
+#[derive(Default)]
+struct Inode {
+    /// The name under which the file was created.
+    name: String,
+    data: Vec<u8>,
+    synced: Vec<u8>,
+}
+
+impl Inode {
+    fn after_power_loss(&self, rng: &mut Rng) -> Vec<u8> {
+        let (start, mut data) = (self.synced.len(), self.data.clone());
+        match rng.u8(..4) {
+            0 => data.clone_from(&self.synced),
+            1 => data.truncate(rng.usize(start..=data.len())),
+            2 => {
+                // The length was updated, but only the end of the data was written.
+                let end = rng.usize(start..=data.len());
+                data[start..end].fill(0);
+            }
+            _ => {}
+        }
+        data
+    }
+}
+
+#[derive(Default)]
+struct State {
+    inodes: Vec<Inode>,
+    names: BTreeMap<String, usize>,
+    synced_names: BTreeMap<String, usize>,
+    /// The number of operations after which all others fail.
+    remaining: Option<usize>,
+    failing_file: Option<&'static str>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct MemoryDisk(Arc<Mutex<State>>);
+
+impl MemoryDisk {
+    pub(super) fn with_files(files: Contents) -> Arc<Self> {
+        let mut state = State::default();
+        for (name, data) in files {
+            state.names.insert(name.clone(), state.inodes.len());
+            let synced = data.clone();
+            state.inodes.push(Inode { name, data, synced });
+        }
+        state.synced_names = state.names.clone();
+        Arc::new(Self(Arc::new(state.into())))
+    }
+
+    pub(super) fn files(&self) -> Contents {
+        let state = lock(&self.0);
+        let names = state.names.iter();
+        let file =
+            |(name, inode): (&String, &usize)| (name.clone(), state.inodes[*inode].data.clone());
+        names.map(file).collect()
+    }
+
+    /// Makes the fsyncs of a file and its replacements fail.
+    pub(super) fn fail_fsync(&self, name: &'static str) {
+        lock(&self.0).failing_file = Some(name);
+    }
+
+    /// Makes all writes fail after this many more operations, as if the process had been killed.
+    pub(super) fn stop_after(&self, operations: Option<usize>) {
+        lock(&self.0).remaining = operations;
+    }
+
+    /// Returns a copy that has lost a random part of everything that was not fsynced.
+    pub(super) fn after_power_loss(&self, rng: &mut Rng) -> Arc<Self> {
+        let state = lock(&self.0);
+        let mut files = Contents::new();
+        for name in state.names.keys().chain(state.synced_names.keys()) {
+            match [&state.names, &state.synced_names][rng.usize(..2)].get(name) {
+                Some(inode) => {
+                    files.insert(name.clone(), state.inodes[*inode].after_power_loss(rng))
+                }
+                None => files.remove(name),
+            };
+        }
+        Self::with_files(files)
+    }
+
+    fn execute<T>(&self, operation: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
+        let mut state = lock(&self.0);
+        if let Some(remaining) = &mut state.remaining {
+            *remaining = remaining.checked_sub(1).ok_or(io::ErrorKind::Interrupted)?;
+        }
+        operation(&mut state)
+    }
+}
+
+impl Disk for MemoryDisk {
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        Ok(self.files().remove(name).ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
+        let inode = self.execute(|state| {
+            state.names.insert(name.to_owned(), state.inodes.len());
+            state.inodes.push(Inode {
+                name: name.to_owned(),
+                ..Inode::default()
+            });
+            Ok(state.inodes.len() - 1)
+        })?;
+        Ok(Box::new(MemoryFile(self.clone(), inode)))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.execute(|state| {
+            let inode = state.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
+            state.names.insert(to.to_owned(), inode);
+            Ok(())
+        })
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.execute(|state| Ok(state.names.remove(name))).map(drop)
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        self.execute(|state| {
+            state.synced_names = state.names.clone();
+            Ok(())
+        })
+    }
+}
+
+struct MemoryFile(MemoryDisk, usize);
+
+impl File for MemoryFile {
+    /// Takes two operations, so that a process can be killed in the middle of a write.
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        bytes.chunks(bytes.len() / 2 + 1).try_for_each(|half| {
+            self.0.execute(|state| {
+                state.inodes[self.1].data.extend_from_slice(half);
+                Ok(())
+            })
+        })
+    }
+
+    fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.execute(|state| {
+            state.inodes[self.1].data.copy_from_slice(bytes);
+            Ok(())
+        })
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.0.execute(|state| {
+            let inode = &mut state.inodes[self.1];
+            if (state.failing_file).is_some_and(|name| inode.name.starts_with(name)) {
+                return Err(io::Error::other("disk is full"));
+            }
+            inode.synced.clone_from(&inode.data);
+            Ok(())
+        })
+    }
+}

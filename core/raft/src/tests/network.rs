@@ -1,0 +1,102 @@
+//! The framing and the format of peer messages.
+
+use super::storage::{entry, log_id};
+use crate::network::Connection;
+use crate::types::{Command, Entry, Member, Types, Vote, decode, encode};
+use crate::wire;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{EntryPayload, Membership};
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, copy, duplex, split};
+use tokio::time::{Instant, sleep};
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+fn connection(stream: DuplexStream) -> Connection {
+    Connection::new(Box::pin(stream))
+}
+
+/// Sends a request over a link that carries 1 kB/s, and that stalls after `limit` bytes.
+async fn call_over_slow_link(bytes: usize, limit: u64) -> io::Result<Vec<u8>> {
+    // As with a real socket, the sender's write completes long before the data arrives.
+    let ((client, near), (far, server)) = (duplex(1 << 20), duplex(1 << 20));
+    let ((near_in, mut near_out), (mut far_in, mut far_out)) = (split(near), split(far));
+    tokio::spawn(async move { copy(&mut far_in, &mut near_out).await });
+    tokio::spawn(async move {
+        let (mut input, mut buffer) = (near_in.take(limit), [0; 1000]);
+        while let Ok(len @ 1..) = input.read(&mut buffer).await {
+            sleep(Duration::from_secs(1)).await;
+            far_out.write_all(&buffer[..len]).await.unwrap();
+        }
+    });
+    tokio::spawn(async move {
+        let mut server = connection(server);
+        let request = server.read().await?;
+        server.write(&encode(&request.len())).await
+    });
+    connection(client).exchange(&vec![0; bytes], TIMEOUT).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_times_out_only_without_progress() {
+    let response = call_over_slow_link(200_000, u64::MAX).await.unwrap();
+    assert_eq!(decode::<usize>(&response).unwrap(), 200_000);
+
+    let start = Instant::now();
+    let error = call_over_slow_link(200_000, 5000).await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    assert_eq!(start.elapsed().as_secs(), 5 + TIMEOUT.as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_frame_is_never_delivered() {
+    let (sender, mut receiver) = duplex(100);
+    connection(sender).write(b"payload").await.unwrap();
+    let mut frame = Vec::new();
+    receiver.read_to_end(&mut frame).await.unwrap();
+    let deliver = async |frame: &[u8]| {
+        let (mut sender, receiver) = duplex(100);
+        sender.write_all(frame).await.unwrap();
+        connection(receiver).read().await
+    };
+    assert_eq!(deliver(&frame).await.unwrap(), b"payload");
+    for bit in 0..frame.len() * 8 {
+        let mut frame = frame.clone();
+        frame[bit / 8] ^= 1 << (bit % 8);
+        assert!(deliver(&frame).await.is_err(), "bit {bit}");
+    }
+}
+
+/// A change to these bytes needs a new version of the peer handshake and of the files.
+#[test]
+fn entries_have_a_fixed_encoding() {
+    let member = Member {
+        address: "a".into(),
+        advertise: "b".into(),
+        rank: 9,
+    };
+    let membership = Membership::new(vec![[7].into()], BTreeMap::from([(7, member)])).unwrap();
+    let request = AppendEntriesRequest::<Types> {
+        vote: Vote::new_committed(2, 3),
+        prev_log_id: Some(log_id(4)),
+        leader_commit: None,
+        entries: vec![
+            entry(5, Command::Begin),
+            Entry {
+                log_id: log_id(6),
+                payload: EntryPayload::Membership(membership),
+            },
+        ],
+    };
+    let bytes = encode(&wire::AppendRequest::from(request.clone()));
+    let expected: [&[u8]; 3] = [
+        &[2, 3, 1, 1, 1, 1, 4, 0, 2],
+        &[1, 1, 5, 1, 0],
+        &[1, 1, 6, 2, 1, 1, 7, 1, 7, 1, b'a', 1, b'b', 9],
+    ];
+    assert_eq!(bytes, expected.concat());
+    let decoded = AppendEntriesRequest::from(decode::<wire::AppendRequest>(&bytes).unwrap());
+    assert_eq!(format!("{decoded:?}"), format!("{request:?}"));
+}

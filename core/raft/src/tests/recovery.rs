@@ -1,0 +1,195 @@
+//! Recovery from crashes, and the detection of damage.
+
+use super::disk::{Contents, MemoryDisk};
+use super::storage::{entry, log_id};
+use crate::Storage;
+use crate::files::{LOG, SNAPSHOT, SYNCED};
+use crate::storage::{Write, write_snapshot};
+use crate::types::{Command, Snapshot, SnapshotData, SnapshotMeta, Vote};
+use std::io;
+use std::sync::Arc;
+
+fn recover(disk: &Arc<MemoryDisk>) -> io::Result<Storage> {
+    Storage::recover(disk.clone(), "a", 1)
+}
+
+fn snapshot(index: u64) -> Snapshot {
+    Snapshot {
+        meta: SnapshotMeta {
+            last_log_id: Some(log_id(index)),
+            ..SnapshotMeta::default()
+        },
+        snapshot: SnapshotData {
+            chunks: vec!["first".into(), index.to_string().into()],
+            ..SnapshotData::default()
+        },
+    }
+}
+
+fn describe(storage: &Storage) -> String {
+    let (id, log) = (storage.id, &storage.log);
+    let entries = Vec::from_iter(log.entries.values().map(|stored| &stored.entry));
+    let snapshot = (storage.machine.snapshot.as_ref()).map(|(_, it)| (&it.meta, &it.snapshot));
+    format!(
+        "{id} {:?} {:?} {entries:?} {snapshot:?}",
+        log.vote, log.purged
+    )
+}
+
+/// Runs a node's life with a restart and two compactions. Reports the state after each step.
+fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Result<()> {
+    let append = |storage: &mut Storage, writes: &[Write]| {
+        (writes.iter().cloned()).for_each(|write| storage.log.apply(write));
+        storage.writer.append(writes)
+    };
+    for start in [0, 4] {
+        let mut storage = recover(disk)?;
+        completed(&storage);
+        let vote = Write::Vote(Vote::new(start, 1).into());
+        let entries = (start..start + 5).map(|index| Write::entry(entry(index, Command::Begin)));
+        for writes in [vec![vote], entries.collect()] {
+            append(&mut storage, &writes)?;
+            completed(&storage);
+        }
+        write_snapshot(&storage.files, &snapshot(start + 2))?;
+        storage.machine.snapshot = Some((tokio::time::Instant::now(), snapshot(start + 2)));
+        completed(&storage);
+        storage.log.apply(Write::Purge(log_id(start + 1).into()));
+        storage.writer.replace(&storage.log.to_writes())?;
+        completed(&storage);
+        for write in [Write::Cluster(7), Write::Truncate(start + 4)] {
+            append(&mut storage, &[write])?;
+            completed(&storage);
+        }
+    }
+    Ok(())
+}
+
+fn used_files() -> Contents {
+    let disk = Arc::default();
+    run(&disk, |_| ()).unwrap();
+    disk.files()
+}
+
+#[track_caller]
+fn assert_refused(files: Contents, name: &str) {
+    let disk = MemoryDisk::with_files(files.clone());
+    let error = recover(&disk).err().expect("the damage is detected");
+    assert!(
+        error.to_string().starts_with(&format!("`{name}` ")),
+        "{error}"
+    );
+    assert_eq!(disk.files(), files);
+}
+
+#[test]
+fn recovers_state() {
+    let disk = MemoryDisk::with_files(used_files());
+    let error = Storage::recover(disk.clone(), "b", 2).err().unwrap();
+    assert_eq!(error.to_string(), "belongs to node a, not b");
+    // Recovery rewrites the log, so the second pass reads another file.
+    for _ in 0..2 {
+        let storage = Storage::recover(disk.clone(), "a", 2).unwrap();
+        assert_eq!((storage.id, storage.cluster), (1, Some(7)));
+        assert_eq!(storage.log.vote, Some(Vote::new(4, 1)));
+        assert_eq!(storage.log.purged, Some(log_id(5)));
+        assert_eq!(Vec::from_iter(storage.log.entries.into_keys()), [6, 7]);
+        let (_, stored) = storage.machine.snapshot.unwrap();
+        assert_eq!(stored.snapshot.chunks, ["first", "6"]);
+    }
+}
+
+#[test]
+fn crash_at_every_step_keeps_completed_writes() {
+    let mut states = Vec::new();
+    run(&Arc::default(), |storage| states.push(describe(storage))).unwrap();
+    let mut rng = fastrand::Rng::with_seed(0);
+    for operations in 0.. {
+        let (disk, mut steps) = (Arc::<MemoryDisk>::default(), 0usize);
+        disk.stop_after(Some(operations));
+        if run(&disk, |_| steps += 1).is_ok() {
+            return assert!(operations > 80, "{operations}");
+        }
+        disk.stop_after(None);
+        let power_losses = Vec::from_iter((0..30).map(|_| disk.after_power_loss(&mut rng)));
+        for disk in power_losses.into_iter().chain([disk]) {
+            let state = describe(&recover(&disk).unwrap());
+            let allowed = &states[steps.saturating_sub(1)..=steps];
+            assert!(allowed.contains(&state), "after {operations}: {state}");
+            // The node acts on what it has recovered, so that must be durable, too.
+            let again = recover(&disk.after_power_loss(&mut rng)).unwrap();
+            assert_eq!(describe(&again), state);
+        }
+    }
+}
+
+#[test]
+fn damage_to_any_byte_is_refused() {
+    let files = used_files();
+    assert_eq!(Vec::from_iter(files.keys()), [LOG, SNAPSHOT, SYNCED]);
+    for (name, bytes) in &files {
+        let check = |bytes: Vec<u8>| {
+            let mut files = files.clone();
+            files.insert(name.clone(), bytes);
+            assert_refused(files, name);
+        };
+        for offset in 0..bytes.len() {
+            check(bytes[..offset].to_vec());
+            for bit in 0..8 {
+                let mut flipped = bytes.clone();
+                flipped[offset] ^= 1 << bit;
+                check(flipped);
+            }
+            let mut zeroed = bytes.clone();
+            zeroed[offset..].fill(0);
+            if zeroed != *bytes {
+                check(zeroed);
+            }
+        }
+    }
+}
+
+#[test]
+fn missing_files_are_refused() {
+    let unused = Arc::default();
+    recover(&unused).unwrap();
+    for files in [unused.files(), used_files()] {
+        for names in [
+            &[LOG][..],
+            &[SNAPSHOT],
+            &[SYNCED],
+            &[LOG, SNAPSHOT],
+            &[LOG, SYNCED],
+            &[SYNCED, SNAPSHOT],
+        ] {
+            let mut files = files.clone();
+            files.retain(|name, _| !names.contains(&name.as_str()));
+            assert_refused(files, names[0]);
+        }
+    }
+}
+
+#[test]
+fn outdated_files_are_refused() {
+    let (disk, mut versions) = (Arc::<MemoryDisk>::default(), Vec::new());
+    run(&disk, |_| versions.push(disk.files())).unwrap();
+    for name in [LOG, SNAPSHOT] {
+        let mut files = disk.files();
+        files.insert(name.to_owned(), versions[5][name].clone());
+        assert_refused(files, name);
+    }
+}
+
+#[test]
+fn later_frame_reveals_damage_after_power_loss() {
+    let disk = Arc::<MemoryDisk>::default();
+    let mut storage = recover(&disk).unwrap();
+    let before = disk.files();
+    for cluster in [1, 2] {
+        storage.writer.append(&[Write::Cluster(cluster)]).unwrap();
+    }
+    let mut files = disk.files();
+    files.insert(SYNCED.to_owned(), before[SYNCED].clone());
+    files.get_mut(LOG).unwrap()[before[LOG].len()] ^= 1;
+    assert_refused(files, LOG);
+}

@@ -1,0 +1,331 @@
+//! The serialized forms of openraft's types, for files and for peers.
+//!
+//! Openraft's own types are never serialized, so upgrading it cannot change a format. The encoding
+//! is postcard: the order of fields and variants is part of the format.
+
+use crate::types::{self, Command, Member, Types};
+use openraft::EntryPayload;
+use openraft::raft::{
+    self, AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+};
+use openraft::vote::leader_id_adv::LeaderId;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct LogId {
+    term: u64,
+    leader: u64,
+    index: u64,
+}
+
+impl From<types::LogId> for LogId {
+    fn from(id: types::LogId) -> Self {
+        Self {
+            term: id.leader_id.term,
+            leader: id.leader_id.node_id,
+            index: id.index,
+        }
+    }
+}
+
+impl From<LogId> for types::LogId {
+    fn from(id: LogId) -> Self {
+        let (term, node_id) = (id.term, id.leader);
+        Self::new(LeaderId { term, node_id }, id.index)
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Vote {
+    term: u64,
+    candidate: u64,
+    /// Whether a majority has granted it.
+    committed: bool,
+}
+
+impl From<types::Vote> for Vote {
+    fn from(vote: types::Vote) -> Self {
+        Self {
+            term: vote.leader_id.term,
+            candidate: vote.leader_id.node_id,
+            committed: vote.committed,
+        }
+    }
+}
+
+impl From<Vote> for types::Vote {
+    fn from(vote: Vote) -> Self {
+        let (term, node_id) = (vote.term, vote.candidate);
+        Self {
+            leader_id: LeaderId { term, node_id },
+            committed: vote.committed,
+        }
+    }
+}
+
+/// Serialized as the sets of voters, of which a joint configuration has two, and all members.
+#[derive(Clone)]
+struct Membership(openraft::Membership<u64, Member>);
+
+impl Serialize for Membership {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let voters: &Vec<BTreeSet<u64>> = self.0.get_joint_config();
+        (voters, BTreeMap::from_iter(self.0.nodes())).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Membership {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (voters, members): (_, BTreeMap<u64, Member>) = Deserialize::deserialize(deserializer)?;
+        let membership = openraft::Membership::new(voters, members);
+        membership.map(Self).map_err(de::Error::custom)
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Payload {
+    Blank,
+    Command(Command),
+    Membership(Membership),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    id: LogId,
+    payload: Payload,
+}
+
+impl From<types::Entry> for Entry {
+    fn from(entry: types::Entry) -> Self {
+        let payload = match entry.payload {
+            EntryPayload::Blank => Payload::Blank,
+            EntryPayload::Normal(command) => Payload::Command(command),
+            EntryPayload::Membership(members) => Payload::Membership(Membership(members)),
+        };
+        let id = entry.log_id.into();
+        Self { id, payload }
+    }
+}
+
+impl From<Entry> for types::Entry {
+    fn from(entry: Entry) -> Self {
+        let payload = match entry.payload {
+            Payload::Blank => EntryPayload::Blank,
+            Payload::Command(command) => EntryPayload::Normal(command),
+            Payload::Membership(Membership(members)) => EntryPayload::Membership(members),
+        };
+        let log_id = entry.id.into();
+        Self { log_id, payload }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SnapshotMeta {
+    last: Option<LogId>,
+    membership_id: Option<LogId>,
+    membership: Membership,
+}
+
+impl From<types::SnapshotMeta> for SnapshotMeta {
+    fn from(meta: types::SnapshotMeta) -> Self {
+        Self {
+            last: meta.last_log_id.map(Into::into),
+            membership_id: meta.last_membership.log_id().map(Into::into),
+            membership: Membership(meta.last_membership.membership().clone()),
+        }
+    }
+}
+
+impl From<SnapshotMeta> for types::SnapshotMeta {
+    fn from(meta: SnapshotMeta) -> Self {
+        let membership_id = meta.membership_id.map(Into::into);
+        Self {
+            last_log_id: meta.last.map(Into::into),
+            last_membership: types::Membership::new(membership_id, meta.membership.0),
+        }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct AppendRequest {
+    vote: Vote,
+    previous: Option<LogId>,
+    committed: Option<LogId>,
+    entries: Vec<Entry>,
+}
+
+impl From<AppendEntriesRequest<Types>> for AppendRequest {
+    fn from(request: AppendEntriesRequest<Types>) -> Self {
+        Self {
+            vote: request.vote.into(),
+            previous: request.prev_log_id.map(Into::into),
+            committed: request.leader_commit.map(Into::into),
+            entries: request.entries.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+impl From<AppendRequest> for AppendEntriesRequest<Types> {
+    fn from(request: AppendRequest) -> Self {
+        Self {
+            vote: request.vote.into(),
+            prev_log_id: request.previous.map(Into::into),
+            leader_commit: request.committed.map(Into::into),
+            entries: request.entries.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    Success,
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendEntriesResponse<Types>> for AppendResponse {
+    fn from(response: AppendEntriesResponse<Types>) -> Self {
+        match response {
+            AppendEntriesResponse::Success => Self::Success,
+            AppendEntriesResponse::PartialSuccess(last) => {
+                Self::PartialSuccess(last.map(Into::into))
+            }
+            AppendEntriesResponse::Conflict => Self::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+        }
+    }
+}
+
+impl From<AppendResponse> for AppendEntriesResponse<Types> {
+    fn from(response: AppendResponse) -> Self {
+        match response {
+            AppendResponse::Success => Self::Success,
+            AppendResponse::PartialSuccess(last) => Self::PartialSuccess(last.map(Into::into)),
+            AppendResponse::Conflict => Self::Conflict,
+            AppendResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+        }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct VoteRequest {
+    vote: Vote,
+    last: Option<LogId>,
+    /// Whether the leader asked for this election.
+    is_transfer: bool,
+}
+
+impl From<raft::VoteRequest<Types>> for VoteRequest {
+    fn from(request: raft::VoteRequest<Types>) -> Self {
+        Self {
+            vote: request.vote.into(),
+            last: request.last_log_id.map(Into::into),
+            is_transfer: request.leadership_transfer,
+        }
+    }
+}
+
+impl From<VoteRequest> for raft::VoteRequest<Types> {
+    fn from(request: VoteRequest) -> Self {
+        Self {
+            vote: request.vote.into(),
+            last_log_id: request.last.map(Into::into),
+            leadership_transfer: request.is_transfer,
+        }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct VoteResponse {
+    vote: Vote,
+    last: Option<LogId>,
+    granted: bool,
+}
+
+impl From<raft::VoteResponse<Types>> for VoteResponse {
+    fn from(response: raft::VoteResponse<Types>) -> Self {
+        Self {
+            vote: response.vote.into(),
+            last: response.last_log_id.map(Into::into),
+            granted: response.vote_granted,
+        }
+    }
+}
+
+impl From<VoteResponse> for raft::VoteResponse<Types> {
+    fn from(response: VoteResponse) -> Self {
+        Self {
+            vote: response.vote.into(),
+            last_log_id: response.last.map(Into::into),
+            vote_granted: response.granted,
+        }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct TransferRequest {
+    vote: Vote,
+    last: Option<LogId>,
+    successor: u64,
+}
+
+impl From<TransferLeaderRequest<Types>> for TransferRequest {
+    fn from(request: TransferLeaderRequest<Types>) -> Self {
+        Self {
+            vote: (*request.from_leader()).into(),
+            last: request.last_log_id().copied().map(Into::into),
+            successor: *request.to_node_id(),
+        }
+    }
+}
+
+impl From<TransferRequest> for TransferLeaderRequest<Types> {
+    fn from(request: TransferRequest) -> Self {
+        let last = request.last.map(Into::into);
+        Self::new(request.vote.into(), request.successor, last)
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum TransferError {
+    VoteChanged {
+        expected: Vote,
+        actual: Vote,
+    },
+    LogNotFlushed {
+        expected: Option<LogId>,
+        actual: Option<LogId>,
+    },
+}
+
+impl From<TransferLeaderError<Types>> for TransferError {
+    fn from(error: TransferLeaderError<Types>) -> Self {
+        match error {
+            TransferLeaderError::VoteChanged { expected, actual } => Self::VoteChanged {
+                expected: expected.into(),
+                actual: actual.into(),
+            },
+            TransferLeaderError::LogNotFlushed { expected, actual } => Self::LogNotFlushed {
+                expected: expected.map(Into::into),
+                actual: actual.map(Into::into),
+            },
+        }
+    }
+}
+
+impl From<TransferError> for TransferLeaderError<Types> {
+    fn from(error: TransferError) -> Self {
+        match error {
+            TransferError::VoteChanged { expected, actual } => Self::VoteChanged {
+                expected: expected.into(),
+                actual: actual.into(),
+            },
+            TransferError::LogNotFlushed { expected, actual } => Self::LogNotFlushed {
+                expected: expected.map(Into::into),
+                actual: actual.map(Into::into),
+            },
+        }
+    }
+}
