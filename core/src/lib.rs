@@ -12,9 +12,9 @@ use fairlock_protocol as protocol;
 
 pub use client::{
     Acquire, Attach, Call, CallFuture, CancelHandle, Client, ClientBuilder,
-    DEFAULT_CONNECT_TIMEOUT, DEFAULT_LEASE, Election, FollowRedirects, HeldLock, Holders,
-    IntoServers, KeyState, Leader, Lock, LockPage, LogLevel, LogRecord, Member, Observer, Status,
-    TryAcquire, Waiter, Waiters, blocking,
+    DEFAULT_CONNECT_TIMEOUT, DEFAULT_LEASE, DEFAULT_RETRY_FOR, Election, FollowRedirects, HeldLock,
+    Holders, IntoServers, KeyState, Leader, Lock, LockPage, LogLevel, LogRecord, Member, Observer,
+    Status, TryAcquire, Waiter, Waiters, blocking,
 };
 pub use error::{Error, ErrorKind, LockEnd, LostReason};
 pub use fence::Fence;

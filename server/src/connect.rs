@@ -41,6 +41,7 @@ impl Connection {
             .builder()?
             .servers(format!("{scheme}{server}"))
             .connect_timeout(NODE_CONNECT_TIMEOUT)
+            .retry_for(NODE_CONNECT_TIMEOUT)
             .follow_redirects(FollowRedirects::Listed);
         if let Some(secret) = list.secret.filter(|_| self.secret_file.is_none()) {
             builder = builder.secret(secret);

@@ -300,6 +300,7 @@ impl<T: Send + 'static> Acquire<T> {
             && options.value.is_none();
         match (keys, self.attach) {
             (Keys::Set(keys), _) => Ok(Command::AcquireAll { keys, options }),
+            (Keys::One(key), None) if self.campaign => Ok(Command::Campaign { key, options }),
             (Keys::One(key), None) => Ok(Command::Acquire { key, options }),
             (Keys::One(key), Some(token)) if lease_only => Ok(Command::Attach {
                 key,

@@ -95,8 +95,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ConnectionFailed`](ErrorKind::ConnectionFailed) after the connect timeout, or
-    /// [`Refused`](ErrorKind::Refused) if authentication fails.
+    /// [`ConnectionFailed`](ErrorKind::ConnectionFailed) after
+    /// [`retry_for`](ClientBuilder::retry_for), or [`Refused`](ErrorKind::Refused) if authentication fails.
     ///
     /// # Examples
     ///
@@ -654,20 +654,19 @@ impl ClientBuilder {
     }
 
     /// Limits each connection attempt, including TLS and authentication. The default is 3 s.
-    ///
-    /// While the client is disconnected, a call waits this long for a connection. A call may exceed
-    /// this timeout because it tries every server before failing.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.0.connect_timeout = Some(timeout);
         self
     }
 
-    /// Keeps retrying an acquire for this long before it fails with
-    /// [`ConnectionFailed`](ErrorKind::ConnectionFailed). Its wait still applies.
+    /// Sets how long an acquire or a query keeps retrying while it reaches no active node. The
+    /// default is 3 s.
     ///
-    /// The default is zero, which allows one attempt per connection.
+    /// The call then fails with [`ConnectionFailed`](ErrorKind::ConnectionFailed), but never before
+    /// one attempt per connection, which is all that zero allows. An acquire's wait still applies.
+    /// See "Clients" in `docs/semantics.md`.
     pub fn retry_for(mut self, duration: Duration) -> Self {
-        self.0.retry_for = duration;
+        self.0.retry_for = Some(duration);
         self
     }
 

@@ -18,6 +18,9 @@ use std::time::Duration;
 /// The default of [`ClientBuilder::connect_timeout`](crate::ClientBuilder::connect_timeout).
 pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The default of [`ClientBuilder::retry_for`](crate::ClientBuilder::retry_for).
+pub const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(3);
+
 /// One or more server addresses: a URL, a comma-separated string, a `SocketAddr`, or a list.
 pub trait IntoServers {
     /// Converts the addresses to strings.
@@ -91,7 +94,7 @@ pub(super) struct Options {
     pub(super) secret: Option<Vec<u8>>,
     pub(super) secret_file: Option<PathBuf>,
     pub(super) connect_timeout: Option<Duration>,
-    pub(super) retry_for: Duration,
+    pub(super) retry_for: Option<Duration>,
     pub(super) follow_redirects: FollowRedirects,
     pub(super) tls: TlsOptions,
 }
@@ -117,10 +120,11 @@ impl Options {
         };
         let connect_timeout = self.connect_timeout.unwrap_or(DEFAULT_CONNECT_TIMEOUT);
         validate::duration("connect_timeout", connect_timeout)?;
-        if self.retry_for > Duration::from_millis(limits::TIME_MAX_MS) {
+        let retry_for = self.retry_for.unwrap_or(DEFAULT_RETRY_FOR);
+        if retry_for > Duration::from_millis(limits::TIME_MAX_MS) {
             return Err(Error::invalid_duration(
                 "retry_for",
-                self.retry_for,
+                retry_for,
                 "at most 1 year",
             ));
         }
@@ -160,7 +164,7 @@ impl Options {
             name: self.name,
             secret,
             connect_timeout,
-            retry_for: self.retry_for,
+            retry_for,
             follow_redirects: self.follow_redirects,
             #[cfg(feature = "tls")]
             tls: tls.map(TlsOptions::load).transpose()?,
@@ -335,7 +339,7 @@ mod tests {
         check("connect_timeout", |o| {
             o.connect_timeout = Some(Duration::MAX)
         });
-        check("retry_for", |o| o.retry_for = Duration::MAX);
+        check("retry_for", |o| o.retry_for = Some(Duration::MAX));
         check("name", |o| o.name = Some(vec![]));
         check("name", |o| o.name = Some(vec![b'x'; 129]));
         check("secret", |o| o.secret = Some(vec![]));

@@ -40,6 +40,7 @@ impl Election {
     ///
     /// The leadership is renewed automatically. Its lease (30 s by default, at least 1 s) bounds
     /// how long a crashed leader goes unreplaced. Dropping the future withdraws the candidacy.
+    /// Without a wait limit, the campaign outlasts any outage, and logs a warning instead of failing.
     ///
     /// # Errors
     ///

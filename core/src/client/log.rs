@@ -22,7 +22,7 @@ pub struct LogRecord {
     /// The severity.
     pub level: LogLevel,
     /// The kind of event: `connected`, `connect_failed`, `disconnected`, `reconnected`, `failover`,
-    /// `lock_lost` or `release_failed`.
+    /// `outage`, `lock_lost` or `release_failed`.
     pub event: &'static str,
     /// The key concerned, without the client's namespace.
     pub key: Option<Vec<u8>>,

@@ -42,7 +42,7 @@ pub mod blocking;
 pub use acquire::{Acquire, Attach, DEFAULT_LEASE, TryAcquire};
 pub use api::{Client, ClientBuilder};
 pub use call::{Call, CallFuture, CancelHandle};
-pub use config::{DEFAULT_CONNECT_TIMEOUT, IntoServers};
+pub use config::{DEFAULT_CONNECT_TIMEOUT, DEFAULT_RETRY_FOR, IntoServers};
 pub use election::{Election, Observer};
 pub use lock::Lock;
 pub use log::{LogLevel, LogRecord};

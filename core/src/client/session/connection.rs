@@ -87,17 +87,13 @@ pub(super) struct Connection {
 
     /// The address that the server advertised in its last hello.
     pub(super) node: Option<Address>,
-    /// Whether the last two hellos came from different nodes, as happens behind a load balancer.
-    pub(super) node_changed: bool,
     pub(super) role: Option<Role>,
 
     /// When and why the connection last failed. Cleared by a successful handshake.
     failure: Option<(Micros, Failure)>,
-    /// The last `unavailable` reply to a retransmitted request, for error messages.
-    pub(super) unavailable: Option<(Micros, Failure)>,
+    /// When and why a request last failed here. It outlives reconnects, for error messages.
+    error: Option<(Micros, Failure)>,
     pub(super) attempt_started_at: Micros,
-    /// The start time of the last attempt that succeeded or failed.
-    finished_attempt_started_at: Option<Micros>,
     pub(super) finished_attempts: usize,
     pub(super) consecutive_failures: u32,
     flaps: u32,
@@ -115,12 +111,10 @@ impl Connection {
             state: State::Unused,
             stream: Stream::default(),
             node: None,
-            node_changed: false,
             role: None,
             failure: None,
-            unavailable: None,
+            error: None,
             attempt_started_at: 0,
-            finished_attempt_started_at: None,
             finished_attempts: 0,
             consecutive_failures: 0,
             flaps: 0,
@@ -174,19 +168,18 @@ impl Connection {
         self.failed_at().is_some_and(|at| now < at + period)
     }
 
-    /// Returns why the connection is down, or else an `unavailable` reply received since `since`.
-    pub(super) fn last_error(&self, since: Micros) -> Option<&Failure> {
-        let unavailable = self.unavailable.as_ref().filter(|(at, _)| *at >= since);
-        self.failure().or(unavailable.map(|(_, failure)| failure))
+    pub(super) fn is_rejected(&self) -> bool {
+        matches!(self.failure(), Some(Failure::Rejected { .. }))
     }
 
-    /// Returns whether an attempt that started at or after `since` has finished.
-    pub(super) fn attempted_since(&self, since: Micros, connect_timeout: Micros) -> bool {
-        // The first attempt also counts for calls made just after the client was created.
-        let first_failed = self.finished_attempts == 1 && self.is_down();
-        let slack = if first_failed { connect_timeout } else { 0 };
-        self.finished_attempt_started_at
-            .is_some_and(|started| started + slack >= since)
+    /// Returns why the connection is down, or else why a request has failed on it since `since`.
+    pub(super) fn last_error(&self, since: Micros) -> Option<&Failure> {
+        let recent = self.error.as_ref().filter(|(at, _)| *at >= since);
+        self.failure().or(recent.map(|(_, failure)| failure))
+    }
+
+    pub(super) fn record_error(&mut self, failure: Failure, now: Micros) {
+        self.error = Some((now, failure));
     }
 
     pub(super) fn deadline(&self, connect_timeout: Micros) -> Option<Micros> {
@@ -212,33 +205,30 @@ impl Connection {
     }
 
     pub(super) fn finish_handshake(&mut self, hello: &HelloReply<'_>, now: Micros) {
-        let node = Address::parse(hello.node).ok();
-        self.node_changed = self.node.is_some() && self.node != node;
-        self.node = node;
+        self.node = Address::parse(hello.node).ok();
         self.role = Some(hello.role);
         self.state = State::Established;
         self.stream.established_at = now;
         self.failure = None;
         self.consecutive_failures = 0;
-        self.finish_attempt();
+        self.finished_attempts = self.finished_attempts.saturating_add(1);
     }
 
     /// Records that the attempt failed or the established connection broke.
     pub(super) fn record_failure(&mut self, failure: Failure, now: Micros) {
-        self.failure = Some((now, failure));
+        self.failure = Some((now, failure.clone()));
         if self.is_connecting() {
             self.consecutive_failures = self.consecutive_failures.saturating_add(1);
-            self.finish_attempt();
-        } else if now < self.stream.established_at + STABLE_AFTER {
-            self.flaps = self.flaps.saturating_add(1);
-        } else {
-            self.flaps = 0;
+            self.finished_attempts = self.finished_attempts.saturating_add(1);
+            return;
         }
-    }
-
-    fn finish_attempt(&mut self) {
-        self.finished_attempt_started_at = Some(self.attempt_started_at);
-        self.finished_attempts = self.finished_attempts.saturating_add(1);
+        self.record_error(failure, now);
+        let flapped = now < self.stream.established_at + STABLE_AFTER;
+        self.flaps = if flapped {
+            self.flaps.saturating_add(1)
+        } else {
+            0
+        };
     }
 
     pub(super) fn send(&mut self, request: &Request<'_>, tag: Tag, now: Micros) -> Transmission {

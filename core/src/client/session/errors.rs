@@ -48,11 +48,9 @@ pub(super) fn rejected_by_all(pool: &Pool) -> Option<Error> {
         .then(|| Error::from_wire(code, format!("{address}: {failure}")))
 }
 
-/// Lists each address with its failure according to `failure_of`, or else with its state.
-pub(super) fn connection_failed<'a>(
-    pool: &'a Pool,
-    failure_of: impl Fn(&'a Connection) -> Option<&'a Failure>,
-) -> Error {
+/// Lists each address with its last failure since `since`, or else with its state.
+pub(super) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
+    let failure_of = |connection: &'a Connection| connection.last_error(since);
     let details = describe(pool, |connection| match failure_of(connection) {
         Some(failure) => Some(failure.to_string()),
         None if connection.is_connecting() => Some("still connecting".to_owned()),

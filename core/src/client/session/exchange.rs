@@ -4,7 +4,7 @@ use super::connection::{Failure, Transmission};
 use super::pool::{Pool, Reachability, Transition};
 use super::router::{Route, Router};
 use super::time::{MILLISECOND, Micros};
-use super::types::{CallId, ConnectionId, OperationId, Slot};
+use super::types::{CallId, OperationId, Slot};
 use crate::error::Error;
 use crate::protocol::{Key, Opcode, Request, Tag, Wait};
 
@@ -32,34 +32,20 @@ pub(super) enum RouteState {
 
 /// An event that may cause a request to be sent. Handled by the operation's delivery policy.
 pub(super) enum Trigger {
-    /// The request is new or can follow a redirect.
+    /// The request is new, can follow a redirect, or has a connection now.
     Ready,
     /// The operation's deadline has passed.
     Timeout,
-    /// A connection was established in state [`RouteState::AwaitingAny`].
-    Connected(Slot),
     /// A connection attempt failed in state [`RouteState::AwaitingAny`].
-    ConnectFailed(Slot),
-    /// The connection broke before the reply. `accepted` means that the active node is known to
-    /// have queued the request.
-    Disconnected {
-        connection: ConnectionId,
-        accepted: bool,
-    },
-    /// The server replied that no node is active.
-    Unavailable {
-        slot: Slot,
-        accepted: bool,
-        failure: Failure,
-    },
+    ConnectFailed,
+    /// The connection broke before the reply to the transmission that was sent at `sent_at`.
+    Disconnected { sent_at: Micros },
+    /// The server replied that no node is active, or redirected the request once too often.
+    Declined(Slot),
     /// Another node became active, or a better route opened, before the reply.
     Superseded,
     /// The target of a redirect cannot be reached.
     ActiveUnreachable,
-    TooManyRedirects {
-        slot: Slot,
-        failure: Failure,
-    },
 }
 
 /// A delivery policy's response to a [`Trigger`].
@@ -77,6 +63,8 @@ pub(super) struct Exchange {
     pub(super) state: RouteState,
     /// The number of consecutive redirects.
     pub(super) redirects: u32,
+    /// Set when an attempt ends that the active node is known to have queued.
+    pub(super) accepted: bool,
     key: Option<Key>,
     opcode: Opcode,
     urgent: bool,
@@ -104,6 +92,7 @@ impl Exchange {
             call,
             state: RouteState::AwaitingAny,
             redirects: 0,
+            accepted: false,
             key,
             opcode,
             urgent: true,
@@ -269,7 +258,7 @@ impl Exchange {
     ) -> Option<Trigger> {
         match transition {
             Transition::Established(slot) => match self.state {
-                RouteState::AwaitingAny => Some(Trigger::Connected(slot)),
+                RouteState::AwaitingAny => Some(Trigger::Ready),
                 RouteState::AwaitingActive(target)
                     if target == slot || router.pool.is_active(slot) =>
                 {
@@ -278,7 +267,7 @@ impl Exchange {
                 _ => None,
             },
             Transition::ConnectFailed(slot) => match self.state {
-                RouteState::AwaitingAny => Some(Trigger::ConnectFailed(slot)),
+                RouteState::AwaitingAny => Some(Trigger::ConnectFailed),
                 RouteState::AwaitingActive(target) if target == slot => {
                     // Redirects to an unreachable node do not count towards the limit.
                     self.redirects = self.redirects.saturating_sub(1);
@@ -297,10 +286,11 @@ impl Exchange {
                     self.lost_transmission = true;
                     self.unregister(sent, router);
                 }
-                current.map(|sent| Trigger::Disconnected {
-                    connection,
-                    accepted: served_sequence > sent.sequence,
-                })
+                let Transmission {
+                    sequence, sent_at, ..
+                } = current?;
+                self.accepted |= served_sequence > sequence;
+                Some(Trigger::Disconnected { sent_at })
             }
         }
     }
@@ -319,10 +309,9 @@ impl Exchange {
         }
         let count = self.redirects;
         if count > MAX_REDIRECTS {
-            let failure = Failure::Other(format!(
-                "too many redirects ({count}), the last to {address}"
-            ));
-            return Some(Trigger::TooManyRedirects { slot, failure });
+            let message = format!("too many redirects ({count}), the last to {address}");
+            pool[slot].record_error(Failure::Other(message), now);
+            return Some(Trigger::Declined(slot));
         }
         match reachability {
             Reachability::Connected if count <= IMMEDIATE_REDIRECTS => Some(Trigger::Ready),
@@ -351,6 +340,7 @@ impl Exchange {
         let Some(sent) = self.take_current(router, |_| true) else {
             return Some(Trigger::Ready);
         };
+        self.accepted |= router.pool.has_accepted(sent);
         self.superseded.push(sent);
         Some(Trigger::Superseded)
     }

@@ -194,16 +194,16 @@ impl Inbound<'_> {
         now: Micros,
     ) -> Option<Input<'_>> {
         let (slot, reply) = (self.slot, &self.reply);
-        let accepted = pool[slot].stream.served_sequence > request.sequence;
         let served = !matches!(reply, Reply::Redirect { .. } | Reply::Error { .. });
-        pool.record_reply(request, served);
+        if current && pool.has_accepted(request) {
+            exchange.accepted = true;
+            // A request that was queued in between has not been redirected consecutively.
+            exchange.redirects = 0;
+        }
         if served && exchange.opcode() != Opcode::Status {
             pool.set_suspect(slot, false);
         }
-        // A request that was queued in between has not been redirected consecutively.
-        if accepted && matches!(reply, Reply::Redirect { .. }) {
-            exchange.redirects = 0;
-        }
+        pool.record_reply(request, served);
         match *reply {
             Reply::Redirect { .. } | Reply::Error { .. } if !current => None,
             Reply::Redirect { address, .. } => exchange
@@ -215,12 +215,8 @@ impl Inbound<'_> {
                     && exchange.opcode() != Opcode::Status =>
             {
                 pool.suspect(slot, now);
-                let failure = Failure::Unavailable(text.to_owned());
-                Some(Input::Trigger(Trigger::Unavailable {
-                    slot,
-                    accepted,
-                    failure,
-                }))
+                pool[slot].record_error(Failure::Unavailable(text.to_owned()), now);
+                Some(Input::Trigger(Trigger::Declined(slot)))
             }
             Reply::Error { code, text, .. } => {
                 Some(Input::Refused(errors::refused(exchange.key(), code, text)))

@@ -19,6 +19,8 @@ pub(super) struct Liveness {
     last_received: Micros,
     /// When the last ping was sent, if nothing has been received since.
     pinged_at: Option<Micros>,
+    /// Whether to ping at once, however recent the traffic is.
+    ping_requested: bool,
     in_flight: usize,
     urgent: usize,
     urgent_since: Micros,
@@ -30,7 +32,13 @@ impl Liveness {
     }
 
     pub(super) fn on_ping(&mut self, now: Micros) {
-        self.pinged_at = Some(now);
+        self.ping_requested = false;
+        self.pinged_at.get_or_insert(now);
+    }
+
+    /// Makes a ping due. It follows all the requests that are sent before the next timeout.
+    pub(super) fn request_ping(&mut self) {
+        self.ping_requested = true;
     }
 
     /// Any byte counts as a response to a ping, since the pong may be behind a long reply.
@@ -58,7 +66,7 @@ impl Liveness {
 
     /// Returns whether to give up instead of pinging, now that the deadline has passed.
     pub(super) fn has_failed(&self, now: Micros) -> bool {
-        self.pinged_at.is_some() || self.silent_for(now) >= MAX_SILENCE
+        (self.pinged_at.is_some() && !self.ping_requested) || self.silent_for(now) >= MAX_SILENCE
     }
 
     pub(super) fn silent_for(&self, now: Micros) -> Micros {
@@ -67,6 +75,9 @@ impl Liveness {
 
     /// Returns when the pending ping times out or, if there is none, when to send one.
     pub(super) fn deadline(&self) -> Micros {
+        if self.ping_requested {
+            return self.last_sent;
+        }
         let (start, urgent_start) = match self.pinged_at {
             Some(at) => (at, at.max(self.urgent_since + URGENT_PING_INTERVAL)),
             None => (

@@ -52,7 +52,7 @@ pub use types::{
 use super::log::LogLevel;
 use crate::error::{Error, LostReason};
 use crate::net::ConnectionError;
-use crate::protocol::{ErrorCode, Opcode};
+use crate::protocol::{ErrorCode, Opcode, Wait};
 use bytes::BytesMut;
 use connection::{Failure, State};
 use exchange::Trigger;
@@ -100,8 +100,8 @@ impl Session {
         Session {
             identity: Identity::new(&config),
             retry: RetryConfig {
-                connect_timeout: from_duration(config.connect_timeout),
                 retry_for: from_duration(config.retry_for),
+                forever: false,
             },
             lifecycle: Lifecycle::Open,
             cx: Context::new(Router::new(Pool::new(&config, now)), now),
@@ -325,6 +325,11 @@ impl Session {
             Command::Connect if cx.router.pool.is_any_up() => cx.complete(call, Ok(Outcome::Done)),
             Command::Connect => query(QueryKind::Connect, cx),
             Command::Acquire { key, options } => Acquire::start([key], options, retry, call, cx),
+            Command::Campaign { key, options } => {
+                let unlimited = options.wait == Wait::Forever;
+                let retry = if unlimited { retry.forever() } else { retry };
+                Acquire::start([key], options, retry, call, cx);
+            }
             Command::AcquireAll { keys, options } => Acquire::start(keys, options, retry, call, cx),
             Command::ReleaseLock { lock } => Release::explicit(lock, call, cx),
             Command::FinishLock { lock } => Release::end_scope(lock, call, cx),

@@ -8,6 +8,7 @@ use super::time::{MILLISECOND, Micros, SECOND, from_duration, seconds};
 use super::types::{Config, ConnectionId, Event, Slot};
 use crate::client::log::{LogLevel, LogRecord};
 use crate::client::types::FollowRedirects;
+use crate::error::Error;
 use crate::net::Address;
 use crate::protocol::{HelloReply, Role, Tag};
 use std::collections::VecDeque;
@@ -141,8 +142,11 @@ impl Pool {
         self.iter().any(Connection::is_up)
     }
 
-    pub(super) fn is_seed_up(&self) -> bool {
-        self.seeds().iter().any(Connection::is_up)
+    /// Returns the number of connections that a call must attempt. The seeds may all be on the
+    /// minority side of a partition, so established connections to other nodes count too.
+    pub(super) fn connection_count(&self) -> u32 {
+        let established = self.iter().filter(|c| c.is_up()).count();
+        self.seed_count.max(established) as u32
     }
 
     pub(super) fn is_seed_healthy(&self) -> bool {
@@ -151,11 +155,6 @@ impl Pool {
 
     pub(super) fn is_connected_to(&self, address: &Address) -> bool {
         self.iter().any(|c| c.is_up() && c.leads_to(address))
-    }
-
-    /// Returns the generation of the latest connection attempt.
-    pub(super) fn generation(&self) -> u64 {
-        self.last_generation
     }
 
     /// Returns a counter that increases when a node takes over. Redirects, which can loop, do not
@@ -180,11 +179,14 @@ impl Pool {
         self.multiple_seeds || self.peers.len() > 1
     }
 
-    /// Returns whether every seed connection has finished an attempt started since `since`.
-    pub(super) fn all_attempted_since(&self, since: Micros) -> bool {
-        self.seeds()
-            .iter()
-            .all(|c| c.attempted_since(since, self.connect_timeout))
+    /// Returns whether every seed connection is down, and has failed at or after `since`.
+    pub(super) fn all_failed_since(&self, since: Micros) -> bool {
+        self.seeds().iter().all(|seed| {
+            // A rejected seed is not redialed early, so a new client's first attempt counts too.
+            let first_rejection = seed.finished_attempts == 1 && seed.is_rejected();
+            seed.failed_at()
+                .is_some_and(|at| at >= since || (first_rejection && seed.is_down()))
+        })
     }
 
     /// Returns the active node, if a redirect or a notification has named one.
@@ -369,10 +371,16 @@ impl Pool {
         }
     }
 
+    /// Returns whether the active node has answered a request that was sent after `request`.
+    pub(super) fn has_accepted(&self, request: Transmission) -> bool {
+        self[request.connection.slot].stream.served_sequence > request.sequence
+    }
+
     /// Records that `request` was answered. `served` is false for redirects and errors.
     pub(super) fn record_reply(&mut self, request: Transmission, served: bool) {
         let slot = request.connection.slot;
-        let served = served && self.is_active(slot);
+        // A node that has lost its role still answers pings, while it defers requests.
+        let served = served && self.is_serving(slot);
         let stream = &mut self[slot].stream;
         stream.last_answered_sent_at = stream.last_answered_sent_at.max(request.sent_at);
         if served {
@@ -540,7 +548,7 @@ impl Pool {
             let seed = &self[slot];
             if matches!(seed.state, State::Backoff { .. })
                 && !seed.failed_within(delay, now)
-                && !matches!(seed.failure(), Some(Failure::Rejected { .. }))
+                && !seed.is_rejected()
             {
                 self.connect(slot, now);
             }
@@ -565,6 +573,17 @@ impl Pool {
             key: None,
             server: Some(server.to_string()),
             message: format!("{message} (server {server})"),
+        }));
+    }
+
+    /// Logs why a call that never gives up is not making progress.
+    pub(super) fn log_outage(&mut self, error: &Error) {
+        self.events.push_back(Event::Log(LogRecord {
+            level: LogLevel::Warn,
+            event: "outage",
+            key: None,
+            server: None,
+            message: format!("{error}; still retrying"),
         }));
     }
 

@@ -72,7 +72,7 @@ impl Retransmit {
     }
 
     pub(super) fn connection_failed(&self, pool: &Pool) -> Error {
-        errors::connection_failed(pool, |c| c.last_error(self.started_at))
+        errors::connection_failed(pool, self.started_at)
     }
 
     /// The operation must check [`is_expired`](Self::is_expired) before passing on a timeout.
@@ -84,26 +84,21 @@ impl Retransmit {
         now: Micros,
     ) -> Action {
         match trigger {
-            Trigger::Ready
-            | Trigger::Superseded
-            | Trigger::Connected(_)
-            | Trigger::Disconnected { .. } => self.route(exchange, router, now),
+            Trigger::Ready | Trigger::Superseded | Trigger::Disconnected { .. } => {
+                self.route(exchange, router, now)
+            }
             Trigger::Timeout if now >= self.next_at => self.next_interval(exchange, router, now),
             Trigger::Timeout => match exchange.state {
                 RouteState::Backoff { until } if now >= until => self.route(exchange, router, now),
                 _ => Action::Wait,
             },
-            Trigger::ConnectFailed(_) => self.keep_waiting(exchange, &router.pool),
+            Trigger::ConnectFailed => self.keep_waiting(exchange, &router.pool),
             Trigger::ActiveUnreachable => {
                 self.unreachable_count += 1;
                 exchange.back_off(self.unreachable_count, now);
                 Action::Wait
             }
-            Trigger::Unavailable { slot, failure, .. } => {
-                router.pool[slot].unavailable = Some((now, failure));
-                Action::Wait
-            }
-            Trigger::TooManyRedirects { .. } => Action::Wait,
+            Trigger::Declined(_) => Action::Wait,
         }
     }
 
@@ -159,7 +154,7 @@ impl Retransmit {
         if self.fail_if_rejected
             && exchange.call.is_some()
             && self.send_count == 0
-            && pool.all_attempted_since(self.started_at)
+            && pool.all_failed_since(self.started_at)
             && let Some(error) = errors::rejected_by_all(pool)
         {
             return Action::Fail(error);

@@ -1,82 +1,53 @@
 //! The delivery policy for acquires and queries: resend only after an attempt fails.
 //!
-//! A call gets one attempt per seed connection and then keeps retrying for `retry_for`. A
-//! connection opened before the call may be half-open, so its failure never consumes the last
-//! attempt. A failover resets the count.
-//!
-//! A server restart breaks all connections together and would use up the attempts at once. So
-//! before giving up, the policy checks whether the server is restarting. If it is, the call waits
-//! for a connection as a new call would.
+//! There is one rule. A call fails once it has made one attempt per connection, *and* `retry_for`
+//! has passed, without reaching an active node. Every kind of failure counts alike.
 
-use super::connection::{Connection, Failure};
 use super::errors;
 use super::exchange::{Action, Exchange, RouteState, Trigger};
 use super::pool::{MIN_RECONNECT_DELAY, Pool};
 use super::router::{Route, Router};
-use super::time::{MAX_DURATION, MILLISECOND, Micros, SECOND};
-use super::types::{ConnectionId, Slot};
+use super::time::Micros;
 use crate::error::Error;
-use crate::net::Address;
-use std::collections::BTreeMap;
 
-/// The delay between attempts during `retry_for`.
-const RETRY_DELAY: Micros = 100 * MILLISECOND;
-/// A server that accepts a new connection within this time did not restart. A restarting host may
-/// drop the SYN instead of refusing it, and TCP retransmits that only after a second.
-const RECONNECT_WINDOW: Micros = 500 * MILLISECOND;
-/// A server that is shutting down closes its connections within this time of an `unavailable`.
-const SHUTDOWN_WINDOW: Micros = 200 * MILLISECOND;
-/// How long redirects to an unreachable node are tolerated before the attempt counts as failed.
-const UNREACHABLE_TIMEOUT: Micros = 3 * SECOND;
-
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct RetryConfig {
-    pub(super) connect_timeout: Micros,
     pub(super) retry_for: Micros,
+    /// Whether to log the error and continue, instead of failing.
+    pub(super) forever: bool,
 }
 
 impl RetryConfig {
     /// Retries until the call is cancelled or every server rejects the client.
     pub(super) fn forever(self) -> Self {
         Self {
-            retry_for: MAX_DURATION,
+            forever: true,
             ..self
         }
     }
 }
 
-#[derive(Default)]
+/// A period in which a call has not reached an active node.
+#[derive(Clone, Copy)]
+struct Outage {
+    since: Micros,
+    failed_attempts: u32,
+    logged: bool,
+}
+
 pub(super) struct Retry {
     config: RetryConfig,
-    /// Connections up to this generation predate the attempts that are being counted. `None` from a
-    /// reset of the count until the next attempt.
-    generation: Option<u64>,
+    outage: Option<Outage>,
     /// The pool's failover count when it was last checked.
     failovers: u64,
-    failed_attempts: usize,
-    /// The last failure at each address, for the error message.
-    failures: BTreeMap<Address, Failure>,
-    /// Since when the request has had no connection. Cleared when it is sent.
-    waiting_since: Option<Micros>,
-    /// The end of `retry_for`, once the attempts are exhausted.
-    retry_deadline: Option<Micros>,
-    /// After this time, a server restart no longer resets the attempt count.
-    restart_deadline: Option<Micros>,
-    /// The last connection broke, and the reconnect will show whether the server is restarting.
-    awaiting_reconnect: bool,
-    /// This connection returned `unavailable`. If it closes now, the server was shutting down.
-    awaiting_shutdown: Option<ConnectionId>,
-    /// Since when, and how often, the request has been redirected to an unreachable node.
-    unreachable: Option<(Micros, u32)>,
 }
 
 impl Retry {
     pub(super) fn new(config: RetryConfig, pool: &Pool) -> Retry {
         Retry {
             config,
-            generation: Some(pool.generation()),
+            outage: None,
             failovers: pool.failovers(),
-            ..Retry::default()
         }
     }
 
@@ -84,33 +55,15 @@ impl Retry {
         if exchange.state != RouteState::AwaitingAny {
             return exchange.backoff_deadline();
         }
-        let since = self.waiting_since?;
-        let Some(deadline) = [
-            Some(since + self.config.connect_timeout),
-            self.retry_deadline,
-        ]
-        .into_iter()
-        .flatten()
-        .find(|deadline| *deadline > now) else {
-            // The call ends when every seed has been attempted.
-            return Some(now + MIN_RECONNECT_DELAY);
+        // Reconnect less often as the outage goes on, but more often again towards its deadline, so
+        // that the call does not fail on the basis of an old attempt.
+        let since = self.outage?.since;
+        let delay = now.saturating_sub(since) / 4;
+        let delay = match (since + self.config.retry_for).saturating_sub(now) {
+            0 => delay.max(MIN_RECONNECT_DELAY),
+            left => delay.min(left / 2).max(MIN_RECONNECT_DELAY).min(left),
         };
-        // Back off during a long outage, but do not give up on the basis of an old attempt.
-        let delay = (now.saturating_sub(since) / 4).min((deadline - now) / 2);
-        Some(deadline.min(now + delay.max(MIN_RECONNECT_DELAY)))
-    }
-
-    /// Returns whether the request is waiting for a server to become available.
-    pub(super) fn is_awaiting_server(&self, exchange: &Exchange) -> bool {
-        match exchange.state {
-            RouteState::AwaitingAny => true,
-            RouteState::Backoff { .. } => self.awaiting_shutdown.is_some(),
-            _ => false,
-        }
-    }
-
-    pub(super) fn connection_failed(&self, pool: &Pool) -> Error {
-        errors::connection_failed(pool, |c| self.failures.get(&c.address).or(c.failure()))
+        Some(now + delay)
     }
 
     pub(super) fn handle(
@@ -120,92 +73,79 @@ impl Retry {
         router: &mut Router,
         now: Micros,
     ) -> Action {
-        if self.failovers != router.pool.failovers() {
-            self.failovers = router.pool.failovers();
-            self.reset_budget();
+        let failovers = std::mem::replace(&mut self.failovers, router.pool.failovers());
+        if std::mem::take(&mut exchange.accepted) || failovers != self.failovers {
+            self.reset();
         }
-        match trigger {
-            Trigger::Ready | Trigger::Superseded => self.route(exchange, router, now),
-            Trigger::Timeout => match exchange.state {
-                RouteState::Backoff { until } if now >= until => self.resume(exchange, router, now),
-                RouteState::AwaitingAny => self.reconnect(&mut router.pool, now),
-                _ => Action::Wait,
-            },
-            Trigger::Connected(slot) => self.handle_connected(slot, exchange, router, now),
-            Trigger::ConnectFailed(slot) => {
-                self.record_failure(&router.pool[slot]);
-                // The server is down, so the earlier attempts failed because it is restarting.
-                let outage = self.failed_attempts > 0
-                    && !router.pool.is_any_up()
-                    && self.start_restart_grace(now);
-                if router.pool[slot].is_seed && (self.awaiting_reconnect || outage) {
-                    self.reset_attempts();
-                }
-                self.keep_waiting(&router.pool, now)
+        match (trigger, exchange.state) {
+            (Trigger::Ready | Trigger::Superseded, _) => self.route(exchange, router, now),
+            (Trigger::Timeout, RouteState::Backoff { until }) if now >= until => {
+                self.route(exchange, router, now)
             }
-            Trigger::Disconnected {
-                connection: ConnectionId { slot, generation },
-                accepted,
-            } => {
-                self.record_failure(&router.pool[slot]);
-                self.count_failure(accepted, exchange);
-                if self.generation.is_none_or(|newest| generation <= newest) {
-                    // Keep an attempt for a new connection.
-                    self.failed_attempts = self.failed_attempts.min(router.pool.seeds().len() - 1);
-                }
-                self.handle_disconnected(slot, exchange, router, now)
+            (Trigger::Timeout | Trigger::ConnectFailed, RouteState::AwaitingAny) => {
+                self.await_connection(&mut router.pool, now)
             }
-            Trigger::Unavailable {
-                slot,
-                accepted,
-                failure,
-            } => {
-                self.failures
-                    .insert(router.pool[slot].address.clone(), failure);
-                self.count_failure(accepted, exchange);
-                self.handle_unavailable(slot, exchange, router, now)
+            (Trigger::Timeout | Trigger::ConnectFailed, _) => Action::Wait,
+            // Detecting a dead connection takes seconds, in which the server may have recovered.
+            (Trigger::Disconnected { sent_at }, _) => {
+                self.fail_attempt(sent_at, exchange, router, now)
             }
-            Trigger::ActiveUnreachable => {
-                let (since, count) = self.unreachable.get_or_insert((now, 0));
-                if now >= *since + UNREACHABLE_TIMEOUT {
-                    return self.fail_attempt(exchange, router, now);
-                }
-                *count += 1;
-                exchange.back_off(*count, now);
-                Action::Wait
-            }
-            Trigger::TooManyRedirects { slot, failure } => {
-                self.failures
-                    .insert(router.pool[slot].address.clone(), failure);
-                self.fail_attempt(exchange, router, now)
+            (Trigger::Declined(_) | Trigger::ActiveUnreachable, _) => {
+                self.fail_attempt(now, exchange, router, now)
             }
         }
     }
 
-    /// Counts a failed attempt and starts the next one, if any is left.
+    /// Counts an attempt which shows that no node was active at `observed_at`, and starts the next.
     pub(super) fn fail_attempt(
         &mut self,
+        observed_at: Micros,
         exchange: &mut Exchange,
         router: &mut Router,
         now: Micros,
     ) -> Action {
-        self.count_failure(false, exchange);
-        if self.has_attempts_left(&router.pool) {
-            self.route(exchange, router, now)
-        } else {
-            self.retry_later(exchange, &router.pool, now)
+        exchange.redirects = 0;
+        let retry_for = self.config.retry_for;
+        let outage = self.outage(now);
+        outage.failed_attempts = outage.failed_attempts.saturating_add(1);
+        let deadline = outage.since + retry_for;
+        let connections = router.pool.connection_count();
+        let Some(extra) = outage.failed_attempts.checked_sub(connections) else {
+            return self.route(exchange, router, now);
+        };
+        if observed_at >= deadline
+            && let Some(error) = self.give_up(&mut router.pool, now)
+        {
+            return Action::Fail(error);
         }
+        exchange.back_off(extra + 1, now);
+        Action::Wait
+    }
+
+    /// Ends the outage, because the call has reached an active node.
+    pub(super) fn reset(&mut self) {
+        self.outage = None;
+    }
+
+    pub(super) fn connection_failed(&self, pool: &Pool, now: Micros) -> Error {
+        errors::connection_failed(pool, self.outage.map_or(now, |outage| outage.since))
+    }
+
+    fn outage(&mut self, now: Micros) -> &mut Outage {
+        self.outage.get_or_insert(Outage {
+            since: now,
+            failed_attempts: 0,
+            logged: false,
+        })
     }
 
     fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Action {
         match exchange.route(router) {
             Route::Ready(slot) => {
-                self.generation.get_or_insert(router.pool.generation());
-                self.waiting_since = None;
-                self.awaiting_reconnect = false;
-                self.awaiting_shutdown = None;
-                if router.pool.is_active(slot) {
-                    self.unreachable = None;
+                self.outage.take_if(|outage| outage.failed_attempts == 0);
+                if self.outage.is_some() {
+                    // A queued request gets no reply, so only a pong can end the outage.
+                    router.pool[slot].stream.liveness.request_ping();
                 }
                 Action::Send(slot)
             }
@@ -215,189 +155,38 @@ impl Retry {
             }
             Route::Unavailable => {
                 exchange.state = RouteState::AwaitingAny;
-                self.waiting_since.get_or_insert(now);
-                self.reconnect(&mut router.pool, now)
+                self.await_connection(&mut router.pool, now)
             }
         }
     }
 
-    /// Reconnects early, because the pool's regular reconnect interval could outlast the call.
-    fn reconnect(&mut self, pool: &mut Pool, now: Micros) -> Action {
-        let action = self.keep_waiting(pool, now);
-        if matches!(action, Action::Wait) {
-            pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
-        }
-        action
-    }
-
-    /// Waits until every seed has been attempted and `connect_timeout` and `retry_for` have passed.
-    fn keep_waiting(&mut self, pool: &Pool, now: Micros) -> Action {
-        let Some(since) = self
-            .waiting_since
-            .filter(|since| pool.all_attempted_since(*since))
-        else {
-            return Action::Wait;
-        };
-        if let Some(error) = errors::rejected_by_all(pool) {
-            return Action::Fail(error);
-        }
-        if now < since + self.config.connect_timeout || now < self.start_retry_period(now) {
-            return Action::Wait;
-        }
-        self.give_up(pool)
-    }
-
-    fn handle_disconnected(
-        &mut self,
-        slot: Slot,
-        exchange: &mut Exchange,
-        router: &mut Router,
-        now: Micros,
-    ) -> Action {
-        let pool = &router.pool;
-        // `+ 1` excludes the pool's immediate reconnect from `all_attempted_since`, because a
-        // restarting server cannot be listening yet.
-        self.waiting_since = Some(now + 1);
-        if self.has_attempts_left(pool) {
-            return self.route(exchange, router, now);
-        }
-        if pool.is_seed_up() {
-            return self.retry_later(exchange, pool, now);
-        }
-        if !self.start_restart_grace(now) {
-            return self.give_up(pool);
-        }
-        if pool.is_any_up() {
-            // All seeds are down, but a discovered node can take the request.
-            self.reset_attempts();
-            return self.route(exchange, router, now);
-        }
-        if pool[slot].is_leaving() {
-            self.reset_attempts();
-        } else {
-            self.awaiting_reconnect = true;
-        }
-        exchange.state = RouteState::AwaitingAny;
-        Action::Wait
-    }
-
-    fn handle_connected(
-        &mut self,
-        slot: Slot,
-        exchange: &mut Exchange,
-        router: &mut Router,
-        now: Micros,
-    ) -> Action {
-        let connection = &router.pool[slot];
-        if self.awaiting_reconnect && connection.is_seed {
-            let prompt = self
-                .waiting_since
-                .is_none_or(|since| now < since + RECONNECT_WINDOW);
-            if prompt && !connection.is_leaving() && !connection.node_changed {
-                // The server did not restart, so the failed attempts count.
-                return self.retry_later(exchange, &router.pool, now);
+    /// Applies the rule while no connection is established. Failed dials are the attempts.
+    fn await_connection(&mut self, pool: &mut Pool, now: Micros) -> Action {
+        let since = self.outage(now).since;
+        if pool.all_failed_since(since) {
+            if let Some(error) = errors::rejected_by_all(pool) {
+                return Action::Fail(error);
             }
-            self.reset_attempts();
-        }
-        self.route(exchange, router, now)
-    }
-
-    fn handle_unavailable(
-        &mut self,
-        slot: Slot,
-        exchange: &mut Exchange,
-        router: &mut Router,
-        now: Micros,
-    ) -> Action {
-        // The seeds may all be on the minority side of a partition, so discovered nodes count too.
-        let established = router.pool.iter().filter(|c| c.is_up()).count();
-        if self.has_attempts_left(&router.pool) || self.failed_attempts < established {
-            return self.route(exchange, router, now);
-        }
-        if self.config.retry_for > 0 || !self.start_restart_grace(now) {
-            return self.retry_later(exchange, &router.pool, now);
-        }
-        self.awaiting_shutdown = Some(router.pool[slot].id);
-        exchange.state = RouteState::Backoff {
-            until: now + SHUTDOWN_WINDOW,
-        };
-        Action::Wait
-    }
-
-    /// Continues after a backoff.
-    fn resume(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Action {
-        if let Some(connection) = self.awaiting_shutdown.take() {
-            if router.pool.is_open(connection) {
-                return self.retry_later(exchange, &router.pool, now);
+            if now >= since + self.config.retry_for
+                && let Some(error) = self.give_up(pool, now)
+            {
+                return Action::Fail(error);
             }
-            self.reset_attempts();
         }
-        self.route(exchange, router, now)
-    }
-
-    /// Schedules an extra attempt if `retry_for` allows it, and fails otherwise.
-    fn retry_later(&mut self, exchange: &mut Exchange, pool: &Pool, now: Micros) -> Action {
-        self.awaiting_reconnect = false;
-        let deadline = self.start_retry_period(now);
-        if now >= deadline {
-            return self.give_up(pool);
-        }
-        exchange.state = RouteState::Backoff {
-            until: deadline.min(now + RETRY_DELAY),
-        };
+        // The pool's regular reconnect interval could outlast the call.
+        pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
         Action::Wait
     }
 
-    fn give_up(&self, pool: &Pool) -> Action {
-        Action::Fail(errors::rejected_by_all(pool).unwrap_or_else(|| self.connection_failed(pool)))
-    }
-
-    fn record_failure(&mut self, connection: &Connection) {
-        if let Some(failure) = connection.failure() {
-            self.failures
-                .insert(connection.address.clone(), failure.clone());
+    /// Returns the error to fail with. A call that retries forever logs it instead, once.
+    fn give_up(&mut self, pool: &mut Pool, now: Micros) -> Option<Error> {
+        let error = self.connection_failed(pool, now);
+        if !self.config.forever {
+            return Some(errors::rejected_by_all(pool).unwrap_or(error));
         }
-    }
-
-    /// Counts a failed attempt. If the active node had `accepted` the request, first resets the
-    /// budget, so that a long wait survives any number of unrelated disconnects.
-    fn count_failure(&mut self, accepted: bool, exchange: &mut Exchange) {
-        if accepted {
-            self.reset_budget();
+        if !std::mem::replace(&mut self.outage(now).logged, true) {
+            pool.log_outage(&error);
         }
-        self.failed_attempts += 1;
-        self.unreachable = None;
-        exchange.redirects = 0;
-    }
-
-    pub(super) fn reset_budget(&mut self) {
-        self.reset_attempts();
-        self.retry_deadline = None;
-        self.restart_deadline = None;
-        self.awaiting_shutdown = None;
-        self.unreachable = None;
-    }
-
-    fn has_attempts_left(&self, pool: &Pool) -> bool {
-        self.failed_attempts < pool.seeds().len()
-    }
-
-    fn reset_attempts(&mut self) {
-        self.failed_attempts = 0;
-        self.generation = None;
-        self.awaiting_reconnect = false;
-    }
-
-    /// Starts the `retry_for` period unless it has started, and returns its deadline.
-    fn start_retry_period(&mut self, now: Micros) -> Micros {
-        *self
-            .retry_deadline
-            .get_or_insert(now + self.config.retry_for)
-    }
-
-    /// Starts the restart grace period unless it has started, and returns whether it is running.
-    fn start_restart_grace(&mut self, now: Micros) -> bool {
-        let limit = self.config.connect_timeout.max(self.config.retry_for);
-        now < *self.restart_deadline.get_or_insert(now + limit)
+        None
     }
 }

@@ -12,7 +12,7 @@ pub type Micros = u64;
 pub(super) const MILLISECOND: Micros = 1_000;
 pub(super) const SECOND: Micros = 1_000_000;
 /// The longest duration that can be added to an instant without overflow.
-pub(super) const MAX_DURATION: Micros = Micros::MAX / 4;
+const MAX_DURATION: Micros = Micros::MAX / 4;
 
 pub(super) fn micros(time: Millis) -> Micros {
     time.0 * MILLISECOND

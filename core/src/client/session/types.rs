@@ -22,7 +22,7 @@ pub struct Config {
     pub servers: Vec<Address>,
     /// The time limit for one connection attempt, including the handshake.
     pub connect_timeout: Duration,
-    /// How long a call keeps retrying after one failed attempt per seed connection.
+    /// How long a call keeps retrying without reaching an active node.
     pub retry_for: Duration,
     /// Whether the client may connect to addresses other than `servers`.
     pub follow_redirects: FollowRedirects,
@@ -79,6 +79,8 @@ pub enum Command {
     Connect,
     /// Acquires a lock: `Acquired`, or `NotAcquired` with [`Wait::No`].
     Acquire { key: Key, options: AcquireOptions },
+    /// Like `Acquire`, but with [`Wait::Forever`] it outlasts any outage.
+    Campaign { key: Key, options: AcquireOptions },
     /// Like `Acquire`, for a lock set. `keys` must be sorted, distinct and not empty.
     AcquireAll {
         keys: Vec<Key>,
@@ -137,6 +139,7 @@ impl Command {
     pub fn key(&self) -> Option<&Key> {
         match self {
             Command::Acquire { key, .. }
+            | Command::Campaign { key, .. }
             | Command::Attach { key, .. }
             | Command::Release { key, .. }
             | Command::ForceRelease { key }

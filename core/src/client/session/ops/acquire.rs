@@ -117,7 +117,7 @@ impl Acquire {
             self.tag.attempt = self.tag.attempt.saturating_add(1);
         }
         // The presumed active node replied `unavailable`, so it has not queued the request.
-        if matches!(trigger, Trigger::Unavailable { slot, .. } if cx.router.pool.is_active(slot)) {
+        if matches!(trigger, Trigger::Declined(slot) if cx.router.pool.is_active(slot)) {
             self.reached_active = false;
         }
         let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
@@ -196,7 +196,9 @@ impl Acquire {
         }
         // The grant was not confirmed within one lease, which counts as a failed attempt.
         self.replace_tag(exchange, cx);
-        let action = self.retry.fail_attempt(exchange, &mut cx.router, cx.now);
+        let action = self
+            .retry
+            .fail_attempt(cx.now, exchange, &mut cx.router, cx.now);
         self.apply(action, exchange, cx);
     }
 
@@ -244,7 +246,7 @@ impl Acquire {
         });
         self.key = next.clone();
         self.last_sent_attempt = None;
-        self.retry.reset_budget();
+        self.retry.reset();
         exchange.restart_with(next, &mut cx.router);
         self.restart(exchange, cx);
     }
@@ -302,8 +304,8 @@ impl Acquire {
         // The node may have become active after the request was sent.
         let slot = exchange.current().map(|sent| sent.connection.slot);
         self.reached_active |= slot.is_some_and(|slot| pool.is_serving(slot));
-        let error = if !self.reached_active || self.retry.is_awaiting_server(exchange) {
-            self.retry.connection_failed(pool)
+        let error = if !self.reached_active || exchange.state == RouteState::AwaitingAny {
+            self.retry.connection_failed(pool, cx.now)
         } else {
             self.wait_timeout(cx.now)
         };

@@ -38,7 +38,7 @@ fn try_acquire_reports_not_acquired() {
 
 #[test]
 fn disconnect_retries_on_next_connection() {
-    let mut h = Harness::connected(&["a:1", "b:1", "c:1"]);
+    let mut h = Harness::impatient(&["a:1", "b:1", "c:1"]);
     let call = h.acquire("k", wait_ms(5000));
     assert_eq!(h.line(1), "A k 30 5 #1");
     h.advance(1500 * MS);
@@ -47,11 +47,6 @@ fn disconnect_retries_on_next_connection() {
     h.disconnect(2);
     assert_eq!(h.line(0), "A k 30 3.5 #1.2");
     h.disconnect(0);
-    assert_eq!(h.result(call), None, "awaits the reconnect");
-    h.accept(2);
-    assert_eq!(h.line(2), "A k 30 3.5 #1.3", "one fresh connection");
-    h.disconnect(2);
-    h.accept(2);
     assert_eq!(
         h.error(call),
         ErrorKind::ConnectionFailed,
@@ -86,7 +81,7 @@ fn error_lists_each_address() {
 
 #[test]
 fn only_unavailable_is_retried() {
-    let mut h = Harness::connected(&["a:1", "b:1"]);
+    let mut h = Harness::impatient(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
     let line = h.line(1);
     h.reply(
@@ -95,8 +90,6 @@ fn only_unavailable_is_retried() {
     );
     assert_eq!(h.line(0), "A k 30 0 #1", "same attempt number");
     h.reply(0, "E A k unavailable #1 no node is active");
-    assert_eq!(h.result(call), None, "awaits a possible shutdown");
-    h.advance(200 * MS);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     for code in ["denied", "busy", "internal", "quota"] {
         let call = h.acquire("k", Wait::Forever);
@@ -115,55 +108,85 @@ fn only_unavailable_is_retried() {
     }
 }
 
-#[test]
-fn accepted_request_resets_attempts() {
-    let mut h = Harness::connected(&["a:1"]);
-    let call = h.acquire("k", Wait::Forever);
-    // Round 3 is the last reset. Rounds 4 and 5 use connections from before its retry.
-    for round in 0..7_u32 {
-        let (index, _) = h.all_lines().pop().expect("sent again");
-        assert_eq!(h.result(call), None, "round {round}");
-        if round < 4 {
-            h.advance(5 * SECOND);
-            for (other, ping) in h.all_lines() {
-                h.reply(other, &ping);
-            }
+/// Ends each attempt of a waiting call with `fail`, a second after answering the ping that follows
+/// it. Returns how long the call lasts, unless that exceeds a minute.
+fn endure(mut h: Harness, mut fail: impl FnMut(&mut Harness, Slot, &str)) -> Option<Micros> {
+    let (call, began) = (h.acquire("k", Wait::Forever), h.now);
+    while h.now < began + 60 * SECOND {
+        h.advance(200 * MS);
+        let (pings, requests): (Vec<_>, _) = h
+            .all_lines()
+            .into_iter()
+            .partition(|(_, line)| line.starts_with('P'));
+        for (slot, ping) in pings {
+            h.reply(slot, &ping);
         }
-        h.disconnect(index);
-        h.accept_all();
+        h.advance(800 * MS);
+        for (slot, request) in requests {
+            fail(&mut h, slot, &request);
+        }
+        if let Some(result) = h.result(call) {
+            assert_eq!(
+                *result.expect_err("failed").kind(),
+                ErrorKind::ConnectionFailed
+            );
+            return Some(h.now - began);
+        }
     }
-    assert_eq!(
-        h.error(call),
-        ErrorKind::ConnectionFailed,
-        "a new connection failed too"
-    );
+    None
 }
 
 #[test]
-fn standby_pong_does_not_reset_attempts() {
+fn pong_from_active_node_ends_outage() {
+    for h in [Harness::connected(&["a:1"]), Harness::impatient(&["a:1"])] {
+        let lasted = endure(h, |h, slot, _| {
+            h.disconnect(slot);
+            h.accept_all();
+        });
+        assert_eq!(lasted, None);
+    }
+}
+
+#[test]
+fn pong_from_other_node_does_not_end_outage() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(0, "standby", "x:1", "-");
     h.accept_as(1, "standby", "x:1", "-");
+    let lasted = endure(h, |h, slot, _| {
+        h.disconnect(slot);
+        h.accept_as(slot, "standby", "x:1", "-");
+    });
+    assert_eq!(lasted, Some(5 * SECOND));
+
+    // This node was active at the handshake, and has lost its quorum since.
+    let mut h = Harness::with(&["a:1"], |config| {
+        config.follow_redirects = FollowRedirects::Listed
+    });
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "active", "a:1", "a:1,b:1");
+    let lasted = endure(h, |h, slot, request| {
+        h.reply(slot, &format!("E A k unavailable {} none", tag(request)));
+    });
+    assert_eq!(lasted, Some(4 * SECOND));
+}
+
+#[test]
+fn slowly_detected_failure_is_not_final() {
+    let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
-    for _ in 0..2 {
-        let (index, _) = h.all_lines().pop().expect("sent");
-        h.advance(5 * SECOND);
-        for (other, line) in h.all_lines() {
-            h.reply(other, &line);
-        }
-        h.disconnect(index);
-    }
-    h.accept_as(0, "standby", "x:1", "-");
+    h.disconnect(1);
+    h.accept(1);
+    // The other connection is half-open, which takes longer than `retry_for` to detect.
+    h.advance(4 * SECOND);
     h.disconnect(0);
-    h.accept_as(0, "standby", "x:1", "-");
-    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    h.advance(20 * MS);
+    assert_eq!(h.result(call), None);
+    assert_eq!(h.lines(1)[0], "A k 30 0 #1.2");
 }
 
 #[test]
 fn waits_for_connection() {
-    let mut h = Harness::with(&["a:1"], |config| {
-        config.connect_timeout = Duration::from_secs(5)
-    });
+    let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::from_secs(5));
     let call = h.acquire("k", wait_ms(10_000));
     h.refuse(0);
     h.refuse(1);
@@ -179,31 +202,17 @@ fn waits_for_connection() {
 
 #[test]
 fn fails_after_attempting_every_connection() {
-    let mut h = Harness::new(&["a:1"]);
-    h.refuse(0);
-    h.refuse(1);
-    // A new client's initial connection attempts count for its first call.
-    let call = h.acquire("k", Wait::Forever);
-    h.advance(3 * SECOND);
-    for index in [0, 1] {
-        if h.sockets.contains_key(&index) {
-            h.refuse(index);
-        }
-    }
-    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
-    // A later call needs a new attempt on both connections.
-    let call = h.acquire("k", Wait::Forever);
-    let began = h.now;
-    while h.result(call).is_none() {
+    let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::ZERO);
+    // Failures from before a call do not count for it.
+    for _ in 0..2 {
+        let call = h.acquire("k", Wait::Forever);
+        h.advance(SECOND);
+        h.refuse(0);
+        assert_eq!(h.result(call), None);
+        h.refuse(1);
+        assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
         h.advance(MS);
-        for index in [0, 1] {
-            if h.sockets.contains_key(&index) {
-                h.refuse(index);
-            }
-        }
-        assert!(h.now < began + 7 * SECOND, "call did not complete");
     }
-    assert!(h.now >= began + 3 * SECOND);
 }
 
 #[test]
@@ -229,6 +238,7 @@ fn remaining_wait_is_rounded_up() {
     assert_eq!(h.line(1), "A k 30 0.002 #1.1");
     // The remaining wait is too short to encode.
     h.advance(MS);
+    assert_eq!(h.line(1), "P #2");
     h.reply(1, "M A k b:1 #1.1");
     assert_eq!(h.lines(1), [""; 0]);
     assert_eq!(h.result(call), None);
@@ -327,16 +337,17 @@ fn retry_for_extends_attempts() {
             if line.starts_with('A') {
                 attempts += 1;
                 h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+            } else {
+                h.reply(index, &line);
             }
         }
         assert_eq!(h.result(call), None);
         h.advance(MS);
     }
     assert!((50..200).contains(&attempts), "{attempts} attempts");
-    h.advance(100 * MS);
-    for (index, line) in h.all_lines() {
-        h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
-    }
+    h.advance(200 * MS);
+    let (index, line) = h.all_lines().remove(0);
+    h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 }
 

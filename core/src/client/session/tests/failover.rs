@@ -77,6 +77,7 @@ fn advertised_address_reuses_connection() {
 #[test]
 fn listed_mode_ignores_unlisted_redirect() {
     let mut h = Harness::with(&["a:1", "b:1"], |config| {
+        config.retry_for = Duration::ZERO;
         config.follow_redirects = FollowRedirects::Listed
     });
     h.accept_all();
@@ -121,12 +122,16 @@ fn forbidden_redirect_demotes_sender() {
 
 #[test]
 fn redirect_loop_is_bounded() {
-    let mut h = Harness::connected(&["a:1", "b:1"]);
+    let mut h = Harness::impatient(&["a:1", "b:1"]);
     let call = h.acquire("k", Wait::Forever);
     let begin = h.now;
     let mut times = Vec::new();
     while h.result(call).is_none() {
-        while let Some((index, line)) = h.all_lines().pop() {
+        while let Some((index, line)) = h
+            .all_lines()
+            .into_iter()
+            .find(|(_, line)| line.starts_with('A'))
+        {
             times.push((h.now - begin) / MS);
             let other = ["b:1", "a:1"][index];
             h.reply(index, &format!("M A k {other} {}", tag(&line)));
@@ -154,17 +159,23 @@ fn redirect_to_unreachable_node_backs_off() {
                 assert_eq!(line, "A k 30 0 #1.1");
                 times.push((h.now - begin) / MS);
                 h.reply(index, &format!("M A k a:1 {}", tag(&line)));
+            } else {
+                h.reply(index, &line);
             }
         }
         if h.sockets.contains_key(&0) {
             h.refuse(0);
         }
         h.advance(MS);
-        assert_eq!(h.result(call), None, "not a failed attempt");
+        assert_eq!(h.result(call), None);
     }
-    assert_eq!(times[0], 0);
+    assert_eq!(
+        times[..2],
+        [0, 1],
+        "no delay until every connection was attempted"
+    );
     assert!(
-        times
+        times[1..]
             .windows(2)
             .all(|pair| (18..=205).contains(&(pair[1] - pair[0]))),
         "{times:?}"
@@ -181,7 +192,7 @@ fn redirect_to_unreachable_node_backs_off() {
 }
 
 #[test]
-fn unreachable_redirects_are_not_counted() {
+fn unreachable_redirects_fail_after_retry_for() {
     let mut h = Harness::connected(&["a:1", "b:1"]);
     h.disconnect(1);
     h.refuse(1);
@@ -201,7 +212,7 @@ fn unreachable_redirects_are_not_counted() {
         h.advance(MS);
         assert!(h.now < begin + 10 * SECOND, "call did not complete");
     }
-    assert!(h.now >= begin + 6 * SECOND, "two attempts of 3 s each");
+    assert!((3000..3250).contains(&((h.now - begin) / MS)));
 }
 
 #[test]
@@ -387,7 +398,7 @@ fn peers_are_dialed_when_seeds_are_down() {
         .map(|socket| socket.address.clone())
         .collect();
     assert_eq!(addresses, ["y:1", "z:1"]);
-    assert_eq!(h.result(call), None, "one attempt is left");
+    assert_eq!(h.result(call), None);
     h.accept_as(2, "active", "y:1", "a:1,y:1,z:1");
     assert_eq!(h.line(2), "A k 30 0 #1.1");
     h.reply(2, "A k 100 #1.1");
@@ -406,6 +417,8 @@ fn unsent_request_is_connection_error() {
             h.refuse(1);
         }
         h.advance(10 * MS);
+        // After a refusal, the request goes to a standby, which has a second to reply.
+        h.advance(if refuses { SECOND } else { 0 });
         assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     }
 }

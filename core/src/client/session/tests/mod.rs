@@ -95,6 +95,13 @@ impl Harness {
         h
     }
 
+    /// Like `connected`, with `retry_for = 0`.
+    fn impatient(servers: &[&str]) -> Harness {
+        let mut h = Harness::with(servers, |config| config.retry_for = Duration::ZERO);
+        h.accept_all();
+        h
+    }
+
     /// Collects the session's events and requests.
     fn pump(&mut self) {
         while let Some(event) = self.session.poll_event() {
@@ -295,7 +302,7 @@ fn default_config(servers: &[&str]) -> Config {
         secret: None,
         servers: servers.iter().map(parse).collect(),
         connect_timeout: Duration::from_secs(3),
-        retry_for: Duration::ZERO,
+        retry_for: crate::DEFAULT_RETRY_FOR,
         follow_redirects: FollowRedirects::Any,
         seed: 1,
     }

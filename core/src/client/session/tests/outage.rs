@@ -79,11 +79,11 @@ fn release_survives_two_restarts() {
 fn waiting_call_finds_starting_server() {
     // The outage, `retry_for`, and the longest delay after the server has started.
     for (outage, retry_for, delay) in [
-        (10, 0, 110),
-        (1_000, 0, 260),
-        (2_850, 0, 110),
+        (10, 3_000, 110),
+        (1_000, 3_000, 260),
+        (2_850, 3_000, 110),
         (8_000, 10_000, 2_010),
-        (12_850, 10_000, 110),
+        (9_850, 10_000, 110),
     ] {
         for seed in 0..50 {
             let mut h = Harness::with(&["a:1"], |config| {
@@ -115,7 +115,7 @@ fn call_survives_crash_behind_load_balancer() {
     for index in [1, 0] {
         h.disconnect(index);
     }
-    h.advance(5 * MS);
+    h.advance(20 * MS);
     h.connect(1);
     h.reply(1, &hello("n1:1"));
     assert_eq!(h.result(call), None);

@@ -22,6 +22,7 @@ impl Harness {
     /// Accepts the next connection attempt and returns the request sent on it.
     fn line_after_reconnect(&mut self) -> (Slot, String) {
         let from = self.now;
+        self.advance(20 * MS);
         while self.sockets.is_empty() {
             assert!(self.now < from + 4 * SECOND, "no reconnect");
             self.advance(10 * MS);
@@ -78,8 +79,7 @@ fn call_survives_restart() {
 
 #[test]
 fn call_survives_repeated_restarts() {
-    // With the longer uptime, a ping confirms that the request is queued.
-    for (restarts, uptime) in [(2, 4 * SECOND), (5, 8 * SECOND)] {
+    for (restarts, uptime) in [(20, SECOND), (5, 8 * SECOND)] {
         let mut h = Harness::connected(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
         for restart in 0..restarts {
@@ -101,8 +101,11 @@ fn call_survives_repeated_restarts() {
                 // The stopping server completes one more handshake.
                 h.accept(queued_on);
             }
-            h.disconnect(1 - queued_on);
-            h.disconnect(queued_on);
+            for slot in [1 - queued_on, queued_on] {
+                if h.sockets.contains_key(&slot) {
+                    h.disconnect(slot);
+                }
+            }
             h.refuse_all();
             assert_eq!(h.result(call), None, "restart {restart} of {restarts}");
         }
@@ -129,7 +132,7 @@ fn call_fails_if_server_stays_down() {
         h.advance(10 * MS);
     };
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
-    assert!(h.now >= broken + 3 * SECOND, "the connect timeout");
+    assert!(h.now >= broken + 3 * SECOND, "retry_for");
     assert!(error.to_string().contains("connection refused"), "{error}");
 }
 
@@ -160,24 +163,27 @@ fn call_fails_during_crash_loop() {
         h.advance(100 * MS);
     };
     assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
-    assert!(h.now >= began + 3 * SECOND, "the connect timeout");
+    assert!(h.now >= began + 3 * SECOND, "retry_for");
 }
 
 #[test]
-fn slow_reconnect_counts_as_restart() {
+fn campaign_outlasts_outage() {
+    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
+        unreachable!()
+    };
     let mut h = Harness::connected(&["a:1"]);
-    let call = h.acquire("k", Wait::Forever);
+    let call = h.submit(Command::Campaign { key, options });
     h.disconnect_all();
-    h.accept(0);
-    h.disconnect(0);
-    // The SYN was dropped, and TCP retransmits it after a second.
-    h.advance(SECOND);
-    assert_eq!(h.result(call), None);
-    h.accept(0);
-    assert_eq!(h.line(0), "A k 30 0 #1.3");
-    h.accept(1);
-    h.disconnect(0);
-    assert_eq!(h.line(1), "A k 30 0 #1.4", "attempt count was reset");
+    for _ in 0..600 {
+        h.refuse_all();
+        h.advance(100 * MS);
+    }
+    h.refuse_all();
+    let outages = h.logs.iter().filter(|record| record.event == "outage");
+    assert_eq!(outages.count(), 1);
+    let (slot, line) = h.line_after_reconnect();
+    h.reply(slot, &format!("A k 7 {}", tag(&line)));
+    assert_eq!(h.grant(call).token, token(7));
 }
 
 #[test]
@@ -194,10 +200,14 @@ fn wait_expiring_in_outage_is_connection_error() {
 
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(100));
-    while let Some((index, line)) = h.all_lines().pop() {
-        h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+    for _ in 0..100 {
+        for (index, line) in h.all_lines() {
+            if line.starts_with('A') {
+                h.reply(index, &format!("E A k unavailable {} none", tag(&line)));
+            }
+        }
+        h.advance(MS);
     }
-    h.advance(100 * MS);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     assert!(h.session.cx.router.is_empty());
 }
@@ -218,7 +228,7 @@ fn falls_back_to_discovered_node() {
     h.disconnect(1 - index);
     h.refuse_all();
     h.advance(20 * MS);
-    let line = h.line(2);
+    let line = h.lines(2).remove(0);
     assert!(line.starts_with("A k 30 0 #1."), "{line}");
     h.reply(2, &format!("A k 7 {}", tag(&line)));
     assert_eq!(h.grant(call).token, token(7));
@@ -230,10 +240,9 @@ fn retry_for_expires_on_time() {
     h.accept_all();
     let call = h.acquire("k", Wait::Forever);
     h.disconnect_all();
-    // Two rounds of connection attempts time out after 3 s each.
-    h.advance(7 * SECOND);
+    h.advance(SECOND - 1);
     assert_eq!(h.result(call), None);
-    h.advance(400 * MS);
+    h.advance(1);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
 }
 
@@ -257,19 +266,6 @@ fn try_acquire_and_query_survive_restart() {
         }
         assert!(h.result(call).is_some_and(|result| result.is_ok()));
     }
-}
-
-#[test]
-fn waits_for_leaving_node() {
-    let mut h = Harness::connected(&["a:1"]);
-    h.acquire("k", Wait::Forever);
-    h.disconnect_all();
-    h.accept_as(0, "leaving", "-", "a:1");
-    assert_eq!(h.line(0), "A k 30 0 #1.2");
-    h.disconnect(0);
-    h.refuse(1);
-    let (_, line) = h.line_after_reconnect();
-    assert!(line.starts_with("A k 30 0 #1."), "{line}");
 }
 
 #[test]
