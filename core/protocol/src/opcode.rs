@@ -12,6 +12,8 @@ pub enum Opcode {
     Release,
     /// `K`
     Renew,
+    /// `D`
+    Attach,
     /// `C`
     Cancel,
     /// `I`
@@ -42,6 +44,7 @@ impl Opcode {
             Opcode::Acquire => b'A',
             Opcode::Release => b'R',
             Opcode::Renew => b'K',
+            Opcode::Attach => b'D',
             Opcode::Cancel => b'C',
             Opcode::Inspect => b'I',
             Opcode::Waiters => b'W',
@@ -62,6 +65,7 @@ impl Opcode {
             b'A' => Opcode::Acquire,
             b'R' => Opcode::Release,
             b'K' => Opcode::Renew,
+            b'D' => Opcode::Attach,
             b'C' => Opcode::Cancel,
             b'I' => Opcode::Inspect,
             b'W' => Opcode::Waiters,

@@ -45,6 +45,15 @@ pub enum Reply<'a> {
         /// The request's tag.
         tag: Option<Tag>,
     },
+    /// `D`: the result of an attach.
+    Attached {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The new fencing token, or `None` if the old one did not hold the lock.
+        token: Option<Token>,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
     /// `C`: the result of a cancellation.
     Cancelled {
         /// The lock's key.
@@ -382,6 +391,14 @@ impl<'a> Reply<'a> {
                 ok: one_of(fields, b"ok", b"stale")?,
                 tag: tag(fields)?,
             },
+            b'D' => Reply::Attached {
+                key: key(fields)?,
+                token: match fields.next()? {
+                    b"stale" => None,
+                    token => Some(Token::parse(token)?),
+                },
+                tag: tag(fields)?,
+            },
             b'C' => Reply::Cancelled {
                 key: key(fields)?,
                 found: one_of(fields, b"ok", b"none")?,
@@ -496,6 +513,11 @@ impl<'a> Reply<'a> {
             Reply::Renewed { key, ok, tag } => LineWriter::new(out, b'K')
                 .field(key)
                 .field(if ok { "ok" } else { "stale" })
+                .optional(tag),
+            Reply::Attached { key, token, tag } => LineWriter::new(out, b'D')
+                .field(key)
+                .optional(token)
+                .optional(token.is_none().then_some("stale"))
                 .optional(tag),
             Reply::Cancelled { key, found, tag } => LineWriter::new(out, b'C')
                 .field(key)

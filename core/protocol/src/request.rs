@@ -49,6 +49,17 @@ pub enum Request<'a> {
         /// Echoed in the reply.
         tag: Option<Tag>,
     },
+    /// `D`: take over a detached grant, replacing it with one that has a new token.
+    Attach {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The fencing token of the grant to replace.
+        token: Token,
+        /// The lease of the new grant.
+        lease: Millis,
+        /// Echoed in the reply. It identifies retries, as for an acquire.
+        tag: Option<Tag>,
+    },
     /// `C`: cancel an acquire request of this client, or an observer of this connection.
     Cancel {
         /// The lock's key.
@@ -200,6 +211,16 @@ impl<'a> Request<'a> {
                 .field(token)
                 .field(lease)
                 .optional(tag),
+            Request::Attach {
+                key,
+                token,
+                lease,
+                tag,
+            } => LineWriter::new(out, b'D')
+                .field(key)
+                .field(token)
+                .field(lease)
+                .optional(tag),
             Request::Cancel { key, tag } => LineWriter::new(out, b'C').field(key).field(tag),
             Request::Inspect { key, tag } => LineWriter::new(out, b'I').field(key).optional(tag),
             Request::Waiters { key, limit, tag } => LineWriter::new(out, b'W')
@@ -299,6 +320,12 @@ fn request<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
         Opcode::Acquire => acquire(fields)?,
         Opcode::Release => release(fields)?,
         Opcode::Renew => Request::Renew {
+            key: key(fields)?,
+            token: token(fields)?,
+            lease: lease(fields)?,
+            tag: tag(fields)?,
+        },
+        Opcode::Attach => Request::Attach {
             key: key(fields)?,
             token: token(fields)?,
             lease: lease(fields)?,

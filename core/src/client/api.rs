@@ -201,15 +201,16 @@ impl Client {
 
     /// Takes over a lock that was [detached](crate::Lock::detach), usually by another process.
     ///
-    /// This renews the grant for the builder's lease (30 s by default). Options for waiting, the
-    /// mode and `min_hold` do not apply.
-    /// If the call is cancelled, the lock is either released or left to
-    /// expire. See "Detach and attach" under "Clients" in `docs/semantics.md`.
+    /// The server replaces the grant with one that has **a new, higher token** and the builder's
+    /// lease (30 s by default), so only one attach of a token succeeds. The mode, the value and the
+    /// end of `min_hold` stay the same. The call never waits in a queue. If it is cancelled or its
+    /// reply is lost, the key stays held until the lease expires. See "Detach and attach" under
+    /// "Clients" in `docs/semantics.md`.
     ///
     /// # Errors
     ///
-    /// [`LockLost`](ErrorKind::LockLost) if `token` no longer holds `key`, or a [common
-    /// error](Self#errors).
+    /// [`LockLost`](ErrorKind::LockLost) if `token` has been attached before or no longer holds
+    /// `key`, or a [common error](Self#errors).
     ///
     /// # Examples
     ///

@@ -3,7 +3,7 @@
 //! | Reply | Waits until its log index is |
 //! |---|---|
 //! | hello, ping, status | (does not wait) |
-//! | grant, renewal | written, and fsynced and acknowledged by standbys where configured |
+//! | grant, renewal, attach | written, and fsynced and acknowledged by standbys where configured |
 //! | any other | written |
 //!
 //! The replies of one step are staged until the step's log entry has gone to the journal. Normally
@@ -25,7 +25,7 @@ use crate::socket::SocketId;
 use crate::store::Store;
 use crate::time::Time;
 use bytes::{Bytes, BytesMut};
-use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Tag};
+use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Tag, Token};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The number of replies for which an empty queue keeps its memory.
@@ -41,27 +41,50 @@ pub(crate) struct Delivery {
     pub(crate) dequeued_at: Option<Time>,
 }
 
-/// A grant or renewal. It is encoded on leaving, because it can still become an error or redirect.
+/// A reply that starts a lease. It is encoded on leaving, because it can still become an error or
+/// a redirect.
 pub(crate) struct LeaseReply {
     pub(crate) key: Key,
     pub(crate) tag: Option<Tag>,
-    /// `None` for a renewal.
-    pub(crate) delivery: Option<Delivery>,
+    pub(crate) kind: LeaseKind,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum LeaseKind {
+    Granted(Delivery),
+    Renewed,
+    /// Unlike a grant, it is left to expire if the reply is not delivered.
+    Attached(Token),
 }
 
 impl LeaseReply {
     fn opcode(&self) -> Opcode {
-        match self.delivery {
-            Some(_) => Opcode::Acquire,
-            None => Opcode::Renew,
+        match self.kind {
+            LeaseKind::Granted(_) => Opcode::Acquire,
+            LeaseKind::Renewed => Opcode::Renew,
+            LeaseKind::Attached(_) => Opcode::Attach,
+        }
+    }
+
+    fn delivery(&self) -> Option<Delivery> {
+        match self.kind {
+            LeaseKind::Granted(delivery) => Some(delivery),
+            LeaseKind::Renewed | LeaseKind::Attached(_) => None,
         }
     }
 
     fn success(&self) -> Reply<'_> {
         let (key, tag) = (self.key.as_ref(), self.tag);
-        match self.delivery.map(|delivery| delivery.grant.token) {
-            Some(token) => Reply::Granted { key, token, tag },
-            None => Reply::Renewed { key, ok: true, tag },
+        match self.kind {
+            LeaseKind::Granted(delivery) => {
+                let token = delivery.grant.token;
+                Reply::Granted { key, token, tag }
+            }
+            LeaseKind::Renewed => Reply::Renewed { key, ok: true, tag },
+            LeaseKind::Attached(token) => {
+                let token = Some(token);
+                Reply::Attached { key, token, tag }
+            }
         }
     }
 
@@ -75,7 +98,7 @@ impl LeaseReply {
     ) -> Reply<'a> {
         let (key, tag) = (self.key.as_ref(), self.tag);
         let subject = Subject::new(self.opcode(), key, tag);
-        let grant = self.delivery.map(|delivery| delivery.grant);
+        let grant = self.delivery().map(|delivery| delivery.grant);
         if !store.engine.is_active() {
             return subject.redirect(store.redirect_address());
         }
@@ -319,7 +342,7 @@ impl CommitGate {
                     counters.record_reply(&lease.success());
                     self.line.clear();
                     lease.success().encode(&mut self.line);
-                    send(reply.socket, &self.line, lease.delivery);
+                    send(reply.socket, &self.line, lease.delivery());
                 }
             }
         };
@@ -364,7 +387,7 @@ impl CommitGate {
             Body::Encoded(line) => send(gated.socket, &line, None),
             Body::Lease(lease) => {
                 let reply = lease.resolve(now, store, gated.index, delayed);
-                let succeeded = matches!(reply, Reply::Granted { .. } | Reply::Renewed { .. });
+                let succeeded = reply == lease.success();
                 if succeeded && gated.index > watermarks.acknowledged {
                     log_rate_limited!(
                         now,
@@ -379,7 +402,7 @@ impl CommitGate {
                 send(
                     gated.socket,
                     &self.line,
-                    lease.delivery.filter(|_| succeeded),
+                    lease.delivery().filter(|_| succeeded),
                 );
             }
         };
@@ -392,7 +415,7 @@ impl CommitGate {
         for reply in self.staged.drain(..) {
             let lane = match reply.opcode {
                 Some(Opcode::Hello | Opcode::Ping | Opcode::Status) => None,
-                Some(Opcode::Acquire | Opcode::Renew) => Some(&mut self.leases),
+                Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(&mut self.leases),
                 _ => Some(&mut self.others),
             };
             let ready =

@@ -158,10 +158,11 @@ impl Outcome {
     }
 }
 
-const OPERATIONS: [(Opcode, &str); 13] = [
+const OPERATIONS: [(Opcode, &str); 14] = [
     (Opcode::Acquire, "acquire"),
     (Opcode::Release, "release"),
     (Opcode::Renew, "renew"),
+    (Opcode::Attach, "attach"),
     (Opcode::Cancel, "cancel"),
     (Opcode::Inspect, "inspect"),
     (Opcode::Waiters, "waiters"),
@@ -238,7 +239,9 @@ impl Counters {
             | Reply::MemberRow { .. }
             | Reply::ActiveChanged { .. } => return,
             Reply::TimedOut { .. } => Outcome::TimedOut,
-            Reply::Released { ok: false, .. } | Reply::Renewed { ok: false, .. } => Outcome::Stale,
+            Reply::Released { ok: false, .. }
+            | Reply::Renewed { ok: false, .. }
+            | Reply::Attached { token: None, .. } => Outcome::Stale,
             Reply::Cancelled { found: false, .. } => Outcome::NotFound,
             Reply::Redirect { .. } => {
                 self.redirects += 1;

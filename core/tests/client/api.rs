@@ -75,7 +75,6 @@ fn validates_arguments_locally() {
     bad(client.acquire("").block());
     bad(client.acquire([b'x'; 513]).block());
     bad(client.acquire("k").lease(Duration::ZERO).block());
-    bad(client.acquire("k").lease(Duration::ZERO).block());
     bad(client.acquire("k").lease(Duration::MAX).block());
     bad(client.acquire("k").wait(Duration::MAX / 2).block());
     bad(client.acquire("k").lease(second / 2).keep_alive().block());

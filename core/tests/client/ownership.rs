@@ -56,11 +56,48 @@ fn attaches_detached_lock() {
     first.close().block().unwrap();
 
     let lock = second.attach("k", token).block().unwrap();
-    assert_eq!(lock.release().block(), Ok(true));
+    assert!(lock.token() > token);
     assert_eq!(
         second.attach("k", token).block().unwrap_err().kind(),
         &TAKEN
     );
+    assert_eq!(lock.release().block(), Ok(true));
+}
+
+#[test]
+fn dropped_attach_leaves_grant() {
+    let server = server();
+    let client = client(&server);
+    let token = client.acquire("k").block().unwrap().detach();
+    let mut attach = Box::pin(client.attach("k", token).into_future());
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    if let std::task::Poll::Ready(lock) = attach.as_mut().poll(&mut context) {
+        lock.unwrap().detach();
+    }
+    // Calls for one key complete in order, so the lock has reached the future.
+    assert_eq!(client.locked("k").block(), Ok(true));
+    drop(attach);
+    assert_eq!(client.locked("k").block(), Ok(true));
+}
+
+#[test]
+fn scope_does_not_start_with_lost_lock() {
+    let server = server();
+    let client = client(&server);
+    let blocker = client.acquire("k").block().unwrap();
+    let (lost, was_lost) = std::sync::mpsc::channel();
+    let acquire = client.acquire("k").lease(Duration::from_millis(300));
+    let acquire = acquire.on_lost(move |_| lost.send(()).unwrap());
+    let mut scope =
+        Box::pin(acquire.run(async |_| -> Result<(), fairlock::Error> {
+            panic!("the body ran without the lock")
+        }));
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(scope.as_mut().poll(&mut context).is_pending());
+    drop(blocker);
+    was_lost.recv().unwrap();
+    let error = pollster::block_on(scope).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::LockLost { .. }));
 }
 
 #[test]

@@ -74,6 +74,7 @@ impl Inbound<'_> {
             }
             Reply::Released { key, tag, .. } => (Opcode::Release, key, tag),
             Reply::Renewed { key, tag, .. } => (Opcode::Renew, key, tag),
+            Reply::Attached { key, tag, .. } => (Opcode::Attach, key, tag),
             Reply::Cancelled { key, tag, .. } => (Opcode::Cancel, key, Some(tag)),
             Reply::Free { key, tag, .. } => (Opcode::Inspect, key, tag),
             Reply::Held { ref holder, tag } => (Opcode::Inspect, holder.key, tag),
@@ -84,12 +85,18 @@ impl Inbound<'_> {
         };
         self.check_key(key, tag, cx)?;
         let delivered = self.deliver(opcode, tag, cx);
-        if let Reply::Granted { token, .. } = self.reply {
-            identity.observe_token(token);
-            // Release an orphaned grant, unless it is a duplicate of one that is in use.
-            if !delivered && !cx.locks.contains_token(token) {
-                Release::by_token(key.to_key(), token, false, None, cx);
+        match self.reply {
+            Reply::Granted { token, .. } => {
+                identity.observe_token(token);
+                // Release an orphaned grant, unless it is a duplicate of one that is in use.
+                if !delivered && !cx.locks.contains_token(token) {
+                    Release::by_token(key.to_key(), token, false, None, cx);
+                }
             }
+            Reply::Attached {
+                token: Some(token), ..
+            } => identity.observe_token(token),
+            _ => {}
         }
         Ok(())
     }

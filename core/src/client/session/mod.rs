@@ -18,7 +18,7 @@
 //! | `retry`, `retransmit` | The two delivery policies |
 //! | `lease`, `locks`, `join`, `replay` | Held locks, calls on sets, and recently released ones |
 //! | `scheduler`, `operation` | Storing and running operations |
-//! | `ops` | The state machines: cancel, release, renew, verify, acquire, query |
+//! | `ops` | The state machines: cancel, release, renew, verify, acquire, attach, query |
 //! | `recovery`, `inbound` | Delivery of connection changes and replies to operations |
 
 mod connection;
@@ -59,6 +59,7 @@ use exchange::Trigger;
 use identity::Identity;
 use operation::{Context, Input};
 use ops::acquire::Acquire;
+use ops::attach::Attach;
 use ops::query::{Query, QueryKind};
 use ops::release::Release;
 use ops::renew::Renew;
@@ -164,8 +165,8 @@ impl Session {
         }
     }
 
-    /// Disposes of a lock that the caller never received. It is released unless it was attached,
-    /// because only its previous holder knows whether the work under it has ended.
+    /// Disposes of a lock that the caller never received. It is released unless it was attached:
+    /// as with any abandoned attach, that grant is left to expire.
     pub fn discard_lock(&mut self, lock: LockId, now: Micros) {
         match self.cx.locks.get(lock) {
             Some(held) if held.cancel_tag.is_none() => self.detach_lock(lock, now),
@@ -343,7 +344,7 @@ impl Session {
                 key,
                 token,
                 options,
-            } => Renew::attach(key, token, options, call, cx),
+            } => Attach::start(key, token, options, retry, call, cx),
             Command::ForceRelease { key } => query(QueryKind::ForceRelease { key }, cx),
             Command::RenewLock { lock, lease } => Renew::for_lock(lock, lease, Some(call), cx),
             Command::Release { key, token } => Release::by_token(key, token, false, Some(call), cx),

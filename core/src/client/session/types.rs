@@ -86,7 +86,7 @@ pub enum Command {
         keys: Vec<Key>,
         options: AcquireOptions,
     },
-    /// Renews an existing grant and makes it a lock of this session: `Acquired`.
+    /// Replaces a grant with a lock of this session, which has a new token: `Acquired`.
     Attach {
         key: Key,
         token: Token,

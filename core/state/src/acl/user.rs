@@ -114,6 +114,8 @@ impl User {
         let owns = |key, token| Some(table.grant_owner(key, token)?.user == Some(self.id));
         let can_lock = |key| self.can(Permission::Lock, key);
         let can_force = |key| self.can(Permission::ReleaseOthers, key);
+        let can_renew =
+            |key, token| can_force(key) || (can_lock(key) && owns(key, token) != Some(false));
         let (allowed, message) = match *request {
             Request::Acquire { key, .. } => (can_lock(key), "no permission to lock this key"),
             // A retried release no longer owns the key, and must get `stale` rather than `denied`.
@@ -121,10 +123,12 @@ impl User {
                 can_force(key) || owns(key, token).unwrap_or_else(|| can_lock(key)),
                 "no permission to release this lock",
             ),
-            Request::Renew { key, token, .. } => (
-                can_force(key) || (can_lock(key) && owns(key, token) != Some(false)),
-                "no permission to renew this lock",
-            ),
+            Request::Renew { key, token, .. } => {
+                (can_renew(key, token), "no permission to renew this lock")
+            }
+            Request::Attach { key, token, .. } => {
+                (can_renew(key, token), "no permission to attach this lock")
+            }
             Request::Inspect { key, .. }
             | Request::Waiters { key, .. }
             | Request::Holders { key, .. }

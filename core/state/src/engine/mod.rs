@@ -420,6 +420,76 @@ impl Engine {
         true
     }
 
+    /// Replaces a grant with one that has a new token and owner, and returns that token. Returns
+    /// `None` if `token` does not hold `key` (Detach and attach 2).
+    ///
+    /// # Errors
+    /// The node has no unused token.
+    pub fn attach(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+        lease: Millis,
+        tag: Option<Tag>,
+    ) -> Result<Option<Token>, RejectReason> {
+        let Some(owner) = self.connections.owner(connection) else {
+            return Ok(None);
+        };
+        let Some(old) = self.attachable_grant(key, token) else {
+            return Ok(self.retry_attach(now, owner, key, lease, tag));
+        };
+        let grant = Grant {
+            token: self.allocate_token(now)?,
+            owner,
+            tag,
+            lease,
+            remaining: lease,
+            age: Millis(0),
+            ..self.table.to_grant(now, old)
+        };
+        let token = grant.token;
+        // The queue is not served in between. The tombstone keeps a merge from restoring `old`.
+        self.remove_request(now, old.slot, EndedBy::Client);
+        self.add_request(now, Record::Granted(grant));
+        self.counters.granted += 1;
+        Ok(Some(token))
+    }
+
+    /// Renews the grant that an earlier attempt of an attach created, and returns its token.
+    fn retry_attach(
+        &mut self,
+        now: Time,
+        owner: Arc<Owner>,
+        key: KeyRef<'_>,
+        lease: Millis,
+        tag: Option<Tag>,
+    ) -> Option<Token> {
+        let lock = self.table.find_lock(key)?;
+        let slot = self.table.find_request(lock, owner.request_id(tag)?)?;
+        let request = self.table.request(slot);
+        let (token, attempt) = (request.token()?, request.attempt.max(tag?.attempt));
+        let grant = self.attachable_grant(key, token)?;
+        let key = key.to_key();
+        let record = Record::GrantRetried {
+            key,
+            token,
+            owner,
+            attempt,
+        };
+        self.commit(now, record);
+        self.renew_grant(now, grant, lease);
+        Some(token)
+    }
+
+    /// Like [`Self::current_grant`], but excludes a grant that a merge has left beside incompatible
+    /// holders, because attaching it would start new work on a key that is in use.
+    fn attachable_grant(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
+        self.current_grant(key, token)
+            .filter(|grant| !self.table.is_contested(grant.slot))
+    }
+
     /// Restarts the lease of a grant whose reply was delayed. Returns whether it is still held.
     pub fn restart_lease(&mut self, now: Time, grant: GrantId) -> bool {
         if !self.table.holds(grant) {

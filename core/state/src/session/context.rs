@@ -2,7 +2,7 @@
 
 use super::deferred::DeferredQueue;
 use crate::acl::Acl;
-use crate::commit::{CommitGate, Delivery, LeaseReply};
+use crate::commit::{CommitGate, Delivery, LeaseKind, LeaseReply};
 use crate::config::Config;
 use crate::engine::{ConnectionId, Outcome, RejectReason};
 use crate::io::{Output, SocketId};
@@ -56,11 +56,11 @@ impl Context<'_> {
         let subject = Subject::new(Opcode::Acquire, key, tag);
         match outcome {
             Outcome::Granted(grant) => {
-                let delivery = Some(Delivery { grant, dequeued_at });
+                let kind = LeaseKind::Granted(Delivery { grant, dequeued_at });
                 let reply = LeaseReply {
                     key: key.to_key(),
                     tag,
-                    delivery,
+                    kind,
                 };
                 self.gate.push_lease(self.store, socket, reply);
             }

@@ -6,7 +6,7 @@ use super::listing::Listing;
 use super::members;
 use crate::acl::{Permission, User};
 use crate::cluster;
-use crate::commit::LeaseReply;
+use crate::commit::{LeaseKind, LeaseReply};
 use crate::engine::{AcquireResult, ConnectionId, GrantTerms, Observer, Outcome, RejectReason};
 use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
@@ -202,7 +202,10 @@ impl Handler {
         {
             return self.reply(cx, &subject.error(ErrorCode::Denied, text));
         }
-        if let Request::Acquire { lease, .. } | Request::Renew { lease, .. } = *request {
+        if let Request::Acquire { lease, .. }
+        | Request::Renew { lease, .. }
+        | Request::Attach { lease, .. } = *request
+        {
             let (field, longest) = match *request {
                 Request::Acquire {
                     min_hold: Some(time),
@@ -270,16 +273,21 @@ impl Handler {
                 let ok = engine.renew(now, key, token, lease);
                 cx.reply_to_waiters();
                 if ok {
-                    let reply = LeaseReply {
-                        key: key.to_key(),
-                        tag,
-                        delivery: None,
-                    };
-                    cx.gate.push_lease(cx.store, socket, reply);
+                    self.reply_with_lease(cx, key, tag, LeaseKind::Renewed);
                 } else {
                     self.reply(cx, &Reply::Renewed { key, ok, tag });
                 }
             }
+            Request::Attach {
+                key,
+                token,
+                lease,
+                tag,
+            } => match engine.attach(now, self.connection, key, token, lease, tag) {
+                Ok(Some(token)) => self.reply_with_lease(cx, key, tag, LeaseKind::Attached(token)),
+                Ok(token @ None) => self.reply(cx, &Reply::Attached { key, token, tag }),
+                Err(reason) => cx.reject(socket, Subject::of(request), reason),
+            },
             Request::Cancel { key, tag } => {
                 let observer = engine
                     .observers_mut()
@@ -506,6 +514,18 @@ impl Handler {
     fn node_address(&self, cx: &Context<'_>) -> String {
         let advertised = cx.config.advertise.clone();
         advertised.unwrap_or_else(|| self.endpoint.local.to_string())
+    }
+
+    fn reply_with_lease(
+        &self,
+        cx: &mut Context<'_>,
+        key: KeyRef<'_>,
+        tag: Option<Tag>,
+        kind: LeaseKind,
+    ) {
+        let key = key.to_key();
+        let reply = LeaseReply { key, tag, kind };
+        cx.gate.push_lease(cx.store, self.endpoint.socket, reply);
     }
 
     fn reply(&self, cx: &mut Context<'_>, reply: &Reply<'_>) {

@@ -1,6 +1,7 @@
 //! Tests of the lock engine through its public API.
 #![cfg(test)]
 
+mod attach;
 mod connections;
 mod fixture;
 mod fuzz;

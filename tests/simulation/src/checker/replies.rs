@@ -119,6 +119,7 @@ impl Replies {
                     });
                     (Opcode::Acquire, tag)
                 }
+                Request::Attach { tag, .. } => (Opcode::Attach, tag),
                 Request::Renew {
                     token: renewed,
                     lease,
@@ -186,6 +187,7 @@ impl Replies {
             Reply::Granted { tag, .. } | Reply::TimedOut { tag, .. } => (Opcode::Acquire, tag),
             Reply::Released { tag, .. } => (Opcode::Release, tag),
             Reply::Renewed { tag, .. } => (Opcode::Renew, tag),
+            Reply::Attached { tag, .. } => (Opcode::Attach, tag),
             Reply::Cancelled { tag, .. } => (Opcode::Cancel, Some(tag)),
             Reply::Free { tag, .. } | Reply::Held { tag, .. } => (Opcode::Inspect, tag),
             Reply::Waiters { tag, .. } => (Opcode::Waiters, tag),

@@ -1,24 +1,22 @@
-//! Renews a lease: on request, for keep-alive, to attach, or to confirm a delayed grant.
+//! Renews a lease: on request, for keep-alive, or to confirm a delayed grant.
 
 use crate::client::session::exchange::{Action, Exchange, Trigger};
 use crate::client::session::lease::Lease;
-use crate::client::session::locks::{Lock, LockState};
+use crate::client::session::locks::LockState;
 use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retransmit::Retransmit;
 use crate::client::session::time::{MILLISECOND, Micros, micros};
-use crate::client::session::types::{AcquireOptions, CallId, LockId, OperationId, Outcome};
+use crate::client::session::types::{CallId, LockId, OperationId, Outcome};
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Millis, Opcode, Reply, Request, Token};
 
 /// Keeps a very short lease from flooding an unresponsive server with retransmissions.
 const MIN_INTERVAL: Micros = 25 * MILLISECOND;
 
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 enum Target {
     /// A grant that need not belong to this session.
     Token,
-    /// A grant that becomes a lock of this session once it is renewed.
-    Attach(AcquireOptions),
     /// A lock of this session. The renewal is stopped when the lock is lost or released.
     Lock(LockId),
     /// The unconfirmed grant of this acquire, which stops the renewal when it gives up.
@@ -42,23 +40,6 @@ impl Renew {
             lease,
             target: Target::Token,
             retransmit,
-        }
-        .spawn(Some(call), cx);
-    }
-
-    pub(crate) fn attach(
-        key: Key,
-        token: Token,
-        options: AcquireOptions,
-        call: CallId,
-        cx: &mut Context,
-    ) {
-        Renew {
-            key,
-            token,
-            lease: options.lease,
-            target: Target::Attach(options),
-            retransmit: Retransmit::new(cx.now).fail_if_rejected(),
         }
         .spawn(Some(call), cx);
     }
@@ -136,7 +117,7 @@ impl Renew {
 
     /// `renewed` is `None` if the token is stale.
     fn handle_reply(&mut self, renewed: Option<Lease>, exchange: &mut Exchange, cx: &mut Context) {
-        match (self.target.clone(), renewed) {
+        match (self.target, renewed) {
             (Target::Token, _) => {
                 self.finish(Ok(Outcome::confirmed_if(renewed.is_some())), exchange, cx)
             }
@@ -150,26 +131,8 @@ impl Renew {
                 cx.lose_lock(id, LostReason::Taken);
             }
             // The reply took so long that the caller would get a lock that is already lost.
-            (Target::Acquire(_) | Target::Attach(_), Some(lease)) if cx.now >= lease.lost_at() => {
+            (Target::Acquire(_), Some(lease)) if cx.now >= lease.lost_at() => {
                 self.deliver(Trigger::Ready, exchange, cx)
-            }
-            (Target::Attach(options), Some(lease)) => {
-                let (key, token) = (self.key.clone(), self.token);
-                let lock = Lock::new(key.clone(), token, lease, None, &options, cx.now);
-                let lock = cx.locks.insert(lock);
-                self.finish(
-                    Ok(Outcome::Acquired {
-                        lock,
-                        key,
-                        token,
-                        others: Vec::new(),
-                    }),
-                    exchange,
-                    cx,
-                );
-            }
-            (Target::Attach(_), None) => {
-                self.finish(Err(Error::lost(LostReason::Taken)), exchange, cx)
             }
             (Target::Acquire(acquire), _) => {
                 self.finish(Ok(Outcome::Done), exchange, cx);

@@ -814,7 +814,7 @@ impl LockTable {
         }
     }
 
-    fn to_grant(&self, now: Time, GrantId { token, slot }: GrantId) -> Grant {
+    pub(super) fn to_grant(&self, now: Time, GrantId { token, slot }: GrantId) -> Grant {
         let request = &self.requests[slot];
         Grant {
             key: self.key(slot).clone(),

@@ -1,0 +1,113 @@
+//! Takes over a grant by its token. The server replaces it with one that has a new token.
+//!
+//! As with an acquire, all attempts share one tag number, so a retry gets the same new token. An
+//! abandoned attach is not cancelled: releasing the key could start the next holder's work while
+//! the task that the grant protects is still to be done.
+
+use crate::client::session::exchange::{Action, Exchange, Trigger};
+use crate::client::session::lease::Lease;
+use crate::client::session::locks::Lock;
+use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::retry::{Retry, RetryConfig};
+use crate::client::session::time::Micros;
+use crate::client::session::types::{AcquireOptions, CallId, Outcome};
+use crate::error::{Error, LostReason};
+use crate::protocol::{Key, Opcode, Reply, Request, Tag, Token};
+
+pub(crate) struct Attach {
+    key: Key,
+    token: Token,
+    options: AcquireOptions,
+    /// The tag of the current or next transmission.
+    tag: Tag,
+    retry: Retry,
+}
+
+impl Attach {
+    pub(crate) fn start(
+        key: Key,
+        token: Token,
+        options: AcquireOptions,
+        retry: RetryConfig,
+        call: CallId,
+        cx: &mut Context,
+    ) {
+        let tag = cx.router.pool.next_tag();
+        let mut exchange = cx.new_exchange(Some(call), Opcode::Attach, Some(&key));
+        exchange.reserve_tag(tag, &mut cx.router);
+        let attach = Attach {
+            key,
+            token,
+            options,
+            tag,
+            retry: Retry::new(retry, &cx.router.pool),
+        };
+        cx.start(exchange, attach);
+    }
+
+    fn apply(&self, action: Action, exchange: &mut Exchange, cx: &mut Context) {
+        match action {
+            Action::Send(slot) => {
+                let request = Request::Attach {
+                    key: self.key.as_ref(),
+                    token: self.token,
+                    lease: self.options.lease,
+                    tag: Some(self.tag),
+                };
+                exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
+            }
+            Action::Wait => {}
+            Action::Fail(error) => cx.finish(exchange, Err(error)),
+        }
+    }
+
+    fn succeed(&mut self, token: Token, start: Micros, exchange: &mut Exchange, cx: &mut Context) {
+        let length = self.options.lease;
+        let lease = Lease { start, length };
+        if cx.now >= lease.lost_at() {
+            // The caller would get a lock that is already lost. A retry renews the grant.
+            let action = self
+                .retry
+                .fail_attempt(cx.now, exchange, &mut cx.router, cx.now);
+            return self.apply(action, exchange, cx);
+        }
+        let key = self.key.clone();
+        let lock = Lock::new(key.clone(), token, lease, None, &self.options, cx.now);
+        let outcome = Outcome::Acquired {
+            lock: cx.locks.insert(lock),
+            key,
+            token,
+            others: Vec::new(),
+        };
+        cx.finish(exchange, Ok(outcome));
+    }
+}
+
+impl Operation for Attach {
+    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+        match input {
+            Input::Trigger(trigger) => {
+                // If two nodes execute the request, a merge keeps the grant of the later attempt.
+                if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
+                    self.tag.attempt = self.tag.attempt.saturating_add(1);
+                }
+                let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
+                self.apply(action, exchange, cx);
+            }
+            Input::Reply {
+                reply: &Reply::Attached { token, .. },
+                request,
+                current: true,
+            } => match token {
+                Some(token) => self.succeed(token, request.sent_at, exchange, cx),
+                None => cx.finish(exchange, Err(Error::lost(LostReason::Taken))),
+            },
+            Input::Refused(error) | Input::Abort(error) => cx.finish(exchange, Err(error)),
+            Input::Reply { .. } | Input::Row(_) | Input::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+        self.retry.deadline(exchange, now)
+    }
+}

@@ -1,0 +1,83 @@
+//! Taking over a grant by its token.
+
+use crate::fixture::*;
+
+fn attach(f: &mut Fixture, from: ConnectionId, token: Token, tag: Option<Tag>) -> Option<Token> {
+    let result = f
+        .engine
+        .attach(f.now, from, key("k"), token, Millis(1000), tag);
+    f.engine.check_invariants();
+    result.unwrap()
+}
+
+#[test]
+fn only_one_attach_succeeds() {
+    let (mut f, [a, b, c]) = setup();
+    let old = f.hold(a, "k");
+    f.queue(a, "k", None);
+    let new = attach(&mut f, b, old.token, tag(1, 0)).unwrap();
+    assert!(new > old.token);
+    assert_eq!(attach(&mut f, c, old.token, tag(1, 0)), None);
+    assert_eq!(attach(&mut f, b, old.token, tag(2, 0)), None);
+    assert!(!f.renew("k", old, LEASE) && !f.release("k", old));
+    assert_eq!(f.standby().contents(), f.contents());
+    // The waiter was not served in between, and the new lease applies.
+    f.expect_grant_after(1000, a);
+}
+
+#[test]
+fn retry_returns_new_token_and_renews() {
+    let (mut f, [a, b]) = setup();
+    let old = f.hold(a, "k").token;
+    let new = attach(&mut f, b, old, tag(1, 0));
+    f.advance(900);
+    let mut successor = f.standby();
+    successor.promote(Leases::Exact);
+    for f in [&mut f, &mut successor] {
+        let b = f.connect(2);
+        assert_eq!(attach(f, b, old, tag(1, 1)), new);
+        assert_eq!(f.row("k").remaining, Millis(1000));
+        f.advance(1000);
+        assert_eq!(attach(f, b, old, tag(1, 2)), None, "never takes a free key");
+    }
+}
+
+#[test]
+fn keeps_mode_value_and_min_hold() {
+    let (mut f, [a, b]) = setup();
+    let terms = GrantTerms {
+        lease: Millis(LEASE),
+        min_hold: Millis(10_000),
+        mode: Mode::Shared,
+        value: Some(Value::encode(b"v").unwrap()),
+    };
+    let old = granted(f.engine.acquire(f.now, a, key("k"), terms, Wait::No, None));
+    f.queue(a, "k", None);
+    f.advance(4000);
+    let new = attach(&mut f, b, old.token, None).unwrap();
+    let row = f.row("k");
+    assert_eq!((row.mode, row.owner.user), (Mode::Shared, user(2)));
+    assert_eq!(row.value.unwrap().decode(), b"v");
+    f.release_holder("k");
+    assert_eq!(attach(&mut f, b, new, None), None, "the grant is retained");
+    f.expect_grant_after(6000, a);
+}
+
+#[test]
+fn merge_does_not_restore_old_token() {
+    let (mut f, [a, b]) = setup();
+    let old = f.hold(a, "k").token;
+    let copy = f.engine.table().grant(f.now, key("k"), old).unwrap();
+    attach(&mut f, b, old, tag(1, 0)).unwrap();
+    f.merge(&copy);
+    assert_eq!(f.row("k").holders, 1);
+}
+
+#[test]
+fn contested_grant_cannot_be_attached() {
+    let (mut f, [a, b]) = setup();
+    let own = f.hold(a, "k").token;
+    f.merge(&foreign(3, "k", 5));
+    f.engine.advance_term(f.now, term(2)).unwrap();
+    assert_eq!(attach(&mut f, b, own, tag(1, 0)), None);
+}
