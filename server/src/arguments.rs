@@ -74,10 +74,6 @@ pub(crate) enum Command {
     /// Generate shell completions
     #[command(after_long_help = COMPLETIONS_HELP)]
     Completions(Completions),
-    /// Internal: the watchdog process of `run`
-    #[command(hide = true, name = "run-watchdog")]
-    #[cfg(unix)]
-    RunWatchdog,
 }
 
 impl Command {
@@ -101,8 +97,6 @@ impl Command {
             | Command::HashSecret
             | Command::Man(_)
             | Command::Completions(_) => false,
-            #[cfg(unix)]
-            Command::RunWatchdog => false,
         }
     }
 }
@@ -139,11 +133,12 @@ in --peers. `add` also replaces a member that has lost its data directory. After
 node.";
 
 const RUN_HELP: &str = "\
-COMMAND runs in its own process group, with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \
+COMMAND runs with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \
 With several keys, FAIRLOCK_TOKENS has their tokens in argument order. \
-Signals are forwarded to the group. The lock is released when the whole group has exited. \
-If `fairlock run` is killed, the group is killed too.\n\n\
-If the lease is not renewed in time, the group receives SIGTERM with 1/8 of the lease left and \
+The job consists of COMMAND and its descendants, except those that call setsid. \
+Signals are forwarded to the job. The lock is released when the whole job has exited. \
+If `fairlock run` is killed, the job is killed too.\n\n\
+If the lease is not renewed in time, the job receives SIGTERM with 1/8 of the lease left and \
 SIGKILL with 1/16 left. After a forced release, lost server state or split brain, another \
 client may hold the lock while COMMAND is still running. To protect a read-modify-write, record \
 FAIRLOCK_TOKEN at the resource before reading, and check it atomically with the write.\n\n\
@@ -239,23 +234,23 @@ pub(crate) struct AcquireOptions {
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = values::wait, allow_hyphen_values = true, conflicts_with = "no_wait")]
     wait: Wait,
     /// Like --wait, but must be greater than 0 [default: none]
-    #[arg(short = 'w', value_name = "DURATION", conflicts_with_all = ["wait", "no_wait"])]
+    #[arg(short = 'w', long = "timeout", value_name = "DURATION", conflicts_with_all = ["wait", "no_wait"])]
     #[arg(value_parser = values::limited_wait, allow_hyphen_values = true)]
     limited_wait: Option<Duration>,
     /// Fail immediately if the lock is held [default: off]
-    #[arg(short, long)]
+    #[arg(short, long, aliases = ["nonblock", "nonblocking", "nb"])]
     pub(crate) no_wait: bool,
     /// Exit code if the lock is not acquired; 0 also omits the message
     #[arg(short = 'E', long, value_name = "CODE", allow_hyphen_values = true)]
-    #[arg(default_value_t = exit::NOT_ACQUIRED)]
+    #[arg(alias = "conflict-exit-code", default_value_t = exit::NOT_ACQUIRED)]
     pub(crate) timeout_code: u8,
     /// Keep the key held this long after the grant, even if it is released sooner
     #[arg(long, value_name = "DURATION", default_value = "0")]
     #[arg(value_parser = values::time, allow_hyphen_values = true)]
     pub(crate) min_hold: Duration,
-    /// How long to retry while no server is reachable, limited by --wait
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = values::time, allow_hyphen_values = true)]
-    pub(crate) retry_for: Duration,
+    /// How long to retry while no server is reachable, limited by --wait [default: 3s]
+    #[arg(long, value_name = "DURATION", value_parser = values::time, allow_hyphen_values = true)]
+    pub(crate) retry_for: Option<Duration>,
 }
 
 impl AcquireOptions {
@@ -270,6 +265,9 @@ pub(crate) struct ModeOptions {
     /// Take a shared (read) lock [default: exclusive]
     #[arg(short, long, conflicts_with = "limit")]
     pub(crate) shared: bool,
+    /// Take an exclusive lock; accepted for compatibility with flock(1) [default: on]
+    #[arg(short = 'x', short_alias = 'e', long, hide = true, conflicts_with_all = ["shared", "limit"])]
+    exclusive: bool,
     /// Take one permit of a semaphore that admits N holders [default: none]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(allow_hyphen_values = true)]
@@ -308,6 +306,7 @@ impl From<Elect> for Run {
             keep_alive: true,
             no_keep_alive: false,
             max_hold: None,
+            close: false,
             on_lost: OnLost::Stop,
             lost_code: exit::LOST,
             keys: vec![elect.key],
@@ -343,6 +342,9 @@ pub(crate) struct Run {
     #[arg(long, value_name = "DURATION", conflicts_with = "no_keep_alive")]
     #[arg(value_parser = values::lease, allow_hyphen_values = true)]
     max_hold: Option<Duration>,
+    /// Release the lock when COMMAND exits, and leave its background processes running [default: off]
+    #[arg(short = 'o', long)]
+    pub(crate) close: bool,
     /// Action to take if the lock is lost
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = OnLost::Stop)]
     pub(crate) on_lost: OnLost,
@@ -609,9 +611,28 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Par
         .and_then(|matches| Cli::from_arg_matches(&matches));
     match parsed {
         Ok(cli) => Ok(Parsed::Command(Box::new(cli.command))),
-        Err(error) if error.use_stderr() => Err(Failure::usage(render_error(error))),
+        Err(error) if error.use_stderr() => {
+            let hint = flock_hint(&argv[1], &error);
+            Err(Failure::usage(hint.unwrap_or_else(|| render_error(error))))
+        }
         Err(help) => Ok(Parsed::Text(help)),
     }
+}
+
+/// Names the replacement for an option of flock(1) that `run` lacks.
+fn flock_hint(subcommand: &OsString, error: &clap::Error) -> Option<String> {
+    if subcommand != "run" || error.kind() != ErrorKind::UnknownArgument {
+        return None;
+    }
+    let option = error.get(ContextKind::InvalidArg)?.to_string();
+    let advice = match option.as_str() {
+        "-c" | "--command" => "use `fairlock run KEY -- sh -c COMMAND`",
+        "-u" | "--unlock" => "use `fairlock release KEY TOKEN`",
+        "-F" | "--no-fork" => "omit it, because `run` must keep running to renew the lease",
+        "--verbose" => "use `fairlock inspect KEY` to see the holder",
+        _ => return None,
+    };
+    Some(format!("unexpected argument '{option}'; {advice}"))
 }
 
 fn connection_options() -> clap::Command {
@@ -738,7 +759,7 @@ mod tests {
 
     #[test]
     fn options_document_defaults() {
-        for subcommand in command().get_subcommands().filter(|one| !one.is_hide_set()) {
+        for subcommand in command().get_subcommands() {
             for argument in subcommand.get_arguments() {
                 if argument.is_positional()
                     || matches!(argument.get_action(), ArgAction::Help | ArgAction::Version)
@@ -774,6 +795,12 @@ mod tests {
             ("--watch status", "'status --watch'"),
             ("--servers a:1 stauts", "'status'"),
             ("run -w 0 k -- true", "-n to fail immediately, or --wait 0"),
+            ("run --timeout 0 k -- true", "-n to fail immediately"),
+            ("run k -c true", "-- sh -c"),
+            ("run k --command=true", "-- sh -c"),
+            ("run --unlock k", "fairlock release"),
+            ("run --no-fork k -- true", "omit it"),
+            ("run --verbose k -- true", "fairlock inspect"),
             ("--secret=x", "'--secret-file'"),
             ("run --on-lost explode k -- true", "stop, ignore"),
         ] {

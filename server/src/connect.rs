@@ -1,7 +1,7 @@
 //! Builds clients and acquire requests from command-line options.
 
 use crate::arguments::{AcquireOptions, Connection, ModeOptions, Renewal};
-use crate::exit::{self, Failure, report};
+use crate::exit::{self, Failure, Reporter, report};
 use crate::text;
 use crate::values::{self, Key, Wait};
 use fairlock::__internal::protocol::limits;
@@ -25,7 +25,11 @@ impl Connection {
 
     /// Builds a client that also applies `--retry-for`.
     pub(crate) fn acquire_client(&self, acquire: &AcquireOptions) -> Result<Client, Failure> {
-        Ok(self.builder()?.retry_for(acquire.retry_for).build()?)
+        let mut builder = self.builder()?;
+        if let Some(time) = acquire.retry_for {
+            builder = builder.retry_for(time);
+        }
+        Ok(builder.build()?)
     }
 
     /// Builds a client that connects only to `server` and never fails over. The scheme and the
@@ -231,20 +235,21 @@ pub(crate) fn wait_notice_delay() -> Option<Duration> {
     io::stderr().is_terminal().then_some(WAIT_NOTICE_DELAY)
 }
 
-/// Prints the awaited key, and its holder if the user may inspect it.
+/// Prints the awaited key, and its holder if the user may inspect it. Blocks neither the caller nor
+/// the client.
 pub(crate) fn report_wait(client: &Client, keys: &[Key]) {
     let quoted = any_of(keys);
     let [key] = keys else {
-        return report(format_args!("waiting for lock {quoted}"));
+        return Reporter::default().report(format_args!("waiting for lock {quoted}"));
     };
     client
         .inspect(key.bytes())
         .submit(move |state| match state {
-            Ok(KeyState::Held(lock)) => report(format_args!(
+            Ok(KeyState::Held(lock)) => Reporter::default().report(format_args!(
                 "waiting for lock {quoted}, held by {} at {}",
                 text::name(lock.name.as_deref()),
                 text::escape(lock.address.as_bytes())
             )),
-            _ => report(format_args!("waiting for lock {quoted}")),
+            _ => Reporter::default().report(format_args!("waiting for lock {quoted}")),
         });
 }

@@ -4,7 +4,7 @@ use crate::sys::signal::Signal;
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Holds at most one signal, and one message per [`Sender`].
+/// Holds at most one signal. Each [`Sender`] must send a bounded number of messages.
 pub(crate) struct Inbox<T> {
     receiver: mpsc::Receiver<Received<T>>,
     sender: mpsc::Sender<Received<T>>,
@@ -20,7 +20,7 @@ pub(crate) enum Received<T> {
 pub(crate) struct Sender<T>(mpsc::Sender<Received<T>>);
 
 impl<T> Sender<T> {
-    pub(crate) fn send(self, message: T) {
+    pub(crate) fn send(&self, message: T) {
         // The inbox may have been dropped.
         let _ = self.0.send(Received::Message(message));
     }

@@ -24,6 +24,10 @@ use exit::{Failure, report};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    #[cfg(unix)]
+    if let Some(code) = run::sys::watchdog_main() {
+        return code.into();
+    }
     let outcome = match arguments::parse(std::env::args_os().skip(1)) {
         Ok(Parsed::Command(command)) => execute(*command),
         Ok(Parsed::Text(text)) => text.print().map(|()| exit::OK).map_err(Failure::from),
@@ -66,7 +70,5 @@ fn execute(command: Command) -> Result<u8, Failure> {
         Command::HashSecret => hash_secret::run(),
         Command::Man(arguments) => manual::man(arguments.dir.as_deref()),
         Command::Completions(arguments) => manual::completions(arguments.shell),
-        #[cfg(unix)]
-        Command::RunWatchdog => Ok(run::sys::watch()),
     }
 }

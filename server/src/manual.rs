@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// Prints `fairlock.1`, or writes the pages of all commands to `dir`.
 pub(crate) fn man(dir: Option<&Path>) -> Result<u8, Failure> {
-    let command = public_command();
+    let command = arguments::command().disable_help_subcommand(true);
     let Some(dir) = dir else {
         io::stdout().write_all(&page(command, Vec::new())?)?;
         return Ok(exit::OK);
@@ -41,7 +41,7 @@ pub(crate) fn man(dir: Option<&Path>) -> Result<u8, Failure> {
 }
 
 pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
-    let mut command = public_command();
+    let mut command = arguments::command().disable_help_subcommand(true);
     // `serve` is the default command, so its options are also valid at the top level.
     let serve: Vec<clap::Arg> = command
         .find_subcommand("serve")
@@ -57,29 +57,6 @@ pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
     clap_complete::generate(shell, &mut command, "fairlock", &mut text);
     io::stdout().write_all(&text)?;
     Ok(exit::OK)
-}
-
-/// The command definition without hidden subcommands.
-fn public_command() -> Command {
-    let all = arguments::command().disable_help_subcommand(true);
-    let subcommands: Vec<Command> = all
-        .get_subcommands()
-        .filter(|subcommand| !subcommand.is_hide_set())
-        .cloned()
-        .collect();
-    // Clap cannot remove a subcommand, so rebuild the command.
-    let mut command = Command::new("fairlock")
-        .version(env!("CARGO_PKG_VERSION"))
-        .subcommand_required(true)
-        .disable_help_subcommand(true)
-        .subcommands(subcommands);
-    if let Some(about) = all.get_about() {
-        command = command.about(about.clone());
-    }
-    if let Some(after_help) = all.get_after_help() {
-        command = command.after_help(after_help.clone());
-    }
-    command
 }
 
 fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
@@ -137,7 +114,8 @@ mod tests {
 
     #[test]
     fn run_synopsis_shows_separator() {
-        let run = public_command()
+        let run = arguments::command()
+            .disable_help_subcommand(true)
             .find_subcommand("run")
             .expect("run subcommand")
             .clone();

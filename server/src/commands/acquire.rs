@@ -70,6 +70,9 @@ fn acquire_interruptibly(
                 pending.cancel();
                 // Releases a lock that was just granted, and waits up to one second for the server.
                 let _ = client.close().block();
+                if signal.number == SIGINT {
+                    signal::reraise_interrupt();
+                }
                 return Err(Failure::signal(signal.number));
             }
             Some(Received::Message(result)) => {

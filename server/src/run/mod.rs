@@ -1,19 +1,21 @@
 //! `fairlock run`: runs a command while holding a lock.
 //!
-//! - [`state`] is the sans-I/O state machine that makes all decisions.
+//! - [`state`] is the sans-I/O state machine that decides when the job starts and must stop.
 //! - [`supervisor`] feeds it events and performs its actions.
-//! - [`sys`] controls the command and its descendants as a group. The lock is held until the group
-//!   is empty, because any member may still use the resource.
+//! - [`watchdog`] runs the job and enforces its deadlines, even if the supervisor cannot.
+//! - [`sys`] controls the job: the command and its descendants. The lock is held until all of them
+//!   have exited, because any of them may still use the resource.
 
 mod state;
 mod supervisor;
 pub(crate) mod sys;
+mod watchdog;
 
 use crate::arguments::Run;
-use crate::exit::{self, Failure};
+use crate::exit::Failure;
 use crate::inbox::Inbox;
+use crate::sys::signal;
 use crate::values::format_seconds;
-use std::io;
 use std::time::Duration;
 use supervisor::Supervisor;
 
@@ -37,15 +39,8 @@ pub(crate) fn run(arguments: Run) -> Result<u8, Failure> {
             .check_self_deadlock(&client, key.bytes(), &arguments.mode)?;
     }
     let inbox = Inbox::new();
-    let group = sys::Group::new(inbox.signal_sender())?;
-    let mut supervisor = Supervisor::new(arguments, inbox, client, group);
-    let code = supervisor.supervise();
-    supervisor.finish();
-    Ok(code)
-}
-
-fn io_failure(operation: &str, error: &io::Error) -> Failure {
-    Failure::new(exit::FAILED, format_args!("cannot {operation}: {error}"))
+    signal::subscribe(&sys::FORWARDED_SIGNALS, inbox.signal_sender())?;
+    Ok(Supervisor::new(arguments, inbox, client).supervise())
 }
 
 /// Reads the lease clock, which includes time spent in suspend. On Unix, it is system-wide.

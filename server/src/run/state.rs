@@ -1,21 +1,24 @@
 //! The sans-I/O state machine of `run`: events and the current time in, actions out.
 //!
 //! ```text
-//! Waiting -> Starting -> Running -> Draining -> Releasing -> Done
-//!    |          `-------- spawn failed ----------^  ^         ^
-//!    |-- signal -> Cancelling -- granted anyway ----'         |
-//!    `------------------`------- not acquired ----------------'
+//! Waiting -> Running -> Releasing -> Done
+//!    |                      ^          ^
+//!    |-- signal -> Cancelling          |
+//!    `------------------`- not acquired'
 //! ```
 
 use crate::exit;
-use crate::sys::signal::{SIGCONT, SIGTSTP, SIGWINCH};
+use crate::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Microseconds since boot, including system suspend.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Time(pub(super) u64);
 
 impl Time {
+    pub(super) const NEVER: Time = Time(u64::MAX);
+
     pub(super) fn plus(self, time: Duration) -> Time {
         Time(self.0.saturating_add(micros(time)))
     }
@@ -34,29 +37,18 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-pub(super) type Signal = i32;
-
-/// How a process terminated.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Exited {
-    Exit(u8),
-    Signal(Signal),
-}
-
-impl Exited {
-    fn code(self) -> u8 {
-        match self {
-            Exited::Exit(code) => code,
-            Exited::Signal(number) => exit::signal_code(number),
-        }
-    }
+/// When to send SIGTERM and SIGKILL to the job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Deadlines {
+    pub(super) term: Time,
+    pub(super) kill: Time,
 }
 
 /// How the lock was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Lost {
-    /// The lease was not renewed and expires at this time.
-    ExpiresAt(Time),
+    /// The lease was not renewed and is about to expire.
+    Expiring,
     /// Another client may already hold the lock.
     Taken,
 }
@@ -72,47 +64,40 @@ pub(crate) enum Released {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
-    Granted,
+    /// The lock was acquired, and its lease expires at this time.
+    Granted {
+        expiry: Time,
+    },
     /// The acquire failed with this exit code.
     NotAcquired {
         code: u8,
     },
-    Started,
-    /// Spawning the command failed with this exit code.
+    /// The lock is still held, and its lease expires at this time.
+    Held {
+        expiry: Time,
+    },
+    /// The command was not started, and `run` should exit with this code.
     NotStarted {
         code: u8,
     },
     /// `run` received a signal.
     Signal(Signal),
-    /// Job control stopped the command.
-    #[cfg_attr(windows, allow(dead_code))]
-    Stopped,
-    /// The command exited. Its process group may still have members.
-    Exited(Exited),
-    GroupEmpty,
-    /// The lock is lost or about to expire.
+    /// The job has ended, and the command exited with this code.
+    Finished {
+        code: u8,
+    },
     Lost(Lost),
     Released(Released),
-    /// The time returned by [`StateMachine::wake_at`] may have passed.
-    Tick,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Action {
     /// Cancel the pending acquire.
     Cancel,
-    /// Spawn the command.
-    Start,
-    /// Forward a signal to the process group.
-    Send(Signal),
-    /// Send SIGTERM and SIGCONT to the group.
-    Terminate,
-    /// Send SIGKILL to the group.
-    Kill,
-    /// Stop `run` itself, and resume the command when `run` is continued.
-    Suspend,
-    /// Report that background processes are delaying the release.
-    ReportDraining,
+    /// Start the job with these deadlines.
+    Start(Deadlines),
+    SetDeadlines(Deadlines),
+    Forward(Signal),
     /// Report that the command continues without the lock.
     ReportLossIgnored,
     Release,
@@ -129,36 +114,30 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// When to send SIGTERM and SIGKILL for a lease that expires at `expiry`.
-    pub(super) fn deadlines(&self, expiry: Time) -> (Time, Time) {
-        (expiry.minus(self.lease / 8), expiry.minus(self.lease / 16))
+    /// The deadlines for a lease that expires at `expiry`.
+    fn deadlines(&self, expiry: Time) -> Deadlines {
+        let expiry = if self.stop_on_lost {
+            expiry
+        } else {
+            Time::NEVER
+        };
+        Deadlines {
+            // The client reports a loss with 1/8 left. Its reason is more precise, so it goes first.
+            term: expiry.minus(self.lease / 8 - self.lease / 64),
+            kill: expiry.minus(self.lease / 16),
+        }
     }
 }
 
 /// Caps the time between SIGTERM and SIGKILL when another client may already hold the lock.
 const MAX_KILL_GRACE: Duration = Duration::from_secs(5);
 
-const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
-
-/// SIGKILL is repeated to catch processes that were being forked.
-const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Waiting,
-    Cancelling {
-        code: u8,
-    },
-    Starting,
-    Running,
-    Draining {
-        status: Exited,
-        notice_at: Option<Time>,
-    },
-    Releasing {
-        code: u8,
-        command_ran: bool,
-    },
+    Cancelling { code: u8 },
+    Running { expiry: Time },
+    Releasing { code: u8, command_ran: bool },
     Done,
 }
 
@@ -166,8 +145,7 @@ enum Phase {
 pub(super) struct StateMachine {
     policy: Policy,
     phase: Phase,
-    lost: Option<Lost>,
-    kill_at: Option<Time>,
+    lost: bool,
 }
 
 impl StateMachine {
@@ -175,82 +153,42 @@ impl StateMachine {
         StateMachine {
             policy,
             phase: Phase::Waiting,
-            lost: None,
-            kill_at: None,
+            lost: false,
         }
     }
 
-    pub(super) fn policy(&self) -> &Policy {
-        &self.policy
-    }
-
-    /// Whether the command has exited and `run` is waiting for the rest of its group.
-    pub(super) fn is_draining(&self) -> bool {
-        matches!(self.phase, Phase::Draining { .. })
-    }
-
-    /// When to send SIGKILL, once the lock is lost.
-    pub(super) fn kill_at(&self) -> Option<Time> {
-        self.kill_at
-    }
-
-    /// When the next [`Event::Tick`] is due.
-    pub(super) fn wake_at(&self) -> Option<Time> {
-        let notice_at = match self.phase {
-            Phase::Draining { notice_at, .. } => notice_at,
-            _ => None,
-        };
-        [self.kill_at, notice_at].into_iter().flatten().min()
-    }
-
-    /// Handles an event and returns the actions to perform, in order.
-    pub(super) fn handle(&mut self, now: Time, event: Event) -> Vec<Action> {
+    /// Handles an event and returns the action to perform.
+    pub(super) fn handle(&mut self, now: Time, event: Event) -> Option<Action> {
         match event {
-            Event::Granted => self.granted(),
+            Event::Granted { expiry } => self.granted(expiry),
             Event::NotAcquired { code } => self.not_acquired(code),
-            Event::Started => {
-                self.phase = Phase::Running;
-                self.lost
-                    .map_or_else(Vec::new, |lost| self.stop_group(now, lost))
-            }
+            Event::Held { expiry } => self.held(expiry),
             Event::NotStarted { code } => self.release(code, false),
             Event::Signal(signal) => self.signal(signal),
-            Event::Stopped if self.has_group() => vec![Action::Suspend],
-            Event::Stopped => Vec::new(),
-            Event::Exited(status) => {
-                self.phase = Phase::Draining {
-                    status,
-                    notice_at: Some(now.plus(DRAIN_NOTICE_DELAY)),
-                };
-                Vec::new()
-            }
-            Event::GroupEmpty => match self.phase {
-                Phase::Draining { status, .. } => self.release(status.code(), true),
-                _ => Vec::new(),
-            },
+            Event::Finished { code } => self.release(code, true),
             Event::Lost(lost) => self.lost(now, lost),
             Event::Released(released) => self.released(released),
-            Event::Tick => self.tick(now),
         }
     }
 
-    fn has_group(&self) -> bool {
-        matches!(self.phase, Phase::Running | Phase::Draining { .. })
-    }
-
-    fn granted(&mut self) -> Vec<Action> {
-        match self.phase {
-            Phase::Waiting => {
-                self.phase = Phase::Starting;
-                vec![Action::Start]
-            }
+    fn granted(&mut self, expiry: Time) -> Option<Action> {
+        if let Phase::Cancelling { code } = self.phase {
             // The grant raced with the cancellation.
-            Phase::Cancelling { code } => self.release(code, false),
-            _ => Vec::new(),
+            return self.release(code, false);
         }
+        self.phase = Phase::Running { expiry };
+        Some(Action::Start(self.policy.deadlines(expiry)))
     }
 
-    fn not_acquired(&mut self, code: u8) -> Vec<Action> {
+    fn held(&mut self, expiry: Time) -> Option<Action> {
+        if self.lost || !matches!(self.phase, Phase::Running { .. }) {
+            return None;
+        }
+        self.phase = Phase::Running { expiry };
+        Some(Action::SetDeadlines(self.policy.deadlines(expiry)))
+    }
+
+    fn not_acquired(&mut self, code: u8) -> Option<Action> {
         let code = match self.phase {
             Phase::Cancelling { code } => code,
             _ if code == exit::NOT_ACQUIRED => self.policy.timeout_code,
@@ -260,80 +198,49 @@ impl StateMachine {
         self.done(code)
     }
 
-    fn signal(&mut self, signal: Signal) -> Vec<Action> {
+    fn signal(&mut self, signal: Signal) -> Option<Action> {
         match self.phase {
-            _ if self.has_group() => vec![Action::Send(signal)],
-            _ if signal == SIGTSTP => vec![Action::Suspend],
-            _ if matches!(signal, SIGWINCH | SIGCONT) => Vec::new(),
             Phase::Waiting => {
-                self.phase = Phase::Cancelling {
-                    code: exit::signal_code(signal),
-                };
-                vec![Action::Cancel]
+                let code = exit::signal_code(signal.number);
+                self.phase = Phase::Cancelling { code };
+                Some(Action::Cancel)
             }
+            Phase::Running { .. } => Some(Action::Forward(signal)),
             // Exit without waiting for the server's reply.
-            Phase::Cancelling { code } | Phase::Releasing { code, .. } => self.done(code),
-            _ => Vec::new(),
+            Phase::Cancelling { code } => self.done(code),
+            Phase::Releasing { .. } => self.released(Released::Unconfirmed),
+            Phase::Done => None,
         }
     }
 
-    fn lost(&mut self, now: Time, lost: Lost) -> Vec<Action> {
-        if matches!(self.phase, Phase::Releasing { .. } | Phase::Done) {
-            // The command finished in time; only the release is late.
-            return Vec::new();
+    fn lost(&mut self, now: Time, lost: Lost) -> Option<Action> {
+        // In a later phase, the command finished in time and only the release is late.
+        let Phase::Running { expiry } = self.phase else {
+            return None;
+        };
+        if std::mem::replace(&mut self.lost, true) {
+            return None;
         }
-        let first = self.lost.is_none();
-        self.lost = self.lost.or(Some(lost));
-        if first && self.has_group() {
-            self.stop_group(now, lost)
-        } else {
-            Vec::new()
-        }
-    }
-
-    fn stop_group(&mut self, now: Time, lost: Lost) -> Vec<Action> {
         if !self.policy.stop_on_lost {
-            return vec![Action::ReportLossIgnored];
+            return Some(Action::ReportLossIgnored);
         }
-        let kill_at = match lost {
-            Lost::ExpiresAt(expiry) => self.policy.deadlines(expiry).1,
-            Lost::Taken => now.plus((self.policy.lease / 16).min(MAX_KILL_GRACE)),
-        };
-        self.kill_at = Some(kill_at);
-        if kill_at <= now {
-            // `run` was paused past the deadline, so there is no time for SIGTERM.
-            self.tick(now)
-        } else {
-            vec![Action::Terminate]
+        let mut kill = self.policy.deadlines(expiry).kill;
+        if lost == Lost::Taken {
+            kill = kill.min(now.plus((self.policy.lease / 16).min(MAX_KILL_GRACE)));
         }
+        Some(Action::SetDeadlines(Deadlines { term: now, kill }))
     }
 
-    fn tick(&mut self, now: Time) -> Vec<Action> {
-        let mut actions = Vec::new();
-        if let Phase::Draining { notice_at, .. } = &mut self.phase
-            && notice_at.is_some_and(|time| time <= now)
-        {
-            *notice_at = None;
-            actions.push(Action::ReportDraining);
-        }
-        if self.has_group() && self.kill_at.is_some_and(|time| time <= now) {
-            self.kill_at = Some(now.plus(KILL_RETRY_INTERVAL));
-            actions.push(Action::Kill);
-        }
-        actions
-    }
-
-    fn release(&mut self, code: u8, command_ran: bool) -> Vec<Action> {
-        self.kill_at = None;
+    fn release(&mut self, code: u8, command_ran: bool) -> Option<Action> {
         self.phase = Phase::Releasing { code, command_ran };
-        vec![Action::Release]
+        Some(Action::Release)
     }
 
-    fn released(&mut self, released: Released) -> Vec<Action> {
+    fn released(&mut self, released: Released) -> Option<Action> {
         let Phase::Releasing { code, command_ran } = self.phase else {
-            return Vec::new();
+            return None;
         };
-        let lost = self.lost.is_some() || released == Released::AlreadyLost;
+        let lost = self.lost || released == Released::AlreadyLost;
         if command_ran && lost && self.policy.stop_on_lost {
             self.done(self.policy.lost_code)
         } else {
@@ -341,9 +248,9 @@ impl StateMachine {
         }
     }
 
-    fn done(&mut self, code: u8) -> Vec<Action> {
+    fn done(&mut self, code: u8) -> Option<Action> {
         self.phase = Phase::Done;
-        vec![Action::Exit(code)]
+        Some(Action::Exit(code))
     }
 }
 

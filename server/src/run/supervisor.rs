@@ -1,29 +1,25 @@
 //! Drives the [state machine](super::state) of `run`, connecting it to the client and the
-//! process group.
+//! [watchdog](super::watchdog).
 
-use super::state::{Action, Event, Lost, Policy, Released, StateMachine, Time};
-use super::sys::Group;
+use super::state::{Action, Deadlines, Event, Lost, Policy, Released, StateMachine, Time};
+use super::sys::Watchdog;
+use super::watchdog::{End, Instruction, Options, Report};
 use super::{MAX_POLL_TIMEOUT, now};
 use crate::arguments::{OnLost, Run};
 use crate::connect;
-use crate::exit::{self, Failure, report};
+use crate::exit::{self, Failure, Reporter};
 use crate::inbox::{Inbox, Received};
-use crate::sys::signal::SIGCONT;
+use crate::sys::signal::{self, SIGINT, Signal};
 use fairlock::__internal::Block;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
-use std::collections::VecDeque;
-use std::io;
-use std::process::Command;
 use std::time::Duration;
 
-/// The group must be polled, because only direct children raise SIGCHLD.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A notification from the client's background thread.
+/// A notification from a background thread.
 pub(super) enum Message {
     Acquired(Result<Option<Lock>, Error>),
     Lost(LostReason),
     Released(Result<bool, Error>),
+    Watchdog(Report),
 }
 
 pub(super) struct Supervisor {
@@ -34,21 +30,16 @@ pub(super) struct Supervisor {
     pending: Option<CancelHandle>,
     wait_notice_at: Option<Time>,
     lock: Option<Lock>,
-    /// When the last confirmed lease expires.
-    lease_expiry: Time,
-    /// When the watchdog will send SIGTERM unless it receives a new deadline.
-    watchdog_deadline: Option<Time>,
+    watchdog: Option<Watchdog>,
+    /// A write to stderr can block, so this thread makes none while it holds the lock.
+    reporter: Reporter,
     loss_reported: bool,
-    group: Group,
+    /// The last SIGINT that `run` received.
+    interrupt: Option<Signal>,
 }
 
 impl Supervisor {
-    pub(super) fn new(
-        arguments: Run,
-        inbox: Inbox<Message>,
-        client: Client,
-        group: Group,
-    ) -> Supervisor {
+    pub(super) fn new(arguments: Run, inbox: Inbox<Message>, client: Client) -> Supervisor {
         Supervisor {
             state: StateMachine::new(Policy {
                 lease: arguments.acquire.lease,
@@ -62,39 +53,42 @@ impl Supervisor {
             pending: None,
             wait_notice_at: None,
             lock: None,
-            lease_expiry: Time(0),
-            watchdog_deadline: None,
+            watchdog: None,
+            reporter: Reporter::default(),
             loss_reported: false,
-            group,
+            interrupt: None,
         }
     }
 
     /// Runs the event loop and returns the exit code.
-    pub(super) fn supervise(&mut self) -> u8 {
+    pub(super) fn supervise(mut self) -> u8 {
         self.acquire();
         loop {
             let received = self.inbox.next(self.poll_timeout());
-            let mut events = VecDeque::from_iter(self.missed_deadline());
-            events.extend(self.events(received));
-            events.push_back(Event::Tick);
-            while let Some(event) = events.pop_front() {
-                for action in self.state.handle(now(), event) {
+            let event = received.and_then(|received| self.event(received));
+            for mut event in [event, self.lease()] {
+                while let Some(action) = event.and_then(|event| self.state.handle(now(), event)) {
                     if let Action::Exit(code) = action {
-                        return code;
+                        return self.finish(code);
                     }
-                    events.extend(self.perform(action));
-                }
-                if self.state.is_draining() && self.group.is_empty() {
-                    events.push_back(Event::GroupEmpty);
+                    event = self.perform(action);
                 }
             }
-            self.update_watchdog();
             self.report_wait();
         }
     }
 
-    pub(super) fn finish(self) {
-        self.group.finish();
+    fn finish(self, code: u8) -> u8 {
+        self.reporter.flush();
+        // As with flock(1), Ctrl+C ends the calling script even if the command handled it.
+        let was_fatal = code == exit::signal_code(SIGINT);
+        if self
+            .interrupt
+            .is_some_and(|signal| signal.sent_to_group || was_fatal)
+        {
+            signal::reraise_interrupt();
+        }
+        code
     }
 
     fn acquire(&mut self) {
@@ -118,29 +112,57 @@ impl Supervisor {
     }
 
     fn poll_timeout(&self) -> Option<Duration> {
-        if !self.group.is_started() {
-            return self.wait_notice_at.map(|time| now().until(time));
+        match self.lock {
+            // The client does not announce renewals.
+            Some(_) => Some((self.arguments.acquire.lease / 24).min(MAX_POLL_TIMEOUT)),
+            None => self.wait_notice_at.map(|time| now().until(time)),
         }
-        let interval = if self.state.is_draining() {
-            DRAIN_POLL_INTERVAL
-        } else {
-            (self.arguments.acquire.lease / 24).min(MAX_POLL_TIMEOUT)
-        };
-        let wake = self.state.wake_at().map(|time| now().until(time));
-        Some(wake.map_or(interval, |wake| wake.min(interval)))
     }
 
-    fn events(&mut self, received: Option<Received<Message>>) -> Vec<Event> {
-        match received {
-            None => Vec::new(),
-            Some(Received::Signal(signal)) => self.group.handle_signal(signal),
-            Some(Received::Message(Message::Acquired(result))) => vec![self.acquired(result)],
-            Some(Received::Message(Message::Lost(reason))) => vec![self.lost(reason)],
-            Some(Received::Message(Message::Released(result))) => {
-                if matches!(result, Ok(false)) {
-                    self.report_loss(describe(LostReason::Taken));
+    fn lease(&self) -> Option<Event> {
+        // Reading the clock first errs on the early side.
+        let (time, remaining) = (now(), self.lock.as_ref()?.remaining());
+        let expiry = time.plus(remaining);
+        (!remaining.is_zero()).then_some(Event::Held { expiry })
+    }
+
+    fn event(&mut self, received: Received<Message>) -> Option<Event> {
+        Some(match received {
+            Received::Signal(signal) => {
+                if signal.number == SIGINT {
+                    self.interrupt = Some(signal);
                 }
-                vec![Event::Released(released(result))]
+                Event::Signal(signal)
+            }
+            Received::Message(Message::Acquired(result)) => self.acquired(result),
+            Received::Message(Message::Lost(reason)) => self.lost(reason),
+            Received::Message(Message::Released(result)) => Event::Released(self.released(result)),
+            Received::Message(Message::Watchdog(report)) => return self.watchdog_event(report),
+        })
+    }
+
+    fn watchdog_event(&mut self, report: Report) -> Option<Event> {
+        match report {
+            Report::Started(_) => None,
+            Report::Draining => {
+                self.reporter.report(
+                    "command exited; holding the lock until its background processes exit \
+                     (see --close)",
+                );
+                None
+            }
+            // This counts as a loss even if the client has renewed the lease since.
+            Report::Stopping => {
+                self.report_loss("this process was paused for too long to renew the lease");
+                Some(Event::Lost(Lost::Expiring))
+            }
+            Report::Ended(End::Finished(code)) => Some(Event::Finished { code }),
+            Report::Ended(End::TooLate) => Some(self.lost_before_start(LostReason::Expired)),
+            Report::Ended(End::SpawnFailed { code, error }) => {
+                let name = self.arguments.command[0].display();
+                self.reporter
+                    .report(format_args!("cannot run {name}: {error}"));
+                Some(Event::NotStarted { code })
             }
         }
     }
@@ -149,11 +171,11 @@ impl Supervisor {
         self.pending = None;
         match result {
             Ok(Some(lock)) => {
-                self.lease_expiry = now().plus(lock.remaining());
+                let expiry = now().plus(lock.remaining());
                 let lost = self.inbox.sender();
                 lock.on_lost(move |reason| lost.send(Message::Lost(reason)));
                 self.lock = Some(lock);
-                Event::Granted
+                Event::Granted { expiry }
             }
             Ok(None) => {
                 let failure = connect::already_held(&self.arguments.keys);
@@ -178,15 +200,22 @@ impl Supervisor {
     fn lost(&mut self, reason: LostReason) -> Event {
         self.report_loss(describe(reason));
         Event::Lost(match reason {
-            LostReason::Expired | LostReason::Unconfirmed => Lost::ExpiresAt(self.lease_expiry),
+            LostReason::Expired | LostReason::Unconfirmed => Lost::Expiring,
             _ => Lost::Taken,
         })
+    }
+
+    fn lost_before_start(&mut self, reason: LostReason) -> Event {
+        self.report_loss(describe(reason));
+        let code = self.arguments.lost_code;
+        Event::NotStarted { code }
     }
 
     fn report_loss(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.loss_reported, true) {
             let key = connect::any_of(&self.arguments.keys);
-            report(format_args!("lost lock {key}: {reason}"));
+            self.reporter
+                .report(format_args!("lost lock {key}: {reason}"));
         }
     }
 
@@ -198,78 +227,62 @@ impl Supervisor {
                     pending.cancel();
                 }
             }
-            Action::Start => return Some(self.start()),
-            Action::Send(number) => self.group.forward(number),
-            Action::Terminate => self.group.terminate(),
-            Action::Kill => self.group.kill(),
-            Action::Suspend => return self.suspend(),
-            Action::ReportDraining => {
-                report("command exited; holding the lock until its background processes exit")
-            }
-            Action::ReportLossIgnored => {
-                report("command continues without the lock (--on-lost ignore)")
-            }
+            Action::Start(deadlines) => return self.start(deadlines),
+            Action::SetDeadlines(deadlines) => self.instruct(Instruction::Deadlines(deadlines)),
+            Action::Forward(signal) => self.instruct(Instruction::Forward(signal)),
+            Action::ReportLossIgnored => self
+                .reporter
+                .report("command continues without the lock (--on-lost ignore)"),
             Action::Release => self.release(),
             Action::Exit(_) => {}
         }
         None
     }
 
-    fn start(&mut self) -> Event {
-        let Some(lock) = &self.lock else {
-            return Event::NotStarted { code: exit::FAILED };
-        };
-        let Some((program, arguments)) = self.arguments.command.split_first() else {
-            return Event::NotStarted { code: exit::USAGE };
-        };
-        let name = program.display().to_string();
-        let keys = &self.arguments.keys;
+    fn instruct(&self, instruction: Instruction) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.send(instruction);
+        }
+    }
+
+    fn start(&mut self, deadlines: Deadlines) -> Option<Event> {
+        let lock = self.lock.as_ref()?;
+        if let Some(reason) = lock.lost_reason() {
+            return Some(self.lost_before_start(reason));
+        }
+        let Run {
+            keys,
+            command,
+            close,
+            ..
+        } = &self.arguments;
         let tokens: Vec<_> = keys
             .iter()
             .filter_map(|key| Some(lock.token_for(key.bytes())?.to_string()))
             .collect();
-        let mut command = Command::new(program);
-        command
-            .args(arguments)
-            .env("FAIRLOCK_KEY", keys[0].os_str())
-            .env("FAIRLOCK_TOKEN", &tokens[0])
-            .env("FAIRLOCK_TOKENS", tokens.join(" "))
-            .env("FAIRLOCK_OUTER_TOKENS", crate::connect::enclosing_tokens());
-        // Arm the watchdog before the command starts.
-        self.update_watchdog();
-        match self.group.spawn(command) {
-            Ok(()) => Event::Started,
+        let environment = [
+            ("FAIRLOCK_KEY", keys[0].os_str().into()),
+            ("FAIRLOCK_TOKEN", tokens[0].as_str().into()),
+            ("FAIRLOCK_TOKENS", tokens.join(" ").into()),
+            ("FAIRLOCK_OUTER_TOKENS", connect::enclosing_tokens().into()),
+        ];
+        let options = Options {
+            deadlines,
+            close: *close,
+        };
+        let reports = self.inbox.sender();
+        let report = move |report| reports.send(Message::Watchdog(report));
+        match Watchdog::start(command, &environment, options, report) {
+            Ok(watchdog) => {
+                self.watchdog = Some(watchdog);
+                None
+            }
             Err(error) => {
-                report(format_args!("cannot run {name}: {error}"));
-                Event::NotStarted {
-                    code: match error.kind() {
-                        io::ErrorKind::NotFound => exit::NOT_FOUND,
-                        _ => exit::NOT_EXECUTABLE,
-                    },
-                }
+                self.reporter
+                    .report(format_args!("cannot start the watchdog: {error}"));
+                Some(Event::NotStarted { code: exit::FAILED })
             }
         }
-    }
-
-    fn suspend(&mut self) -> Option<Event> {
-        self.group.suspend_supervisor();
-        // The command must not resume if the lease expired in the meantime.
-        let missed_deadline = self.missed_deadline();
-        if missed_deadline.is_none() {
-            self.group.forward(SIGCONT);
-        }
-        missed_deadline
-    }
-
-    /// Reports a loss if the watchdog's deadline has passed. The watchdog has then signalled the
-    /// command, even if the client still considers the lock held.
-    fn missed_deadline(&mut self) -> Option<Event> {
-        self.watchdog_deadline.take_if(|time| *time <= now())?;
-        if !self.group.is_started() {
-            return None;
-        }
-        self.report_loss("this process was paused for too long to renew the lease");
-        Some(Event::Lost(Lost::ExpiresAt(self.lease_expiry)))
     }
 
     fn release(&mut self) {
@@ -283,36 +296,17 @@ impl Supervisor {
         }
     }
 
-    /// Sends the current deadlines to the watchdog.
-    fn update_watchdog(&mut self) {
-        if self.arguments.on_lost == OnLost::Ignore {
-            return;
-        }
-        let Some(lock) = &self.lock else { return };
-        if let Some(kill_at) = self.state.kill_at() {
-            self.watchdog_deadline = None;
-            self.group.set_deadlines(None, kill_at);
-            return;
-        }
-        let expiry = now().plus(lock.remaining());
-        if expiry > self.lease_expiry || !self.group.is_started() {
-            self.lease_expiry = self.lease_expiry.max(expiry);
-            let (term, kill) = self.state.policy().deadlines(self.lease_expiry);
-            // The watchdog fires slightly after `run`, so the command receives only one SIGTERM.
-            let term = term.plus(self.arguments.acquire.lease / 64);
-            self.watchdog_deadline = Some(term);
-            self.group.set_deadlines(Some(term), kill);
-        }
-    }
-}
-
-fn released(result: Result<bool, Error>) -> Released {
-    match result {
-        Ok(true) => Released::Confirmed,
-        Ok(false) => Released::AlreadyLost,
-        Err(error) => {
-            report(format_args!("{error}"));
-            Released::Unconfirmed
+    fn released(&mut self, result: Result<bool, Error>) -> Released {
+        match result {
+            Ok(true) => Released::Confirmed,
+            Ok(false) => {
+                self.report_loss(describe(LostReason::Taken));
+                Released::AlreadyLost
+            }
+            Err(error) => {
+                self.reporter.report(error);
+                Released::Unconfirmed
+            }
         }
     }
 }

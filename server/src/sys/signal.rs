@@ -3,16 +3,18 @@
 
 use crate::exit::{self, Failure};
 pub(crate) use imp::*;
+use serde::{Deserialize, Serialize};
 use std::io;
 use std::task::{Context, Poll};
 
 /// A received signal.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Signal {
     pub(crate) number: i32,
-    /// The sender's pid, or zero if the kernel generated the signal.
-    #[cfg(unix)]
+    /// The sender's pid, or zero if it is unknown.
     pub(crate) sender: i32,
+    /// Whether the whole process group is known to have received it, as it does Ctrl+C.
+    pub(crate) sent_to_group: bool,
 }
 
 /// Polls for one kind of signal.
@@ -55,7 +57,7 @@ fn setup_error(error: io::Error) -> Failure {
 #[cfg(unix)]
 mod imp {
     use super::{Failure, Signal, Source, setup_error};
-    pub(crate) use libc::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGWINCH};
+    pub(crate) use libc::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
     use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
     use signal_hook::iterator::{SignalsInfo, exfiltrator::WithRawSiginfo};
     use std::os::unix::net::UnixStream;
@@ -77,9 +79,6 @@ mod imp {
 
     /// Passes the given signals to `deliver` on a background thread. Signals that are ignored, for
     /// example by `nohup`, stay ignored.
-    ///
-    /// That thread blocks all signals, as the client's threads do, so the kernel delivers them only
-    /// to the calling thread.
     pub(crate) fn subscribe(
         numbers: &[i32],
         deliver: impl Fn(Signal) + Send + 'static,
@@ -96,6 +95,7 @@ mod imp {
                     number: info.si_signo,
                     // SAFETY: the kernel initializes the whole structure.
                     sender: unsafe { info.si_pid() },
+                    sent_to_group: is_from_terminal(&info),
                 });
             }
         };
@@ -105,28 +105,33 @@ mod imp {
             .map_err(|errno| setup_error(errno.into()))
     }
 
-    /// Calls `spawn` with all signals blocked, so that a new thread or process inherits that mask.
-    pub(crate) fn with_all_blocked<T>(spawn: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    #[cfg(target_os = "linux")]
+    fn is_from_terminal(info: &libc::siginfo_t) -> bool {
+        use nix::unistd::{getpid, getsid};
+        // A hangup reaches only the session leader at first.
+        let is_hangup = info.si_signo == SIGHUP && getsid(None) == Ok(getpid());
+        info.si_code == libc::SI_KERNEL && !is_hangup
+    }
+
+    /// Other systems do not distinguish the terminal from `kill`.
+    #[cfg(not(target_os = "linux"))]
+    fn is_from_terminal(info: &libc::siginfo_t) -> bool {
+        matches!(info.si_signo, SIGINT | SIGQUIT)
+    }
+
+    /// Calls `spawn` with all signals blocked, so that a new thread inherits that mask.
+    fn with_all_blocked<T>(spawn: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let previous = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
         let result = spawn();
         previous.thread_set_mask()?;
         result
     }
 
-    /// Calls `body` with the signal's default action in place of its handler.
-    pub(crate) fn without_handler(number: i32, body: impl FnOnce()) {
-        let previous = action(number);
-        remove_handler(number);
-        body();
-        // SAFETY: this restores the previous action unchanged.
-        unsafe { libc::sigaction(number, &previous, ptr::null_mut()) };
-    }
-
-    /// Restores the default action, unless the signal is ignored. Async-signal-safe.
-    pub(crate) fn remove_handler(number: i32) {
-        if !is_ignored(number) {
-            set_default(number);
-        }
+    /// Terminates this process by SIGINT. After Ctrl+C, a shell takes an exit code, even 130, to
+    /// mean that the script should continue. Returns in PID 1, which ignores the signal.
+    pub(crate) fn reraise_interrupt() {
+        set_default(SIGINT);
+        let _ = nix::sys::signal::raise(NixSignal::SIGINT);
     }
 
     pub(crate) fn set_default(number: i32) {
@@ -159,10 +164,9 @@ mod imp {
     pub(crate) const SIGINT: i32 = 2;
     pub(crate) const SIGQUIT: i32 = 3;
     pub(crate) const SIGTERM: i32 = 15;
-    pub(crate) const SIGCHLD: i32 = 17;
-    pub(crate) const SIGCONT: i32 = 18;
-    pub(crate) const SIGTSTP: i32 = 20;
-    pub(crate) const SIGWINCH: i32 = 28;
+
+    /// Windows reports an interrupt with the exit code alone.
+    pub(crate) fn reraise_interrupt() {}
 
     macro_rules! source {
         ($stream:expr) => {{
@@ -195,7 +199,11 @@ mod imp {
         let mut signals = runtime.block_on(async { Signals::new(numbers) })?;
         let forward = move || loop {
             let number = runtime.block_on(signals.next());
-            deliver(Signal { number });
+            deliver(Signal {
+                number,
+                sender: 0,
+                sent_to_group: true,
+            });
         };
         thread::Builder::new().spawn(forward).map_err(setup_error)?;
         Ok(())

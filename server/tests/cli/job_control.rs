@@ -56,27 +56,71 @@ impl Shell {
 fn ctrl_c_reaches_command_once() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
-    shell.send("f run k -- sh -c 'trap \"echo hit; n=x\\$n\" INT; echo ready-now; while [ \"$n\" = \"\" ]; do sleep 0.01; done; sleep 0.3; echo count-$n; exit 7'; echo code-$?\n");
+    shell.send("f run k -- sh -c 'trap \"echo hit; n=x\\$n\" INT; echo ready-now; while [ \"$n\" = \"\" ]; do sleep 0.01; done; sleep 0.3; echo count-$n; exit 7'\n");
     shell.expect_line("ready-now");
     shell.send("\x03");
     shell.expect_line("hit");
     let count = shell.expect_line("count-");
     assert_eq!(count.trim_end(), "count-x");
-    shell.expect_line("code-7");
+    shell.send("echo code-$?\n");
+    shell.expect_line("code-130");
     shell.send("echo alive-$((2+2))\n");
     shell.expect_line("alive-4");
 }
 
 #[test]
-fn ctrl_c_cancels_wait() {
+fn ctrl_c_ends_calling_script() {
     let server = Server::start();
-    server.acquire("k");
+    server.acquire("held");
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    for arguments in [
+        "run held -- true",
+        "acquire held",
+        "run k -- sh -c \"echo ready-now; exec sleep 600\"",
+        // timeout(1) leaves the foreground, so the terminal does not signal it.
+        "run k -- timeout 600 sh -c \"echo ready-now; exec sleep 600\"",
+    ] {
+        let mut shell = Shell::start(&server);
+        shell.send(&format!("bash -c '{binary} {arguments}; echo next-step'\n"));
+        if arguments.contains("held") {
+            eventually("the request is queued", || {
+                server.state("held") == (true, 1)
+            });
+        } else {
+            shell.expect_line("ready-now");
+        }
+        shell.send("\x03");
+        shell.send("echo code-$?\n");
+        let line = shell.expect_any(&["next-step", "code-"]);
+        assert!(line.contains("code-130"), "{arguments}: {line}");
+        assert_eq!(server.state("held"), (true, 0));
+        assert_eq!(server.state("k"), (false, 0));
+    }
+}
+
+#[test]
+fn pipeline_keeps_terminal() {
+    let server = Server::start();
     let mut shell = Shell::start(&server);
-    shell.send("f run k -- echo it ran; echo code-$?\n");
-    eventually("the request is queued", || server.state("k") == (true, 1));
-    shell.send("\x03");
-    shell.expect_line("code-130");
-    assert_eq!(server.state("k"), (true, 0));
+    shell.send("f run k -- yes | sh -c 'read y; echo ask-me; read answer </dev/tty; echo answer-$answer'\n");
+    shell.expect_line("ask-me");
+    shell.send("here\n");
+    shell.expect_line("answer-here");
+}
+
+#[test]
+fn session_leader_forwards_hangup() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let line = format!("exec {binary} run --lease 600 k -- sh -c 'echo ready; exec sleep 600'");
+    let mut command = clean_command("script", ["-qec", &line, "/dev/null"]);
+    command
+        .stdin(Stdio::piped())
+        .env("FAIRLOCK_SERVERS", &server.address);
+    let mut terminal = Process::start(command);
+    assert_eq!(terminal.line().trim_end(), "ready");
+    drop(terminal);
+    eventually("the lock is released", || server.state("k") == (false, 0));
 }
 
 #[test]
@@ -85,13 +129,14 @@ fn long_wait_reports_holder() {
     server.acquire("two words");
     for command in ["run 'two words' -- true", "acquire 'two words'"] {
         let mut shell = Shell::start(&server);
-        shell.send(&format!("f {command}; echo code-$?\n"));
+        shell.send(&format!("f {command}\n"));
         let line = shell.expect_line("waiting for");
         assert!(
             line.contains("fairlock: waiting for lock 'two words', held by "),
             "{line}"
         );
         shell.send("\x03");
+        shell.send("echo code-$?\n");
         shell.expect_line("code-130");
     }
 }

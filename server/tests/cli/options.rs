@@ -84,6 +84,9 @@ fn accepts_flock_options() {
         ("run -n k -- true", 75),
         ("run -nE1 k -- true", 1),
         ("run -w 500ms -E 0 k -- false", 0),
+        ("run --nonblock --conflict-exit-code 4 k -- true", 4),
+        ("run --exclusive --timeout 0.1 k -- true", 75),
+        ("run -xo --nb k -- true", 75),
         ("acquire -w 0.5 -E 9 k", 9),
         ("acquire -n -E 0 k", 0),
     ] {

@@ -1,7 +1,8 @@
 //! `fairlock run`: environment, signals, release and exit codes. See `run_lost` for lock loss.
 
 use crate::support::{Process, Server, TempDir, clean_command, eventually, is_alive, outcome, pid};
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, getsid, kill_process, kill_process_group};
+use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 /// The arguments that run a shell script under lock `k`.
@@ -141,7 +142,6 @@ fn forwards_signals() {
         ("QUIT", Signal::QUIT),
         ("USR1", Signal::USR1),
         ("USR2", Signal::USR2),
-        ("WINCH", Signal::WINCH),
     ] {
         let text = format!(
             "trap 'echo got {name}; exit 9' {name}; echo ready; while :; do sleep 0.01; done"
@@ -160,7 +160,7 @@ fn forwards_signals() {
 }
 
 #[test]
-fn signals_reach_process_group() {
+fn signals_reach_descendants() {
     let server = Server::start();
     let text = "trap 'wait; echo outer; exit 4' TERM; sh -c 'trap \"echo inner; exit\" TERM; echo ready; while :; do sleep 0.01; done' & wait";
     let mut process = Process::start(server.fairlock(script(text)));
@@ -196,7 +196,7 @@ fn signal_cancels_wait() {
     let server = Server::start();
     let token = server.acquire("k");
     for (signal, code) in [
-        (Signal::INT, 130),
+        (Signal::INT, -2),
         (Signal::TERM, 143),
         (Signal::HUP, 129),
         (Signal::QUIT, 131),
@@ -226,7 +226,7 @@ fn background_process_delays_release() {
         format!("(while ! [ -e {gate} ]; do sleep 0.01; done) >/dev/null 2>&1 & echo $$; exit 5");
     let mut process = Process::start(server.fairlock(script(&text)));
     let leader = pid_of(&process.line());
-    eventually("the group leader exits", || !is_alive(leader));
+    eventually("the command exits", || !is_alive(leader));
     let note = process.wait_for_stderr("command exited");
     assert!(note.contains("holding the lock"), "{note}");
     assert_eq!(server.state("k"), (true, 0));
@@ -253,42 +253,113 @@ fn does_not_wait_for_new_session() {
 }
 
 #[test]
-fn sigkill_kills_process_group() {
+fn close_leaves_background_process_running() {
     let server = Server::start();
-    let text = "sh -c 'echo $$; while :; do sleep 0.01; done' & echo $$; wait";
-    let mut process = Process::start(server.fairlock(script(text)));
-    let members = [pid_of(&process.line()), pid_of(&process.line())];
-    assert!(members.iter().all(|member| is_alive(*member)));
-    process.signal(Signal::KILL);
-    assert_eq!(process.wait().code, -9);
-    eventually("the group exits", || {
-        !members.iter().any(|member| is_alive(*member))
+    let text = "sleep 600 >/dev/null 2>&1 & echo $!; exit 5";
+    let outcome = server.run(&["run", "--close", "k", "--", "sh", "-c", text]);
+    assert_eq!((outcome.code, outcome.err.as_str()), (5, ""));
+    assert_eq!(server.state("k"), (false, 0));
+    let service = pid_of(&outcome.out);
+    assert!(is_alive(service));
+    kill_process(service, Signal::KILL).expect("send signal");
+}
+
+/// Starts a job with an orphan and with a process in another process group. Returns `run`, the
+/// watchdog and the members, beginning with the command.
+fn start_tree(server: &Server) -> (Process, Pid, [Pid; 3]) {
+    let text = "echo $PPID; echo $$; (sleep 600 & echo $!); \
+                timeout 600 sh -c 'echo $$; exec sleep 600'; exit";
+    let mut command = server.fairlock(script(text));
+    command.process_group(0);
+    let mut process = Process::start(command);
+    let [watchdog, members @ ..] = [(); 4].map(|()| pid_of(&process.line()));
+    assert!(members.into_iter().all(is_alive));
+    // It leaves the group just after starting the command.
+    eventually("the watchdog has its own session", || {
+        getsid(Some(watchdog)) == Ok(watchdog)
     });
+    (process, watchdog, members)
 }
 
 #[test]
-fn survives_watchdog_exit() {
+fn sigterm_reaches_whole_job() {
     let server = Server::start();
-    let mut process = Process::start(server.fairlock(script("echo $$ $PPID; exec sleep 1000")));
-    let line = process.line();
-    let command = pid_of(line.split(' ').next().expect("two ids"));
-    let watchdog = children(process.pid())
-        .into_iter()
-        .find(|child| *child != command)
-        .expect("watchdog process");
-    rustix::process::kill_process(watchdog, Signal::KILL).expect("send signal");
-    eventually("the watchdog exits", || !is_alive(watchdog));
-    assert_eq!(server.state("k"), (true, 0));
-    assert!(is_alive(command));
-    process.signal(Signal::KILL);
+    let (process, _, members) = start_tree(&server);
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait().code, 143);
+    assert!(!members.into_iter().any(is_alive));
+}
+
+#[test]
+fn sigkill_kills_whole_job() {
+    let server = Server::start();
+    for kill in [kill_process, kill_process_group] {
+        let (process, watchdog, members) = start_tree(&server);
+        kill(process.pid(), Signal::KILL).expect("send signal");
+        eventually("the watchdog exits", || !is_alive(watchdog));
+        assert!(!members.into_iter().any(is_alive));
+        assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
+    }
+}
+
+#[test]
+fn killing_watchdog_kills_whole_job() {
+    let server = Server::start();
+    let (mut process, watchdog, members) = start_tree(&server);
+    kill_process(watchdog, Signal::KILL).expect("send signal");
+    assert_eq!(process.status().code(), Some(137));
+    assert!(!members.into_iter().any(is_alive));
+    assert_eq!(server.state("k"), (false, 0));
+}
+
+#[test]
+fn command_dies_with_run_and_watchdog() {
+    let server = Server::start();
+    let mut process =
+        Process::start(server.fairlock(script("echo $PPID; echo $$; exec sleep 600")));
+    let [watchdog, command] = [(); 2].map(|()| pid_of(&process.line()));
+    process.signal(Signal::STOP);
+    kill_process(watchdog, Signal::KILL).expect("send signal");
     eventually("the command exits", || !is_alive(command));
 }
 
-fn children(parent: Pid) -> Vec<Pid> {
-    let id = parent.as_raw_nonzero();
-    let list =
-        std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).expect("read procfs");
-    list.split_whitespace().map(pid_of).collect()
+#[test]
+fn signal_reaches_processes_that_are_being_forked() {
+    let server = Server::start();
+    let text = "for i in $(seq 300); do sleep 600 & [ $i = 20 ] && echo ready; done; wait";
+    let mut process = Process::start(server.fairlock(script(text)));
+    assert_eq!(process.line(), "ready");
+    process.signal(Signal::TERM);
+    // A process that missed the signal would keep `run` waiting.
+    assert_eq!(process.wait().code, 143);
+}
+
+#[test]
+fn command_cannot_leave_job() {
+    let server = Server::start();
+    let text = "sleep 600 & echo $!; wait";
+    let mut process =
+        Process::start(server.fairlock(["run", "k", "--", "setsid", "sh", "-c", text]));
+    let child = pid_of(&process.line());
+    process.signal(Signal::TERM);
+    assert_eq!(process.status().code(), Some(143));
+    assert!(!is_alive(child));
+}
+
+#[test]
+fn nested_run_forwards_signal_once() {
+    let server = Server::start();
+    let text = "trap 'n=x$n' TERM; echo $PPID; until [ $n ]; do :; done; sleep 0.5; echo $n";
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let mut command = server.fairlock(["run", "outer", "--", binary]);
+    command.args(script(text));
+    let mut process = Process::start(command);
+    let watchdog = pid_of(&process.line());
+    eventually("the watchdog has its own session", || {
+        getsid(Some(watchdog)) == Ok(watchdog)
+    });
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait().out, "x\n");
 }
 
 #[test]

@@ -2,7 +2,11 @@
 //! itself is paused.
 
 use crate::support::{Process, Server, TempDir, eventually, is_alive, pid};
-use rustix::process::Signal;
+use rustix::process::{Signal, getsid, kill_process, kill_process_group};
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::time::{Duration, Instant};
 
 // Both scripts print their pid first.
@@ -14,6 +18,7 @@ const IGNORES_SIGTERM: &str = "trap '' TERM; echo $$; while :; do sleep 0.01; do
 fn start(server: &Server, options: &[&str], script: &str) -> (Process, rustix::process::Pid) {
     let mut command = server.fairlock(["run"]);
     command.args(options).args(["k", "--", "sh", "-c", script]);
+    command.process_group(0);
     let mut process = Process::start(command);
     let leader = pid(process.line().parse().expect("pid"));
     (process, leader)
@@ -149,7 +154,7 @@ fn wait_on_paused_server_is_bounded() {
     server.signal(Signal::CONT);
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
-        (130, ""),
+        (-2, ""),
         "{outcome:?}"
     );
     assert!(
@@ -180,6 +185,66 @@ fn watchdog_covers_paused_run() {
 }
 
 #[test]
+fn watchdog_covers_paused_process_group() {
+    let server = Server::start();
+    // timeout(1) moves to another process group, which keeps running.
+    let script = format!(
+        "timeout 600 sh -c \"{}\" & echo $PPID; wait",
+        IGNORES_SIGTERM.replace("$$", "\\$\\$")
+    );
+    let (mut process, first) = start(&server, &["--lease", "2"], &script);
+    let pids = [first, pid(process.line().parse().expect("pid"))];
+    eventually("the watchdog has its own session", || {
+        pids.iter().any(|pid| getsid(Some(*pid)) == Ok(*pid))
+    });
+    kill_process_group(process.pid(), Signal::STOP).expect("send signal");
+    eventually("the job and the watchdog exit", || {
+        !pids.into_iter().any(is_alive)
+    });
+    process.signal(Signal::CONT);
+    assert_eq!(process.wait().code, 74);
+}
+
+#[test]
+fn paused_watchdog_is_resumed() {
+    let server = Server::start();
+    let (process, watchdog) = start(&server, &["--lease", "3"], "echo $PPID; exec sleep 600");
+    kill_process(watchdog, Signal::STOP).expect("send signal");
+    assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
+    assert_eq!(process.wait().code, 74);
+}
+
+#[test]
+fn loss_stops_background_process_despite_close() {
+    let server = Server::start();
+    let script = "(trap '' TERM; exec sh -c 'echo $$; exec sleep 600') & wait";
+    let (mut process, child) = start(&server, &["--lease", "3", "--close"], script);
+    assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
+    assert_eq!(process.status().code(), Some(74));
+    assert!(!is_alive(child));
+}
+
+#[test]
+fn blocked_stderr_does_not_delay_sigterm() {
+    let server = Server::start();
+    let (mut stderr, _unread) = UnixStream::pair().expect("socket pair");
+    stderr.set_nonblocking(true).expect("set mode");
+    while stderr.write(&[0; 1024]).is_ok() {}
+    stderr.set_nonblocking(false).expect("set mode");
+    // `run` prints a notice about the background process before a renewal detects the loss.
+    let script = format!("({HANDLES_SIGTERM}) 2>/dev/null &");
+    let mut command = server.fairlock(["run", "--lease", "9", "k", "--", "sh", "-c", &script]);
+    command.stderr(OwnedFd::from(stderr));
+    let mut process = Process::start(command);
+    process.line();
+    assert_eq!(server.run(&["release", "--force", "k"]).code, 0);
+    let released = Instant::now();
+    assert_eq!(process.line(), "terminated");
+    // Without help from `run`, the watchdog would act after 7/8 of the lease.
+    assert!(released.elapsed() < Duration::from_secs(7));
+}
+
+#[test]
 fn survives_short_pause() {
     let dir = TempDir::new("moment");
     let gate = dir.file("gate");
@@ -199,7 +264,7 @@ fn survives_short_pause() {
 fn stopped_command_receives_sigterm() {
     let server = Server::start();
     let (process, leader) = start(&server, &["--lease", "3"], HANDLES_SIGTERM);
-    rustix::process::kill_process(leader, Signal::STOP).expect("send signal");
+    kill_process(leader, Signal::STOP).expect("send signal");
     assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
     let outcome = process.wait();
     assert_eq!(

@@ -22,20 +22,39 @@ fn actions(state: &mut StateMachine, events: &[Event]) -> Vec<Action> {
     each.collect()
 }
 
+fn signal(number: i32) -> Signal {
+    Signal {
+        number,
+        sender: 0,
+        sent_to_group: false,
+    }
+}
+
+fn deadlines(term: Time, kill: Time) -> Option<Action> {
+    Some(Action::SetDeadlines(Deadlines { term, kill }))
+}
+
+const GRANTED: Event = Event::Granted {
+    expiry: Time(100_000_000),
+};
+
 fn running() -> StateMachine {
     let mut state = StateMachine::new(policy());
+    let (term, kill) = (Time(98_250_000), seconds(99));
     assert_eq!(
-        actions(&mut state, &[Event::Granted, Event::Started]),
-        [Action::Start]
+        actions(&mut state, &[GRANTED]),
+        [Action::Start(Deadlines { term, kill })]
     );
     state
 }
 
 #[test]
-fn releases_once_group_is_empty() {
+fn releases_once_job_has_ended() {
     let mut state = running();
-    assert_eq!(actions(&mut state, &[Event::Exited(Exited::Exit(3))]), []);
-    assert_eq!(actions(&mut state, &[Event::GroupEmpty]), [Action::Release]);
+    assert_eq!(
+        actions(&mut state, &[Event::Finished { code: 3 }]),
+        [Action::Release]
+    );
     assert_eq!(
         actions(&mut state, &[Event::Released(Released::Confirmed)]),
         [Action::Exit(3)]
@@ -43,24 +62,10 @@ fn releases_once_group_is_empty() {
 }
 
 #[test]
-fn signal_exit_adds_128() {
-    let mut state = running();
-    let events = [
-        Event::Exited(Exited::Signal(SIGTERM)),
-        Event::GroupEmpty,
-        Event::Released(Released::Confirmed),
-    ];
-    assert_eq!(
-        actions(&mut state, &events),
-        [Action::Release, Action::Exit(143)]
-    );
-}
-
-#[test]
 fn signal_cancels_wait_and_releases_late_grant() {
     let mut state = StateMachine::new(policy());
     assert_eq!(
-        actions(&mut state, &[Event::Signal(SIGINT)]),
+        actions(&mut state, &[Event::Signal(signal(SIGINT))]),
         [Action::Cancel]
     );
     assert_eq!(
@@ -70,8 +75,8 @@ fn signal_cancels_wait_and_releases_late_grant() {
 
     let mut state = StateMachine::new(policy());
     let events = [
-        Event::Signal(SIGTERM),
-        Event::Granted,
+        Event::Signal(signal(SIGTERM)),
+        GRANTED,
         Event::Released(Released::Confirmed),
     ];
     assert_eq!(
@@ -84,35 +89,11 @@ fn signal_cancels_wait_and_releases_late_grant() {
 fn second_signal_exits_immediately() {
     let mut state = StateMachine::new(policy());
     assert_eq!(
-        actions(&mut state, &[Event::Signal(SIGINT), Event::Signal(SIGINT)]),
+        actions(
+            &mut state,
+            &[Event::Signal(signal(SIGINT)), Event::Signal(signal(SIGINT))]
+        ),
         [Action::Cancel, Action::Exit(130)]
-    );
-}
-
-#[test]
-fn wait_survives_resize_and_suspend() {
-    let mut state = StateMachine::new(policy());
-    let events = [SIGWINCH, SIGTSTP, SIGCONT].map(Event::Signal);
-    assert_eq!(actions(&mut state, &events), [Action::Suspend]);
-    assert_eq!(actions(&mut state, &[Event::Granted]), [Action::Start]);
-}
-
-#[test]
-fn forwards_signals_until_group_is_empty() {
-    let mut state = running();
-    assert_eq!(
-        actions(
-            &mut state,
-            &[Event::Signal(SIGTERM), Event::Signal(SIGTSTP)]
-        ),
-        [Action::Send(SIGTERM), Action::Send(SIGTSTP)]
-    );
-    assert_eq!(
-        actions(
-            &mut state,
-            &[Event::Exited(Exited::Exit(0)), Event::Signal(SIGWINCH)]
-        ),
-        [Action::Send(SIGWINCH)]
     );
 }
 
@@ -137,20 +118,31 @@ fn applies_custom_exit_codes() {
 }
 
 #[test]
-fn kills_group_before_expiry() {
+fn renewal_postpones_deadlines() {
     let mut state = running();
-    let end = seconds(100);
+    let held = Event::Held {
+        expiry: seconds(105),
+    };
     assert_eq!(
-        state.handle(seconds(98), Event::Lost(Lost::ExpiresAt(end))),
-        [Action::Terminate]
+        state.handle(seconds(89), held),
+        deadlines(Time(103_250_000), seconds(104))
     );
-    assert_eq!(state.wake_at(), Some(seconds(99)));
-    assert_eq!(state.handle(Time(98_999_999), Event::Tick), []);
-    assert_eq!(state.handle(seconds(99), Event::Tick), [Action::Kill]);
+}
+
+#[test]
+fn kills_job_before_expiry() {
+    let mut state = running();
+    assert_eq!(
+        state.handle(seconds(97), Event::Lost(Lost::Expiring)),
+        deadlines(seconds(97), seconds(99))
+    );
     let events = [
-        Event::Exited(Exited::Signal(9)),
-        Event::GroupEmpty,
-        Event::Released(Released::AlreadyLost),
+        Event::Held {
+            expiry: seconds(200),
+        },
+        Event::Lost(Lost::Taken),
+        Event::Finished { code: 137 },
+        Event::Released(Released::Confirmed),
     ];
     assert_eq!(
         actions(&mut state, &events),
@@ -159,41 +151,28 @@ fn kills_group_before_expiry() {
 }
 
 #[test]
-fn deadlines_are_fractions_of_lease() {
-    assert_eq!(policy().deadlines(seconds(100)), (seconds(98), seconds(99)));
-}
-
-#[test]
-fn kills_immediately_after_expiry() {
-    let mut state = running();
-    assert_eq!(
-        state.handle(seconds(200), Event::Lost(Lost::ExpiresAt(seconds(100)))),
-        [Action::Kill]
-    );
-}
-
-#[test]
 fn forced_release_has_short_grace() {
-    let mut state = running();
+    let taken = Event::Lost(Lost::Taken);
     assert_eq!(
-        state.handle(seconds(10), Event::Lost(Lost::Taken)),
-        [Action::Terminate]
+        running().handle(seconds(90), taken),
+        deadlines(seconds(90), seconds(91))
     );
-    assert_eq!(state.wake_at(), Some(seconds(11)));
+    let late = Time(98_500_000);
+    assert_eq!(running().handle(late, taken), deadlines(late, seconds(99)));
     let mut long = StateMachine::new(Policy {
         lease: Duration::from_secs(86_400),
         ..policy()
     });
-    actions(&mut long, &[Event::Granted, Event::Started]);
-    long.handle(seconds(10), Event::Lost(Lost::Taken));
-    assert_eq!(long.wake_at(), Some(seconds(15)));
-}
-
-#[test]
-fn handles_loss_once() {
-    let mut state = running();
-    let lost = Event::Lost(Lost::Taken);
-    assert_eq!(actions(&mut state, &[lost, lost]), [Action::Terminate]);
+    actions(
+        &mut long,
+        &[Event::Granted {
+            expiry: seconds(86_400),
+        }],
+    );
+    assert_eq!(
+        long.handle(seconds(10), taken),
+        deadlines(seconds(10), seconds(15))
+    );
 }
 
 #[test]
@@ -202,22 +181,15 @@ fn ignored_loss_keeps_exit_code() {
         stop_on_lost: false,
         ..policy()
     });
+    actions(&mut state, &[GRANTED]);
     let events = [
-        Event::Granted,
-        Event::Started,
         Event::Lost(Lost::Taken),
-        Event::Exited(Exited::Exit(0)),
-        Event::GroupEmpty,
+        Event::Finished { code: 0 },
         Event::Released(Released::AlreadyLost),
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [
-            Action::Start,
-            Action::ReportLossIgnored,
-            Action::Release,
-            Action::Exit(0)
-        ]
+        [Action::ReportLossIgnored, Action::Release, Action::Exit(0)]
     );
 }
 
@@ -225,8 +197,7 @@ fn ignored_loss_keeps_exit_code() {
 fn stale_release_counts_as_loss() {
     let mut state = running();
     let events = [
-        Event::Exited(Exited::Exit(0)),
-        Event::GroupEmpty,
+        Event::Finished { code: 0 },
         Event::Released(Released::AlreadyLost),
     ];
     assert_eq!(
@@ -239,8 +210,7 @@ fn stale_release_counts_as_loss() {
 fn ignores_loss_during_release() {
     let mut state = running();
     let events = [
-        Event::Exited(Exited::Exit(0)),
-        Event::GroupEmpty,
+        Event::Finished { code: 0 },
         Event::Lost(Lost::Taken),
         Event::Released(Released::Unconfirmed),
     ];
@@ -254,8 +224,7 @@ fn ignores_loss_during_release() {
 fn unconfirmed_release_keeps_exit_code() {
     let mut state = running();
     let events = [
-        Event::Exited(Exited::Exit(5)),
-        Event::GroupEmpty,
+        Event::Finished { code: 5 },
         Event::Released(Released::Unconfirmed),
     ];
     assert_eq!(
@@ -265,20 +234,9 @@ fn unconfirmed_release_keeps_exit_code() {
 }
 
 #[test]
-fn loss_during_spawn_terminates_command() {
-    let mut state = StateMachine::new(policy());
-    let events = [Event::Granted, Event::Lost(Lost::Taken), Event::Started];
-    assert_eq!(
-        actions(&mut state, &events),
-        [Action::Start, Action::Terminate]
-    );
-}
-
-#[test]
 fn spawn_failure_releases_lock() {
-    let mut state = StateMachine::new(policy());
+    let mut state = running();
     let events = [
-        Event::Granted,
         Event::NotStarted {
             code: exit::NOT_FOUND,
         },
@@ -286,28 +244,6 @@ fn spawn_failure_releases_lock() {
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [Action::Start, Action::Release, Action::Exit(127)]
+        [Action::Release, Action::Exit(127)]
     );
-}
-
-#[test]
-fn reports_slow_drain() {
-    let mut state = running();
-    assert_eq!(state.handle(seconds(5), Event::Exited(Exited::Exit(0))), []);
-    assert_eq!(state.wake_at(), Some(seconds(6)));
-    assert_eq!(
-        state.handle(seconds(6), Event::Tick),
-        [Action::ReportDraining]
-    );
-    assert_eq!(state.wake_at(), None);
-    assert_eq!(
-        state.handle(seconds(60), Event::GroupEmpty),
-        [Action::Release]
-    );
-}
-
-#[test]
-fn stopped_command_suspends_run() {
-    let mut state = running();
-    assert_eq!(actions(&mut state, &[Event::Stopped]), [Action::Suspend]);
 }

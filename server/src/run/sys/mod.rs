@@ -1,4 +1,5 @@
-//! [`Group`] controls the command and its descendants. Its methods are documented for Unix.
+//! [`Job`] controls the command and its descendants, and [`Watchdog`] starts the
+//! [watchdog](super::watchdog) that owns it. Their methods are documented for Unix.
 
 #![allow(unsafe_code)]
 
@@ -8,8 +9,8 @@ mod unix;
 mod windows;
 
 #[cfg(unix)]
-pub(super) use unix::Group;
+pub(crate) use unix::watchdog_main;
 #[cfg(unix)]
-pub(crate) use unix::watchdog::watch;
+pub(super) use unix::{FORWARDED_SIGNALS, Watchdog, job::Job};
 #[cfg(windows)]
-pub(super) use windows::Group;
+pub(super) use windows::{FORWARDED_SIGNALS, Job, Watchdog};

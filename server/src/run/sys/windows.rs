@@ -1,16 +1,15 @@
 //! Runs the command in a job object, which Windows terminates when `run` exits for any reason.
 
-use crate::exit::{self, Failure, report};
-use crate::run::state::{Event, Exited, Time};
-use crate::run::{MAX_POLL_TIMEOUT, io_failure, now};
-use crate::sys::signal::{self, SIGCHLD, SIGINT, SIGTERM, Signal};
-use crate::sys::win32_result;
+use crate::exit;
+use crate::run::watchdog::{Instruction, Options, Report, watch};
+use crate::sys::signal::{SIGINT, SIGTERM, Signal};
+use std::ffi::OsString;
 use std::os::windows::io::AsRawHandle;
 use std::os::windows::process::CommandExt;
 use std::process::{Child, Command};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::{io, thread};
-use win32job::{ExtendedLimitInfo, Job};
+use win32job::ExtendedLimitInfo;
 use windows_sys::Win32::Foundation::{HANDLE, NTSTATUS, STATUS_CONTROL_C_EXIT};
 use windows_sys::Win32::System::JobObjects::TerminateJobObject;
 use windows_sys::Win32::System::Threading::CREATE_SUSPENDED;
@@ -21,75 +20,88 @@ unsafe extern "system" {
     fn NtResumeProcess(process: HANDLE) -> NTSTATUS;
 }
 
-pub(crate) struct Group {
-    job: Arc<Job>,
-    started: bool,
-    /// Passes the command to the thread that waits for it.
-    reaper: mpsc::SyncSender<Child>,
-    status: Arc<OnceLock<Exited>>,
-    watchdog: mpsc::SyncSender<Time>,
+pub(crate) const FORWARDED_SIGNALS: [i32; 2] = [SIGINT, SIGTERM];
+
+pub(crate) struct Watchdog(mpsc::SyncSender<Instruction>);
+
+impl Watchdog {
+    pub(in crate::run) fn start(
+        arguments: &[OsString],
+        environment: &[(&str, OsString)],
+        options: Options,
+        report: impl Fn(Report) + Send + 'static,
+    ) -> io::Result<Watchdog> {
+        let mut command = Command::new(&arguments[0]);
+        command
+            .args(&arguments[1..])
+            .envs(environment.iter().cloned());
+        let (sender, instructions) = mpsc::sync_channel(1);
+        let exits = sender.clone();
+        thread::Builder::new().spawn(move || {
+            let end = watch(
+                options,
+                || Job::spawn(command, exits),
+                &instructions,
+                &report,
+            );
+            report(Report::Ended(end));
+        })?;
+        Ok(Watchdog(sender))
+    }
+
+    pub(in crate::run) fn send(&self, instruction: Instruction) {
+        let _ = self.0.send(instruction);
+    }
 }
 
-impl Group {
-    pub(crate) fn new(deliver: impl Fn(Signal) + Clone + Send + 'static) -> Result<Group, Failure> {
-        signal::subscribe(&[SIGINT, SIGTERM], deliver.clone())?;
+pub(crate) struct Job {
+    object: win32job::Job,
+    id: u32,
+    exit_code: Arc<OnceLock<u8>>,
+}
+
+impl Job {
+    fn spawn(mut command: Command, exits: mpsc::SyncSender<Instruction>) -> io::Result<Job> {
         let mut limits = ExtendedLimitInfo::new();
         // A process may leave the job explicitly, as with `setsid` on Unix.
         limits.limit_kill_on_job_close().limit_breakaway_ok();
-        let job = Job::create_with_limit_info(&limits)
-            .map_err(|error| io_failure("create a job object", &error.into()))?;
-        let (reaper, children) = mpsc::sync_channel(1);
-        let (watchdog, deadlines) = mpsc::sync_channel(1);
-        let group = Group {
-            job: Arc::new(job),
-            started: false,
-            reaper,
-            status: Arc::default(),
-            watchdog,
-        };
-        let (job, status) = (group.job.clone(), group.status.clone());
-        thread::spawn(move || watch(&job, &deadlines));
-        thread::spawn(move || {
-            if let Ok(child) = children.recv() {
-                let _ = status.set(wait(child));
-                deliver(Signal { number: SIGCHLD });
-            }
-        });
-        Ok(group)
-    }
-
-    pub(crate) fn spawn(&mut self, mut command: Command) -> io::Result<()> {
+        let object = win32job::Job::create_with_limit_info(&limits)?;
         // Suspended, so that it cannot start a process before it is in the job.
         let mut child = command.creation_flags(CREATE_SUSPENDED).spawn()?;
-        if let Err(error) = self.assign_and_resume(&child) {
+        if let Err(error) = assign_and_resume(&object, &child) {
             let _ = child.kill();
             return Err(error);
         }
-        self.started = true;
-        let _ = self.reaper.send(child);
-        Ok(())
+        let job = Job {
+            object,
+            id: child.id(),
+            exit_code: Arc::default(),
+        };
+        let exit_code = job.exit_code.clone();
+        thread::Builder::new().spawn(move || {
+            let _ = exit_code.set(wait(child));
+            let _ = exits.send(Instruction::Poll);
+        })?;
+        Ok(job)
     }
 
-    pub(crate) fn is_started(&self) -> bool {
-        self.started
+    pub(crate) fn id(&self) -> u32 {
+        self.id
+    }
+
+    pub(crate) fn exit_code(&mut self) -> Option<u8> {
+        self.exit_code.get().copied()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         // The query fails if the list is too long.
-        self.job
+        self.object
             .query_process_id_list()
             .is_ok_and(|ids| ids.is_empty())
     }
 
-    pub(crate) fn handle_signal(&mut self, signal: Signal) -> Vec<Event> {
-        match signal.number {
-            SIGCHLD => Vec::from_iter(self.status.get().copied().map(Event::Exited)),
-            number => vec![Event::Signal(number)],
-        }
-    }
-
     /// The command shares the console, so it has already received the event.
-    pub(crate) fn forward(&self, _: i32) {}
+    pub(crate) fn forward(&self, _: Signal) {}
 
     /// Windows has no general way to ask a process to exit.
     pub(crate) fn terminate(&self) {
@@ -97,59 +109,33 @@ impl Group {
     }
 
     pub(crate) fn kill(&self) {
-        if let Err(error) = kill(&self.job) {
-            report(format_args!("cannot terminate the command: {error}"));
-        }
+        // SAFETY: `self.object` keeps the handle open.
+        unsafe { TerminateJobObject(self.object.handle() as HANDLE, exit::LOST.into()) };
     }
 
-    /// Windows has no job control.
-    pub(crate) fn suspend_supervisor(&self) {}
-
-    pub(crate) fn set_deadlines(&self, _term: Option<Time>, kill: Time) {
-        let _ = self.watchdog.send(kill);
-    }
-
-    pub(crate) fn finish(self) {}
-
-    fn assign_and_resume(&self, child: &Child) -> io::Result<()> {
-        self.job.assign_process(child.as_raw_handle() as isize)?;
-        // SAFETY: `child` keeps the handle open.
-        match unsafe { NtResumeProcess(child.as_raw_handle()) } {
-            0.. => Ok(()),
-            status => Err(io::Error::other(format!(
-                "resuming failed with status {status:#x}"
-            ))),
-        }
+    pub(crate) fn detach(self) {
+        let mut limits = ExtendedLimitInfo::new();
+        limits.limit_breakaway_ok();
+        let _ = self.object.set_extended_limit_info(&limits);
     }
 }
 
-/// Enforces the deadline even if the main thread is blocked, as it is when it prints to a console in
-/// which text is selected.
-fn watch(job: &Job, deadlines: &mpsc::Receiver<Time>) {
-    let mut deadline = None;
-    loop {
-        let timeout = deadline.map_or(MAX_POLL_TIMEOUT, |time| now().until(time));
-        match deadlines.recv_timeout(timeout.min(MAX_POLL_TIMEOUT)) {
-            Ok(time) => deadline = Some(time),
-            Err(mpsc::RecvTimeoutError::Timeout) => {}
-            Err(mpsc::RecvTimeoutError::Disconnected) => return,
-        }
-        if deadline.take_if(|time| *time <= now()).is_some() {
-            let _ = kill(job);
-        }
+fn assign_and_resume(object: &win32job::Job, child: &Child) -> io::Result<()> {
+    object.assign_process(child.as_raw_handle() as isize)?;
+    // SAFETY: `child` keeps the handle open.
+    match unsafe { NtResumeProcess(child.as_raw_handle()) } {
+        0.. => Ok(()),
+        status => Err(io::Error::other(format!(
+            "resuming failed with status {status:#x}"
+        ))),
     }
 }
 
-fn kill(job: &Job) -> io::Result<()> {
-    // SAFETY: `job` keeps the handle open.
-    win32_result(unsafe { TerminateJobObject(job.handle() as HANDLE, exit::LOST.into()) })
-}
-
-fn wait(mut child: Child) -> Exited {
+fn wait(mut child: Child) -> u8 {
     match child.wait().ok().and_then(|status| status.code()) {
-        Some(STATUS_CONTROL_C_EXIT) => Exited::Signal(SIGINT),
+        Some(STATUS_CONTROL_C_EXIT) => exit::signal_code(SIGINT),
         // Truncating could turn a failure into zero.
-        Some(code) => Exited::Exit(u8::try_from(code).unwrap_or(u8::MAX)),
-        None => Exited::Exit(exit::FAILED),
+        Some(code) => u8::try_from(code).unwrap_or(u8::MAX),
+        None => exit::FAILED,
     }
 }

@@ -1,183 +1,141 @@
-//! Runs the command in its own process group, so that signals reach its descendants.
+//! The watchdog process, which exchanges lines of JSON with `run` over a socket.
 //!
-//! - [`process`] spawns and reaps the group.
-//! - [`terminal`] puts it in the foreground. When it stops, `run` stops too, so that the shell's
-//!   job control works. The lease is checked before the command resumes.
-//! - [`watchdog`] kills it if `run` dies, or is paused until the lease is about to expire.
+//! ```text
+//! run                the caller's process group
+//! `- watchdog        its own session
+//!    `- command      the caller's process group
+//! ```
+//!
+//! The terminal and the shell treat the command as they would without `run`. Signals that stop or
+//! kill the caller's group miss the watchdog. If either `run` or the watchdog dies, the other one
+//! kills the job.
 
-mod process;
-mod terminal;
-pub(super) mod watchdog;
+pub(super) mod job;
+mod processes;
 
-use crate::exit::{Failure, report};
-use crate::run::io_failure;
-use crate::run::state::{Event, Time};
-use crate::sys::signal::{
-    self, SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGWINCH,
-};
-use libc::{SIGTTIN, SIGTTOU, SIGUSR1, SIGUSR2};
-use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
-use process::Change;
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process_group};
-use std::io;
+use crate::exit;
+use crate::run::state::{Deadlines, Time};
+use crate::run::watchdog::{End, Instruction, Options, Report, watch};
+use crate::sys::signal;
+use job::Job;
+use libc::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
+use nix::unistd::Pid;
+use rustix::io::{FdFlags, fcntl_setfd};
+use serde::{Serialize, de::DeserializeOwned};
+use std::ffi::OsString;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
-use terminal::Terminal;
-use watchdog::{Instruction, Watchdog};
+use std::sync::mpsc;
+use std::thread;
 
-/// The forwarded signals, and SIGCHLD.
-const SIGNALS: [i32; 10] = [
-    SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGWINCH, SIGTSTP, SIGCONT, SIGCHLD,
-];
+pub(crate) const FORWARDED_SIGNALS: [i32; 6] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2];
 
-pub(crate) struct Group {
-    /// The command's pid and process group id.
-    id: Option<Pid>,
-    watchdog: Watchdog,
-    terminal: Option<Terminal>,
-    /// The signal mask inherited at startup.
-    blocked: SigSet,
+/// The first argument of the watchdog process. The socket's descriptor and the command follow.
+const SUBCOMMAND: &str = "run-watchdog";
+
+pub(crate) struct Watchdog {
+    socket: UnixStream,
+    pid: Pid,
 }
 
-impl Group {
-    /// Starts the watchdog. The signals passed to `deliver` must reach [`Group::handle_signal`].
-    pub(crate) fn new(deliver: impl Fn(signal::Signal) + Send + 'static) -> Result<Group, Failure> {
-        // These would stop `run` while it is in the background.
-        let blocked = (NixSignal::SIGTTIN | NixSignal::SIGTTOU)
-            .thread_swap_mask(SigmaskHow::SIG_BLOCK)
-            .map_err(|errno| io_failure("block signals", &errno.into()))?;
-        // If the parent left SIGCHLD ignored, the kernel would discard the command's exit status.
+impl Watchdog {
+    /// Starts the watchdog, which starts `command`. Calls `report` on a background thread.
+    pub(in crate::run) fn start(
+        command: &[OsString],
+        environment: &[(&str, OsString)],
+        options: Options,
+        report: impl Fn(Report) + Send + 'static,
+    ) -> io::Result<Watchdog> {
+        // If the parent left SIGCHLD ignored, the kernel would discard exit statuses.
         signal::set_default(SIGCHLD);
-        signal::subscribe(&SIGNALS, deliver)?;
-        let watchdog = signal::with_all_blocked(Watchdog::start)
-            .map_err(|error| io_failure("start the watchdog", &error))?;
-        Ok(Group {
-            id: None,
-            watchdog,
-            terminal: Terminal::open(),
-            blocked,
-        })
-    }
-
-    pub(crate) fn spawn(&mut self, command: Command) -> io::Result<()> {
-        let terminal = self.terminal.as_ref().filter(|terminal| terminal.is_ours());
-        let options = process::SpawnOptions {
-            terminal: terminal.and_then(|terminal| terminal.try_clone().ok()),
-            watchdog: self.watchdog.pipe().ok(),
-            blocked: self.blocked,
+        processes::adopt_orphans()?;
+        let (socket, inherited) = UnixStream::pair()?;
+        send(&socket, &options)?;
+        let mut reports = BufReader::new(socket.try_clone()?);
+        fcntl_setfd(&inherited, FdFlags::empty())?;
+        let program = if cfg!(target_os = "linux") {
+            // This works even if an upgrade has replaced the executable.
+            "/proc/self/exe".into()
+        } else {
+            std::env::current_exe()?
         };
-        self.id = Some(process::spawn(command, options)?);
-        Ok(())
-    }
-
-    pub(crate) fn is_started(&self) -> bool {
-        self.id.is_some()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.id.is_none_or(process::is_empty)
-    }
-
-    /// Converts a signal that `run` received into events.
-    pub(crate) fn handle_signal(&mut self, signal: signal::Signal) -> Vec<Event> {
-        match signal.number {
-            SIGCHLD => self.reap_children(),
-            // Do not send the command's own signals back to it.
-            _ if self.contains(signal.sender) => Vec::new(),
-            number => vec![Event::Signal(number)],
-        }
-    }
-
-    pub(crate) fn forward(&self, number: i32) {
-        match Signal::from_named_raw(number) {
-            Some(Signal::CONT) => self.resume(),
-            Some(signal) => self.send(signal),
-            None => {}
-        }
-    }
-
-    /// Asks the group to exit.
-    pub(crate) fn terminate(&self) {
-        self.send(Signal::TERM);
-        // A stopped process cannot handle SIGTERM.
-        self.send(Signal::CONT);
-    }
-
-    pub(crate) fn kill(&self) {
-        self.send(Signal::KILL);
-    }
-
-    /// Stops the process group of `run` and returns when it is continued. Returns immediately in an
-    /// orphaned process group, where the kernel discards SIGTSTP.
-    pub(crate) fn suspend_supervisor(&self) {
-        self.reclaim_terminal();
-        signal::without_handler(SIGTSTP, || {
-            // No other thread accepts signals, so the process stops before this call returns.
-            let _ = kill_process_group(getpgrp(), Signal::TSTP);
-        });
-        self.yield_terminal();
-    }
-
-    /// Sets when the watchdog terminates and kills the group, replacing earlier deadlines.
-    pub(crate) fn set_deadlines(&self, term: Option<Time>, kill: Time) {
-        let kill = Some(kill);
-        self.watchdog.send(Instruction::Deadlines { term, kill });
-    }
-
-    /// Cleans up once the group is empty.
-    pub(crate) fn finish(self) {
-        self.reclaim_terminal();
-        self.watchdog.stop();
-    }
-
-    fn resume(&self) {
-        self.yield_terminal();
-        self.send(Signal::CONT);
-    }
-
-    fn contains(&self, pid: i32) -> bool {
-        let ids = Pid::from_raw(pid.max(0)).zip(self.id);
-        ids.is_some_and(|(pid, group)| getpgid(Some(pid)) == Ok(group))
-    }
-
-    fn reap_children(&self) -> Vec<Event> {
-        let mut events = Vec::new();
-        while let Some((pid, change)) = process::next_change() {
-            let has_terminal = || {
-                self.terminal
-                    .as_ref()
-                    .is_some_and(|tty| tty.is_foreground(pid))
-            };
-            match change {
-                _ if Some(pid) != self.id => {}
-                Change::Exited(status) => events.push(Event::Exited(status)),
-                // The command accessed the terminal just before it entered the foreground.
-                Change::Stopped(SIGTTIN | SIGTTOU) if has_terminal() => self.send(Signal::CONT),
-                Change::Stopped(SIGTTIN | SIGTTOU | SIGTSTP) => events.push(Event::Stopped),
-                Change::Stopped(_) | Change::Continued => {}
+        let mut process = Command::new(program)
+            .arg0("fairlock")
+            .args([SUBCOMMAND, &inherited.as_raw_fd().to_string()])
+            .args(command)
+            .envs(environment.iter().cloned())
+            .spawn()?;
+        let pid = Pid::from_raw(process.id().cast_signed());
+        thread::Builder::new().spawn(move || {
+            let (mut command, mut end) = (None, None);
+            while let Some(received) = receive(&mut reports) {
+                match received {
+                    Report::Started(pid) => command = Some(pid),
+                    Report::Ended(received) => end = Some(received),
+                    other => report(other),
+                }
             }
-        }
-        events
+            let code = process.wait().map_or(exit::FAILED, job::exit_code);
+            report(Report::Ended(end.unwrap_or_else(|| {
+                job::kill_orphans(command);
+                End::Finished(code.max(exit::FAILED))
+            })));
+        })?;
+        Ok(Watchdog { socket, pid })
     }
 
-    fn send(&self, signal: Signal) {
-        let Some(group) = self.id else { return };
-        match kill_process_group(group, signal) {
-            Ok(()) | Err(Errno::SRCH) => {}
-            Err(error) => report(format_args!("cannot signal the command: {error}")),
+    pub(in crate::run) fn send(&self, instruction: Instruction) {
+        if send(&self.socket, &instruction).is_ok() {
+            // A watchdog that was paused by mistake would enforce nothing.
+            let _ = kill(self.pid, Signal::SIGCONT);
         }
     }
+}
 
-    /// Passes the terminal on to the command if `fg` gave it to `run`.
-    fn yield_terminal(&self) {
-        if let (Some(terminal), Some(group)) = (&self.terminal, self.id) {
-            terminal.transfer(getpgrp(), group);
-        }
-    }
+/// Runs the watchdog and returns its exit code, or returns `None` if this process is not one.
+pub(crate) fn watchdog_main() -> Option<u8> {
+    let mut arguments = std::env::args_os().skip(1);
+    arguments.next().filter(|first| first == SUBCOMMAND)?;
+    let socket: RawFd = arguments.next()?.to_str()?.parse().ok()?;
+    let mut command = Command::new(arguments.next()?);
+    command.args(arguments);
+    // SAFETY: `Watchdog::start` passed this descriptor, and nothing else in this process uses it.
+    let socket = unsafe { UnixStream::from_raw_fd(socket) };
+    Some(serve(&socket, command).map_or(exit::FAILED, |()| exit::OK))
+}
 
-    fn reclaim_terminal(&self) {
-        if let (Some(terminal), Some(group)) = (&self.terminal, self.id) {
-            terminal.transfer(group, getpgrp());
+fn serve(socket: &UnixStream, command: Command) -> io::Result<()> {
+    fcntl_setfd(socket, FdFlags::CLOEXEC)?;
+    let mut input = BufReader::new(socket.try_clone()?);
+    let options = receive(&mut input).ok_or(io::ErrorKind::UnexpectedEof)?;
+    // Until here, Ctrl+C kills the watchdog in place of the command, which does not exist yet.
+    let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+    let (sender, instructions) = mpsc::sync_channel(1);
+    let exits = sender.clone();
+    signal::subscribe(&[SIGCHLD], move |_| drop(exits.send(Instruction::Poll)))
+        .map_err(|failure| io::Error::other(failure.message))?;
+    thread::Builder::new().spawn(move || {
+        while let Some(instruction) = receive(&mut input) {
+            let _ = sender.send(instruction);
         }
-    }
+        // `run` has died, so the lease is no longer being renewed.
+        let (term, kill) = (Time(0), Time(0));
+        let _ = sender.send(Instruction::Deadlines(Deadlines { term, kill }));
+    })?;
+    let report = |report| drop(send(socket, &report));
+    let end = watch(options, || Job::spawn(command, mask), &instructions, report);
+    send(socket, &Report::Ended(end))
+}
+
+fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    socket.write_all((serde_json::to_string(message)? + "\n").as_bytes())
+}
+
+/// Returns `None` once the other process has exited.
+fn receive<T: DeserializeOwned>(input: &mut impl BufRead) -> Option<T> {
+    serde_json::from_str(&input.lines().next()?.ok()?).ok()
 }

@@ -1,0 +1,218 @@
+//! The job: the command, and its descendants that have not called `setsid`.
+
+use super::processes;
+use crate::exit;
+use crate::sys::signal;
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::unistd::{Pid, getpgid, getpgrp, getpid, getppid, getsid, setsid};
+use rustix::process::{WaitOptions, wait};
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+use std::{fs, io, thread};
+
+/// Bounds the time to pause a job in which a process cannot be paused and keeps forking.
+const MAX_SCANS: usize = 16;
+
+/// Bounds the search for ancestors, in case a reused pid forms a cycle.
+const MAX_DEPTH: usize = 4096;
+
+pub(crate) struct Job {
+    command: Pid,
+    exit_code: Option<u8>,
+    /// The session and the process group of `run`.
+    session: Pid,
+    group: Pid,
+    /// On macOS, the processes that have been signalled. They remain members as orphans.
+    signalled: HashSet<Pid>,
+}
+
+struct Member {
+    pid: Pid,
+    /// The number of processes between this one and the watchdog.
+    depth: usize,
+    /// Whether one of them has left the session, as the watchdog of a nested `run` does.
+    is_nested: bool,
+}
+
+impl Job {
+    /// Spawns the command with the signal mask `mask`, and moves this process to a new session.
+    ///
+    /// Call this on the main thread: the parent-death signal fires when the spawning thread exits.
+    pub(super) fn spawn(mut command: Command, mask: SigSet) -> io::Result<Job> {
+        processes::adopt_orphans()?;
+        if cfg!(target_os = "macos") && fs::File::open("/dev/tty").is_err() {
+            // Only a process group identifies orphans there. Without a terminal, it does no harm.
+            command.process_group(0);
+        }
+        let (parent, session, group) = (getpid(), getsid(None)?, getpgrp());
+        let prepare = move || {
+            #[cfg(target_os = "linux")]
+            nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
+            if getppid() != parent {
+                // The parent exited before the parent-death signal was armed.
+                return Err(io::Error::from_raw_os_error(libc::ESRCH));
+            }
+            Ok(mask.thread_set_mask()?)
+        };
+        // SAFETY: `prepare` makes only async-signal-safe system calls (prctl, getppid,
+        // sigprocmask). It neither allocates nor takes locks.
+        let child = unsafe { command.pre_exec(prepare) }.spawn()?;
+        // A new process group is not enough. A parent elsewhere in the session would keep the
+        // caller's group from being orphaned, which decides whether the kernel stops it on Ctrl+Z
+        // and when it sends SIGHUP. This cannot fail, because the watchdog leads no group.
+        let _ = setsid();
+        Ok(Job {
+            command: Pid::from_raw(child.id().cast_signed()),
+            exit_code: None,
+            session,
+            group,
+            signalled: HashSet::new(),
+        })
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.command.as_raw().cast_unsigned()
+    }
+
+    /// Reaps children, and returns the command's exit code once it has exited.
+    pub(crate) fn exit_code(&mut self) -> Option<u8> {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            if pid.as_raw_nonzero().get() == self.command.as_raw() {
+                let code = exit_code(ExitStatus::from_raw(status.as_raw()));
+                self.exit_code.get_or_insert(code);
+            }
+        }
+        self.exit_code
+    }
+
+    /// A scan is not atomic, but processes that fork and exit cannot hide the job from it. Their
+    /// oldest ancestor is a child of this process, and stays visible until it is reaped here.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.members().is_empty()
+    }
+
+    /// Passes a signal that `run` received to the members that have not received it too.
+    pub(crate) fn forward(&mut self, signal: signal::Signal) {
+        let is_sender = |member: &Member| member.pid.as_raw() == signal.sender;
+        if let Ok(number) = Signal::try_from(signal.number)
+            && !self.members().iter().any(is_sender)
+        {
+            let group = self.group;
+            let in_group = |pid| getpgid(Some(pid)) == Ok(group);
+            self.signal(number, |member| {
+                !(member.is_nested || signal.sent_to_group && in_group(member.pid))
+            });
+        }
+    }
+
+    /// Asks the job to exit. A nested `run` forwards the signal to its own job.
+    pub(crate) fn terminate(&mut self) {
+        self.signal(Signal::SIGTERM, |member| !member.is_nested);
+    }
+
+    pub(crate) fn kill(&mut self) {
+        self.signal(Signal::SIGKILL, |_| true);
+    }
+
+    /// Lets the remaining processes outlive `run`.
+    pub(crate) fn detach(self) {}
+
+    /// Signals the selected members as if at one instant, and resumes those that were stopped.
+    ///
+    /// They are paused first. Otherwise a process that is forked during the scan would be missed,
+    /// and another scan could not tell it from one that a signal handler has started to clean up.
+    /// Pausing also keeps their pids from being reused.
+    fn signal(&mut self, signal: Signal, select: impl Fn(&Member) -> bool) {
+        let mut paused = HashMap::new();
+        for _ in 0..MAX_SCANS {
+            let known = paused.len();
+            for member in self.members().iter().filter(|member| select(member)) {
+                if kill(member.pid, Signal::SIGSTOP).is_ok() {
+                    paused.insert(member.pid, member.depth);
+                }
+            }
+            if paused.len() == known {
+                break;
+            }
+        }
+        if cfg!(target_os = "macos") {
+            self.signalled.extend(paused.keys());
+        }
+        // Children resume first, so that no shell sees them stopped.
+        let mut paused = Vec::from_iter(paused);
+        paused.sort_by_key(|(_, depth)| Reverse(*depth));
+        for (pid, _) in paused {
+            let _ = kill(pid, signal);
+            let _ = kill(pid, Signal::SIGCONT);
+        }
+    }
+
+    /// Lists the members, parents first.
+    fn members(&self) -> Vec<Member> {
+        let pids = processes::all().into_iter();
+        let mut members = Vec::from_iter(pids.filter_map(|pid| self.member(pid)));
+        members.sort_by_key(|member| member.depth);
+        members
+    }
+
+    fn member(&self, pid: Pid) -> Option<Member> {
+        // The command itself cannot leave the job, so a session that it creates counts too.
+        let in_session =
+            |pid| getsid(Some(pid)).is_ok_and(|id| [self.session, self.command].contains(&id));
+        if !in_session(pid) {
+            return None;
+        }
+        let (mut ancestor, mut is_nested) = (pid, false);
+        for depth in 0..MAX_DEPTH {
+            let (parent, is_zombie) = processes::parent(ancestor)?;
+            let is_top = parent.as_raw() <= 1;
+            if parent == getpid() || is_top && self.owns_orphan(ancestor) {
+                return Some(Member {
+                    pid,
+                    depth,
+                    is_nested,
+                });
+            }
+            is_nested |= !in_session(parent);
+            // A parent outside the job may never reap its zombies.
+            if is_top || is_zombie && is_nested {
+                return None;
+            }
+            ancestor = parent;
+        }
+        None
+    }
+
+    /// On macOS, orphans become children of PID 1, which hides their origin.
+    fn owns_orphan(&self, pid: Pid) -> bool {
+        cfg!(target_os = "macos")
+            && (pid == self.command
+                || getpgid(Some(pid)) == Ok(self.command)
+                || self.signalled.contains(&pid))
+    }
+}
+
+/// Kills the job from `run`, which has adopted it from a dead watchdog, and waits until it is gone.
+pub(super) fn kill_orphans(command: Option<u32>) {
+    let Ok(session) = getsid(None) else { return };
+    let mut job = Job {
+        command: Pid::from_raw(command.map_or(-1, u32::cast_signed)),
+        exit_code: None,
+        session,
+        group: getpgrp(),
+        signalled: HashSet::new(),
+    };
+    while !job.is_empty() {
+        job.kill();
+        thread::sleep(Duration::from_millis(10));
+        job.exit_code();
+    }
+}
+
+pub(super) fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    code.unwrap_or_else(|| exit::signal_code(status.signal().unwrap_or(0)))
+}

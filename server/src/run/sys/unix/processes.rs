@@ -1,0 +1,73 @@
+//! Reads the process table.
+
+pub(super) use imp::{adopt_orphans, all, parent};
+
+#[cfg(not(target_os = "macos"))]
+mod imp {
+    use nix::unistd::{Pid, getpid};
+    use std::{fs, io};
+
+    /// Makes this process the parent of its orphaned descendants, so that they can still be found.
+    pub(crate) fn adopt_orphans() -> io::Result<()> {
+        if fs::read_link("/proc/self").ok() != Some(getpid().to_string().into()) {
+            return Err(io::Error::other(
+                "/proc is not mounted for this PID namespace",
+            ));
+        }
+        // QEMU's user mode may not support this. Orphans then leave the job.
+        #[cfg(target_os = "linux")]
+        let _ = nix::sys::prctl::set_child_subreaper(true);
+        Ok(())
+    }
+
+    pub(crate) fn all() -> Vec<Pid> {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        pids.map(Pid::from_raw).collect()
+    }
+
+    /// Returns the parent of a process, and whether the process is a zombie.
+    pub(crate) fn parent(pid: Pid) -> Option<(Pid, bool)> {
+        // The format is `pid (name) state parent ...`, and the name can contain any byte.
+        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        let fields = stat.rsplit(|byte| *byte == b')').next()?;
+        let mut fields = str::from_utf8(fields).ok()?.split_whitespace();
+        let is_zombie = fields.next()? == "Z";
+        Some((Pid::from_raw(fields.next()?.parse().ok()?), is_zombie))
+    }
+}
+
+#[cfg(target_os = "macos")]
+mod imp {
+    use nix::unistd::Pid;
+    use std::{io, mem};
+
+    /// The range of pids on macOS.
+    const MAX_PROCESSES: usize = 100_000;
+
+    /// macOS has no subreapers.
+    pub(crate) fn adopt_orphans() -> io::Result<()> {
+        Ok(())
+    }
+
+    pub(crate) fn all() -> Vec<Pid> {
+        let mut pids = vec![0_i32; MAX_PROCESSES];
+        let size = size_of_val(pids.as_slice()) as i32;
+        // SAFETY: the buffer has `size` bytes.
+        let count = unsafe { libc::proc_listallpids(pids.as_mut_ptr().cast(), size) };
+        pids.truncate(usize::try_from(count).unwrap_or(0));
+        pids.retain(|pid| *pid > 0);
+        pids.into_iter().map(Pid::from_raw).collect()
+    }
+
+    /// Fails for a zombie.
+    pub(crate) fn parent(pid: Pid) -> Option<(Pid, bool)> {
+        // SAFETY: all zeros is a valid value of this structure.
+        let mut info: libc::proc_bsdshortinfo = unsafe { mem::zeroed() };
+        let (flavor, size) = (libc::PROC_PIDT_SHORTBSDINFO, size_of_val(&info) as i32);
+        // SAFETY: the buffer has `size` bytes.
+        let written =
+            unsafe { libc::proc_pidinfo(pid.as_raw(), flavor, 0, (&raw mut info).cast(), size) };
+        (written == size).then(|| (Pid::from_raw(info.pbsi_ppid.cast_signed()), false))
+    }
+}

@@ -1,0 +1,144 @@
+//! The watchdog starts the job, waits for it and sends it every signal.
+//!
+//! It needs no help to stop the job in time: the supervisor only postpones its deadlines while the
+//! lease is renewed. It is a separate process on Unix and a thread on Windows, and it never prints,
+//! because stderr can block.
+
+use super::state::{Deadlines, Time};
+use super::sys::Job;
+use super::{MAX_POLL_TIMEOUT, now};
+use crate::exit;
+use crate::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+/// There is no notification when a process leaves the job without exiting.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Options {
+    pub(super) deadlines: Deadlines,
+    /// Whether to finish when the command exits, and leave its descendants running.
+    pub(super) close: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Instruction {
+    /// Replaces the deadlines. Once the job is being stopped, they can only become earlier.
+    Deadlines(Deadlines),
+    Forward(Signal),
+    /// A process may have exited.
+    Poll,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The command has this pid.
+    Started(u32),
+    /// A deadline has passed.
+    Stopping,
+    /// The command has exited, and background processes are delaying the release.
+    Draining,
+    Ended(End),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum End {
+    /// No process needs the lock any more, and the command exited with this code.
+    Finished(u8),
+    /// A deadline passed before the command could start.
+    TooLate,
+    SpawnFailed {
+        code: u8,
+        error: String,
+    },
+}
+
+/// Runs the job to its end. `spawn` must arrange for [`Instruction::Poll`] when the command exits.
+pub(super) fn watch(
+    options: Options,
+    spawn: impl FnOnce() -> io::Result<Job>,
+    instructions: &Receiver<Instruction>,
+    report: impl Fn(Report),
+) -> End {
+    let mut deadlines = options.deadlines;
+    if deadlines.term <= now() {
+        return End::TooLate;
+    }
+    let mut job = match spawn() {
+        Ok(job) => job,
+        Err(error) => return spawn_failed(&error),
+    };
+    report(Report::Started(job.id()));
+    let mut stopping = false;
+    let mut notice_at = None;
+    loop {
+        let mut timeout = MAX_POLL_TIMEOUT;
+        if let Some(code) = job.exit_code() {
+            if (options.close && !stopping) || job.is_empty() {
+                job.detach();
+                return End::Finished(code);
+            }
+            if *notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY)) <= now() {
+                notice_at = Some(Time::NEVER);
+                report(Report::Draining);
+            }
+            timeout = DRAIN_POLL_INTERVAL;
+        }
+        let time = now();
+        if deadlines.kill <= time {
+            job.kill();
+        } else if deadlines.term <= time && !stopping {
+            job.terminate();
+        }
+        if deadlines.term <= time && !stopping {
+            stopping = true;
+            report(Report::Stopping);
+        }
+        let next = [deadlines.term, deadlines.kill];
+        if let Some(next) = next.into_iter().find(|deadline| *deadline > time) {
+            timeout = timeout.min(now().until(next));
+        }
+        match instructions.recv_timeout(timeout) {
+            Ok(Instruction::Deadlines(new)) if stopping => {
+                deadlines.kill = deadlines.kill.min(new.kill);
+            }
+            Ok(Instruction::Deadlines(new)) => deadlines = new,
+            Ok(Instruction::Forward(signal)) => job.forward(signal),
+            Ok(Instruction::Poll) | Err(_) => {}
+        }
+    }
+}
+
+fn spawn_failed(error: &io::Error) -> End {
+    let code = match error.kind() {
+        io::ErrorKind::NotFound => exit::NOT_FOUND,
+        _ => exit::NOT_EXECUTABLE,
+    };
+    let error = error.to_string();
+    End::SpawnFailed { code, error }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn does_not_start_after_deadline() {
+        let deadlines = Deadlines {
+            term: now(),
+            kill: Time::NEVER,
+        };
+        let options = Options {
+            deadlines,
+            close: false,
+        };
+        let (_, instructions) = std::sync::mpsc::channel();
+        let end = watch(options, || panic!("started"), &instructions, |_| {});
+        assert!(matches!(end, End::TooLate));
+    }
+}
