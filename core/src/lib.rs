@@ -7,6 +7,7 @@ mod net;
 #[cfg(feature = "server")]
 pub mod server;
 mod sys;
+mod worker;
 
 use fairlock_protocol as protocol;
 

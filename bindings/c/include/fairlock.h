@@ -50,10 +50,9 @@
  *   The callback receives all other errors.
  *
  * Callbacks
- *   Callbacks run on the background thread or on any thread that is calling the library, so do not
- *   call it while holding a mutex that a callback needs. Accessors such as fairlock_lock_held()
- *   never run callbacks. A callback must not throw, longjmp or block; blocking delays the renewals
- *   of all locks. It may call accessors, _async functions, fairlock_cancel(), fairlock_release()
+ *   Completion, loss and log callbacks each run one at a time on their own library thread, so one
+ *   that blocks delays only others of its kind. A callback must not throw or longjmp.
+ *   It may call accessors, _async functions, fairlock_cancel(), fairlock_release()
  *   and fairlock_client_close().
  *
  * Fork

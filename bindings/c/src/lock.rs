@@ -82,7 +82,7 @@ pub unsafe extern "C" fn fairlock_lock_key(
         let length = unsafe { output(length) };
         let lock = required(lock, "lock")?;
         if let Some(length) = length {
-            *length = lock.inner.key().len();
+            *length = lock.inner.key_bytes().len();
         }
         Ok(lock.key.as_ptr().cast())
     })

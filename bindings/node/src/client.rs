@@ -277,7 +277,8 @@ impl AcquireOptions {
 }
 
 fn build_client(options: ClientOptions, queue: CompletionQueue) -> Result<fairlock::Client> {
-    let mut builder = fairlock::Client::builder().on_log(move |record| queue.log(record.into()));
+    let mut builder =
+        fairlock::Client::builder().on_log_inline(move |record| queue.log(record.into()));
     builder = match options.servers {
         None => builder,
         Some(Either::A(server)) => builder.servers(server),

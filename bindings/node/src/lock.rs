@@ -85,7 +85,7 @@ impl Lock {
         let key = self.inner.key_bytes().to_vec();
         let mut guard = WatchGuard(Some(self.queue.register(id)));
         self.inner
-            .on_lost(move |reason| guard.complete(Err(lost_error(reason, &key))));
+            .on_lost_inline(move |reason| guard.complete(Err(lost_error(reason, &key))));
     }
 
     #[napi(catch_unwind)]

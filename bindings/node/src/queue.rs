@@ -158,7 +158,7 @@ impl CompletionQueue {
         let queue = self.clone();
         let defer = |value| -> Value { Box::new(|env| convert(value).into_unknown(env)) };
         let handle =
-            call.submit(move |result| queue.push(id, result.map(defer).map_err(Into::into)));
+            call.submit_inline(move |result| queue.push(id, result.map(defer).map_err(Into::into)));
         // The call may have completed already, but only this thread drains the queue.
         self.state().pending.insert(id, Some(handle));
     }

@@ -102,12 +102,12 @@ impl<T: Send + 'static, V: Value> Operation for Mapped<T, V> {
     }
 
     fn spawn(self: Box<Self>) {
-        self.call.submit(drop);
+        self.call.submit_inline(drop);
     }
 
     fn submit(self: Box<Self>, completer: Completer) -> CancelHandle {
         let Self { call, map, recover } = *self;
-        call.submit(move |result| {
+        call.submit_inline(move |result| {
             completer.complete(convert::outcome(result.or_else(recover).map(map)))
         })
     }

@@ -196,7 +196,7 @@ struct ClientOptions {
 
 impl ClientOptions {
     fn into_builder(self) -> PyResult<ClientBuilder> {
-        let mut builder = fairlock::Client::builder().on_log(log::push);
+        let mut builder = fairlock::Client::builder().on_log_inline(log::push);
         if let Some(servers) = self.servers {
             builder = builder.servers(servers);
         }

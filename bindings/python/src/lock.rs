@@ -132,7 +132,7 @@ impl Lock {
             if self.attaching.load(Relaxed) {
                 self.detach();
             } else {
-                self.inner.finish().submit(drop);
+                self.inner.finish().submit_inline(drop);
             }
         })
     }
@@ -148,6 +148,6 @@ impl Lock {
     fn notify_lost(&self, py: Python<'_>, queue: &CompletionQueue, id: u64) -> PyResult<()> {
         let completer = queue.completer(id, Box::new(|py| Ok(py.None())));
         let notify = |reason: LostReason| completer.complete(convert::outcome(Ok(reason.as_str())));
-        error::catch_panic(py, || self.inner.on_lost(notify))
+        error::catch_panic(py, || self.inner.on_lost_inline(notify))
     }
 }

@@ -1,10 +1,10 @@
 //! The builder for acquiring a lock.
 
 use super::call::{Call, CallFuture, CancelHandle};
+use super::callback::{self, OnLost};
 use super::handle::Handle;
 use super::lock::Lock;
 use super::session::{AcquireOptions, Command, Outcome};
-use super::state::OnLost;
 use super::validate;
 use crate::error::{Error, ErrorKind, LostReason};
 use crate::protocol::{Key, Mode, Token, Value, Wait};
@@ -241,7 +241,7 @@ impl<T: Send + 'static> Acquire<T> {
 
     /// Registers `callback` with [`Lock::on_lost`] as soon as the lock is granted.
     pub fn on_lost(mut self, callback: impl FnOnce(LostReason) + Send + 'static) -> Self {
-        self.on_lost = Some(Box::new(callback));
+        self.on_lost = Some(callback::on_lost(callback));
         self
     }
 

@@ -627,9 +627,18 @@ impl ClientBuilder {
 
     /// Passes reconnects, failovers, lost locks and failed releases to `callback`.
     ///
-    /// By default they are logged with `tracing`. The rules of [`Call::submit`] apply to the
-    /// callback; in particular, it must not block.
+    /// By default they are logged with `tracing`. Either way, the records of a process are
+    /// delivered in order on a dedicated thread, so a slow logger delays nothing else. If 1024 are
+    /// waiting, further ones are dropped, and a `log_dropped` record reports how many. Closing a
+    /// client and exiting the process wait up to 250 ms for undelivered records.
     pub fn on_log(mut self, callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> Self {
+        self.0.on_log = Some(super::callback::on_log(callback));
+        self
+    }
+
+    /// Like `on_log`, with the restrictions of `Call::submit_inline`.
+    #[doc(hidden)]
+    pub fn on_log_inline(mut self, callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> Self {
         self.0.on_log = Some(Arc::new(callback));
         self
     }

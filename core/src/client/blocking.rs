@@ -16,10 +16,6 @@
 //! let client: fairlock::blocking::Client = fairlock::Client::builder().name("cron").build()?.into();
 //! # Ok::<(), fairlock::Error>(())
 //! ```
-//!
-//! In a callback on the background thread, a call that would block fails with
-//! [`InvalidArgument`](crate::ErrorKind::InvalidArgument) instead of deadlocking. A release that
-//! fails this way still proceeds in the background.
 
 use super::acquire::{Acquire, Attach, TryAcquire};
 use super::call::{Block, block, block_timeout};

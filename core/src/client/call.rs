@@ -1,11 +1,12 @@
 //! A single operation, which can be awaited, blocked on or given a callback.
 
 use super::handle::Handle;
+use super::runtime;
 use super::session::{CallId, Command, Outcome};
-use super::{callback, runtime};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::Key;
 use crate::sys::fork;
+use crate::worker::COMPLETIONS;
 use futures_channel::oneshot;
 use std::fmt;
 use std::pin::Pin;
@@ -66,10 +67,9 @@ impl<T: Send + 'static> Call<T> {
 
     /// Starts the operation and passes its result to `callback`, exactly once.
     ///
-    /// The callback runs on the background thread or on any thread that is calling this client,
-    /// possibly before `submit` returns. It may submit further calls; their callbacks never run
-    /// nested inside it. It must not block, because that delays lease renewals. If it forks on the
-    /// background thread, the child exits when the callback returns.
+    /// All completion callbacks of a process run one at a time on a dedicated thread, possibly
+    /// before `submit` returns. A callback may block, and may make blocking calls; that delays only
+    /// other completion callbacks. If it forks, the child exits when the callback returns.
     ///
     /// ```
     /// # fn example(client: fairlock::Client) {
@@ -77,10 +77,18 @@ impl<T: Send + 'static> Call<T> {
     /// # }
     /// ```
     pub fn submit(self, callback: impl FnOnce(Result<T, Error>) + Send + 'static) -> CancelHandle {
-        self.start(|result| callback::dispatch(|| callback(result)))
+        self.submit_inline(|result| COMPLETIONS.push(|| callback(result)))
     }
 
-    fn start(self, complete: impl FnOnce(Result<T, Error>) + Send + 'static) -> CancelHandle {
+    /// Like `submit`, but saves a thread switch for a callback that only enqueues the result.
+    ///
+    /// It runs on the I/O thread or on any thread that is calling this client, so it must neither
+    /// block nor run application code.
+    #[doc(hidden)]
+    pub fn submit_inline(
+        self,
+        complete: impl FnOnce(Result<T, Error>) + Send + 'static,
+    ) -> CancelHandle {
         match self.request {
             Err(error) => complete(Err(error)),
             Ok((handle, _)) if handle.is_inherited() => complete(Err(Error::forked())),
@@ -135,7 +143,7 @@ pub struct CancelHandle(Option<(Weak<Handle>, CallId)>);
 impl CancelHandle {
     /// Cancels the operation, unless it has already completed.
     ///
-    /// The callback receives [`Cancelled`](crate::ErrorKind::Cancelled) on the calling thread.
+    /// The callback receives [`Cancelled`](crate::ErrorKind::Cancelled).
     /// An acquire leaves the server's queue, and a release continues in the background.
     pub fn cancel(&self) {
         if let Some((handle, call)) = &self.0
@@ -165,7 +173,7 @@ impl<T: Send + 'static> Future for CallFuture<T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         if let Some((call, sender)) = self.unstarted.take() {
             let discard = self.discard;
-            self.cancel = call.start(move |result| {
+            self.cancel = call.submit_inline(move |result| {
                 if let Err(Ok(unwanted)) = sender.send(result) {
                     discard(unwanted);
                 }
@@ -249,7 +257,7 @@ fn block_on<T>(
         }
         if runtime::on_runtime_thread() {
             return Err(Error::invalid_argument(
-                "a blocking call in a callback would deadlock; use an asynchronous call",
+                "a blocking call on the client's I/O thread would deadlock",
             ));
         }
         if !park(&parker) {

@@ -1,50 +1,48 @@
-//! Runs application code: callbacks, wakers and destructors.
+//! Wraps the application's callbacks so that the I/O thread neither runs nor drops them.
 //!
-//! That code may call the client, panic or fork, so it must run without the state mutex.
+//! The client calls the wrappers on any thread, without the state mutex. They only enqueue.
 
+use super::log::{LogRecord, OnLog};
 use super::runtime;
-use crate::sys::fork;
-use std::cell::RefCell;
-use std::collections::VecDeque;
-use std::mem::{self, ManuallyDrop};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use crate::error::LostReason;
+use crate::worker::{self, COMPLETIONS, LOSSES};
+use std::sync::Arc;
 
-pub(super) type Action = Box<dyn FnOnce() + Send>;
+pub(super) type OnLost = Box<dyn FnOnce(LostReason) + Send>;
 
-thread_local! {
-    /// `Some` while this thread runs a callback. Without a destructor, it remains accessible in
-    /// `atexit` handlers.
-    static QUEUE: RefCell<ManuallyDrop<Option<VecDeque<Action>>>> =
-        const { RefCell::new(ManuallyDrop::new(None)) };
-}
-
-/// Runs actions in order and contains their panics. If one forks, the child skips the rest.
-pub(super) fn run_all(actions: impl IntoIterator<Item = Action>) {
-    let generation = fork::generation();
-    let mut actions = actions.into_iter();
-    for action in &mut actions {
-        // The panic hook has already reported a panic.
-        let _ = catch_unwind(AssertUnwindSafe(action));
-        if fork::generation() != generation {
-            runtime::exit_if_inherited();
-            break;
+pub(super) fn on_lost(callback: impl FnOnce(LostReason) + Send + 'static) -> OnLost {
+    let mut callback = DropGuard(Some(callback));
+    Box::new(move |reason| {
+        if let Some(callback) = callback.0.take() {
+            LOSSES.push(move || callback(reason));
         }
-    }
-    actions.for_each(mem::forget);
+    })
 }
 
-/// Runs a callback now or, if this thread is already in one, after that one returns.
-///
-/// Callbacks never nest, so one that keeps retrying a failing call cannot overflow the stack.
-pub(super) fn dispatch(callback: impl FnOnce() + Send + 'static) {
-    let nested = QUEUE.with_borrow_mut(|queue| {
-        let nested = queue.is_some();
-        queue.get_or_insert_default().push_back(Box::new(callback));
-        nested
-    });
-    if !nested {
-        let next = || QUEUE.with_borrow_mut(|queue| queue.as_mut()?.pop_front());
-        run_all(std::iter::from_fn(next));
-        QUEUE.with_borrow_mut(|queue| queue.take());
+pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> OnLog {
+    let callback = Arc::new(DropGuard(Some(callback)));
+    Arc::new(move |record| {
+        let (callback, record) = (callback.clone(), record.clone());
+        worker::log(move || {
+            let Some(callback) = &callback.0 else { return };
+            callback(&record);
+            match worker::take_dropped_logs() {
+                0 => {}
+                count => callback(&LogRecord::dropped(count)),
+            }
+        });
+    })
+}
+
+/// Keeps the destructors of a closure's captures, which may block, off the I/O thread.
+struct DropGuard<T: Send + 'static>(Option<T>);
+
+impl<T: Send + 'static> Drop for DropGuard<T> {
+    fn drop(&mut self) {
+        if runtime::on_runtime_thread()
+            && let Some(value) = self.0.take()
+        {
+            COMPLETIONS.push(|| drop(value));
+        }
     }
 }

@@ -3,6 +3,7 @@
 use super::session::Micros;
 use super::state::Shared;
 use crate::sys::clock;
+use crate::worker;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const RESTART_DELAY: Duration = Duration::from_millis(10);
 pub(super) async fn run(shared: Arc<Shared>) {
     // Without a driver, calls would hang and lost locks would go unreported.
     while tokio::spawn(drive(shared.clone())).await.is_err() {
-        tracing::error!("client driver panicked, restarting it");
+        worker::log(|| tracing::error!("client driver panicked, restarting it"));
         sleep(RESTART_DELAY).await;
     }
 }

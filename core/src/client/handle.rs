@@ -1,9 +1,10 @@
 //! The callers' side of a running session.
 
+use super::callback::OnLost;
 use super::config::Config;
 use super::namespace::Namespace;
 use super::session::{self, CallId, Command, LockId, LockStatus, Session};
-use super::state::{Completion, OnLost, Shared};
+use super::state::{Completion, Shared};
 use super::{cork, driver, runtime};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::ClientId;

@@ -1,6 +1,7 @@
 //! A held lock.
 
 use super::call::Call;
+use super::callback;
 use super::handle::Handle;
 use super::session::{Command, LockId, LockStatus, Outcome};
 use super::validate;
@@ -307,9 +308,8 @@ impl Lock {
 
     /// Calls `callback` once when the lock is lost, or immediately if it already is.
     ///
-    /// The callback is dropped if the lock is released first. The rules of [`Call::submit`] apply
-    /// to it; in particular, it must not block. As an exception, if the lock is already lost, the
-    /// callback runs before this method returns, even inside another callback.
+    /// The callback is dropped if the lock is released first. All loss callbacks of a process run
+    /// one at a time on a dedicated thread. One that blocks delays only other loss callbacks.
     ///
     /// # Examples
     ///
@@ -319,6 +319,12 @@ impl Lock {
     /// # }
     /// ```
     pub fn on_lost(&self, callback: impl FnOnce(LostReason) + Send + 'static) {
+        self.on_lost_inline(callback::on_lost(callback));
+    }
+
+    /// Like `on_lost`, with the restrictions of `Call::submit_inline`.
+    #[doc(hidden)]
+    pub fn on_lost_inline(&self, callback: impl FnOnce(LostReason) + Send + 'static) {
         self.0.handle.on_lost(self.0.id, Box::new(callback));
     }
 

@@ -22,7 +22,7 @@ pub struct LogRecord {
     /// The severity.
     pub level: LogLevel,
     /// The kind of event: `connected`, `connect_failed`, `disconnected`, `reconnected`, `failover`,
-    /// `outage`, `lock_lost` or `release_failed`.
+    /// `outage`, `lock_lost`, `release_failed` or `log_dropped`.
     pub event: &'static str,
     /// The key concerned, without the client's namespace.
     pub key: Option<Vec<u8>>,
@@ -33,6 +33,16 @@ pub struct LogRecord {
 }
 
 impl LogRecord {
+    pub(super) fn dropped(count: u64) -> Self {
+        Self {
+            level: LogLevel::Warn,
+            event: "log_dropped",
+            key: None,
+            server: None,
+            message: format!("dropped {count} log records because the logger is too slow"),
+        }
+    }
+
     /// Emits the record as a `tracing` event.
     pub(super) fn trace(&self) {
         let (event, server, message) = (self.event, self.server.as_deref(), &self.message);

@@ -42,7 +42,7 @@ impl LockRegistry {
         };
         let registration = Registration { entries, id };
         lock.disable_release_on_drop();
-        lock.on_lost(move |_| drop(registration));
+        lock.on_lost_inline(move |_| drop(registration));
     }
 
     /// Releases the locks whose owner `select` accepts, and blocks for at most 1 s.
@@ -57,7 +57,7 @@ impl LockRegistry {
         let (sender, receiver) = mpsc::channel::<()>();
         for release in releases {
             let sender = sender.clone();
-            release.submit(move |_| drop(sender));
+            release.submit_inline(move |_| drop(sender));
         }
         drop(sender);
         cork::uncork();

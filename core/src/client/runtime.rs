@@ -6,6 +6,7 @@
 use super::call::block;
 use crate::sys::fork::{self, PerProcess};
 use crate::sys::thread;
+use crate::worker;
 use futures_channel::oneshot;
 use std::cell::Cell;
 use std::io;
@@ -83,20 +84,12 @@ pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> io::Resu
     Ok(())
 }
 
-/// Returns whether this is the runtime's thread, where a blocking call would deadlock.
+/// Returns whether this is the runtime's thread, which must never block.
 pub(super) fn on_runtime_thread() -> bool {
     STARTED_IN.get() == Some(fork::generation())
 }
 
-/// Exits if a callback forked on the runtime's thread and returned in the child. The child has no
-/// application thread to return to, and the inherited runtime would consume the parent's events.
-pub(super) fn exit_if_inherited() {
-    if STARTED_IN.get().is_some() && !on_runtime_thread() {
-        fork::exit_child();
-    }
-}
-
-/// Waits for the background thread to stop, for as long as `keep_waiting` returns true.
+/// Waits for the background threads to stop, for as long as `keep_waiting` returns true.
 ///
 /// This lets a C program that has closed all clients exit cleanly under a leak checker.
 pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {
@@ -108,7 +101,8 @@ pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {
         }
         let stopped = slot.thread.is_none();
         drop(slot);
-        if stopped || !keep_waiting() {
+        // The runtime stops first, because it can start workers.
+        if (stopped && worker::try_join_all()) || !keep_waiting() {
             return;
         }
         std::thread::sleep(Duration::from_micros(100));

@@ -3,14 +3,15 @@
 //! It is behind a mutex rather than a channel, because `Lock::is_held` and `Drop` need synchronous
 //! access. Only the driver reads from sockets, but callers may write.
 
-use super::callback::{self, Action};
+use super::callback::{self, OnLost};
 use super::config::Config;
-use super::log::OnLog;
+use super::log::{LogRecord, OnLog};
 use super::namespace::Namespace;
 use super::session::{CallId, Command, ConnectionId, Event, LockId, Micros, Outcome, Session};
-use crate::error::{Error, LostReason};
+use crate::error::Error;
 use crate::net::{ConnectionError, Dialer, Transport};
 use crate::sys::{clock, fork};
+use crate::worker::{self, Action};
 use bytes::{Buf, BytesMut};
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
@@ -25,7 +26,6 @@ const MAX_SLEEP_WITH_LOCKS: Micros = 250_000;
 
 /// Receives the result of a call.
 pub(super) type Completion = Box<dyn FnOnce(Result<Outcome, Error>) + Send>;
-pub(super) type OnLost = Box<dyn FnOnce(LostReason) + Send>;
 type Dial = Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, ConnectionError>> + Send>>;
 
 /// [`State`] behind its mutex.
@@ -60,9 +60,10 @@ impl Shared {
         if state.next_deadline(now) < state.driver_deadline {
             state.wake_driver();
         }
-        let actions = mem::take(&mut state.deferred);
+        let (logs, actions) = (mem::take(&mut state.logs), mem::take(&mut state.deferred));
         drop(state);
-        callback::run_all(actions);
+        // Records are queued first, because a caller may exit as soon as its call completes.
+        logs.into_iter().chain(actions).for_each(worker::run);
         Some(result)
     }
 }
@@ -71,14 +72,17 @@ pub(super) struct State {
     pub(super) session: Session,
     dialer: Arc<Dialer>,
     namespace: Namespace,
-    on_log: Option<OnLog>,
+    on_log: OnLog,
     dials: BTreeMap<ConnectionId, Dial>,
     transports: BTreeMap<ConnectionId, Box<dyn Transport>>,
     completions: HashMap<CallId, Completion>,
     /// The loss callbacks of each held lock.
     watchers: HashMap<LockId, Vec<OnLost>>,
-    /// Application code to run once the mutex is unlocked.
+    /// Completions, listeners and their destructors. They may call the client, so they run once the
+    /// mutex is unlocked.
     deferred: Vec<Action>,
+    /// Like `deferred`, for log records.
+    logs: Vec<Action>,
     driver: Waker,
     /// The latest time at which the driver will run without being woken.
     driver_deadline: Micros,
@@ -89,16 +93,18 @@ pub(super) struct State {
 
 impl State {
     fn new(session: Session, config: &Config) -> Self {
+        let on_log = config.on_log.clone();
         Self {
             session,
             dialer: Arc::new(config.dialer()),
             namespace: config.namespace.clone(),
-            on_log: config.on_log.clone(),
+            on_log: on_log.unwrap_or_else(|| callback::on_log(LogRecord::trace)),
             dials: BTreeMap::new(),
             transports: BTreeMap::new(),
             completions: HashMap::new(),
             watchers: HashMap::new(),
             deferred: Vec::new(),
+            logs: Vec::new(),
             driver: Waker::noop().clone(),
             driver_deadline: 0,
             corked_until: None,
@@ -116,6 +122,11 @@ impl State {
         let released = match command {
             Command::ReleaseLock { lock } | Command::FinishLock { lock } => Some(lock),
             _ => None,
+        };
+        let completion: Completion = match command {
+            // The application may exit or shut its logger down as soon as the client is closed.
+            Command::Close => Box::new(|result| worker::after_flush(|| completion(result))),
+            _ => completion,
         };
         let call = self.session.submit(command, now);
         self.completions.insert(call, completion);
@@ -269,7 +280,7 @@ impl State {
             }
             Event::Lost { lock, reason } => {
                 for on_lost in self.watchers.remove(&lock).unwrap_or_default() {
-                    self.defer(move || callback::dispatch(move || on_lost(reason)));
+                    self.defer(move || on_lost(reason));
                 }
             }
             Event::Log(mut record) => {
@@ -277,10 +288,7 @@ impl State {
                     self.namespace.strip(key);
                 }
                 let on_log = self.on_log.clone();
-                self.defer(move || match on_log {
-                    Some(on_log) => callback::dispatch(move || on_log(&record)),
-                    None => record.trace(),
-                });
+                self.logs.push(Box::new(move || on_log(&record)));
             }
             Event::Finished => {
                 self.finished = true;

@@ -129,13 +129,13 @@ impl Dialer {
         })
     }
 
+    #[cfg_attr(not(feature = "tls"), expect(unused_variables))]
     async fn connect(
         &self,
         address: &Address,
         ip: SocketAddr,
         deadline: Instant,
     ) -> Result<Box<dyn Transport>, ConnectionError> {
-        tracing::trace!(%address, %ip, "connecting");
         let socket = until(deadline, self.connect_tcp(ip)).await?;
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {

@@ -57,6 +57,15 @@ fn swap_cancel_state(state: c_int) -> c_int {
     state
 }
 
+/// Runs `handler` when the process exits normally.
+pub(crate) fn at_exit(handler: extern "C" fn()) {
+    unsafe extern "C" {
+        fn atexit(handler: extern "C" fn()) -> c_int;
+    }
+    // SAFETY: `atexit` has no preconditions, and an `extern "C"` function cannot unwind.
+    unsafe { atexit(handler) };
+}
+
 /// The set of signals that a thread blocks.
 #[derive(Clone, Copy)]
 pub struct SignalMask(imp::SignalSet);

@@ -395,23 +395,6 @@ fn callback_may_own_lock() {
 }
 
 #[test]
-fn blocking_in_callback_fails() {
-    let server = server();
-    let client = client(&server);
-    let lock = client.acquire("k").block().unwrap();
-    let (done, done_rx) = mpsc::channel();
-    let inner = client.clone();
-    let _cancel = client.inspect("k").submit(move |_| {
-        let error = inner.inspect("k").block().unwrap_err();
-        assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
-        lock.release().block().unwrap_err();
-        done.send(()).unwrap();
-    });
-    done_rx.recv_timeout(TIMEOUT).unwrap();
-    drop(client.acquire("k").wait(TIMEOUT).block().unwrap());
-}
-
-#[test]
 fn dropped_lost_future_frees_waker() {
     struct Count;
     impl std::task::Wake for Count {

@@ -4,6 +4,8 @@
 
 mod api;
 mod batching;
+#[cfg(unix)]
+mod blocked;
 mod callbacks;
 #[cfg(unix)]
 mod fork;

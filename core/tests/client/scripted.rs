@@ -45,7 +45,7 @@ fn detects_eof_that_arrives_with_data() {
     // Block the driver in a callback, so that it sees the data and the EOF in one event.
     let (resume, wait) = channel::<()>();
     let (busy, busy_rx) = channel();
-    let _inspect = client.inspect("x").submit(move |_| {
+    let _inspect = client.inspect("x").submit_inline(move |_| {
         busy.send(()).unwrap();
         let _ = wait.recv_timeout(TIMEOUT);
     });

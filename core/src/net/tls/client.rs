@@ -87,8 +87,10 @@ impl ClientTls {
             match self.files.load() {
                 Ok(config) => self.config = config,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot reload TLS files, keeping the previous ones");
-                    self.reload_error = Some(error);
+                    self.reload_error = Some(error.clone());
+                    crate::worker::log(move || {
+                        tracing::warn!(%error, "cannot reload TLS files, keeping the previous ones");
+                    });
                 }
             }
         }
@@ -131,7 +133,9 @@ impl Connector {
             .await
         };
         if tokio::time::timeout(timeout, reload).await.is_err() {
-            tracing::warn!("timed out reading TLS files, keeping the previous ones");
+            crate::worker::log(|| {
+                tracing::warn!("timed out reading TLS files, keeping the previous ones");
+            });
         }
     }
 

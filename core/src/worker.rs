@@ -1,0 +1,192 @@
+//! The threads that run application code, so that it cannot block the I/O thread.
+//!
+//! Each kind of callback has its own thread, so a slow logger never delays a loss callback. A
+//! thread starts on demand and stops when it is idle. A forked child starts its own, and never runs
+//! the actions that its parent had queued.
+
+use crate::sys::fork::{self, PerProcess};
+use crate::sys::thread;
+use std::collections::VecDeque;
+use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// Runs completion callbacks, and destructors that would otherwise run on the I/O thread.
+pub(crate) static COMPLETIONS: Worker = Worker::new("fairlock-call");
+pub(crate) static LOSSES: Worker = Worker::new("fairlock-lost");
+static LOGS: Worker = Worker::new("fairlock-log");
+/// Waits for other workers. It runs no application code, so a callback can wait for it.
+static FLUSHES: Worker = Worker::new("fairlock-flush");
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a blocked callback can delay closing a client, or a blocked logger can delay exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+/// A record holds at most a key, an address and a message about them, so this is a few megabytes.
+const MAX_QUEUED_LOGS: usize = 1024;
+
+pub(crate) type Action = Box<dyn FnOnce() + Send>;
+
+/// Runs `action` and contains its panic, which the panic hook has already reported.
+pub(crate) fn run(action: Action) {
+    let _ = catch_unwind(AssertUnwindSafe(action));
+}
+
+/// Runs `emit` on the log thread, or drops it if too many records are waiting.
+pub(crate) fn log(emit: impl FnOnce() + Send + 'static) {
+    extern "C" fn flush_at_exit() {
+        wait_until_idle(&[&LOGS]);
+    }
+    static REGISTERED: AtomicBool = AtomicBool::new(false);
+    if !REGISTERED.swap(true, Ordering::Relaxed) {
+        thread::at_exit(flush_at_exit);
+    }
+    let mut queue = LOGS.lock();
+    if queue.actions.len() < MAX_QUEUED_LOGS {
+        drop(queue);
+        LOGS.push(emit);
+    } else {
+        queue.dropped += 1;
+    }
+}
+
+/// Returns how many records [`log`] has dropped since the last call.
+pub(crate) fn take_dropped_logs() -> u64 {
+    mem::take(&mut LOGS.lock().dropped)
+}
+
+/// Runs `action` once the queued loss callbacks and log records are delivered, or after a timeout.
+pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
+    if LOSSES.is_idle() && LOGS.is_idle() {
+        return action();
+    }
+    FLUSHES.push(|| {
+        wait_until_idle(&[&LOSSES, &LOGS]);
+        action();
+    });
+}
+
+fn wait_until_idle(workers: &[&Worker]) {
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
+    while !workers.iter().all(|worker| worker.is_idle()) && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_micros(200));
+    }
+}
+
+/// Stops the idle threads and joins the stopped ones. Returns whether none is left.
+pub(crate) fn try_join_all() -> bool {
+    let joined = [&FLUSHES, &LOSSES, &LOGS, &COMPLETIONS].map(Worker::try_join);
+    !joined.contains(&false)
+}
+
+/// A thread that runs actions one at a time, in order.
+pub(crate) struct Worker {
+    name: &'static str,
+    shared: PerProcess<(Mutex<Queue>, Condvar)>,
+}
+
+#[derive(Default)]
+struct Queue {
+    actions: VecDeque<Action>,
+    state: ThreadState,
+    thread: Option<JoinHandle<()>>,
+    dropped: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Default)]
+enum ThreadState {
+    #[default]
+    Stopped,
+    /// The thread will look at the queue again without being notified.
+    Busy,
+    /// The queue is empty, and the thread is waiting on the condition variable.
+    Idle,
+    /// Like `Idle`, but the thread has been notified to stop.
+    Stopping,
+}
+
+impl Worker {
+    const fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            shared: PerProcess::new(),
+        }
+    }
+
+    pub(crate) fn push(&'static self, action: impl FnOnce() + Send + 'static) {
+        let mut queue = self.lock();
+        match queue.state {
+            ThreadState::Busy => {}
+            ThreadState::Idle | ThreadState::Stopping => self.condvar().notify_one(),
+            ThreadState::Stopped => match thread::spawn(self.name, || self.work()) {
+                Ok(thread) => queue.thread = Some(thread),
+                // The process is out of threads. A late renewal is better than an unreported loss.
+                Err(_) => {
+                    drop(queue);
+                    return run(Box::new(action));
+                }
+            },
+        }
+        queue.state = ThreadState::Busy;
+        queue.actions.push_back(Box::new(action));
+    }
+
+    fn work(&self) {
+        let generation = fork::generation();
+        while let Some(action) = self.next_action() {
+            run(action);
+            // The action forked, and the child has no application thread to return to.
+            if fork::generation() != generation {
+                fork::exit_child();
+            }
+        }
+    }
+
+    /// Waits for an action. Returns `None` if the thread must stop.
+    fn next_action(&self) -> Option<Action> {
+        let mut queue = self.lock();
+        if queue.actions.is_empty() {
+            queue.state = ThreadState::Idle;
+            let idle = |queue: &mut Queue| queue.state == ThreadState::Idle;
+            let woken = self.condvar().wait_timeout_while(queue, IDLE_TIMEOUT, idle);
+            (queue, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        }
+        let action = queue.actions.pop_front();
+        if action.is_none() {
+            queue.state = ThreadState::Stopped;
+            queue.actions.shrink_to_fit();
+        }
+        action
+    }
+
+    fn is_idle(&self) -> bool {
+        self.lock().state != ThreadState::Busy
+    }
+
+    fn try_join(&self) -> bool {
+        let mut queue = self.lock();
+        if queue.state == ThreadState::Idle {
+            queue.state = ThreadState::Stopping;
+            self.condvar().notify_one();
+        }
+        let finished = queue.thread.take_if(|thread| thread.is_finished());
+        let joined = queue.thread.is_none();
+        // Joining runs the application's thread-local destructors, which may push an action.
+        drop(queue);
+        if let Some(thread) = finished {
+            let _ = thread.join();
+        }
+        joined
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        let (queue, _) = self.shared.get_or_init(Default::default);
+        queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn condvar(&self) -> &Condvar {
+        &self.shared.get_or_init(Default::default).1
+    }
+}

@@ -1,0 +1,156 @@
+//! Application code that blocks. Each test forks, because the callback threads are per process.
+
+use crate::forked::forked;
+use crate::support::{TIMEOUT, client, eventually, server};
+use fairlock::__internal::Block;
+use fairlock::{Client, LogRecord, LostReason, Server};
+use std::io::{Read, Write};
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::thread::sleep;
+use std::time::Duration;
+
+const LEASE: Duration = Duration::from_secs(2);
+
+/// Blocks forever when it is dropped, after reporting that.
+struct Hang(Sender<()>);
+
+impl Drop for Hang {
+    fn drop(&mut self) {
+        self.0.send(()).unwrap();
+        loop {
+            std::thread::park();
+        }
+    }
+}
+
+fn logging_client(server: &Server, on_log: impl Fn(&LogRecord) + Send + Sync + 'static) -> Client {
+    let builder = Client::builder().servers(server.address().to_string());
+    builder.on_log(on_log).build().unwrap()
+}
+
+/// Loses a lock, which logs `lock_lost`.
+fn lose(client: &Client, on_lost: impl FnOnce(LostReason) + Send + 'static) {
+    let lock = client.acquire("lost").on_lost(on_lost).block().unwrap();
+    assert_eq!(client.force_release("lost").block(), Ok(true));
+    lock.renew().block().unwrap_err();
+}
+
+#[test]
+fn blocked_callbacks_do_not_stop_renewals() {
+    let server = server();
+    forked(|| {
+        let (tx, blocked) = channel();
+        let [log, lost, done] = [tx.clone(), tx.clone(), tx];
+        let client = logging_client(&server, move |_| drop(Hang(log.clone())));
+        let lock = client.acquire("k").lease(LEASE).keep_alive();
+        let lock = lock.block().unwrap();
+        // Each kind of callback starts although the previous kinds are blocked.
+        blocked.recv_timeout(TIMEOUT).unwrap();
+        client.inspect("k").submit(|_| drop(Hang(done)));
+        blocked.recv_timeout(TIMEOUT).unwrap();
+        lose(&client, |_| drop(Hang(lost)));
+        blocked.recv_timeout(TIMEOUT).unwrap();
+        sleep(LEASE);
+        assert!(lock.is_held());
+        client.close().block().unwrap();
+        std::process::exit(0);
+    });
+}
+
+#[test]
+fn blocked_destructor_does_not_stop_io() {
+    let server = server();
+    forked(|| {
+        let client = client(&server);
+        let _lock = client.acquire("k").block().unwrap();
+        let (tx, blocked) = channel();
+        let hang = Hang(tx);
+        // The I/O thread receives the timeout, and has no further use for the callback.
+        let acquire = client.acquire("k").wait(Duration::from_millis(20));
+        acquire.on_lost(|_| drop(hang)).submit(drop);
+        blocked.recv_timeout(TIMEOUT).unwrap();
+        assert_eq!(client.locked("k").block(), Ok(true));
+    });
+}
+
+#[test]
+fn callbacks_may_make_blocking_calls() {
+    let server = server();
+    forked(|| {
+        let client = client(&server);
+        let (tx, results) = channel();
+        let (inner, done) = (client.clone(), tx.clone());
+        let locked = move |_| done.send(inner.locked("k").block().map(drop)).unwrap();
+        client.inspect("k").submit(locked);
+        assert_eq!(results.recv_timeout(TIMEOUT), Ok(Ok(())));
+        let lock = client.acquire("k").block().unwrap();
+        assert_eq!(client.force_release("k").block(), Ok(true));
+        lock.renew().block().unwrap_err();
+        lock.on_lost(move |_| tx.send(client.close().block()).unwrap());
+        assert_eq!(results.recv_timeout(TIMEOUT), Ok(Ok(())));
+    });
+}
+
+#[test]
+fn dropped_log_records_are_reported() {
+    let server = server();
+    forked(|| {
+        let gate = Arc::new(Mutex::new(()));
+        let closed_gate = gate.lock().unwrap();
+        let (tx, records) = channel();
+        let inner = gate.clone();
+        let client = logging_client(&server, move |record| {
+            drop(inner.lock());
+            drop(tx.send(record.clone()));
+        });
+        for _ in 0..1100 {
+            lose(&client, drop);
+        }
+        drop(closed_gate);
+        let (mut logged, mut dropped) = (0, 0);
+        eventually("every loss to be logged or counted", || {
+            for record in records.try_iter() {
+                logged += u32::from(record.event == "lock_lost");
+                if record.event == "log_dropped" {
+                    dropped += record
+                        .message
+                        .split(' ')
+                        .nth(1)
+                        .unwrap()
+                        .parse::<u32>()
+                        .unwrap();
+                }
+            }
+            logged + dropped >= 1100
+        });
+        assert!(logged <= 1024, "the queue is unbounded");
+    });
+}
+
+#[test]
+fn close_and_exit_deliver_log_records() {
+    let server = server();
+    for close in [true, false] {
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        forked(|| {
+            let writer = writer.try_clone().unwrap();
+            let client = logging_client(&server, move |record| {
+                if record.event == "lock_lost" {
+                    sleep(Duration::from_millis(20));
+                    (&writer).write_all(b"!").unwrap();
+                }
+            });
+            lose(&client, drop);
+            if !close {
+                std::process::exit(0);
+            }
+            // `forked` then exits without running exit handlers.
+            client.close().block().unwrap();
+        });
+        (&writer).write_all(b".").unwrap();
+        let mut first = [0];
+        reader.read_exact(&mut first).unwrap();
+        assert_eq!(&first, b"!", "close: {close}");
+    }
+}
