@@ -1,7 +1,7 @@
 //! The listening socket, reserved addresses and the file descriptor budget.
 
 use super::error::ServerError;
-use super::settings::Settings;
+use super::settings::{ClusterMode, Settings};
 use crate::sys;
 use crate::sys::fork::{CloseOnFork, PerProcess};
 use crate::sys::socket::Socket;
@@ -138,16 +138,22 @@ fn reserved_descriptors(settings: &Settings, peers: usize) -> u64 {
     const BASE: u64 = 8;
     /// Segments, a snapshot, the term file and directories.
     const DATA_DIR: u64 = 8;
-    /// A connection in each direction and a replacement for each, or in Raft mode one for each of
-    /// heartbeats, entries, snapshots and votes.
+    /// A connection in each direction and a replacement for each.
     const PER_PEER: u64 = 4;
+    /// Up to 15 peers, which can join later, with connections for heartbeats, entries, snapshots,
+    /// votes and probes. A Raft node exits if it has no descriptor left for a compaction.
+    const RAFT_PEERS: u64 = 15 * 8;
     /// Connections above the limit that may turn out to be peers.
     const UNIDENTIFIED: u64 = 64;
     /// The admin listener and its connections.
     const ADMIN: u64 = 1 + 64;
 
+    let peer_connections = match settings.cluster_mode {
+        ClusterMode::Priority => PER_PEER * peers as u64,
+        ClusterMode::Raft => RAFT_PEERS,
+    };
     BASE + DATA_DIR * u64::from(settings.data_dir.is_some())
-        + PER_PEER * peers as u64
+        + peer_connections
         + UNIDENTIFIED * u64::from(peers > 0)
         + ADMIN * u64::from(settings.admin.is_some())
 }

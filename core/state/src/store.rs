@@ -10,6 +10,9 @@ use crate::replication::Replication;
 use crate::time::Now;
 use fairlock_protocol::Role;
 
+/// A Raft batch exceeds this size by at most the records of one step.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+
 /// The state that requests operate on.
 pub(crate) struct Store {
     pub(crate) engine: Engine,
@@ -74,6 +77,11 @@ impl Store {
     /// Returns the index of the log entry that has, or will have, the latest change.
     pub(crate) fn latest_index(&self) -> u64 {
         self.cluster.latest_index(&self.engine, &self.log)
+    }
+
+    /// Returns whether requests and expirations must wait until the next Raft batch is proposed.
+    pub(crate) fn is_batch_full(&self) -> bool {
+        self.engine.record_bytes() >= MAX_BATCH_BYTES && self.cluster.raft().is_some()
     }
 
     /// Returns whether this node executes lock requests.

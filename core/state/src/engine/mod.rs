@@ -1096,6 +1096,11 @@ impl Engine {
         !self.records.is_empty()
     }
 
+    /// Returns the size of the records to take.
+    pub fn record_bytes(&self) -> usize {
+        self.records.len()
+    }
+
     /// Takes the records created since the last call, as the payload of a log entry.
     pub fn take_records(&mut self) -> Option<Bytes> {
         // An exact copy, because the log retains payloads and accounts only for their length.

@@ -238,7 +238,7 @@ impl Node {
 
     /// Expires leases and waits. Runs before requests, so that they see the current state.
     fn expire_locks(&mut self, now: Now) {
-        if let Some(deadline) = self.store.engine.poll_timeout()
+        if let Some(deadline) = self.next_expiry()
             && deadline <= now.time
             && self.expiry_delay.allows_expiry(now.time, deadline)
         {
@@ -247,6 +247,11 @@ impl Node {
                 .handle_timeout(now.time, EXPIRATIONS_PER_STEP);
             self.split(now).0.reply_to_waiters();
         }
+    }
+
+    fn next_expiry(&self) -> Option<Time> {
+        let deadline = self.store.engine.poll_timeout();
+        deadline.filter(|_| !self.store.is_batch_full())
     }
 
     /// Returns the next action for the driver. The driver may call [`handle`](Self::handle) with
@@ -370,10 +375,10 @@ impl Node {
         }
         let timeouts = [
             journal,
-            self.store.engine.poll_timeout(),
+            self.next_expiry(),
             self.store.cluster.poll_timeout(),
             self.gate.poll_timeout(&self.store),
-            self.sessions.poll_timeout(),
+            self.sessions.poll_timeout(&self.store),
             self.sweeper.poll_timeout(&self.store, &self.deferred),
             self.expiry_delay
                 .is_catching_up()

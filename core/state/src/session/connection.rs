@@ -185,6 +185,10 @@ impl Session {
             &buffered
         };
         while self.turn_cost < budget && self.can_run(cx) {
+            // A first line never waits: it may be from a peer that the commit depends on.
+            if cx.store.is_batch_full() && self.handler().is_some() {
+                break;
+            }
             let staged = cx.gate.staged_bytes();
             if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
                 handler.continue_listing(cx);

@@ -8,6 +8,7 @@ use crate::log_rate_limited;
 use crate::metrics::Limit;
 use crate::replication::Peer;
 use crate::socket::SocketId;
+use crate::store::Store;
 use crate::time::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -197,8 +198,8 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        if self.runnable.is_empty() {
+    pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
+        if self.runnable.is_empty() || store.is_batch_full() {
             self.timers.first().map(|&(deadline, _)| deadline)
         } else {
             Some(Time::IMMEDIATELY)
@@ -215,6 +216,9 @@ impl Sessions {
         let budget = self.turn_budget();
         let mut cost = 0;
         for _ in 0..TURNS_PER_STEP {
+            if cx.store.is_batch_full() {
+                return;
+            }
             let Some(socket) = self.runnable.pop_front() else {
                 return;
             };

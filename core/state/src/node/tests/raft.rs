@@ -48,6 +48,28 @@ fn batches_requests_during_commit() {
 }
 
 #[test]
+fn batches_are_bounded_in_bytes() {
+    let mut node = leader();
+    let clients = [(); 20].map(|()| node.connect());
+    for (index, client) in clients.into_iter().enumerate() {
+        for key in 0..400 {
+            node.request(client, &format!("A {:0500} 1 -", index * 400 + key));
+        }
+    }
+    // First the grants, then the expirations.
+    for (millis, held) in [(0, 8000), (1000, 0)] {
+        node.advance(millis);
+        let mut sizes = Vec::new();
+        while !node.raft.is_empty() {
+            sizes.push(commit(&mut node).len());
+        }
+        assert!(sizes.iter().sum::<usize>() > 4_000_000, "{sizes:?}");
+        assert!(sizes.iter().all(|size| *size < 1_400_000), "{sizes:?}");
+        assert_eq!(node.node.status().stats.held, held);
+    }
+}
+
+#[test]
 fn reads_confirm_leadership() {
     let mut node = leader();
     let client = node.connect();
