@@ -3,6 +3,7 @@
 //! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
 
 use bytes::Bytes;
+use fairlock_state::engine::Histogram;
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;
@@ -158,6 +159,8 @@ pub struct Status {
     pub leader: Option<String>,
     /// The members in priority order.
     pub members: Vec<MemberStatus>,
+    /// The time to write and fsync each group of log entries and votes.
+    pub fsync_times: Box<Histogram>,
 }
 
 /// One member as seen from this node.

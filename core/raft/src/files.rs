@@ -22,12 +22,14 @@
 //! loss can leave it out of date, so each frame also records what was fsynced before it.
 
 use crate::disk::{Disk, File};
-use crate::types::{decode, encode};
+use crate::types::{decode, encode, lock};
+use fairlock_state::engine::Histogram;
 use fairlock_state::journal::format::{decode_frame, encode_frame};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::{io, slice};
+use tokio::time::Instant;
 
 pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOT: &str = "snapshot";
@@ -48,12 +50,21 @@ pub(crate) struct Files {
     disk: Arc<dyn Disk>,
     /// The first write error.
     failure: OnceLock<String>,
+    fsync_times: Mutex<Histogram>,
 }
 
 impl Files {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
-        let failure = OnceLock::new();
-        Self { disk, failure }
+        Self {
+            disk,
+            failure: OnceLock::new(),
+            fsync_times: Mutex::default(),
+        }
+    }
+
+    /// Returns the durations of the appends to the log, including their fsyncs.
+    pub(crate) fn fsync_times(&self) -> Histogram {
+        lock(&self.fsync_times).clone()
     }
 
     /// Returns the write error that stopped the replica, if any, and otherwise `error`. Openraft
@@ -197,10 +208,12 @@ impl LogWriter {
         let (number, synced) = (self.last + 1, self.last);
         let mut frame = Vec::new();
         push_frame(Position { number, synced }, records, &mut frame);
+        let start = Instant::now();
         self.files.write(LOG, || {
             self.log.append(&frame)?;
             self.log.sync()
         })?;
+        lock(&self.files.fsync_times).record(start.elapsed().as_micros() as u64);
         self.record_synced(number)
     }
 

@@ -1,6 +1,7 @@
 //! The local Raft node: the openraft instance, the calls that it serves, and its status.
 
 use crate::api::{Config, Connecting, Host, MemberStatus, Progress, Status};
+use crate::files::Files;
 use crate::log::Log;
 use crate::machine::Machine;
 use crate::network::{Call, Connection, Header, IDLE_TIMEOUT, Identity, Message, Network};
@@ -51,6 +52,7 @@ pub(crate) struct RaftNode {
     /// Set if this node started without a log.
     started_empty: bool,
     log: Log,
+    files: Arc<Files>,
     contact: Mutex<Option<Contact>>,
     commits: Mutex<CommitSamples>,
     /// When a misdirected message was last logged.
@@ -71,7 +73,7 @@ impl RaftNode {
         );
         let started_empty = storage.log.entries.is_empty() && storage.machine.snapshot.is_none();
         let log = Log::new(storage.writer, storage.log);
-        let machine = Machine::new(storage.files, storage.machine, host.clone());
+        let machine = Machine::new(storage.files.clone(), storage.machine, host.clone());
         let network = Network {
             id: storage.id,
             cluster: Arc::new(OnceCell::new_with(storage.cluster)),
@@ -92,6 +94,7 @@ impl RaftNode {
             leader_changed: Notify::new(),
             started_empty,
             log,
+            files: storage.files,
             contact: Mutex::default(),
             commits: Mutex::new(CommitSamples {
                 previous: None,
@@ -243,6 +246,7 @@ impl RaftNode {
             needs_membership,
             members: members.collect(),
             leader: contact.map(|contact| contact.advertise),
+            fsync_times: Box::new(self.files.fsync_times()),
         }
     }
 

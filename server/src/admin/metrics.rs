@@ -413,6 +413,12 @@ impl Metrics {
         )?;
         out.gauge("fairlock_raft_voters", "Voting members.", raft.voters())?;
         out.gauge("fairlock_raft_term", "Current Raft term.", raft.term)?;
+        out.histogram(
+            "fairlock_raft_fsync",
+            "Time to write and fsync each group of log entries and votes.",
+            &raft.fsync_times,
+            6..=24,
+        )?;
         out.gauge(
             "fairlock_raft_commit_index",
             "Index of the last committed log entry.",

@@ -29,6 +29,7 @@ pub(super) async fn convert(event: log::Event) -> io::Result<Event> {
             needs_membership: status.needs_membership,
             leader: status.leader,
             members: status.members.into_iter().map(member).collect(),
+            fsync_times: status.fsync_times,
         }),
         log::Event::MembershipChanged(result) => {
             Event::MembershipChanged(result.map_err(|error| match error {

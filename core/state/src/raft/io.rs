@@ -2,7 +2,7 @@
 //!
 //! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
 
-use crate::engine::LockTable;
+use crate::engine::{Histogram, LockTable};
 use crate::socket::SocketId;
 use crate::time::Time;
 use bytes::Bytes;
@@ -74,6 +74,8 @@ pub struct RaftStatus {
     pub leader: Option<String>,
     /// The members in priority order. Empty until this node has joined.
     pub members: Vec<MemberStatus>,
+    /// The time to write and fsync each group of log entries and votes.
+    pub fsync_times: Box<Histogram>,
 }
 
 impl RaftStatus {

@@ -39,6 +39,7 @@ fn shows_members_and_quorum() {
     );
     assert_eq!(second.json("/status.json")["raft"]["voters"], 2);
     assert_eq!(["has_quorum", "voters"].map(gauge), [1.0, 2.0]);
+    assert!(gauge("fsync_seconds_count") > 0.0 && gauge("fsync_seconds_sum") > 0.0);
 
     second.process.signal(Signal::KILL);
     eventually("the loss of the quorum", || {
