@@ -339,7 +339,9 @@ fn auto_reply(behaviour: &Behaviour, line: &str, first: bool) -> Option<Option<S
     if first && line.starts_with("H ") {
         return behaviour.hello.clone().map(Some);
     }
-    if line == "P" || line.starts_with("P ") {
+    let rules = &behaviour.auto_replies;
+    let rule = rules.iter().find(|(opcode, _)| line.starts_with(*opcode));
+    if rule.is_none() && (line == "P" || line.starts_with("P ")) {
         return behaviour.pings.then(|| Some(line.to_owned()));
     }
     if behaviour.verifications
@@ -347,10 +349,7 @@ fn auto_reply(behaviour: &Behaviour, line: &str, first: bool) -> Option<Option<S
     {
         return Some(Some(format!("K {key} ok {tag}")));
     }
-    let (_, rule) = behaviour
-        .auto_replies
-        .iter()
-        .find(|(opcode, _)| line.starts_with(*opcode))?;
+    let (_, rule) = rule?;
     let fields: Vec<&str> = line.split(' ').collect();
     let (opcode, key) = (fields[0], fields.get(1).unwrap_or(&"-"));
     let tag = fields
