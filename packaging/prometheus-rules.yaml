@@ -44,7 +44,7 @@ groups:
           severity: warning
         annotations:
           summary: fairlock on {{ $labels.instance }} is not ready
-          description: The node is neither active nor synced, or has no Raft quorum. `/readyz` gives the reason.
+          description: The node is neither active nor synced, or cannot reach a Raft majority. `/readyz` gives the reason.
       - alert: FairlockNoSyncedStandby
         expr: sum by (job) (fairlock_peer_synced and on (job, instance) fairlock_role{role="active"} == 1) < 1
         for: 1m
@@ -61,6 +61,14 @@ groups:
         annotations:
           summary: Standby {{ $labels.peer }} is {{ $value }} log entries behind
           description: A standby cannot keep up. Check its CPU and network.
+      - alert: FairlockFrequentLeaderChanges
+        # A rolling restart causes two to three changes.
+        expr: max by (job) (increase(fairlock_raft_leader_changes_total[15m])) > 5
+        labels:
+          severity: warning
+        annotations:
+          summary: The Raft leader changed {{ $value | humanize }} times in 15 minutes
+          description: Each change interrupts service, and a failover restarts all leases. Check the logs, the peer links and `fairlock_raft_commit_seconds_bucket`.
       - alert: FairlockFrequentRestarts
         expr: changes(process_start_time_seconds{job="fairlock"}[1h]) > 2
         labels:

@@ -107,6 +107,10 @@ CASES = {
         [on("fairlock_replication_lag_entries", "20000x90", 'peer="b"')],
         [on("fairlock_replication_lag_entries", "50x90", 'peer="b"')],
     ),
+    "FairlockFrequentLeaderChanges": (
+        [on("fairlock_raft_leader_changes_total", "0+1x90")],
+        [on("fairlock_raft_leader_changes_total", "1x69 4x30")],
+    ),
     "FairlockFrequentRestarts": (
         [on("process_start_time_seconds", "1x19 2x19 3x19 4x40")],
         [on("process_start_time_seconds", "1x39 2x60")],

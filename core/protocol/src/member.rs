@@ -60,10 +60,12 @@ impl fmt::Display for MemberRole {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum MemberHealth {
-    /// It is close to the end of the log.
+    /// It is close to the end of the log, and can connect to a majority.
     Synced,
     /// It is catching up.
     Lagging,
+    /// It follows the leader, but cannot connect to a majority, so it could not take over.
+    Isolated,
     /// It has not responded within `failure_timeout`.
     Unreachable,
 }
@@ -75,12 +77,18 @@ impl MemberHealth {
         match self {
             Self::Synced => "synced",
             Self::Lagging => "lagging",
+            Self::Isolated => "isolated",
             Self::Unreachable => "unreachable",
         }
     }
 
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let all = [Self::Synced, Self::Lagging, Self::Unreachable];
+        let all = [
+            Self::Synced,
+            Self::Lagging,
+            Self::Isolated,
+            Self::Unreachable,
+        ];
         all.into_iter().find(|health| health.as_str() == name)
     }
 }

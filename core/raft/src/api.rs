@@ -125,7 +125,7 @@ pub enum Event {
 pub enum Change {
     /// Adds the running node at this address, replacing any earlier member there.
     Add(String),
-    /// Removes the member at this address.
+    /// Removes the member at this address, if there is one.
     Remove(String),
 }
 
@@ -153,6 +153,8 @@ pub struct Status {
     pub has_quorum: bool,
     /// Whether this node has a quorum and has applied all but the latest commits.
     pub synced: bool,
+    /// Why this node is unfit to lead, if it is.
+    pub fault: Option<&'static str>,
     /// Whether this node is known not to be a member. False while it recovers its log.
     pub needs_membership: bool,
     /// The advertised address of the leader, if it is another node.
@@ -189,12 +191,15 @@ pub struct Progress {
     pub alive: bool,
     /// Whether it is alive and close to the end of the log.
     pub synced: bool,
+    /// Whether it reports that it can connect to a majority.
+    pub connected: bool,
     /// The number of entries that it has not acknowledged.
     pub lag: u64,
 }
 
 impl MemberStatus {
     pub(crate) fn is_synced(&self) -> bool {
-        self.progress.is_some_and(|progress| progress.synced)
+        self.progress
+            .is_some_and(|progress| progress.synced && progress.connected)
     }
 }

@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod backoff;
 mod disk;
 mod files;
 mod log;
@@ -19,6 +20,7 @@ mod machine;
 mod membership;
 mod network;
 mod node;
+mod probe;
 mod replica;
 mod storage;
 #[cfg(test)]

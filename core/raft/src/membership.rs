@@ -151,7 +151,8 @@ async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
     let status = node.status();
     let members = status.members.iter();
     let Some(member) = members.clone().find(|member| member.address == address) else {
-        return Err(format!("{address} is not a member"));
+        // This may be a retry. The empty change commits only after the earlier attempt has.
+        return Ok(Changes::AddVoterIds(BTreeSet::new()));
     };
     if !member.is_voter {
         return Ok(Changes::RemoveNodes([member.id].into()));

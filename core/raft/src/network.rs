@@ -8,6 +8,7 @@
 //! out only if it makes no progress, so a large one can cross a slow link.
 
 use crate::api::{Config, Host, Stream};
+use crate::probe::Probe;
 use crate::types::{Member, Snapshot, SnapshotData, Types, Vote, decode, encode};
 use crate::wire;
 use bytes::Bytes;
@@ -42,6 +43,8 @@ pub(crate) enum Message {
     /// Answered with an [`Identity`], also outside a cluster.
     Identify,
     Call(Header, Box<Call>),
+    /// Answered with a [`Report`](crate::probe::Report), also outside a cluster.
+    Probe(Probe),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -1,16 +1,18 @@
 //! The local Raft node: the openraft instance, the calls that it serves, and its status.
 
 use crate::api::{Config, Connecting, Host, MemberStatus, Progress, Status};
+use crate::backoff::Backoff;
 use crate::files::Files;
 use crate::log::Log;
 use crate::machine::Machine;
 use crate::network::{Call, Connection, Header, IDLE_TIMEOUT, Identity, Message, Network};
+use crate::probe::{self, Probes};
 use crate::storage::{Storage, Write};
 use crate::types::{LogId, Snapshot, SnapshotData, Types, decode, encode, lock};
 use crate::wire;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -49,6 +51,8 @@ pub(crate) struct RaftNode {
     pub(crate) network: Network,
     /// Notified when a leader is found or lost.
     pub(crate) leader_changed: Notify,
+    pub(crate) probes: Mutex<Probes>,
+    pub(crate) backoff: Mutex<Backoff>,
     /// Set if this node started without a log.
     started_empty: bool,
     log: Log,
@@ -90,6 +94,8 @@ impl RaftNode {
         Ok(Self {
             raft: raft.await.map_err(io::Error::other)?,
             machine,
+            probes: Mutex::new(Probes::new(network.id, network.config.failure_timeout)),
+            backoff: Mutex::new(Backoff::new(network.config.failure_timeout)),
             network,
             leader_changed: Notify::new(),
             started_empty,
@@ -199,9 +205,14 @@ impl RaftNode {
                 || metrics
                     .last_quorum_acked
                     .is_some_and(|time| recent(time.elapsed())));
+        let probes = lock(&self.probes);
+        let connected = probes.reaches_majority(membership);
         let contact = lock(&self.contact).clone().filter(|contact| {
+            // A leader that has lost its majority still sends heartbeats to the rest.
+            let leader = probes.report(contact.leader);
             contact.term >= metrics.current_term + u64::from(is_leader)
                 && recent(contact.time.elapsed())
+                && (connected || leader.is_none_or(|leader| leader.connected))
         });
         let has_quorum = leads_quorum || contact.is_some();
         let reported = contact.as_ref().and_then(|contact| contact.committed);
@@ -209,12 +220,21 @@ impl RaftNode {
         let progress = |id| {
             let matched = metrics.replication.as_ref()?.get(&id).copied().flatten();
             let acknowledged = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
-            let alive = id == metrics.id || acknowledged.is_some_and(|time| recent(time.elapsed()));
+            let alive = acknowledged.is_some_and(|time| recent(time.elapsed()));
             let lag = (metrics.last_log_index? + 1).saturating_sub(matched.next_index());
-            let synced = alive && matched.is_some() && matched >= sync_point;
-            Some(Progress { alive, synced, lag })
+            // The leader counts as healthy, because it gives up its role if it is not.
+            let is_self = id == metrics.id;
+            Some(Progress {
+                alive: is_self || alive,
+                synced: is_self || (alive && matched.is_some() && matched >= sync_point),
+                connected: is_self || probes.report(id).is_some_and(|report| report.connected),
+                lag,
+            })
         };
         let mut members: Vec<_> = membership.nodes().collect();
+        if probes.is_removed(membership) {
+            members.retain(|(id, _)| **id != metrics.id);
+        }
         members.sort_by_key(|(_, member)| member.rank);
         // The metrics list no members until openraft has started.
         let is_known = self.started_empty || !members.is_empty();
@@ -225,7 +245,7 @@ impl RaftNode {
             let advertise = match contact {
                 Some(contact) => &contact.advertise,
                 None if is_self => &config.advertise,
-                None => &member.advertise,
+                None => (probes.report(id)).map_or(&member.advertise, |report| &report.advertise),
             };
             MemberStatus {
                 id,
@@ -243,6 +263,7 @@ impl RaftNode {
             snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
             has_quorum,
             synced: has_quorum && metrics.last_applied >= sync_point,
+            fault: (!connected).then_some("cannot connect to a majority of the voters"),
             needs_membership,
             members: members.collect(),
             leader: contact.map(|contact| contact.advertise),
@@ -276,6 +297,7 @@ impl RaftNode {
         loop {
             let response = match decode(&connection.read().await?)? {
                 Message::Identify => encode(&self.identity()),
+                Message::Probe(request) => encode(&probe::answer(self, request)),
                 Message::Call(header, call) => {
                     let response = self.handle(header, *call, &mut chunks).await;
                     response.map_err(io::Error::other)?
@@ -328,7 +350,11 @@ impl RaftNode {
                 encode(&wire::VoteResponse::from(response))
             }
             Call::Transfer(request) => {
-                let response = self.raft.handle_transfer_leader(request.into()).await?;
+                let request = TransferLeaderRequest::from(request);
+                if *request.to_node_id() == self.network.id {
+                    lock(&self.backoff).nominate();
+                }
+                let response = self.raft.handle_transfer_leader(request).await?;
                 encode(&response.map_err(wire::TransferError::from))
             }
             Call::SnapshotChunk { index, data } if index == 0 || index == chunks.len() => {

@@ -5,16 +5,17 @@ use crate::api::{
 };
 use crate::membership;
 use crate::node::RaftNode;
+use crate::probe;
 use crate::storage::Storage;
-use crate::types::{Command, Types};
+use crate::types::{Command, Types, lock};
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use std::collections::BTreeMap;
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, mem};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
@@ -22,12 +23,15 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 const TICKS_PER_HEARTBEAT: u32 = 5;
 /// How often a new leader checks for the first acknowledgement of a majority.
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// An epoch ends if a commit takes this many failure timeouts although heartbeats succeed.
+/// A leader resigns if a commit takes this many failure timeouts although heartbeats succeed.
 const COMMIT_TIMEOUT_FACTOR: u32 = 10;
+/// A leader gives up its role after a fault has lasted this many failure timeouts.
+const FAULT_TIMEOUT_FACTOR: u32 = 2;
+/// A resigning leader is silent for this many failure timeouts, enough for a few elections.
+const RESIGN_TIMEOUT_FACTOR: u32 = 4;
 /// The log may grow this many times larger while a member catches up. Otherwise the member could
 /// need another snapshot whenever it has installed one.
 const CATCH_UP_FACTOR: usize = 8;
-const MAX_PREEMPT_BACKOFF: Duration = Duration::from_secs(300);
 
 /// The replica's ends of the channels to the application.
 pub struct Channels {
@@ -66,11 +70,13 @@ pub fn spawn(
             queued_change: None,
             change: JoinSet::new(),
             synced_since: BTreeMap::new(),
-            preempt_backoff: Duration::ZERO,
+            faulty_since: None,
+            stalled: false,
         };
         let result = tokio::select! {
             () = node.clone().listen(channels.inbound) => Ok(()),
             Err(error) = membership::bootstrap(&node) => Err(error),
+            () = probe::run(&node) => Ok(()),
             result = replica.run() => result,
         };
         let _ = node.raft.shutdown().await;
@@ -90,8 +96,10 @@ struct Replica {
     /// The running membership change. It has a result if the application requested it.
     change: JoinSet<Option<Result<(), ChangeError>>>,
     synced_since: BTreeMap<u64, Instant>,
-    /// Extends `preempt_delay` after failed transfers, each of which interrupts service.
-    preempt_backoff: Duration,
+    /// Since when this node has been the leader although it has a fault.
+    faulty_since: Option<Instant>,
+    /// Set when a commit has timed out, until this node has resigned.
+    stalled: bool,
 }
 
 impl Replica {
@@ -114,7 +122,26 @@ impl Replica {
                 self.refresh().await?;
                 self.send(Event::SteppedDown).await;
             }
+            if mem::take(&mut self.stalled) {
+                self.resign().await?;
+            }
         }
+    }
+
+    /// Stops sending heartbeats, so that the followers elect another leader. A transfer would fail,
+    /// because no follower has the stalled entry, and could not be undone if none can win.
+    async fn resign(&mut self) -> io::Result<()> {
+        tracing::warn!("cannot commit, giving up the leadership");
+        let node = self.node.clone();
+        let deadline = Instant::now() + node.config().failure_timeout * RESIGN_TIMEOUT_FACTOR;
+        node.raft.runtime_config().heartbeat(false);
+        while node.raft.is_leader() && Instant::now() < deadline {
+            self.deliver().await;
+            self.next_request().await?;
+        }
+        node.raft.runtime_config().heartbeat(true);
+        lock(&node.backoff).extend();
+        Ok(())
     }
 
     /// Returns whether a majority acknowledges this leader within one tick.
@@ -134,7 +161,13 @@ impl Replica {
         while self.leads_quorum() && self.status.term == term {
             if !freezing && self.change.is_empty() {
                 let must_leave = self.node.is_leaving() || self.is_removed();
-                successor = self.choose_successor(must_leave).await;
+                let unfit = self.is_unfit();
+                successor = self.choose_successor(must_leave || unfit).await;
+                if unfit && successor.is_some() {
+                    let reason = self.status.fault;
+                    tracing::warn!(reason, "unfit to lead, handing off");
+                    lock(&self.node.backoff).extend();
+                }
                 freezing = must_leave || successor.is_some();
                 if freezing {
                     self.send(Event::Freeze).await;
@@ -165,9 +198,19 @@ impl Replica {
     /// Returns the command's log index, or `None` if it is not known to have taken effect.
     async fn commit(&mut self, command: Command) -> io::Result<Option<u64>> {
         let node = self.node.clone();
-        let deadline = Instant::now() + node.config().failure_timeout * COMMIT_TIMEOUT_FACTOR;
+        let (start, timeout) = (Instant::now(), node.config().failure_timeout);
         let mut write = pin!(node.raft.client_write(command));
-        while self.leads_quorum() && Instant::now() < deadline {
+        while self.leads_quorum() {
+            // A known fault explains the delay, so there is no point in waiting as long.
+            let factor = if self.is_unfit() {
+                FAULT_TIMEOUT_FACTOR
+            } else {
+                COMMIT_TIMEOUT_FACTOR
+            };
+            if start.elapsed() >= timeout * factor {
+                self.stalled = true;
+                break;
+            }
             tokio::select! {
                 biased;
                 result = &mut write => {
@@ -186,7 +229,7 @@ impl Replica {
         let config = self.node.config();
         let delay = match must_leave {
             true => Duration::ZERO,
-            false => config.preempt_delay? + self.preempt_backoff,
+            false => config.preempt_delay?,
         };
         for member in &self.status.members {
             if member.is_self && !must_leave {
@@ -234,12 +277,10 @@ impl Replica {
         while self.status.leader.is_none() && Instant::now() < deadline {
             self.next_request().await?;
         }
-        self.preempt_backoff = if self.status.leader.is_some() {
-            Duration::ZERO
-        } else {
+        let mut members = self.status.members.iter();
+        if !members.any(|member| member.is_leader && member.id == successor.id) {
             tracing::warn!(peer = successor.address, "handoff failed");
-            ((self.preempt_backoff + timeout) * 4).min(MAX_PREEMPT_BACKOFF)
-        };
+        }
         Ok(())
     }
 
@@ -279,8 +320,10 @@ impl Replica {
                 .copied()
                 .unwrap_or_else(Instant::now)
         };
+        let is_willing = |id| (lock(&node.probes).report(id)).is_some_and(|peer| !peer.backing_off);
         self.synced_since = (status.members.iter())
             .filter(|member| member.is_voter && member.is_synced() && !member.is_self)
+            .filter(|member| is_willing(member.id))
             .map(|member| (member.id, since(member.id)))
             .collect();
         if status.snapshot_index != self.status.snapshot_index {
@@ -290,6 +333,9 @@ impl Replica {
             self.status = status.clone();
             self.send(Event::Status(status)).await;
         }
+        lock(&node.backoff).update(self.leads_quorum());
+        self.faulty_since = (self.leads_quorum() && self.status.fault.is_some())
+            .then(|| self.faulty_since.unwrap_or_else(Instant::now));
         let mut progress = self
             .status
             .members
@@ -326,6 +372,12 @@ impl Replica {
 
     fn leads_quorum(&self) -> bool {
         self.status.has_quorum && self.status.leader.is_none()
+    }
+
+    fn is_unfit(&self) -> bool {
+        let limit = self.node.config().failure_timeout * FAULT_TIMEOUT_FACTOR;
+        self.faulty_since
+            .is_some_and(|time| time.elapsed() >= limit)
     }
 
     fn is_removed(&self) -> bool {

@@ -517,12 +517,14 @@ impl Client {
         self.change_members(Some(MemberChange::Add(address)))
     }
 
-    /// Removes a member, and returns the others. Cancelling the call does not undo the change.
+    /// Removes a member, and returns the others.
+    ///
+    /// The call is idempotent: it also succeeds if there is no such member. Cancelling it does not
+    /// undo the change.
     ///
     /// # Errors
     ///
-    /// As for [`members`](Self::members). The server also refuses if the quorum would be lost, or
-    /// if there is no such member, which can be the result of an earlier attempt.
+    /// As for [`members`](Self::members). The server also refuses if the quorum would be lost.
     ///
     /// # Examples
     ///

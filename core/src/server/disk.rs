@@ -6,7 +6,8 @@ use crate::sys;
 use crate::sys::fork::CloseOnFork;
 use fairlock_state::journal::format::FormatError;
 use fairlock_state::journal::{
-    Completion, Directory, FileId, Files, Job, JournalConfig, Operation, Queue, Recovered, recover,
+    Completion, Directory, FileId, Files, Job, JournalConfig, Operation, Queue, Recovered,
+    holds_no_state, recover,
 };
 use fairlock_state::time::Now;
 use fs4::{FileExt, TryLockError};
@@ -261,16 +262,30 @@ impl Executor {
 }
 
 /// Rejects a data directory that was used in the other cluster mode. Changes nothing.
-pub(super) fn check_mode(root: &Path, mode: ClusterMode) -> Result<(), ServerError> {
-    let (other, names) = match mode {
-        ClusterMode::Priority => ("raft", &[RAFT_DIRECTORY][..]),
-        ClusterMode::Raft => ("priority", &["term", "journal"][..]),
+pub(super) fn check_mode(
+    root: &Path,
+    mode: ClusterMode,
+    node: Option<&str>,
+) -> Result<(), ServerError> {
+    let (other, used) = match mode {
+        ClusterMode::Priority => ("raft", root.join(RAFT_DIRECTORY).exists()),
+        ClusterMode::Raft => ("priority", has_priority_state(root, node)?),
     };
-    if names.iter().any(|name| root.join(name).exists()) {
+    if used {
         let text = format!("was used with `cluster_mode = {other}`; each mode needs its own");
         return Err(directory_error(root)(io::Error::other(text)));
     }
     Ok(())
+}
+
+/// Returns whether a node has served or replicated in priority mode. One that was only started in
+/// that mode by mistake leaves an empty journal and no term.
+fn has_priority_state(root: &Path, node: Option<&str>) -> Result<bool, ServerError> {
+    if !root.join("journal").exists() {
+        return Ok(root.join("term").exists());
+    }
+    let files = DataDir::lock(root)?.read()?;
+    Ok(!holds_no_state(node, &files))
 }
 
 /// Format version 2 kept the journal in files directly in the data directory.

@@ -85,7 +85,7 @@ async fn open(
     let listener = listen(&settings, &dialer).await?;
     let address = listener.address()?;
     if let Some(path) = &settings.data_dir {
-        disk::check_mode(path, settings.cluster_mode)?;
+        disk::check_mode(path, settings.cluster_mode, settings.node.as_deref())?;
     }
     let (raft, journal_dir) = match settings.cluster_mode {
         ClusterMode::Priority => (None, settings.data_dir.as_deref()),

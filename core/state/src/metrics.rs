@@ -32,6 +32,10 @@ pub struct Counters {
     pub journal_errors: u64,
     /// Time from a release or expiry to sending the next waiter's grant.
     pub delivery_times: Histogram,
+    /// In Raft mode, the time from proposing a batch to its commit.
+    pub raft_commit_times: Histogram,
+    /// In Raft mode, the number of terms in which this node has known a leader.
+    pub raft_leader_changes: u64,
     /// Indexed by opcode, then outcome. The last row is for lines without a valid opcode.
     requests: [[u64; Outcome::ALL.len()]; OPERATIONS.len() + 1],
     errors: [u64; ErrorCode::ALL.len()],

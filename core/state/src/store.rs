@@ -35,7 +35,7 @@ impl Store {
         let backlog_bytes = if has_peers { config.backlog_bytes } else { 0 };
         let mut log = Log::new(recovered.position, backlog_bytes);
         let cluster = if config.raft {
-            Replication::Raft(Box::new(Raft::new(config.cluster.clone())))
+            Replication::Raft(Box::new(Raft::new(config.cluster.clone(), now.time)))
         } else {
             Replication::Priority(Box::new(Cluster::new(
                 config.cluster.clone(),

@@ -196,9 +196,8 @@ fn restart_recovers_compacted_log() {
 
 #[test]
 fn restart_keeps_elapsed_min_hold() {
-    let mut cluster = Cluster::planned(1);
-    cluster.start(0);
-    let mut client = cluster.settle(0, 0);
+    let mut cluster = Cluster::running();
+    let mut client = cluster.connect(0);
     client.acquire("A k 0.001 0 min_hold=600");
     let remaining = |reply: &str| -> f64 {
         let field = reply.split(' ').nth(4).expect("a held key");
@@ -207,9 +206,9 @@ fn restart_keeps_elapsed_min_hold() {
     until(&mut client, "I k", |reply| {
         (1.0..598.0).contains(&remaining(reply))
     });
-    cluster.kill(0);
-    cluster.start(0);
-    let mut client = cluster.settle(0, 0);
+    (0..3).rev().for_each(|index| cluster.kill(index));
+    (0..3).for_each(|index| cluster.start(index));
+    let mut client = cluster.settle(0, 2);
     let first = remaining(&client.request("I k"));
     assert!(first < 599.0, "{first}");
 }
@@ -275,8 +274,49 @@ fn priority_node_yields_to_raft_cluster() {
 }
 
 #[test]
+fn wrong_mode_does_not_claim_directory() {
+    let mut cluster = Cluster::running();
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.directory(2)).unwrap();
+    let misconfigured = cluster.try_start(2, |settings| {
+        settings.cluster_mode = ClusterMode::Priority;
+    });
+    cluster.nodes[2] = Some(misconfigured.unwrap());
+    until(&mut cluster.connect(2), "S", |status| {
+        status.contains("mixed%20cluster%20modes")
+    });
+    cluster.nodes[2].take().unwrap().stop_blocking().unwrap();
+    assert!(cluster.directory(2).join("journal").exists());
+    cluster.start(2);
+}
+
+#[test]
+fn refuses_single_peer() {
+    let cluster = Cluster::planned(1);
+    for placeholder in ["", ",-"] {
+        let result = cluster.try_start(0, |settings| {
+            settings.peers.as_mut().unwrap().push_str(placeholder);
+        });
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("list all members"), "{error}");
+    }
+    assert!(!cluster.root.exists());
+}
+
+#[test]
+fn lists_changed_advertise_address() {
+    let mut cluster = Cluster::running();
+    cluster.kill(2);
+    let advertise = |settings: &mut Settings| settings.advertise = Some("moved:1".into());
+    cluster.nodes[2] = Some(cluster.try_start(2, advertise).unwrap());
+    until(&mut cluster.connect(0), "S", |status| {
+        status.contains(",moved:1 ")
+    });
+}
+
+#[test]
 fn refuses_other_mode() {
-    let mut cluster = Cluster::planned(1);
+    let mut cluster = Cluster::planned(2);
     let priority = |settings: &mut Settings| settings.cluster_mode = ClusterMode::Priority;
     let error = |result: Result<Server, ServerError>| result.unwrap_err().to_string();
     for (name, value) in [
@@ -295,8 +335,8 @@ fn refuses_other_mode() {
     }
     assert!(!cluster.root.exists());
 
-    cluster.start(0);
-    cluster.settle(0, 0).acquire("A k 60 0");
+    (0..2).for_each(|index| cluster.start(index));
+    cluster.settle(0, 1).acquire("A k 60 0");
     for (line, reply) in [
         ("J 3 node=a:1", "mixed cluster modes"),
         ("J raft/9 secret=", "unsupported"),
@@ -305,7 +345,7 @@ fn refuses_other_mode() {
     ] {
         assert!(cluster.connect(0).request(line).contains(reply), "{line}");
     }
-    cluster.kill(0);
+    (0..2).for_each(|index| cluster.kill(index));
     assert!(error(cluster.try_start(0, priority)).contains("`cluster_mode = raft`"));
     assert!(!cluster.directory(0).join("journal").exists());
 
@@ -319,7 +359,7 @@ fn refuses_other_mode() {
     );
     assert!(
         cluster
-            .connect(0)
+            .settle(0, 0)
             .request("G list")
             .starts_with("E G - member ")
     );

@@ -411,6 +411,17 @@ impl Metrics {
             "1 if the node leads a majority or is in contact with a leader.",
             u64::from(raft.has_quorum),
         )?;
+        out.counter(
+            "fairlock_raft_leader_changes",
+            "Leader changes that this node has seen, including its first leader.",
+            self.node.counters.raft_leader_changes,
+        )?;
+        out.histogram(
+            "fairlock_raft_commit",
+            "Time from proposing a batch to its commit. Reported by the leader.",
+            &self.node.counters.raft_commit_times,
+            6..=24,
+        )?;
         out.gauge("fairlock_raft_voters", "Voting members.", raft.voters())?;
         out.gauge("fairlock_raft_term", "Current Raft term.", raft.term)?;
         out.histogram(

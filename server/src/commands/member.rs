@@ -10,7 +10,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long `add` waits for a learner that does not respond.
+/// How long `add` waits for a learner that is unreachable or isolated.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn member(arguments: &Members) -> Result<u8, Failure> {
@@ -18,7 +18,7 @@ pub(crate) fn member(arguments: &Members) -> Result<u8, Failure> {
     let members = match (arguments.action, &arguments.address) {
         (MemberAction::List, None) => client.members().block()?,
         (MemberAction::Add, Some(address)) => add(&client, address)?,
-        (MemberAction::Remove, Some(address)) => client.remove_member(address).block()?,
+        (MemberAction::Remove, Some(address)) => remove(&client, address)?,
         _ => {
             return Err(Failure::usage(
                 "expected `list`, `add HOST:PORT` or `remove HOST:PORT`",
@@ -45,6 +45,16 @@ pub(crate) fn member(arguments: &Members) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
+/// Removes a member. The request itself is idempotent, so it would accept a mistyped address.
+fn remove(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
+    let members = client.members().block()?;
+    if members.iter().all(|member| member.address != address) {
+        let message = format!("{address} is not a member");
+        return Err(Failure::new(exit::REFUSED, message));
+    }
+    Ok(client.remove_member(address).block()?)
+}
+
 /// Adds a node and waits until it votes.
 fn add(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
     let mut members = client.add_member(address).block()?;
@@ -52,10 +62,13 @@ fn add(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
     let is_learner =
         |member: &&Member| member.address == address && member.role == MemberRole::Learner;
     while let Some(learner) = members.iter().find(is_learner) {
-        if learner.health != MemberHealth::Unreachable {
+        let health = learner.health;
+        if matches!(health, MemberHealth::Synced | MemberHealth::Lagging) {
             responded = Instant::now();
         } else if responded.elapsed() > LEARNER_TIMEOUT {
-            let message = format!("{address} is unreachable, and stays a learner until it returns");
+            let message = format!(
+                "{address} is {health}, and stays a learner until it recovers; check its log"
+            );
             return Err(Failure::new(exit::FAILED, message));
         }
         std::thread::sleep(POLL_INTERVAL);

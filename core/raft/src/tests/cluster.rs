@@ -1,6 +1,7 @@
-use super::world::{World, empty_files};
+use super::world::{Packet, World, empty_files};
 use crate::types::lock;
 use crate::{Change, ChangeError, Request};
+use tokio::time::Instant;
 
 fn assert_refused(result: Result<(), ChangeError>, text: &str) {
     let refused = matches!(&result, Err(ChangeError::Refused(reason)) if reason.contains(text));
@@ -39,6 +40,117 @@ async fn leader_that_cannot_receive_is_replaced() {
     let mut world = World::running(3, 0).await;
     lock(&world.network).cut.extend([(1, 0), (2, 0)]);
     world.settle(1, 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
+    let mut world = World::running(3, 0).await;
+    lock(&world.network).filter = Some(|packet| packet.is_request);
+    world.until(|world| world.leader() > Some(0)).await;
+    let leader = world.leader().unwrap();
+    let epoch = world.nodes[leader].app.epoch;
+    world.run_for(20_000).await;
+    assert_eq!(world.nodes[leader].app.epoch, epoch);
+    let progress = world.nodes[leader].app.status.members[0].progress.unwrap();
+    assert!(progress.synced && !progress.connected);
+    let status = &world.nodes[0].app.status;
+    assert!(status.fault.is_some() && status.leader.is_some());
+    world.heal();
+    world.settle(0, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_handoffs_back_off_across_leaders() {
+    let mut world = World::running(3, 0).await;
+    // Probes pass, but vote requests do not.
+    lock(&world.network).filter = Some(|packet| packet.is_request && packet.len < 1000);
+    let mut leaders = 0;
+    let mut last = world.nodes[0].app.epoch;
+    for _ in 0..450 {
+        world.run_for(200).await;
+        let epoch = world.leader().and_then(|node| world.nodes[node].app.epoch);
+        leaders += usize::from(epoch > last);
+        last = last.max(epoch);
+    }
+    // The failover and three attempts, each of which node 2 may win and then hand on to node 1.
+    assert!((4..=8).contains(&leaders), "{leaders} leaders");
+    world.heal();
+    world.settle(0, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_cannot_commit_resigns() {
+    // Probes detect the first limit, but not the second.
+    let filters: [fn(Packet) -> bool; 2] = [|packet| packet.len > 1000, |packet| packet.len > 3000];
+    for (filter, limit) in filters.into_iter().zip([8, 14]) {
+        let mut world = World::running(3, 0).await;
+        lock(&world.network).filter = Some(filter);
+        world.nodes[0].app.padding = 10_000;
+        let start = Instant::now();
+        world.until(|world| world.leader() > Some(0)).await;
+        assert!(start.elapsed().as_secs() < limit, "{:?}", start.elapsed());
+        world.heal();
+        let start = Instant::now();
+        world.settle(0, 3).await;
+        assert!(start.elapsed().as_secs() >= 5, "{:?}", start.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resigned_leader_resumes_if_no_other_can_win() {
+    let mut world = World::running(2, 0).await;
+    lock(&world.network).filter = Some(|packet| packet.len > 3000);
+    world.nodes[0].app.padding = 10_000;
+    world.until(|world| world.leader().is_none()).await;
+    world.run_for(10_000).await;
+    world.heal();
+    world.settle(0, 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn unfit_leader_hands_off() {
+    let mut world = World::running(3, 0).await;
+    // Small entries still commit.
+    lock(&world.network).filter = Some(|packet| packet.len > 1000);
+    world.settle(1, 2).await;
+    assert_eq!(world.nodes[0].app.resets, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_of_minority_leader_has_no_quorum() {
+    let mut world = World::running(5, 0).await;
+    for index in 2..5 {
+        world.kill(index).await;
+    }
+    world.run_for(3000).await;
+    for _ in 0..50 {
+        world.run_for(200).await;
+        let status = &world.nodes[1].app.status;
+        assert!(!status.has_quorum && status.leader.is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_follower_is_told() {
+    let mut world = World::running(4, 0).await;
+    let is_told = |world: &World| {
+        let status = &world.nodes[3].app.status;
+        status.needs_membership && status.members.len() == 3
+    };
+    for while_down in [false, true] {
+        if while_down {
+            world.kill(3).await;
+        }
+        // A retry succeeds, too.
+        for _ in 0..2 {
+            world.change(0, Change::Remove("3".into())).await.unwrap();
+        }
+        world.start(3);
+        world.until(is_told).await;
+        world.change(0, Change::Add("3".into())).await.unwrap();
+        world.settle(0, 4).await;
+        assert!(!world.nodes[3].app.status.needs_membership);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +274,6 @@ async fn refuses_unsafe_changes() {
     world.start(3);
     for (change, text) in [
         (Change::Remove("1".into()), "would lose the quorum"),
-        (Change::Remove("9".into()), "not a member"),
         (Change::Add("9".into()), "cannot reach"),
         (Change::Add("3".into()), "another cluster"),
     ] {

@@ -46,7 +46,23 @@ pub(super) struct Network {
     listeners: std::collections::BTreeMap<usize, mpsc::Sender<Connecting>>,
     /// The directions in which bytes are held back.
     pub(super) cut: BTreeSet<(usize, usize)>,
+    /// Selects the packets of node 0 that are held back, with the rest of their connection.
+    pub(super) filter: Option<fn(Packet) -> bool>,
     pub(super) chunks_sent: usize,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Packet {
+    /// Whether the sender opened the connection.
+    pub(super) is_request: bool,
+    pub(super) len: usize,
+}
+
+impl Network {
+    fn holds_back(&self, direction: (usize, usize), packet: Packet) -> bool {
+        self.cut.contains(&direction)
+            || (direction.0 == 0 && self.filter.is_some_and(|filter| filter(packet)))
+    }
 }
 
 #[derive(Clone, Default)]
@@ -66,7 +82,8 @@ impl TestHost {
         let mut buffer = [0; 4096];
         while let Ok(len @ 1..) = from.read(&mut buffer).await {
             sleep(self.latency).await;
-            while lock(&self.network).cut.contains(&direction) {
+            let is_request = direction.0 == self.index;
+            while lock(&self.network).holds_back(direction, Packet { is_request, len }) {
                 sleep(Duration::from_millis(200)).await;
             }
             lock(&self.network).chunks_sent += usize::from(buffer[..len].ends_with(CHUNK_MARKER));
@@ -233,6 +250,7 @@ impl World {
 
     pub(super) fn heal(&self) {
         lock(&self.network).cut.clear();
+        lock(&self.network).filter = None;
     }
 
     pub(super) fn request(&self, index: usize, request: Request) {

@@ -26,6 +26,7 @@ pub(super) async fn convert(event: log::Event) -> io::Result<Event> {
             snapshot_index: status.snapshot_index,
             has_quorum: status.has_quorum,
             synced: status.synced,
+            fault: status.fault,
             needs_membership: status.needs_membership,
             leader: status.leader,
             members: status.members.into_iter().map(member).collect(),
@@ -52,9 +53,12 @@ fn member(member: log::MemberStatus) -> MemberStatus {
         },
         is_self: member.is_self,
         health: member.progress.map(|progress| match progress {
-            Progress { synced: true, .. } => MemberHealth::Synced,
-            Progress { alive: true, .. } => MemberHealth::Lagging,
-            _ => MemberHealth::Unreachable,
+            Progress { alive: false, .. } => MemberHealth::Unreachable,
+            Progress { synced: false, .. } => MemberHealth::Lagging,
+            Progress {
+                connected: false, ..
+            } => MemberHealth::Isolated,
+            _ => MemberHealth::Synced,
         }),
         lag: member.progress.map(|progress| progress.lag),
     }

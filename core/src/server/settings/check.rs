@@ -132,9 +132,21 @@ impl Settings {
             _ if self.sync_standbys > 0 => "conflicts with `sync_standbys`",
             _ if self.peers.is_none() => "requires `peers`",
             _ if self.data_dir.is_none() => "requires `data_dir`",
-            ClusterMode::Raft => return Ok(()),
+            ClusterMode::Raft => return self.check_raft_peers(),
         };
         Err(self.invalid("cluster_mode", problem))
+    }
+
+    /// A node that can form a cluster alone would form a second one after losing its disk.
+    fn check_raft_peers(&self) -> Result<(), SettingError> {
+        match self.membership()? {
+            Some(members) if members.peers().next().is_none() => Err(self.invalid(
+                "peers",
+                "a Raft node cannot form a cluster alone; list all members (three to survive a \
+                 failure), or use `cluster_mode = priority` for a single server",
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn check_cluster(&self) -> Result<(), SettingError> {

@@ -21,5 +21,5 @@ pub use config::{Durability, JournalConfig};
 pub use io::{Completion, Directory, FileId, Files, Job, Operation, Queue};
 #[cfg(any(test, feature = "test-util"))]
 pub use memory::{Fault, MemoryDisk};
-pub use recovery::{Recovered, RecoveryError, recover};
+pub use recovery::{Recovered, RecoveryError, holds_no_state, recover};
 pub use writer::Journal;

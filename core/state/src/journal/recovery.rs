@@ -72,6 +72,16 @@ pub fn recover(config: JournalConfig, now: Now, files: &Files) -> Result<Recover
     })
 }
 
+/// Returns whether `files` belong to `node`, and contain neither a term nor any log entry.
+pub fn holds_no_state(node: Option<&str>, files: &Files) -> bool {
+    // The term file has no journal header.
+    files.values().all(|bytes| {
+        let mut reader = Reader::new(bytes);
+        reader.read_header(node).is_ok_and(|base| base.index == 0)
+            && reader.all(|(_, frame, _)| !matches!(frame, Frame::Entry { .. }))
+    })
+}
+
 /// The input of recovery.
 #[derive(Clone, Copy)]
 struct Source<'a> {

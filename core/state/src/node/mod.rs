@@ -434,15 +434,22 @@ impl Node {
         let raft = cluster.raft().map(Raft::status);
         let not_ready = match self.role() {
             _ if self.lifecycle == Lifecycle::Failed => Some("stopping after a fatal error"),
+            Role::Starting | Role::Standby if raft.is_some_and(|raft| !raft.has_quorum) => {
+                Some(raft::NO_QUORUM)
+            }
             Role::Starting => Some("starting, no active node found yet"),
             Role::Active if journal.rejects_grants() => Some(JOURNAL_FAILING),
             Role::Active => cluster.is_handing_off().then_some("handoff in progress"),
-            Role::Standby if raft.is_some_and(|raft| !raft.has_quorum) => Some("no quorum"),
-            Role::Standby => (!synced).then_some("standby is not synced yet"),
+            Role::Standby => (raft.and_then(|raft| raft.fault))
+                .or((!synced).then_some("standby is not synced yet")),
             _ => Some("shutting down"),
         };
         let mut counters = self.counters.clone();
         counters.journal_errors = journal.errors();
+        if let Some(raft) = cluster.raft() {
+            counters.raft_commit_times = raft.commit_times().clone();
+            counters.raft_leader_changes = raft.leader_changes();
+        }
         let stats = engine.stats();
         let mut wait_times = engine.wait_times().clone();
         wait_times.record_many(0, stats.granted - stats.granted_to_waiters);

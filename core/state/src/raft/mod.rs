@@ -13,7 +13,7 @@ pub use io::{Event, MemberStatus, RaftStatus, Request};
 use crate::cluster::{
     ClusterConfig, Context, Input, NodeId, NodeView, Output, Rejection, ServingMode,
 };
-use crate::engine::{Engine, Leases, Term};
+use crate::engine::{Engine, Histogram, Leases, Term};
 use crate::log_rate_limited;
 use crate::socket::SocketId;
 use crate::time::Time;
@@ -26,8 +26,12 @@ const LEADER: NodeId = NodeId(0);
 /// A handoff that takes more failure timeouts than this counts as a failover, because holders could
 /// not renew meanwhile.
 const HANDOFF_TIMEOUT_FACTOR: u64 = 2;
+/// After this many failure timeouts without a quorum, an election is no longer the likely cause.
+const OUTAGE_FACTOR: u64 = 3;
 /// A follower converts its deadlines, which only the admin endpoint shows, if they are off by more.
 const MAX_SKEW: Millis = Millis(1000);
+
+pub(crate) const NO_QUORUM: &str = "no quorum";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -56,6 +60,13 @@ pub struct Raft {
     /// The last batch that was proposed or abandoned.
     proposed: u64,
     batches: Batches,
+    proposed_at: Time,
+    commit_times: Histogram,
+    /// The number of Raft terms in which this process has known a leader, and the last of them.
+    leader_changes: u64,
+    last_led_term: u64,
+    /// Since when this node has had no quorum.
+    quorum_lost_at: Option<Time>,
     /// Whether this process has seen an active node.
     has_seen_leader: bool,
     /// The client that waits for a membership change.
@@ -67,13 +78,18 @@ pub struct Raft {
 }
 
 impl Raft {
-    pub(crate) fn new(config: ClusterConfig) -> Self {
+    pub(crate) fn new(config: ClusterConfig, now: Time) -> Self {
         Self {
             config,
             state: State::Following,
             status: RaftStatus::default(),
             proposed: 0,
             batches: Batches::default(),
+            proposed_at: now,
+            commit_times: Histogram::default(),
+            leader_changes: 0,
+            last_led_term: 0,
+            quorum_lost_at: Some(now),
             has_seen_leader: false,
             requester: None,
             exit_at: None,
@@ -118,7 +134,11 @@ impl Raft {
                 }
             }
             Event::BecameLeader { epoch } => self.promote(cx, epoch)?,
-            Event::Committed => self.batches.settled = self.proposed,
+            Event::Committed => {
+                self.batches.settled = self.proposed;
+                let micros = cx.now.time.0.saturating_sub(self.proposed_at.0);
+                self.commit_times.record(micros);
+            }
             Event::Freeze => {
                 if let State::Leading(epoch) = self.state {
                     self.state = State::Freezing(epoch);
@@ -129,16 +149,7 @@ impl Raft {
             Event::SteppedDown => self.demote(cx.engine),
             Event::Status(status) => {
                 leader_changed = status.leader != self.status.leader;
-                if !self.status.members.is_empty() && status.voters() != self.status.voters() {
-                    tracing::info!(voters = status.voters(), "voter count changed");
-                }
-                // A voter that has just caught up cannot tell how old the last entry is.
-                if matches!(self.state, State::Leading(_))
-                    && live_voters(&status) > live_voters(&self.status)
-                {
-                    cx.engine.record_time(cx.now.time);
-                }
-                self.status = status;
+                self.set_status(cx, status);
             }
             Event::MembershipChanged(_) => self.requester = None,
         }
@@ -159,6 +170,26 @@ impl Raft {
             tracing::info!(%from, %to, term, active, "role changed");
         }
         Ok(())
+    }
+
+    fn set_status(&mut self, cx: &mut Context<'_>, status: RaftStatus) {
+        let old = std::mem::replace(&mut self.status, status);
+        let new = &self.status;
+        if !old.members.is_empty() && new.voters() != old.voters() {
+            tracing::info!(voters = new.voters(), "voter count changed");
+        }
+        if new.needs_membership && old.members.iter().any(|member| member.is_self) {
+            tracing::warn!("removed from the cluster");
+        }
+        if new.has_quorum && new.term > self.last_led_term {
+            self.last_led_term = new.term;
+            self.leader_changes += 1;
+        }
+        self.quorum_lost_at = (!new.has_quorum).then(|| self.quorum_lost_at.unwrap_or(cx.now.time));
+        // A voter that has just caught up cannot tell how old the last entry is.
+        if matches!(self.state, State::Leading(_)) && live_voters(new) > live_voters(&old) {
+            cx.engine.record_time(cx.now.time);
+        }
     }
 
     /// The term is not persisted separately: tokens are sent only after their batch commits.
@@ -215,6 +246,7 @@ impl Raft {
         }
         if cx.engine.has_records() || awaited > self.proposed {
             self.proposed += 1;
+            self.proposed_at = cx.now.time;
             let data = cx.engine.take_records().unwrap_or_default();
             self.requests.push_back(Request::Propose { epoch, data });
         } else if self.state == State::Freezing(epoch) {
@@ -279,6 +311,20 @@ impl Raft {
         &self.status
     }
 
+    pub(crate) fn commit_times(&self) -> &Histogram {
+        &self.commit_times
+    }
+
+    pub(crate) fn leader_changes(&self) -> u64 {
+        self.leader_changes
+    }
+
+    /// Returns when to stop waiting for an election, if this node has no quorum.
+    pub(crate) fn election_deadline(&self) -> Option<Time> {
+        let limit = Millis(self.config.timing.failure_timeout.0 * OUTAGE_FACTOR);
+        Some(self.quorum_lost_at?.after(limit))
+    }
+
     pub(crate) fn mode(&self) -> ServingMode {
         let leader = self.status.leader.is_some().then_some(LEADER);
         match self.state {
@@ -301,10 +347,18 @@ impl Raft {
     pub(crate) fn config_error(&self) -> Option<String> {
         (self.status.needs_membership && self.state == State::Following).then(|| {
             let node = self.config.membership.own_address();
-            format!(
-                "not a cluster member; start all `peers` to form a new cluster, or run \
-                 `fairlock member add {node}` to join an existing one"
-            )
+            // A new member also sees memberships without itself while it catches up.
+            if self.status.members.is_empty() || self.status.has_quorum {
+                format!(
+                    "not a cluster member; start all `peers` to form a new cluster, or run \
+                     `fairlock member add {node}` to join an existing one"
+                )
+            } else {
+                format!(
+                    "not a cluster member; this node was removed, so stop it or run \
+                     `fairlock member add {node}`"
+                )
+            }
         })
     }
 
@@ -349,7 +403,10 @@ impl Raft {
             let (alive, synced) = match member.health {
                 _ if member.is_self => (
                     true,
-                    self.status.synced && member.role != MemberRole::Learner,
+                    self.state != State::Following
+                        || (self.status.synced
+                            && self.status.fault.is_none()
+                            && member.role != MemberRole::Learner),
                 ),
                 Some(health) => (
                     health != MemberHealth::Unreachable,

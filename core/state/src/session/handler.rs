@@ -8,6 +8,7 @@ use crate::acl::{Permission, User};
 use crate::cluster;
 use crate::commit::{LeaseKind, LeaseReply};
 use crate::engine::{AcquireResult, ConnectionId, GrantTerms, Observer, Outcome, RejectReason};
+use crate::raft::{NO_QUORUM, Raft};
 use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
@@ -135,7 +136,14 @@ impl Handler {
                 Wait::For(wait) => wait.min(longest),
                 _ => longest,
             },
-            _ => longest,
+            // These clients are prepared to wait, and a cancellation must not overtake its acquire.
+            Request::Cancel { .. } | Request::Observe { .. } => longest,
+            // Fail promptly in an outage. That also leaves the connection idle, so that a client
+            // behind a load balancer can replace it (Clients 19).
+            _ => match cluster.raft().and_then(Raft::election_deadline) {
+                Some(deadline) => deadline.since(cx.now.time).min(longest),
+                None => longest,
+            },
         };
         let deferred = DeferredRequest {
             socket: self.endpoint.socket,
@@ -174,9 +182,10 @@ impl Handler {
         }
         if cx.store.is_deferring() {
             let error = cx.store.cluster.config_error();
-            let text = error
-                .as_deref()
-                .unwrap_or("timed out waiting for an active node");
+            let text = error.as_deref().unwrap_or(match cx.store.cluster.raft() {
+                Some(raft) if !raft.status().has_quorum => NO_QUORUM,
+                _ => "timed out waiting for an active node",
+            });
             self.reply(
                 cx,
                 &Subject::of(&request).error(ErrorCode::Unavailable, text),

@@ -5,41 +5,46 @@ use crate::support::{Process, TempDir, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 
+/// Starts the node at `index` in `peers`.
+pub(super) fn start(dir: &TempDir, peers: &[String], index: usize) -> AdminServer {
+    let mut command = fairlock(["--cluster-mode", "raft", "--admin", "127.0.0.1:0"]);
+    command.args(["--peers", &peers.join(","), "--node", &peers[index]]);
+    command.args(["--data-dir", &dir.file(&index.to_string())]);
+    AdminServer::from_process(Process::start(command))
+}
+
 #[test]
 fn shows_members_and_quorum() {
     let dir = TempDir::new("raft");
-    let names = [(); 2].map(|()| fairlock::Server::free_address().unwrap().to_string());
-    let [first, second] = [0, 1].map(|index| {
-        let mut command = fairlock(["--cluster-mode", "raft", "--admin", "127.0.0.1:0"]);
-        command.args([
-            "--peers",
-            &names[..=index].join(","),
-            "--node",
-            &names[index],
-        ]);
-        command.args(["--data-dir", &dir.file(&index.to_string())]);
-        AdminServer::from_process(Process::start(command))
-    });
+    let names = [(); 3].map(|()| fairlock::Server::free_address().unwrap().to_string());
+    let [first, second, third] = [0, 1, 2].map(|index| start(&dir, &names[..=index.max(1)], index));
     let run = |line: &str| outcome(fairlock(line.split(' ').chain(["--servers", &names[0]])));
     let gauge = |name: &str| first.scrape().samples[&format!("fairlock_raft_{name}")];
     eventually("a leader", || first.get("/readyz").status == 200);
-    assert_eq!(second.get("/readyz").status, 503);
+    assert_eq!(third.get("/readyz").status, 503);
     assert_eq!(run("member add").code, 64);
-    assert_eq!(run(&format!("member remove {}", names[0])).code, 77);
+    assert_eq!(run(&format!("member remove {}", names[2])).code, 77);
 
-    let added = run(&format!("member add --json {}", names[1]));
+    let added = run(&format!("member add --json {}", names[2]));
     let added: Value = serde_json::from_str(&added.out).expect(&added.err);
-    assert_eq!(added["members"][1]["role"], "follower");
-    eventually("a synced follower", || second.get("/readyz").status == 200);
+    assert_eq!(added["members"][2]["role"], "follower");
+    eventually("a synced follower", || third.get("/readyz").status == 200);
     assert!(run("member list").out.contains(" leader "));
-    assert!(
-        run("status")
-            .out
-            .contains("raft: 2 of 2 voters synced, quorum 2")
-    );
-    assert_eq!(second.json("/status.json")["raft"]["voters"], 2);
-    assert_eq!(["has_quorum", "voters"].map(gauge), [1.0, 2.0]);
+    eventually("three synced voters", || {
+        (run("status").out).contains("raft: 3 of 3 voters synced, quorum 2")
+    });
+    assert_eq!(second.json("/status.json")["raft"]["voters"], 3);
+    assert_eq!(["has_quorum", "voters"].map(gauge), [1.0, 3.0]);
+    assert!(gauge("leader_changes_total") >= 1.0 && gauge("commit_seconds_count") >= 1.0);
     assert!(gauge("fsync_seconds_count") > 0.0 && gauge("fsync_seconds_sum") > 0.0);
+
+    assert_eq!(run(&format!("member remove {}", names[2])).code, 0);
+    eventually("the removed node to be told", || {
+        let reason = &third.json("/status.json")["not_ready_reason"];
+        reason
+            .as_str()
+            .is_some_and(|text| text.contains("was removed"))
+    });
 
     second.process.signal(Signal::KILL);
     eventually("the loss of the quorum", || {
@@ -51,5 +56,10 @@ fn shows_members_and_quorum() {
     assert!(
         status.code == 1 && status.err.contains("no quorum"),
         "{status:?}"
+    );
+    let list = run("member list");
+    assert!(
+        list.code == 69 && list.err.contains("no quorum"),
+        "{list:?}"
     );
 }

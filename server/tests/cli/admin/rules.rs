@@ -1,6 +1,7 @@
 //! Checks that the series in `docs/operations.md` and the alert rules exist in a real scrape.
 
 use super::{AdminServer, Scrape};
+use crate::support::TempDir;
 
 /// A series selector, as `(name, [(label, operator, value)])`.
 type Selector<'a> = (&'a str, Vec<(&'a str, &'a str, &'a str)>);
@@ -77,13 +78,16 @@ fn documented_metrics_exist() {
     // Request counters appear only after the first request.
     server.client().acquire(b"k");
     let scrape = server.scrape();
+    let dir = TempDir::new("rules");
+    let peers = [(); 2].map(|()| fairlock::Server::free_address().unwrap().to_string());
+    let raft = super::raft::start(&dir, &peers, 0).scrape();
     let rules = include_str!("../../../../packaging/prometheus-rules.yaml");
     let operations = include_str!("../../../../docs/operations.md");
     for (text, min) in [(rules, 20), (operations, 20)] {
         let selectors = series(text);
         assert!(selectors.len() >= min, "only {selectors:?}");
         for one in &selectors {
-            assert!(has(&scrape, one), "missing {one:?}");
+            assert!(has(&scrape, one) || has(&raft, one), "missing {one:?}");
         }
     }
 }

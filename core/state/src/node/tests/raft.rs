@@ -263,3 +263,61 @@ fn new_voter_keeps_min_hold_in_failover() {
     new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
     assert_eq!(remaining(&new), [60_000, 48_500]);
 }
+
+#[test]
+fn outage_fails_requests_with_no_quorum() {
+    let mut node = follower();
+    let status = |has_quorum| RaftStatus {
+        has_quorum,
+        ..RaftStatus::default()
+    };
+    node.input(Input::Raft(Event::Status(status(true))));
+    node.advance(60_000);
+    node.input(Input::Raft(Event::Status(status(false))));
+    let client = node.connect();
+    // At first, an election may be in progress.
+    assert_eq!(node.request(client, "A k 1 0\nI k"), "");
+    node.advance(2999);
+    assert_eq!(node.read(client), "");
+    node.advance(1);
+    assert_eq!(node.read(client), "E I k unavailable no quorum");
+    for line in ["K k 1 1", "R k 1", "L - 1", "G list"] {
+        let reply = node.request(client, line);
+        assert!(reply.ends_with(" unavailable no quorum"), "{line}: {reply}");
+    }
+    node.advance(2000);
+    assert_eq!(node.read(client), "E A k unavailable no quorum");
+}
+
+#[test]
+fn follower_with_fault_is_not_ready() {
+    let mut node = follower();
+    node.input(Input::Raft(Event::Status(RaftStatus {
+        has_quorum: true,
+        synced: true,
+        fault: Some("broken"),
+        leader: Some("b:1".into()),
+        ..RaftStatus::default()
+    })));
+    assert_eq!(node.node.status().not_ready.as_deref(), Some("broken"));
+}
+
+#[test]
+fn counts_commit_times_and_leader_changes() {
+    let mut node = leader();
+    let client = node.connect();
+    node.request(client, "I k");
+    node.advance(250);
+    commit(&mut node);
+    for (term, has_quorum) in [(1, true), (1, false), (1, true), (2, false), (3, true)] {
+        node.input(Input::Raft(Event::Status(RaftStatus {
+            term,
+            has_quorum,
+            ..RaftStatus::default()
+        })));
+    }
+    let counters = node.counters();
+    let times = &counters.raft_commit_times;
+    assert_eq!((times.count(), times.sum()), (2, 0.25));
+    assert_eq!(counters.raft_leader_changes, 2);
+}

@@ -1,0 +1,52 @@
+//! The time for which a node declines to take over after it has failed to.
+//!
+//! Every attempt interrupts service. The node itself keeps the backoff, so that it also applies
+//! under the next leader.
+
+use std::time::Duration;
+use tokio::time::Instant;
+
+const MAX_DELAY: Duration = Duration::from_secs(300);
+
+pub(crate) struct Backoff {
+    failure_timeout: Duration,
+    /// When the leader named this node as its successor, until the outcome is known.
+    nominated_at: Option<Instant>,
+    /// The end and the length of the last delay.
+    last: Option<(Instant, Duration)>,
+}
+
+impl Backoff {
+    pub(crate) fn new(failure_timeout: Duration) -> Self {
+        Self {
+            failure_timeout,
+            nominated_at: None,
+            last: None,
+        }
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.nominated_at.is_some() || self.last.is_some_and(|(end, _)| Instant::now() < end)
+    }
+
+    pub(crate) fn nominate(&mut self) {
+        self.nominated_at.get_or_insert_with(Instant::now);
+    }
+
+    /// Determines the outcome of a nomination.
+    pub(crate) fn update(&mut self, is_leader: bool) {
+        let limit = self.failure_timeout * 2;
+        let ended = (self.nominated_at).take_if(|time| is_leader || time.elapsed() >= limit);
+        if ended.is_some() && !is_leader {
+            self.extend();
+        }
+    }
+
+    /// Records a failure. Only time resets the delay: a node that wins may still fail to commit.
+    pub(crate) fn extend(&mut self) {
+        let recent = self.last.filter(|(end, _)| end.elapsed() < MAX_DELAY);
+        let previous = recent.map_or(Duration::ZERO, |(_, delay)| delay);
+        let delay = ((previous + self.failure_timeout) * 4).min(MAX_DELAY);
+        self.last = Some((Instant::now() + delay, delay));
+    }
+}

@@ -1,0 +1,187 @@
+//! Health probes between all members.
+//!
+//! Raft's own messages show only that the leader can connect to a follower. To win an election and
+//! to lead, a node must be able to open connections itself, and to send more than a heartbeat. So
+//! every member probes every other, and both sides report their state.
+
+use crate::network::{Connection, Message};
+use crate::node::RaftNode;
+use crate::types::{Membership, decode, encode, lock};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+
+/// Exceeds the usual MTU, so that a probe fails on a path that drops full-sized packets.
+const PADDING_BYTES: usize = 1500;
+/// A probe counts for this many failure timeouts, so that a single one may time out.
+const VALIDITY_FACTOR: u32 = 2;
+
+/// The term and the index of a membership entry.
+type Version = (u64, u64);
+
+/// The state of a node, as it reports it in a probe or in the response.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) id: u64,
+    /// The current address for clients.
+    pub(crate) advertise: String,
+    /// Whether its own probes reach a majority.
+    pub(crate) connected: bool,
+    /// Whether it must not be chosen as a successor, because it failed as one or as the leader.
+    pub(crate) backing_off: bool,
+    /// Its committed membership, if that lacks the receiver.
+    excludes_receiver: Option<Version>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Probe {
+    report: Report,
+    padding: Vec<u8>,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// When it last answered a probe.
+    reached_at: Option<Instant>,
+    report: Option<(Instant, Report)>,
+}
+
+/// The results of the probes.
+pub(crate) struct Probes {
+    id: u64,
+    validity: Duration,
+    /// The other members.
+    peers: BTreeMap<u64, Peer>,
+    /// The latest committed membership that is known to lack this node.
+    excluded_by: Option<Version>,
+}
+
+impl Probes {
+    pub(crate) fn new(id: u64, failure_timeout: Duration) -> Self {
+        Self {
+            id,
+            validity: failure_timeout * VALIDITY_FACTOR,
+            peers: BTreeMap::new(),
+            excluded_by: None,
+        }
+    }
+
+    /// Returns a member's report, if there is a recent one.
+    pub(crate) fn report(&self, id: u64) -> Option<&Report> {
+        let (time, report) = self.peers.get(&id)?.report.as_ref()?;
+        (time.elapsed() < self.validity).then_some(report)
+    }
+
+    pub(crate) fn reaches_majority(&self, membership: &Membership) -> bool {
+        let is_reached = |id: &&u64| {
+            let reached_at = self.peers.get(id).and_then(|peer| peer.reached_at);
+            **id == self.id || reached_at.is_some_and(|time| time.elapsed() < self.validity)
+        };
+        let configs = membership.get_joint_config();
+        !configs.is_empty()
+            && (configs.iter()).all(|ids| ids.iter().filter(is_reached).count() * 2 > ids.len())
+    }
+
+    /// Returns whether this node was removed after `membership`, the last one that it received.
+    /// The leader stops replicating to a member before it can learn that from the log.
+    pub(crate) fn is_removed(&self, membership: &Membership) -> bool {
+        self.excluded_by > version(membership)
+    }
+
+    fn record(&mut self, report: Report) {
+        // IDs are random, so a node of another cluster is never among the peers.
+        if let Some(peer) = self.peers.get_mut(&report.id) {
+            self.excluded_by = self.excluded_by.max(report.excludes_receiver);
+            peer.report = Some((Instant::now(), report));
+        }
+    }
+}
+
+fn version(membership: &Membership) -> Option<Version> {
+    membership.log_id().map(|id| (id.leader_id.term, id.index))
+}
+
+fn report_to(node: &RaftNode, receiver: u64) -> Report {
+    let metrics = node.metrics();
+    let committed = &metrics.committed_membership_config;
+    let connected = lock(&node.probes).reaches_majority(&metrics.membership_config);
+    Report {
+        id: node.network.id,
+        advertise: node.config().advertise.clone(),
+        connected,
+        backing_off: lock(&node.backoff).is_active(),
+        excludes_receiver: version(committed).filter(|_| committed.get_node(&receiver).is_none()),
+    }
+}
+
+/// Returns the response to a probe.
+pub(crate) fn answer(node: &RaftNode, probe: Probe) -> Report {
+    let sender = probe.report.id;
+    lock(&node.probes).record(probe.report);
+    report_to(node, sender)
+}
+
+/// Probes the current members. Never returns.
+pub(crate) async fn run(node: &Arc<RaftNode>) {
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeMap::<u64, AbortHandle>::new();
+    loop {
+        let membership = node.metrics().membership_config;
+        running.retain(|id, task| {
+            let is_member = membership.get_node(id).is_some();
+            if !is_member {
+                task.abort();
+                lock(&node.probes).peers.remove(id);
+            }
+            is_member
+        });
+        for (&id, member) in membership.nodes().filter(|(id, _)| **id != node.network.id) {
+            running.entry(id).or_insert_with(|| {
+                lock(&node.probes).peers.insert(id, Peer::default());
+                tasks.spawn(probe_member(node.clone(), id, member.address.clone()))
+            });
+        }
+        while tasks.try_join_next().is_some() {}
+        sleep(node.config().heartbeat_interval / 5).await;
+    }
+}
+
+async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
+    loop {
+        if let Err(error) = probe_until_error(&node, id, &address).await {
+            tracing::debug!(peer = address, %error, "probe failed");
+        }
+        sleep(node.config().heartbeat_interval).await;
+    }
+}
+
+async fn probe_until_error(node: &RaftNode, id: u64, address: &str) -> io::Result<()> {
+    let config = node.config();
+    let connecting = node.network.host.connect(address);
+    let mut connection = Connection::new(timeout(config.failure_timeout * 2, connecting).await??);
+    loop {
+        let request = encode(&Message::Probe(Probe {
+            report: report_to(node, id),
+            padding: vec![0; PADDING_BYTES],
+        }));
+        let response = connection
+            .exchange(&request, config.failure_timeout)
+            .await?;
+        let report: Report = decode(&response)?;
+        if report.id != id {
+            return Err(io::Error::other("another node has this address"));
+        }
+        {
+            let mut probes = lock(&node.probes);
+            probes.record(report);
+            if let Some(peer) = probes.peers.get_mut(&id) {
+                peer.reached_at = Some(Instant::now());
+            }
+        }
+        sleep(config.heartbeat_interval).await;
+    }
+}
