@@ -14,4 +14,4 @@ with client.semaphore("gpu", limit=2), client.acquire("gpu", limit=2):
 
 with client.lock_all(["account:7", "account:3"], wait=5) as locks:
     for key in ("account:3", "account:7"):
-        print(f"locked {key} with token {locks[key].token}")
+        print(f"locked {key} with token {locks.token_for(key)}")

@@ -2,11 +2,7 @@
 
 use crate::error;
 use pyo3::prelude::*;
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -29,35 +25,4 @@ pub(crate) fn run<T: Send>(
     };
     let result = error::catch_panic(py, || py.detach(|| wait(&mut should_continue)));
     signals.and(result)
-}
-
-/// Waits for `future` like [`run`]. Returns `None` if `timeout` elapses first.
-pub(crate) fn run_future<T: Send>(
-    py: Python<'_>,
-    future: impl Future<Output = T> + Send,
-    timeout: Duration,
-) -> PyResult<Option<T>> {
-    run(py, |should_continue| {
-        let start = Instant::now();
-        let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
-        let mut future = pin!(future);
-        loop {
-            if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-                return Some(value);
-            }
-            let remaining = timeout.saturating_sub(start.elapsed());
-            if remaining.is_zero() || !should_continue() {
-                return None;
-            }
-            thread::park_timeout(remaining.min(SIGNAL_INTERVAL));
-        }
-    })
-}
-
-struct ThreadWaker(Thread);
-
-impl Wake for ThreadWaker {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
 }

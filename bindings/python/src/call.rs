@@ -5,9 +5,10 @@ use crate::convert::{self, Outcome, Value};
 use crate::error;
 use crate::queue::{Completer, CompletionQueue};
 use fairlock::__internal::Block;
-use fairlock::CancelHandle;
+use fairlock::{CancelHandle, ErrorKind};
 use pyo3::prelude::*;
 use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 pub(crate) type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
 
@@ -48,9 +49,14 @@ impl Call {
 #[pymethods]
 impl Call {
     /// Runs the call with the GIL released. An exception from a signal handler cancels it.
-    pub(crate) fn block(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    ///
+    /// If `timeout` seconds elapse first, cancels the call and returns `None`.
+    pub(crate) fn block(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Py<PyAny>> {
+        let timeout = timeout.map_or(Ok(Duration::MAX), convert::duration)?;
         let operation = self.take(py)?;
-        let outcome = blocking::run(py, |should_continue| operation.block(should_continue))?;
+        let outcome = blocking::run(py, |should_continue| {
+            operation.block(timeout, should_continue)
+        })?;
         outcome(py)
     }
 
@@ -83,7 +89,7 @@ impl Call {
 
 /// Erases the result type, because a Python class cannot have type parameters.
 trait Operation: Send {
-    fn block(self: Box<Self>, should_continue: ShouldContinue<'_>) -> Outcome;
+    fn block(self: Box<Self>, timeout: Duration, should_continue: ShouldContinue<'_>) -> Outcome;
     fn submit(self: Box<Self>, completer: Completer) -> CancelHandle;
     fn spawn(self: Box<Self>);
 }
@@ -95,10 +101,19 @@ struct Mapped<T, V> {
 }
 
 impl<T: Send + 'static, V: Value> Operation for Mapped<T, V> {
-    fn block(self: Box<Self>, should_continue: ShouldContinue<'_>) -> Outcome {
+    fn block(self: Box<Self>, timeout: Duration, should_continue: ShouldContinue<'_>) -> Outcome {
         let Self { call, map, recover } = *self;
-        let result = call.block_interruptible(SIGNAL_INTERVAL, should_continue);
-        convert::outcome(result.or_else(recover).map(map))
+        let start = Instant::now();
+        // An interval that divides the timeout, so that the last one ends on time.
+        let intervals = timeout.div_duration_f64(SIGNAL_INTERVAL).ceil().max(1.0);
+        let interval = timeout.div_f64(intervals);
+        match call.block_interruptible(interval, || should_continue() && start.elapsed() < timeout)
+        {
+            Err(error) if matches!(error.kind(), ErrorKind::Cancelled) => {
+                Box::new(|py| Ok(py.None()))
+            }
+            result => convert::outcome(result.or_else(recover).map(map)),
+        }
     }
 
     fn spawn(self: Box<Self>) {

@@ -39,33 +39,35 @@ impl Client {
         Call::new(self.0.connected(), identity)
     }
 
-    fn acquire(&self, keys: Keys<'_>, options: AcquireOptions) -> PyResult<Call> {
-        let AcquireOptions(_, wait, blocking, ..) = options;
-        let mut acquire = options.apply(match keys {
-            Keys::One(key) => self.0.acquire(key.as_bytes()),
-            Keys::Set(keys) => self.0.acquire_all(keys),
+    fn acquire(&self, keys: Keys<'_>, options: Options, time_left: Option<f64>) -> PyResult<Call> {
+        let mut acquire = options.apply(match (keys, &options.value) {
+            (Keys::One(key), None) => self.0.acquire(key.as_bytes()),
+            (Keys::One(key), Some(value)) => self.0.election(key.as_bytes()).campaign(value),
+            (Keys::Set(keys), _) => self.0.acquire_all(keys),
         })?;
-        if !blocking {
-            acquire = acquire.deadline(Instant::now());
-        } else if let Some(wait) = wait {
+        if let Some(seconds) = time_left {
+            let deadline = Instant::now().checked_add(duration(seconds)?);
+            let out_of_range = || PyValueError::new_err("deadline is out of range");
+            acquire = acquire.deadline(deadline.ok_or_else(out_of_range)?);
+        } else if let Some(wait) = options.wait {
             acquire = acquire.wait(duration(wait)?);
         }
-        Ok(Call::new(acquire.into(), Lock::acquired))
+        Ok(Call::new(acquire.into(), Lock::new))
     }
 
-    fn try_acquire(&self, keys: Keys<'_>, options: AcquireOptions) -> PyResult<Call> {
+    fn try_acquire(&self, keys: Keys<'_>, options: Options) -> PyResult<Call> {
         let acquire = options.apply(match keys {
             Keys::One(key) => self.0.try_acquire(key.as_bytes()),
             Keys::Set(keys) => self.0.try_acquire_all(keys),
         })?;
         Ok(Call::new(acquire.into(), |lock: Option<_>| {
-            lock.map(Lock::acquired)
+            lock.map(Lock::new)
         }))
     }
 
-    fn attach(&self, key: &[u8], token: u64, options: AcquireOptions) -> PyResult<Call> {
+    fn attach(&self, key: &[u8], token: u64, options: Options) -> PyResult<Call> {
         let attach = options.apply(self.0.attach(key, convert::token(token)?).into_acquire())?;
-        Ok(Call::new(attach.into(), Lock::attached))
+        Ok(Call::new(attach.into(), Lock::new))
     }
 
     fn locked(&self, key: &[u8]) -> Call {
@@ -127,49 +129,42 @@ enum Keys<'py> {
     Set(Vec<Vec<u8>>),
 }
 
-/// The tuple `(shared, limit, value)`.
+/// The attributes of `fairlock._options.Options`.
 #[derive(FromPyObject)]
-struct Mode(bool, Option<u32>, Vec<u8>);
+struct Options {
+    scoped: bool,
+    shared: bool,
+    limit: Option<u32>,
+    value: Option<Vec<u8>>,
+    lease: Option<f64>,
+    wait: Option<f64>,
+    keep_alive: Option<bool>,
+    min_hold: Option<f64>,
+    max_hold: Option<f64>,
+}
 
-/// The tuple `(lease, wait, blocking, keep_alive, min_hold, max_hold, mode)`. A `keep_alive` of
-/// `None` selects the default for scopes.
-#[derive(FromPyObject)]
-struct AcquireOptions(
-    Option<f64>,
-    Option<f64>,
-    bool,
-    Option<bool>,
-    Option<f64>,
-    Option<f64>,
-    Option<Mode>,
-);
-
-impl AcquireOptions {
-    /// Applies all options except `wait` and `blocking`.
-    fn apply<T: Send + 'static>(self, mut acquire: Acquire<T>) -> PyResult<Acquire<T>> {
-        let Self(lease, _, _, keep_alive, min_hold, max_hold, mode) = self;
-        if let Some(lease) = lease {
+impl Options {
+    /// Applies all options except `value` and `wait`.
+    fn apply<T: Send + 'static>(&self, mut acquire: Acquire<T>) -> PyResult<Acquire<T>> {
+        if let Some(lease) = self.lease {
             acquire = acquire.lease(duration(lease)?);
         }
-        acquire = match keep_alive {
-            None => acquire.scoped(),
+        acquire = match self.keep_alive {
             Some(true) => acquire.keep_alive(),
-            Some(false) => acquire,
+            None if self.scoped => acquire.scoped(),
+            _ => acquire,
         };
-        if let Some(min_hold) = min_hold {
+        if let Some(min_hold) = self.min_hold {
             acquire = acquire.min_hold(duration(min_hold)?);
         }
-        if let Some(max_hold) = max_hold {
+        if let Some(max_hold) = self.max_hold {
             acquire = acquire.max_hold(duration(max_hold)?);
         }
-        if let Some(Mode(shared, limit, value)) = mode {
-            if shared {
-                acquire = acquire.shared();
-            }
-            if let Some(limit) = limit {
-                acquire = acquire.limit(limit);
-            }
-            acquire = acquire.value(value);
+        if self.shared {
+            acquire = acquire.shared();
+        }
+        if let Some(limit) = self.limit {
+            acquire = acquire.limit(limit);
         }
         Ok(acquire)
     }

@@ -26,12 +26,8 @@ pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
     };
     new_exception(py, class, &message, |exception| {
         exception.setattr("is_retryable", error.is_retryable())?;
-        if let Some(key) = error.key_bytes() {
-            match std::str::from_utf8(key) {
-                Ok(text) => exception.setattr("key", text)?,
-                Err(_) => exception.setattr("key", key)?,
-            }
-        }
+        exception.setattr("key", error.key())?;
+        exception.setattr("key_bytes", error.key_bytes())?;
         attribute.map_or(Ok(()), |(name, value)| exception.setattr(name, value))
     })
 }
@@ -41,7 +37,7 @@ pub(crate) fn from_server(py: Python<'_>, error: &ServerError) -> PyErr {
     match error {
         ServerError::Setting(_) => PyValueError::new_err(message),
         ServerError::Forked => new_exception(py, "ForkedClient", &message, |_| Ok(())),
-        _ => new_exception(py, "ServerFailed", &message, |_| Ok(())),
+        _ => new_exception(py, "ServerError", &message, |_| Ok(())),
     }
 }
 

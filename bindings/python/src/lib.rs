@@ -42,7 +42,7 @@ mod _native {
     #[pymodule_export]
     use crate::{
         call::Call, client::Client, fence::Fence, lock::Lock, lock::release_all_except,
-        log::drain_log, log::notify_log, queue::CompletionQueue, scope::Entry, scope::Scope,
+        log::drain_log, log::notify_log, queue::CompletionQueue, scope::Block, scope::Scope,
         server::Server,
     };
 

@@ -1,15 +1,13 @@
 //! The lock handle behind `fairlock.Lock` and `fairlock.AsyncLock`.
 
 use crate::call::Call;
-use crate::queue::CompletionQueue;
-use crate::{blocking, convert, error};
+use crate::{convert, error};
 use fairlock::__internal::LockRegistry;
-use fairlock::LostReason;
+use fairlock::{LockEnd, LostReason};
 use pyo3::prelude::*;
 use std::collections::HashSet;
 use std::convert::identity;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 /// Keeps locks held after their Python objects are garbage collected.
 static REGISTRY: LockRegistry = LockRegistry::new();
@@ -26,25 +24,18 @@ pub(crate) fn release_all_except(py: Python<'_>, owners: HashSet<u64>) -> PyResu
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct Lock {
     pub(crate) inner: fairlock::Lock,
-    /// True for an attached lock that the application has not received yet.
-    attaching: AtomicBool,
+    retained: AtomicBool,
     /// The number of `with` blocks that are using the lock.
     scopes: AtomicUsize,
 }
 
 impl Lock {
-    pub(crate) fn acquired(inner: fairlock::Lock) -> Self {
+    pub(crate) fn new(inner: fairlock::Lock) -> Self {
         Self {
             inner,
-            attaching: AtomicBool::new(false),
+            retained: AtomicBool::new(false),
             scopes: AtomicUsize::new(0),
         }
-    }
-
-    pub(crate) fn attached(inner: fairlock::Lock) -> Self {
-        let lock = Self::acquired(inner);
-        lock.attaching.store(true, Relaxed);
-        lock
     }
 
     pub(crate) fn enter_scope(&self, owner: u64) {
@@ -61,14 +52,19 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        if self.attaching.load(Relaxed) {
-            self.detach();
+        if !*self.retained.get_mut() {
+            self.inner.discard();
         }
     }
 }
 
 #[pymethods]
 impl Lock {
+    #[getter]
+    fn keys(&self) -> Vec<&[u8]> {
+        self.inner.tokens().map(|(key, _)| key).collect()
+    }
+
     #[getter]
     fn token(&self) -> u64 {
         self.inner.token().get()
@@ -122,32 +118,16 @@ impl Lock {
 
     /// Keeps the lock held for the thread or greenlet `owner`, even if this object is dropped.
     fn retain(&self, owner: u64) {
-        self.attaching.store(false, Relaxed);
+        self.retained.store(true, Relaxed);
         REGISTRY.insert(&self.inner, owner);
     }
 
     /// Undoes an acquire or attach whose caller was cancelled.
     fn abandon(&self, py: Python<'_>) -> PyResult<()> {
-        error::catch_panic(py, || {
-            if self.attaching.load(Relaxed) {
-                self.detach();
-            } else {
-                self.inner.finish().submit_inline(drop);
-            }
-        })
+        error::catch_panic(py, || self.inner.discard())
     }
 
-    /// Blocks until the lock is lost. Returns `None` on release or timeout.
-    fn wait_lost(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Option<&'static str>> {
-        let timeout = timeout.map_or(Ok(Duration::MAX), convert::duration)?;
-        let end = blocking::run_future(py, self.inner.wait_lost().into_future(), timeout)?;
-        Ok(end.and(self.inner.lost_reason()).map(LostReason::as_str))
-    }
-
-    /// Completes `id` with the reason when the lock is lost, or with `None` when it is released.
-    fn notify_lost(&self, py: Python<'_>, queue: &CompletionQueue, id: u64) -> PyResult<()> {
-        let completer = queue.completer(id, Box::new(|py| Ok(py.None())));
-        let notify = |reason: LostReason| completer.complete(convert::outcome(Ok(reason.as_str())));
-        error::catch_panic(py, || self.inner.on_lost_inline(notify))
+    fn wait_lost(&self) -> Call {
+        Call::new(self.inner.wait_lost(), LockEnd::as_str)
     }
 }

@@ -44,7 +44,6 @@ INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"lease": 1e12}, ValueError),
     ({"lease": 0}, ValueError),
     ({"lease": 0.0}, ValueError),
-    ({"lease": 1e-12}, ValueError),
     ({"lease": "30"}, TypeError),
     ({"lease": 10**400}, ValueError),
     ({"wait": math.nan}, ValueError),
@@ -60,8 +59,12 @@ INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"reentrant": 1}, TypeError),
     ({"raise_on_lost": 0}, TypeError),
     ({"wait": 1e300}, ValueError),
-    ({"wait": 1e-12}, ValueError),
-    ({"wait": 0.0001}, ValueError),
+    ({"deadline": math.nan}, ValueError),
+    ({"deadline": 1.8e9}, ValueError),  # A time.time() value.
+    ({"deadline": 9e18}, ValueError),
+    ({"deadline": timedelta(seconds=5)}, TypeError),
+    ({"deadline": 1, "wait": 0}, ValueError),
+    ({"deadline": 1, "blocking": False}, ValueError),
     ({"wait": "5"}, TypeError),
     ({"max_hold": math.nan}, ValueError),
     ({"max_hold": -1}, ValueError),
@@ -144,7 +147,7 @@ def test_invalid_acquire_option(
         client.acquire("key", **options)
     with pytest.raises(error), client.lock("key", **options):
         pass
-    with pytest.raises(error if "wait" not in options else TypeError):
+    with pytest.raises(TypeError if options.keys() & {"wait", "deadline"} else error):
         client.try_acquire("key", **options)
 
     async def main() -> None:
@@ -190,7 +193,7 @@ def test_invalid_limit(idle_server: FakeServer, limit: int) -> None:
 @pytest.mark.parametrize(
     ("settings", "error"),
     [
-        ({"listen": "nonsense"}, (ValueError, fairlock.ServerFailed)),
+        ({"listen": "nonsense"}, (ValueError, fairlock.ServerError)),
         ({"max_lease": "long"}, ValueError),
         ({"max_keys": -1}, ValueError),
         ({"no_such_setting": 1}, TypeError),
@@ -265,7 +268,7 @@ INVALID_ARGUMENTS: list[tuple[Callable[[fairlock.Client], object], type[Exceptio
     (
         lambda client: client.acquire("key", wait=-1),
         ValueError,
-        "wait must not be negative, got -1 (use 0 to wait without limit)",
+        "wait must not be negative, got -1; use deadline= for a computed wait",
     ),
     (
         lambda client: client.acquire("key", max_hold=10**400),
@@ -300,6 +303,22 @@ def test_error_message(
     with pytest.raises(error) as caught:
         call(fairlock.Client(idle_server.address))
     assert str(caught.value) == text
+
+
+def test_redis_names_have_hints(client: Any) -> None:
+    cases: list[tuple[Any, dict[str, Any], str]] = [
+        (fairlock.Client, {"host": "localhost"}, "servers="),
+        (client.lock, {"timeout": 5}, "lease="),
+        (client.acquire, {"blocking_timeout": 5}, "wait="),
+    ]
+    for call, options, replacement in cases:
+        with pytest.raises(TypeError, match=f"use {replacement}"):
+            call("key", **options)
+    scope = client.lock("key")
+    with scope as lock:
+        for target in scope, lock:
+            with pytest.raises(AttributeError, match=r"use lock\.renew"):
+                target.extend(5)
 
 
 def test_scope_attribute_error_has_hint(idle_server: FakeServer) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import contextvars
 import gc
 import os
 import sys
@@ -71,6 +72,14 @@ def test_plain_with_suggests_async_with(address: str) -> None:
         pass
 
 
+def test_other_frameworks_get_advice(address: str) -> None:
+    """Like trio, runs the coroutines without an asyncio event loop."""
+    client = fairlock.AsyncClient(address)
+    for coroutine in client.lock("key").__aenter__(), client.status():
+        with pytest.raises(RuntimeError, match="only asyncio"):
+            coroutine.send(None)
+
+
 def test_lock_lifecycle(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
@@ -105,9 +114,9 @@ def test_admin_queries(address: str) -> None:
             waiting = asyncio.create_task(client.acquire(b"\xff"))
             await eventually(lambda: has_state(client, b"\xff", waiters=1))
             waiters = await client.waiters(b"\xff", limit=5)
-            assert (waiters.total, waiters.first[0].name) == (1, "me")
+            assert (waiters.count, waiters.first[0].name) == (1, "me")
             page = await client.locks(b"\xff")
-            assert [(held.key, held.token) for held in page.locks] == [(b"\xff", lock.token)]
+            assert [(held.key_bytes, held.token) for held in page.locks] == [(b"\xff", lock.token)]
             assert (await client.status()).waiting == 1
             waiting.cancel()
 
@@ -163,7 +172,7 @@ def test_cancelled_acquires_leave_no_state(
             await eventually(lambda: has_state(async_client, "key", held=False, waiters=0))
 
     run_loop(main())
-    assert client.status()[4:6] == (0, 0)
+    assert (client.status().held, client.status().waiting) == (0, 0)
 
 
 def test_cancel_after_grant_releases(address: str, client: fairlock.Client) -> None:
@@ -394,8 +403,8 @@ def test_wait_lost(run_loop: Any, address: str) -> None:
             waiter = asyncio.create_task(lock.wait_lost())
             await asyncio.sleep(0)
             await lock.release()
-            assert await waiter is None
-            assert await lock.wait_lost() is None and lock.lost_reason is None
+            assert await waiter == "released"
+            assert await lock.wait_lost() == "released" and lock.lost_reason is None
             assert reasons == ["taken"]
 
     run_loop(main())
@@ -429,7 +438,7 @@ def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
                 on(loops[2], lock.renew()).result(20)
         else:
             assert on(loops[2], lock.release()).result(20) is True
-        expected = "taken" if lost else None
+        expected = "taken" if lost else "released"
         assert [waiter.result(20) for waiter in waiting] == [expected] * 6
         assert on(loops[1], lock.wait_lost()).result(20) == expected
         on(loops[0], client.close()).result(20)
@@ -446,10 +455,14 @@ def test_on_lost_runs_on_loop(address: str) -> None:
 
         def on_lost(reason: str) -> None:
             assert asyncio.get_running_loop() is loop and threading.get_ident() == thread
+            assert request.get() == 42
             called.set()
 
         loop = asyncio.get_running_loop()
+        request = contextvars.ContextVar[int]("request")
         async with fairlock.AsyncClient(address) as client:
+            await client.connect()
+            request.set(42)
             lock = await client.acquire("key", lease=0.2, on_lost=on_lost)
             await called.wait()
             assert not lock.held
@@ -543,9 +556,10 @@ def test_discarded_lock_stays_held(address: str) -> None:
 def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as async_client:
-            token = (await async_client.acquire("key")).detach()
             for steps in range(5):
-                task = asyncio.create_task(async_client.attach("key", token))
+                key = f"key:{steps}"
+                token = (await async_client.acquire(key)).detach()
+                task = asyncio.create_task(async_client.attach(key, token))
                 for _ in range(steps):
                     await asyncio.sleep(0)
                     client.status()  # Blocks the loop while the reply arrives.
@@ -553,9 +567,10 @@ def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> N
                 await asyncio.wait([task])
                 if not task.cancelled():
                     task.result().detach()
-            async with await async_client.attach("key", token):
-                assert await async_client.locked("key")
-            assert not await async_client.locked("key")
+            async with await async_client.attach("own", client.acquire("own").detach()):
+                assert await async_client.locked("own")
+        # Closing would have released any lock that the client still managed.
+        assert {lock.key for lock in client.locks().locks} == {f"key:{n}" for n in range(5)}
 
     asyncio.run(main())
 

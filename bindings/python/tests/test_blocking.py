@@ -1,6 +1,11 @@
 """The blocking client."""
 
 import asyncio
+import contextvars
+import dataclasses
+import logging
+import math
+import pickle
 import signal
 import sys
 import threading
@@ -77,11 +82,15 @@ def test_release_from_another_thread(client: fairlock.Client, other: fairlock.Cl
     assert not other.inspect("key").held
 
 
-def test_key_type_is_preserved(client: fairlock.Client) -> None:
+def test_keys_are_text_and_bytes(client: fairlock.Client) -> None:
     keys: list[str | bytes] = ["a", "ключ ☃", "with space\n%", b"a", b"\x00\xff", "k" * 512]
     for key in keys:
         with client.lock(key) as lock:
-            assert lock.key == key and type(lock.key) is type(key)
+            exact = key.encode() if isinstance(key, str) else key
+            with pytest.raises(fairlock.WaitTimeout) as error:
+                client.acquire(key, blocking=False)
+            for result in lock, client.holders(key).first[0], error.value:
+                assert (result.key, result.key_bytes) == (exact.decode(errors="replace"), exact)
     with client.lock("same") as lock:
         assert client.inspect(b"same").token == lock.token
 
@@ -119,7 +128,7 @@ def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> N
     client.close()
     with other.attach("key", token, lease=60) as lock:
         lock.check()
-        assert lock.token == token and lock.remaining > 40
+        assert lock.token > token and lock.remaining > 40
     assert not other.locked("key") and not other.force_release("key")
     with pytest.raises(ValueError):
         lock.check()
@@ -172,6 +181,42 @@ def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
         pass
 
 
+def test_deadline(client: fairlock.Client, other: fairlock.Client) -> None:
+    assert client.acquire("key", deadline=math.inf).release()
+    with client.lock("key", deadline=time.monotonic() - 1):
+        for seconds in (-1, 0.0001, 0.2):
+            deadline = time.monotonic() + seconds
+            with pytest.raises(fairlock.WaitTimeout):
+                other.acquire("key", deadline=deadline)
+            assert time.monotonic() >= deadline
+        # Not rounded down to 0, which means no limit.
+        with pytest.raises(fairlock.WaitTimeout):
+            other.acquire("key", wait=1e-12)
+
+
+def test_results_are_frozen(client: fairlock.Client) -> None:
+    state: Any = client.inspect("key")
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        state.held = True
+    with pytest.raises(TypeError):
+        iter(state)
+    assert pickle.loads(pickle.dumps(state)) == state
+
+
+def test_pickling(address: str, other: fairlock.Client) -> None:
+    client = fairlock.Client(address, namespace="app:", name="original")
+    copy, scope = pickle.loads(pickle.dumps((client, client.lock("key", lease=600))))
+    with copy, scope as lock:
+        assert copy.locked("key") and lock.lease == 600
+        assert other.inspect("app:key").name == "original"
+        with pytest.raises(TypeError, match="detach"):
+            pickle.dumps(lock)
+    assert type(pickle.loads(pickle.dumps(fairlock.AsyncClient(address)))) is fairlock.AsyncClient
+    for private in fairlock.Client(address, secret="s"), fairlock.Client(f"fairlock://s@{address}"):
+        with private, pytest.raises(TypeError, match="secret_file"):
+            pickle.dumps(private)
+
+
 def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
     locks = [client.acquire(f"job:{number}") for number in range(3)]
     binary = client.acquire(b"\xff")
@@ -180,7 +225,7 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
     until(lambda: client.inspect("job:0").waiters == 1)
 
     waiters = client.waiters("job:0")
-    assert waiters.total == 1
+    assert waiters.count == 1
     assert [(waiter.position, waiter.name) for waiter in waiters.first] == [(1, "other client")]
     page = client.locks("job:")
     assert sorted((lock.key, lock.token, lock.waiters) for lock in page.locks) == [
@@ -192,11 +237,11 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
     after: str | bytes | None = None
     while True:
         page = client.locks(after=after, limit=1)
-        keys += [lock.key for lock in page.locks]
+        keys += [lock.key_bytes for lock in page.locks]
         if page.next is None:
             break
         after = page.next
-    assert len(keys) == 4 and set(keys) == {"job:0", "job:1", "job:2", b"\xff"}
+    assert len(keys) == 4 and set(keys) == {b"job:0", b"job:1", b"job:2", b"\xff"}
 
     status = client.status()
     assert (status.role, status.held, status.waiting) == ("active", 4, 1)
@@ -269,6 +314,46 @@ def test_on_lost_exception_is_reported(
     assert lock.release() is False
     with client.lock("key"):
         pass
+
+
+def test_on_lost_exit_is_reported(client: fairlock.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    reported: SimpleQueue[Any] = SimpleQueue()
+    monkeypatch.setattr("threading.excepthook", reported.put)
+    client.acquire("key", lease=0.2, on_lost=sys.exit)
+    error = reported.get(timeout=20).exc_value
+    assert isinstance(error, RuntimeError) and isinstance(error.__cause__, SystemExit)
+
+
+def test_on_lost_has_callers_context(client: fairlock.Client) -> None:
+    request = contextvars.ContextVar[int]("request")
+    seen: SimpleQueue[object] = SimpleQueue()
+    request.set(42)
+    with client.lock(
+        "key",
+        on_lost=lambda _: seen.put((request.get(), fairlock.current_lock())),
+        raise_on_lost=False,
+    ) as lock:
+        client.close()
+        assert seen.get(timeout=20) == (42, lock)
+
+
+def test_blocked_log_handler_does_not_delay_on_lost(client: fairlock.Client) -> None:
+    blocked, resume, lost = threading.Event(), threading.Event(), threading.Event()
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            blocked.set()
+            resume.wait()
+
+    logging.getLogger("fairlock").addHandler(handler := Handler())
+    try:
+        client.acquire("first", lease=0.2)
+        assert blocked.wait(20)
+        client.acquire("second", lease=0.2, on_lost=lambda _: lost.set())
+        assert lost.wait(20)
+    finally:
+        logging.getLogger("fairlock").removeHandler(handler)
+        resume.set()
 
 
 def test_callbacks_share_one_thread(address: str) -> None:
@@ -360,10 +445,10 @@ def test_wait_lost_ends_on_release(client: fairlock.Client) -> None:
     lock = client.acquire("key", lease=600)
     timer = threading.Timer(0.1, lock.release)
     timer.start()
-    assert lock.wait_lost() is None
+    assert lock.wait_lost() == "released"
     assert not lock.held
     timer.join()
-    assert lock.wait_lost() is None
+    assert lock.wait_lost(0) == "released"
 
 
 def test_on_lost_in_scope_without_variable(client: fairlock.Client) -> None:

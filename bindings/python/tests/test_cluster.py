@@ -39,7 +39,7 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
         assert (status.voters, status.config_error) == (None, None)
         lock = client.acquire("order:42")
         waiting = BackgroundAcquire(other, "order:42")
-        until(lambda: client.waiters("order:42").total == 1)
+        until(lambda: client.waiters("order:42").count == 1)
         fairlock_cluster.settle()
         getattr(fairlock_cluster, method)(first)
         assert fairlock_cluster.settle() == fairlock_cluster.addresses[1]
@@ -65,7 +65,7 @@ def test_free_addresses_are_unique_and_closed() -> None:
     addresses = {fairlock.Server.free_address() for _ in range(20)}
     assert len(addresses) == 20
     with (
-        fairlock.Client(addresses.pop(), connect_timeout=0.1) as client,
+        fairlock.Client(addresses.pop(), retry_for=0) as client,
         pytest.raises(fairlock.ConnectionFailed),
     ):
         client.status()

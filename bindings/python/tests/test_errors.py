@@ -60,21 +60,17 @@ def test_connection_failed_lists_addresses() -> None:
     with socket.create_server(("127.0.0.1", 0)) as closed:
         port = closed.getsockname()[1]
     start_time = time.monotonic()
-    for error in raised_by(
-        lambda client: client.acquire("key"), f"127.0.0.1:{port}", connect_timeout=0.5
-    ):
+    for error in raised_by(lambda client: client.acquire("key"), f"127.0.0.1:{port}", retry_for=0):
         assert type(error) is fairlock.ConnectionFailed and isinstance(error, ConnectionError)
         assert f"127.0.0.1:{port}" in str(error)
-    for error in raised_by(
-        lambda client: client.connect(), f"127.0.0.1:{port}", connect_timeout=0.5
-    ):
+    for error in raised_by(lambda client: client.connect(), f"127.0.0.1:{port}", retry_for=0):
         assert type(error) is fairlock.ConnectionFailed
     assert time.monotonic() - start_time < 10
 
 
 def test_no_active_node(fake_server: MakeServer) -> None:
     server = fake_server(refusing("unavailable"))
-    for error in raised_by(lambda client: client.acquire("key"), server.address):
+    for error in raised_by(lambda client: client.acquire("key"), server.address, retry_for=0):
         assert type(error) is fairlock.ConnectionFailed
 
 
@@ -217,8 +213,8 @@ def test_client_closed(address: str) -> None:
     asyncio.run(main())
 
 
-def test_server_failed(fairlock_server: fairlock.Server) -> None:
-    with pytest.raises(fairlock.ServerFailed):
+def test_server_error(fairlock_server: fairlock.Server) -> None:
+    with pytest.raises(fairlock.ServerError):
         fairlock.Server(fairlock_server.address)
 
 
@@ -234,7 +230,7 @@ def test_server_failed(fairlock_server: fairlock.Server) -> None:
         ("StaleToken", ()),
         ("ClientClosed", ()),
         ("ForkedClient", ()),
-        ("ServerFailed", ()),
+        ("ServerError", ()),
         ("InternalError", ()),
     ],
 )

@@ -147,6 +147,7 @@ def work():
     assert (lock.key, lock.token) == ("parent", tokens[0])
     raises(fairlock.ForkedClient, lock.release)
     raises(fairlock.ForkedClient, lock.renew)
+    raises(fairlock.ForkedClient, lock.wait_lost)
     scope.__exit__(None, None, None)
     del lock
     locks.clear()
@@ -336,7 +337,7 @@ held = other.acquire("key")
 client.connect()
 thread = threading.Thread(target=lambda: client.acquire("key").release())
 thread.start()
-until(lambda: other.waiters("key").total == 1)
+until(lambda: other.waiters("key").count == 1)
 address = other.waiters("key").first[0].address
 for work in [client.close, lambda: sys.exit(0), lambda: os._exit(0), gc.collect]:
     join(fork(work))
@@ -386,6 +387,35 @@ with fairlock.Client() as client:
     locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(4)]
 until(lambda: len(children) == 4)
 for pid in children: join(pid)
+""",
+        address,
+    )
+
+
+def test_child_may_close_all_descriptors(address: str) -> None:
+    """A daemon closes every descriptor, and its own files then reuse the numbers."""
+    check(
+        """
+import tempfile
+client, async_client = fairlock.Client(), fairlock.AsyncClient()
+lock = client.acquire("parent", on_lost=print)
+async def use():
+    async with async_client.lock("async"): pass
+gc.disable()
+asyncio.run(use())  # Leaves its dispatcher to the garbage collector.
+
+def work():
+    os.closerange(3, 1024)
+    files = [tempfile.TemporaryFile(buffering=0) for _ in range(40)]
+    for file in files: os.pwrite(file.fileno(), b"data", 0)
+    fairlock._callbacks._runners.clear()  # As interpreter shutdown would.
+    with client.lock("child", on_lost=print): pass
+    asyncio.run(use())
+    gc.collect()
+    assert [file.read() for file in files] == [b"data"] * 40
+
+join(fork(work))
+assert lock.release()
 """,
         address,
     )

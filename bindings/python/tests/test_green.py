@@ -48,7 +48,7 @@ client.acquire("key", wait=10).release()
 lock = client.acquire("key")
 assert lock.wait_lost(0.01) is None
 green.spawn(lock.release)
-assert lock.wait_lost() is None and not lock.held
+assert lock.wait_lost() == lock.wait_lost(0) == "released"
 
 # Lock sets and observers yield.
 with client.lock("b", shared=True):

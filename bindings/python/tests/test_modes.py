@@ -17,8 +17,8 @@ def test_readers_share_a_key(client: fairlock.Client, other: fairlock.Client) ->
         assert (state.mode, state.limit, state.holders) == ("shared", None, 2)
         assert (row.mode, row.limit, row.holders) == ("shared", None, 2)
         assert [held.token for held in client.holders("k").first] == [first.token, second.token]
-        total, rows = client.holders("k", limit=1)
-        assert (total, len(rows)) == (2, 1)
+        holders = client.holders("k", limit=1)
+        assert (holders.count, len(holders.first)) == (2, 1)
     assert (client.inspect("k").mode, client.inspect("k").holders) == (None, 0)
 
 
@@ -39,10 +39,10 @@ def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
 def test_lock_set(client: fairlock.Client, other: fairlock.Client) -> None:
     scope = client.lock_all(iter(["c", "b", "c"]))
     with scope as locks:
-        assert (locks.key, list(locks)) == ("b", ["b", "c"])
-        assert locks["c"].token == locks[b"c"].token == other.inspect("c").token
+        assert (locks.key, locks.keys) == ("b", ("b", "c"))
+        assert locks.token_for("c") == locks.token_for(b"c") == other.inspect("c").token
         with pytest.raises(KeyError):
-            locks["a"]
+            locks.token_for("a")
         assert other.try_acquire_all(["a", "b"]) is None
         until(lambda: not client.locked("a"))
     with pytest.raises(fairlock.LockLost), scope:
@@ -58,13 +58,13 @@ def test_lock_set_decorator(client: fairlock.Client) -> None:
     assert transfer("b", target="a") == ("a", "b")
 
 
-def test_reentry_needs_same_mode(client: fairlock.Client) -> None:
+def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
     modes: list[dict[str, Any]] = [{}, {"shared": True}, {"limit": 2}, {"limit": 3}]
     for outer in modes:
         with client.acquire("k", **outer) as lock:
             for inner in modes:
                 scope = client.lock("k", reentrant=True, **inner)
-                if inner == outer:
+                if inner == outer or (outer, inner) == ({}, {"shared": True}):
                     with scope as nested:
                         assert nested is lock
                 else:
@@ -105,11 +105,12 @@ def test_invalid_arguments(client: fairlock.Client, scope: Any, error: Any, mess
 def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
     election, leaders = client.election("k"), other.election("k").observe()
     assert next(leaders) is None
-    for value in ("host:80", b"\xff"):
-        with election.campaign(value) as term:
-            assert next(leaders) == election.leader() == (value, term.token, "test client")
-            assert other.inspect("k").value == value
-            assert term.resign()
+    for text, exact in ("host:80", b"host:80"), ("\ufffd", b"\xff"):
+        with election.campaign(exact) as term:
+            leader = fairlock.Leader(text, exact, term.token, "test client")
+            assert next(leaders) == election.leader() == leader
+            assert (other.inspect("k").value, other.inspect("k").value_bytes) == (text, exact)
+            assert term.resign() and term.wait_lost(timeout=1) == "released"
             assert next(leaders) is None
 
 
@@ -117,7 +118,7 @@ def test_asyncio(address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             async with client.lock_all(["b", "a"], shared=True) as locks:
-                assert (await client.holders("b")).first[0].token == locks["b"].token
+                assert (await client.holders("b")).first[0].token == locks.token_for("b")
                 assert await (await client.acquire_all(["a", "b"], shared=True)).release()
                 assert await client.try_acquire_all(["a", "b"]) is None
                 with pytest.raises(fairlock.WouldDeadlock):

@@ -56,6 +56,19 @@ def test_mypy_strict() -> None:
     )
 
 
+def misspellings(client: fairlock.Client, lock: fairlock.Lock) -> object:
+    """Never called. `test_mypy_strict` fails if an ignored error does not occur."""
+    return (
+        fairlock.Clinet,  # type: ignore[attr-defined]
+        client.lock("key", lesae=5),  # type: ignore[call-arg]
+        client.try_acquire("key", wait=5),  # type: ignore[call-arg]
+        lock.tokne,  # type: ignore[attr-defined]
+        lock.lost_reason == "expird",  # type: ignore[comparison-overlap]
+        lock.wait_lost() == "relased",  # type: ignore[comparison-overlap]
+        fairlock.LockLost().reason == "takne",  # type: ignore[comparison-overlap]
+    )
+
+
 def test_exports_and_metadata() -> None:
     assert (pathlib.Path(fairlock.__file__).parent / "py.typed").exists()
     assert fairlock.__version__ == importlib.metadata.version("fairlock")
@@ -63,7 +76,7 @@ def test_exports_and_metadata() -> None:
     for name in fairlock.__all__:
         assert getattr(fairlock, name) is not None
     with pytest.raises(AttributeError):
-        fairlock.no_such_name  # noqa: B018
+        fairlock.no_such_name  # type: ignore[attr-defined]  # noqa: B018
 
 
 def test_module_runs_the_command() -> None:
@@ -86,6 +99,17 @@ def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
         cwd=tmp_path,
     )
     assert "2 passed" in out
+
+
+def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, address: str) -> None:
+    (tmp_path / "pytest.ini").write_text("[pytest]\nfairlock_isolate = true")
+    (tmp_path / "conftest.py").write_text("import fairlock\nclient = fairlock.Client()")
+    (tmp_path / "test_user.py").write_text(
+        "from conftest import client\ndef test(): client.acquire('key', lease=600).detach()"
+    )
+    environment = {**os.environ, "FAIRLOCK_SERVERS": address, "FAIRLOCK_TLS": "true"}
+    assert "1 passed" in run_python("-m", "pytest", cwd=tmp_path, env=environment)
+    assert not client.locked("key")
 
 
 OUTPUTS = {path.stem: path.read_text() for path in (EXAMPLES.parent / "expected").glob("*.txt")}

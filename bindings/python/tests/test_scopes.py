@@ -263,73 +263,76 @@ def test_entry_needs_held_lock(client: fairlock.Client, address: str, end: str) 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("exit_thread", [0, 1, 2])
-def test_generator_exits_own_grant(client: fairlock.Client, exit_thread: int) -> None:
-    scope = client.semaphore("key", 2)
-
-    def hold() -> Iterator[fairlock.Lock]:
-        with scope as permit:
-            yield permit
-
-    with contextlib.ExitStack() as stack:
-        threads = [stack.enter_context(ThreadPoolExecutor(1)) for _ in range(3)]
-        blocks = [hold(), hold()]
-        first, second = (threads[i].submit(blocks[i].__next__).result() for i in range(2))
-        threads[exit_thread].submit(lambda: list(blocks[1])).result()
-        assert first.held and not second.held
-        list(blocks[0])
-    assert not client.locked("key")
-
-
-def test_async_generator_exits_own_grant(address: str) -> None:
+def test_entry_fails_if_grant_was_lost(address: str, other: fairlock.Client) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
-            scope = client.semaphore("key", 2)
 
-            async def hold() -> AsyncIterator[fairlock.AsyncLock]:
-                async with scope as permit:
-                    yield permit
+            async def work() -> None:
+                async with client.lock("key", lease=0.2, raise_on_lost=False):
+                    pytest.fail("ran without the lock")
 
-            async def step(block: AsyncIterator[fairlock.AsyncLock]) -> Any:
-                return await anext(block, None)
-
-            blocks = [hold(), hold()]
-            first, second = [await asyncio.create_task(step(block)) for block in blocks]
-            await asyncio.create_task(step(blocks[1]))
-            assert first.held and not second.held
-            await step(blocks[0])
-            assert not first.held
+            with other.lock("key"):
+                task = asyncio.create_task(work())
+                while not (await client.inspect("key")).waiters:
+                    pass
+            other.acquire("key").release()  # Blocks the loop until the task's lease has expired.
+            with pytest.raises(fairlock.LockLost):
+                await task
 
     asyncio.run(main())
 
 
-def test_ambiguous_exit_defers_release(client: fairlock.Client) -> None:
-    scope = client.semaphore("key", 3)
-    first, second = (contextvars.Context().run(scope.__enter__) for _ in range(2))
-    with scope:
-        contextvars.Context().run(scope.__exit__, None, None, None)
-    assert first.held and second.held
-    scope.__exit__(None, None, None)
-    until(lambda: not client.locked("key"))
+def test_blocking_entry_fails_if_grant_was_lost(
+    client: fairlock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def delayed(call: Any) -> Any:
+        lock = call.block(None)
+        until(lambda: not lock.held)
+        return lock
 
+    monkeypatch.setattr("fairlock._blocking.run", delayed)
+    with pytest.raises(fairlock.LockLost), client.lock("key", lease=0.2, raise_on_lost=False):
+        pytest.fail("ran without the lock")
+    monkeypatch.undo()
+
+
+@pytest.mark.parametrize("holder", ["blocking", "asyncio"])
+def test_blocking_scope_cannot_wait_for_task(client: fairlock.Client, holder: str) -> None:
+    scope = client.lock("key", reentrant=True)
+
+    async def main() -> None:
+        entered, done = asyncio.Event(), asyncio.Event()
+
+        async def work() -> None:
+            entered.set()
+            await done.wait()
+
+        async def hold() -> None:
+            with scope:
+                await work()
+
+        task = asyncio.create_task(hold() if holder == "blocking" else scope(work)())
+        await entered.wait()
+        with pytest.raises(fairlock.WouldDeadlock, match="event loop"), scope:
+            pass
+        done.set()
+        await task
+        with scope as outer, scope as inner:
+            assert inner is outer
+
+    asyncio.run(main())
+
+
+def test_ambiguous_exit_raises(client: fairlock.Client) -> None:
+    scope = client.semaphore("key", 2)
     with scope as own:
         moved = contextvars.Context().run(scope.__enter__)
-        contextvars.Context().run(scope.__exit__, None, None, None)
+        with pytest.raises(RuntimeError, match="2 open blocks"):
+            contextvars.Context().run(scope.__exit__, None, None, None)
         assert own.held and moved.held
-    until(lambda: not client.locked("key"))
-
-
-def test_ambiguous_exit_reports_loss(client: fairlock.Client) -> None:
-    scope = client.semaphore("key", 2)
-    permits = [contextvars.Context().run(scope.__enter__) for _ in range(2)]
-    client.release("key", permits[1].token)
-    with pytest.raises(fairlock.LockLost):
-        permits[1].renew()
-    for _ in permits:
-        assert permits[0].held
-        with pytest.raises(fairlock.LockLost):
-            scope.__exit__(None, None, None)
-    until(lambda: not client.locked("key"))
+    assert moved.held and not own.held
+    scope.__exit__(None, None, None)
+    assert not client.locked("key")
 
 
 def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:

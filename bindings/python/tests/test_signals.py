@@ -45,7 +45,7 @@ def test_sigint_while_connecting() -> None:
     process = start(
         """
         import fairlock
-        client = fairlock.Client("127.0.0.1:1", connect_timeout=60)
+        client = fairlock.Client("127.0.0.1:1", retry_for=60)
         print("ready", flush=True)
         try:
             client.acquire("key", wait=60)

@@ -48,7 +48,7 @@ def test_mutual_tls(files: Path) -> None:
         with fairlock.Client(server.address, ca_file=files / "ca.pem", **identity) as client:  # type: ignore[arg-type]
             client.acquire("k").release()
         with (
-            fairlock.Client(server.address, ca_file=files / "ca.pem", connect_timeout=1) as client,
+            fairlock.Client(server.address, ca_file=files / "ca.pem", retry_for=0) as client,
             pytest.raises(fairlock.ConnectionFailed, match="requires a client certificate"),
         ):
             client.connect()
@@ -57,13 +57,13 @@ def test_mutual_tls(files: Path) -> None:
 def test_untrusted_or_plaintext_server(files: Path) -> None:
     with (
         fairlock.Server(tls_cert=files / "stranger.pem", tls_key=files / "stranger.key") as server,
-        fairlock.Client(server.address, ca_file=files / "ca.pem", connect_timeout=1) as client,
+        fairlock.Client(server.address, ca_file=files / "ca.pem", retry_for=0) as client,
         pytest.raises(fairlock.ConnectionFailed, match="not signed by a trusted CA"),
     ):
         client.connect()
     with (
         fairlock.Server() as plain,
-        fairlock.Client(plain.address, ca_file=files / "ca.pem", connect_timeout=1) as client,
+        fairlock.Client(plain.address, ca_file=files / "ca.pem", retry_for=0) as client,
         pytest.raises(fairlock.ConnectionFailed, match="does not use TLS"),
     ):
         client.connect()

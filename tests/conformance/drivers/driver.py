@@ -92,7 +92,7 @@ class Context:
 
     def granted(self, op: str, lock: Any) -> None:
         self.locks[op] = lock
-        self.report(op, "none" if lock is None else f"granted {encode(lock.key)} {lock.token}")
+        self.report(op, "none" if lock is None else f"granted {encode(lock.key_bytes)} {lock.token}")
 
     def on_lost(self, op: str) -> Callable[[str], None]:
         return lambda reason: self.report(op, f"lost {reason}")
@@ -126,7 +126,7 @@ class Context:
         elif command.verb == "detach":
             self.report(command.op, f"token {self.locks[command.arguments[0]].detach()}")
         elif command.verb == "token":
-            self.report(command.op, f"token {self.locks[command.arguments[0]][command.arguments[1]].token}")
+            self.report(command.op, f"token {self.locks[command.arguments[0]].token_for(command.arguments[1])}")
         elif command.verb in ("check", "fence"):
             try:
                 if command.verb == "check":
@@ -151,7 +151,7 @@ def format_bool(value: bool) -> str:
 
 
 def format_leader(leader: Any) -> str:
-    return f"leader {leader.token} {encode(leader.value)}" if leader else "leader none"
+    return f"leader {leader.token} {encode(leader.value_bytes)}" if leader else "leader none"
 
 
 def text(encoded: str | None) -> str | None:
@@ -166,8 +166,7 @@ def decode(encoded: str) -> str | bytes:
         return key
 
 
-def encode(key: str | bytes) -> str:
-    raw = key.encode() if isinstance(key, str) else key
+def encode(raw: bytes) -> str:
     escaped = (b"%%%02X" % byte if byte <= 0x20 or byte in (0x25, 0x7F) else bytes([byte]) for byte in raw)
     return b"".join(escaped).decode(errors="replace")
 

@@ -20,7 +20,7 @@ from ._errors import (
     LockLost,
     Refused,
     ReleaseUnconfirmed,
-    ServerFailed,
+    ServerError,
     StaleToken,
     WaitTimeout,
     WouldDeadlock,
@@ -29,7 +29,19 @@ from ._fence import Fence
 from ._native import VERSION as __version__
 from ._scope import current_lock
 from ._server import Server
-from ._types import Grant, HeldLock, Holders, KeyState, Leader, LockPage, Status, Waiter, Waiters
+from ._types import (
+    HeldLock,
+    Holders,
+    KeyState,
+    Leader,
+    LockEnd,
+    LockPage,
+    LostReason,
+    Mode,
+    Status,
+    Waiter,
+    Waiters,
+)
 
 if TYPE_CHECKING:
     from ._asyncio import AsyncClient, AsyncElection, AsyncLock, AsyncLockScope
@@ -46,20 +58,22 @@ __all__ = [
     "Error",
     "Fence",
     "ForkedClient",
-    "Grant",
     "HeldLock",
     "Holders",
     "InternalError",
     "KeyState",
     "Leader",
     "Lock",
+    "LockEnd",
     "LockLost",
     "LockPage",
     "LockScope",
+    "LostReason",
+    "Mode",
     "Refused",
     "ReleaseUnconfirmed",
     "Server",
-    "ServerFailed",
+    "ServerError",
     "StaleToken",
     "Status",
     "WaitTimeout",
@@ -71,11 +85,13 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> object:
-    # Loaded lazily because asyncio is slow to import.
-    if name in ("AsyncClient", "AsyncElection", "AsyncLock", "AsyncLockScope"):
-        from . import _asyncio
+if not TYPE_CHECKING:  # Type checkers would otherwise accept any name.
 
-        globals()[name] = value = getattr(_asyncio, name)
-        return value
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    def __getattr__(name: str) -> object:
+        # Loaded lazily because asyncio is slow to import.
+        if name in ("AsyncClient", "AsyncElection", "AsyncLock", "AsyncLockScope"):
+            from . import _asyncio
+
+            globals()[name] = value = getattr(_asyncio, name)
+            return value
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

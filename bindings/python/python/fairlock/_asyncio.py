@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from asyncio import Future, current_task, get_running_loop, shield
+from asyncio import get_running_loop
 from collections.abc import AsyncGenerator, Iterable
 from types import TracebackType
 from typing import TYPE_CHECKING
-from weakref import WeakValueDictionary
 
 from . import _convert, _native, _owner
 from ._base import BaseClient, BaseElection, BaseLock
 from ._dispatcher import Dispatcher
-from ._event_loop import get_dispatcher, lost_future, run
+from ._event_loop import get_dispatcher, run
+from ._options import (
+    AcquireOptions,
+    AttachOptions,
+    CampaignOptions,
+    Options,
+    ScopeOptions,
+    SemaphoreOptions,
+    TryAcquireOptions,
+    Unpack,
+    parse,
+)
 from ._scope import BaseLockScope, Scope
 from ._types import (
     Duration,
@@ -21,6 +31,7 @@ from ._types import (
     KeysFunction,
     KeyState,
     Leader,
+    LockEnd,
     LockPage,
     OnLost,
     Status,
@@ -30,6 +41,20 @@ from ._types import (
 
 class _AsyncScope(Scope):
     __slots__ = ()
+
+    _is_async = True
+
+    def _begin(self, lock: AsyncLock, raise_on_lost: bool, on_lost: OnLost | None) -> AsyncLock:
+        owner = _owner.current()
+        block = _native.Block(lock, lock._handle, raise_on_lost, None, owner.blocks)
+        try:
+            self._enter(block, owner, _owner.current_task())
+            lock._listen(on_lost)
+            lock.check()  # The loop may have been blocked since the grant.
+            return lock
+        except BaseException:
+            self._abort(block)
+            raise
 
     async def __aexit__(
         self,
@@ -52,9 +77,6 @@ class AsyncLock(BaseLock, _AsyncScope):
     on exit after a loss. Garbage collection never releases the lock; it issues a `RuntimeWarning`.
     """
 
-    # Keyed by id(loop). The loop's dispatcher keeps a future alive until it is resolved.
-    _lost_futures: WeakValueDictionary[int, Future[str | None]] | None = None
-
     async def renew(self, lease: Duration | None = None) -> None:
         """Extend the lease, or raise `LockLost`. See `Lock.renew`."""
         await run(self._handle.renew(_convert.optional_seconds(lease, "lease")))
@@ -70,25 +92,15 @@ class AsyncLock(BaseLock, _AsyncScope):
         """End a leadership from `AsyncElection.campaign`. The same as `release`."""
         return await self.release()
 
-    async def wait_lost(self) -> str | None:
-        """Wait until the lock is lost and return `lost_reason`, or `None` once it is released.
+    async def wait_lost(self) -> LockEnd:
+        """Wait until the lock is no longer held, and return why. See `Lock.wait_lost`.
 
         Cancelling the wait, for example with `asyncio.wait_for`, does not affect the lock.
         """
-        # A loss listener cannot be removed, so all waits on one loop share one.
-        loop = get_running_loop()
-        if self._lost_futures is None:
-            self._lost_futures = WeakValueDictionary()
-        future = self._lost_futures.get(id(loop))
-        if future is None:
-            future = self._lost_futures[id(loop)] = lost_future(loop, self._handle)
-        return await shield(future)
+        return await run(self._handle.wait_lost())
 
     async def __aenter__(self) -> AsyncLock:
-        self.check()
-        entry = _native.Entry(self, self._handle, True, None)
-        self._enter(entry, _owner.current(), id(current_task()))
-        return self
+        return self._begin(self, True, None)
 
     def _get_dispatcher(self) -> Dispatcher:
         return get_dispatcher(get_running_loop())
@@ -100,25 +112,16 @@ class AsyncLockScope(BaseLockScope, _AsyncScope):
     _usage = "`async with client.lock(...) as lock:` or `await client.acquire(...)`"
 
     async def __aenter__(self) -> AsyncLock:
-        owner, task = _owner.current(), id(current_task())
-        lock: AsyncLock | None = self._outer_lock(owner, task)
-        if lock is None:
-            lock = AsyncLock(
-                self._client, await run(self._acquire()), self._key, self._options, self._on_lost
-            )
-        self._enter(_native.Entry(lock, lock._handle, self._raise_on_lost, None), owner, task)
-        return lock
+        options = self._options
+        if (outer := self._outer_lock(_owner.current(), _owner.current_task())) is not None:
+            return self._begin(outer, options.raise_on_lost, None)
+        lock = AsyncLock(self._client, await run(self._acquire()), options)
+        return self._begin(lock, options.raise_on_lost, options.on_lost)
 
-    if not TYPE_CHECKING:  # Type checkers would otherwise accept `with` and any attribute.
+    if not TYPE_CHECKING:  # Type checkers would otherwise accept `with`.
 
         def __enter__(self):
             raise TypeError("use `async with client.lock(...)` with an AsyncClient, not `with`")
-
-        def __getattr__(self, name):
-            raise AttributeError(
-                f"{type(self).__name__!r} object has no attribute {name!r}; "
-                f"to get a lock, use {self._usage}"
-            )
 
 
 class AsyncCampaignScope(AsyncLockScope):
@@ -130,27 +133,15 @@ class AsyncElection(BaseElection):
 
     __slots__ = ()
 
-    def campaign(
-        self,
-        value: str | bytes,
-        *,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-        raise_on_lost: bool = True,
-    ) -> AsyncLockScope:
+    def campaign(self, value: str | bytes, **options: Unpack[CampaignOptions]) -> AsyncLockScope:
         """Return a scope that waits for leadership and resigns at exit. See `Election.campaign`."""
         value = _convert.encode(value, "value")
-        options = _convert.acquire_options(
-            lease, True, max_hold, on_lost, wait=wait, blocking=blocking, value=value
-        )
-        return AsyncCampaignScope(self._client, self._key, options, on_lost, False, raise_on_lost)
+        parsed = parse(options, CampaignOptions, value=value)
+        return AsyncCampaignScope(self._client, self._key, parsed)
 
     async def leader(self) -> Leader | None:
         """Return the current leader, if any. Requires the `inspect` permission."""
-        return _convert.leader(await run(self._client.leader(self._encoded)))
+        return _convert.leader(await run(self._client._handle.leader(self._key)))
 
     async def observe(self) -> AsyncGenerator[Leader | None, None]:
         """Yield the current leader or `None`, and then each change. See `Election.observe`."""
@@ -158,7 +149,9 @@ class AsyncElection(BaseElection):
         while True:
             yield leader
             known = None if leader is None else leader.token
-            leader = _convert.leader(await run(self._client.leader_changed(self._encoded, known)))
+            leader = _convert.leader(
+                await run(self._client._handle.leader_changed(self._key, known))
+            )
 
 
 class AsyncClient(BaseClient):
@@ -169,7 +162,7 @@ class AsyncClient(BaseClient):
                 await write_order(lock.token)
 
     The client is not bound to an event loop. I/O and automatic renewal run on a background thread
-    and continue while a loop is blocked.
+    and continue while a loop is blocked. Other frameworks, such as trio, are not supported.
     """
 
     __slots__ = ()
@@ -178,193 +171,67 @@ class AsyncClient(BaseClient):
         """Wait for a connection, or raise `ConnectionFailed`. Only needed to fail early."""
         await run(self._handle.connect())
 
-    def lock(
-        self,
-        key: Key | KeyFunction,
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool | None = None,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-        reentrant: bool = False,
-        raise_on_lost: bool = True,
-    ) -> AsyncLockScope:
+    def lock(self, key: Key | KeyFunction, **options: Unpack[ScopeOptions]) -> AsyncLockScope:
         """Return an `async with` context manager or a decorator. See `Client.lock`."""
-        options = _convert.acquire_options(
-            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking, shared, limit
-        )
-        return AsyncLockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
+        keys = _convert.scope_keys(key, _convert.encode)
+        return AsyncLockScope(self, keys, parse(options, ScopeOptions, scoped=True))
 
     def semaphore(
-        self,
-        key: Key | KeyFunction,
-        limit: int,
-        *,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool | None = None,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-        reentrant: bool = False,
-        raise_on_lost: bool = True,
+        self, key: Key | KeyFunction, limit: int, **options: Unpack[SemaphoreOptions]
     ) -> AsyncLockScope:
         """Return a scope that holds one of `limit` permits. See `Client.semaphore`."""
-        options = _convert.acquire_options(
-            lease,
-            keep_alive,
-            max_hold,
-            on_lost,
-            min_hold,
-            wait,
-            blocking,
-            limit=_convert.permits(limit),
-        )
-        return AsyncLockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
+        parsed = parse(options, SemaphoreOptions, scoped=True, limit=_convert.permits(limit))
+        return AsyncLockScope(self, _convert.scope_keys(key, _convert.encode), parsed)
 
     def lock_all(
-        self,
-        keys: Iterable[Key] | KeysFunction,
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool | None = None,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-        reentrant: bool = False,
-        raise_on_lost: bool = True,
+        self, keys: Iterable[Key] | KeysFunction, **options: Unpack[ScopeOptions]
     ) -> AsyncLockScope:
         """Like `lock`, but for 1 to 1,024 keys. See `Client.lock_all`."""
-        options = _convert.acquire_options(
-            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking, shared, limit
-        )
-        return AsyncLockScope(
-            self._handle, _convert.scope_keys(keys), options, on_lost, reentrant, raise_on_lost
-        )
+        key_set = _convert.scope_keys(keys, _convert.key_set)
+        return AsyncLockScope(self, key_set, parse(options, ScopeOptions, scoped=True))
 
     def election(self, key: Key) -> AsyncElection:
         """Return the leader election for `key`. Does not contact the server."""
-        return AsyncElection(self._handle, key)
+        return AsyncElection(self, key)
 
-    async def acquire(
-        self,
-        key: Key,
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool = False,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-    ) -> AsyncLock:
+    async def acquire(self, key: Key, **options: Unpack[AcquireOptions]) -> AsyncLock:
         """Wait in the key's FIFO queue and return the lock. See `Client.acquire`.
 
         A cancelled call leaves the queue, and a grant that is already in flight is released.
-        `on_lost` must be a regular function. It runs on the current event loop, and its exceptions
-        are passed to the loop's exception handler.
+        `on_lost` must be a regular function. It runs on the current event loop in a copy of the
+        caller's context, and its exceptions are treated like those of any loop callback.
         """
-        options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking, shared, limit
-        )
-        handle = await run(self._handle.acquire(_convert.encode(key), options))
-        return AsyncLock(self._handle, handle, key, options, on_lost)._retain()
+        return await self._acquire(_convert.encode(key), parse(options, AcquireOptions))
 
-    async def try_acquire(
-        self,
-        key: Key,
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        keep_alive: bool = False,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-    ) -> AsyncLock | None:
+    async def try_acquire(self, key: Key, **options: Unpack[TryAcquireOptions]) -> AsyncLock | None:
         """Like `acquire`, but return `None` instead of waiting if the key is not free."""
-        options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, shared=shared, limit=limit
-        )
-        handle = await run(self._handle.try_acquire(_convert.encode(key), options))
-        return (
-            None
-            if handle is None
-            else AsyncLock(self._handle, handle, key, options, on_lost)._retain()
-        )
+        return await self._try_acquire(_convert.encode(key), parse(options, TryAcquireOptions))
 
     async def acquire_all(
-        self,
-        keys: Iterable[Key],
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool = False,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
+        self, keys: Iterable[Key], **options: Unpack[AcquireOptions]
     ) -> AsyncLock:
         """Like `acquire`, but for a set of keys. See `Client.lock_all`."""
-        keys = _convert.key_set(keys)
-        options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking, shared, limit
-        )
-        handle = await run(self._handle.acquire(_convert.encode_keys(keys), options))
-        return AsyncLock(self._handle, handle, keys, options, on_lost)._retain()
+        return await self._acquire(_convert.key_set(keys), parse(options, AcquireOptions))
 
     async def try_acquire_all(
-        self,
-        keys: Iterable[Key],
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        keep_alive: bool = False,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
+        self, keys: Iterable[Key], **options: Unpack[TryAcquireOptions]
     ) -> AsyncLock | None:
         """Like `try_acquire`, but for a set of keys. See `Client.lock_all`."""
-        keys = _convert.key_set(keys)
-        options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, shared=shared, limit=limit
-        )
-        handle = await run(self._handle.try_acquire(_convert.encode_keys(keys), options))
-        return (
-            None
-            if handle is None
-            else AsyncLock(self._handle, handle, keys, options, on_lost)._retain()
-        )
+        return await self._try_acquire(_convert.key_set(keys), parse(options, TryAcquireOptions))
 
-    async def attach(
-        self,
-        key: Key,
-        token: int,
-        *,
-        lease: Duration | None = None,
-        keep_alive: bool = False,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-    ) -> AsyncLock:
+    async def attach(self, key: Key, token: int, **options: Unpack[AttachOptions]) -> AsyncLock:
         """Take over a detached lock, or raise `LockLost`. See `Client.attach`."""
-        options = _convert.acquire_options(lease, keep_alive or False, max_hold, on_lost)
-        call = self._handle.attach(_convert.encode(key), _convert.token(token), options)
-        return AsyncLock(self._handle, await run(call), key, options, on_lost)._retain()
+        parsed = parse(options, AttachOptions)
+        call = self._handle.attach(_convert.encode(key), _convert.token(token), parsed)
+        return AsyncLock(self, await run(call), parsed)._retain(parsed.on_lost)
+
+    async def _acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock:
+        handle = await run(self._handle.acquire(keys, options, options.time_left()))
+        return AsyncLock(self, handle, options)._retain(options.on_lost)
+
+    async def _try_acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock | None:
+        handle = await run(self._handle.try_acquire(keys, options))
+        return None if handle is None else AsyncLock(self, handle, options)._retain(options.on_lost)
 
     async def locked(self, key: Key) -> bool:
         """Return whether any client holds the key. The answer can be outdated when it arrives."""

@@ -2,38 +2,30 @@
 
 import sys
 import warnings
-from collections.abc import Callable, Iterator, Sequence
-from typing import Literal, TypeVar
+from collections.abc import Callable, Sequence
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Any, NoReturn, TypeVar, cast
 
-from . import _callbacks, _convert, _native, _owner
+from . import _callbacks, _convert, _native, _options, _owner
 from ._dispatcher import Dispatcher
+from ._options import ClientOptions, Options, Unpack
 from ._scope import Scope
-from ._types import Duration, Grant, Key, KeySet, OnLost, StrPath
+from ._types import Key, LostReason, OnLost
 
 L = TypeVar("L", bound="BaseLock")
 
 
 class BaseClient:
-    __slots__ = ("__weakref__", "_handle")
+    __slots__ = ("__weakref__", "_handle", "_options")
 
     def __init__(
-        self,
-        servers: str | Sequence[str] | None = None,
-        *,
-        namespace: Key | None = None,
-        name: str | None = None,
-        secret: str | bytes | None = None,
-        secret_file: StrPath | None = None,
-        connect_timeout: Duration | None = None,
-        retry_for: Duration | None = None,
-        follow_redirects: Literal["any", "listed"] | None = None,
-        tls: bool | None = None,
-        ca_file: StrPath | None = None,
-        cert_file: StrPath | None = None,
-        key_file: StrPath | None = None,
-        server_name: str | None = None,
+        self, servers: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]
     ) -> None:
         """Create a client. It connects in the background. See "Clients" in docs/semantics.md.
+
+        A client pickles as these arguments, and the copy reads its own environment variables.
+        Pickling raises `TypeError` if the arguments contain a secret.
 
         Args:
             servers: One or more `host[:port]` addresses in any order, or a URL such as
@@ -45,11 +37,9 @@ class BaseClient:
                 process id.
             secret: Shared secret, or `user:password`. Default: `FAIRLOCK_SECRET`.
             secret_file: File that contains the secret. Default: `FAIRLOCK_SECRET_FILE`.
-            connect_timeout: Seconds allowed for a connection attempt, and for a call to wait for
-                a connection. A call may exceed this timeout because it tries every server before
-                failing; attempts are 3 seconds apart. Default: 3.
-            retry_for: Seconds to keep retrying an acquire while no server is reachable.
-                Default: 0.
+            connect_timeout: Seconds allowed for each connection attempt. Default: 3.
+            retry_for: Seconds for which an acquire or a query keeps retrying while it reaches no
+                active node. It always makes one attempt per connection. Default: 3.
             follow_redirects: Follow redirects to `"any"` address (the default), or only to those
                 `"listed"` in `servers`.
             tls: Whether to use TLS. Default: `FAIRLOCK_TLS`, or true if any option below is set.
@@ -62,41 +52,37 @@ class BaseClient:
         Raises:
             TypeError, ValueError: An option is invalid or a file cannot be loaded.
         """
-        self._handle = _native.Client(
-            {
-                "servers": None if servers is None else _convert.addresses(servers, "servers"),
-                "namespace": None if namespace is None else _convert.encode(namespace, "namespace"),
-                "name": _convert.optional_str(name, "name"),
-                "secret": None if secret is None else _convert.encode(secret, "secret"),
-                "secret_file": _convert.optional_path(secret_file),
-                "connect_timeout": _convert.optional_seconds(connect_timeout, "connect_timeout"),
-                "retry_for": _convert.optional_seconds(retry_for, "retry_for"),
-                "follow_redirects": _convert.optional_str(follow_redirects, "follow_redirects"),
-                "tls": None if tls is None else _convert.flag(tls, "tls"),
-                "ca_file": _convert.optional_path(ca_file),
-                "cert_file": _convert.optional_path(cert_file),
-                "key_file": _convert.optional_path(key_file),
-                "server_name": _convert.optional_str(server_name, "server_name"),
-            }
+        self._options = _options.convert(options, ClientOptions)
+        self._options["servers"] = (
+            None if servers is None else _convert.addresses(servers, "servers")
         )
+        defaults = dict.fromkeys(ClientOptions.__optional_keys__)
+        self._handle = _native.Client(defaults | self._options)
         _callbacks.start_logging()
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        if "secret" in self._options or any("@" in url for url in self._options["servers"] or ()):
+            raise TypeError(
+                "pickling this client would expose its secret; "
+                "use secret_file= or FAIRLOCK_SECRET, or create the client in the other process"
+            )
+        return partial(type(self), **self._options), ()
+
     def __repr__(self) -> str:
-        namespace = _convert.decode_key(self._handle.namespace)
+        namespace = _convert.decode(self._handle.namespace)
         suffix = f" namespace {namespace!r}" if namespace else ""
         return f"<fairlock.{type(self).__name__} {','.join(self._handle.servers)}{suffix}>"
 
 
 class BaseElection:
-    __slots__ = ("_client", "_encoded", "_key")
+    __slots__ = ("_client", "_key")
 
-    def __init__(self, client: _native.Client, key: Key) -> None:
+    def __init__(self, client: BaseClient, key: Key) -> None:
         self._client = client
-        self._key = key
-        self._encoded = _convert.encode(key)
+        self._key = _convert.encode(key)
 
     def __repr__(self) -> str:
-        return f"<fairlock.{type(self).__name__} {self._key!r}>"
+        return f"<fairlock.{type(self).__name__} {_convert.describe(self._key)}>"
 
 
 class _DiscardWarning:
@@ -106,56 +92,51 @@ class _DiscardWarning:
     Python code.
     """
 
-    def __init__(self, handle: _native.Lock, key: Key | KeySet) -> None:
+    def __init__(self, handle: _native.Lock) -> None:
         self._handle = handle
-        self._key = key
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         if not is_finalizing() and self._handle.held:
             # ResourceWarning is hidden by default.
             warnings.warn(
-                f"lock {self._key!r} was discarded without release() or detach(), and stays held "
-                "until it expires, its client is closed or the process exits",
+                f"lock {_convert.describe(self._handle.keys)} was discarded without release() or "
+                "detach(), and stays held until it expires, its client is closed or the process "
+                "exits",
                 RuntimeWarning,
                 stacklevel=2,
             )
 
 
-class BaseLock(Scope):
-    __slots__ = ("_client", "_handle", "_key", "_options", "_warning")
+def _report_loss(context: Context, on_lost: OnLost, end: object) -> None:
+    if isinstance(end, str) and end != "released":
+        context.run(on_lost, cast(LostReason, end))
 
-    def __init__(
-        self,
-        client: _native.Client,
-        handle: _native.Lock,
-        key: Key | KeySet,
-        options: _convert.AcquireOptions,
-        on_lost: OnLost | None,
-    ) -> None:
-        self._client = client
+
+class BaseLock(Scope):
+    __slots__ = ("_client", "_handle", "_limit", "_shared", "_warning")
+
+    def __init__(self, client: BaseClient, handle: _native.Lock, options: Options) -> None:
+        self._client = client._handle
         self._handle = handle
-        self._key = key
-        self._options = options
+        self._shared = options.shared
+        self._limit = options.limit
         # The process may have been forked or monkey-patched since the client was created.
         _callbacks.start_logging()
-        if on_lost is not None:
-            self._listen(on_lost)
 
     def _get_dispatcher(self) -> Dispatcher:
         raise NotImplementedError
 
-    def _listen(self, on_lost: OnLost) -> None:
-        def handler(reason: str | None) -> None:
-            if reason is not None:
-                on_lost(reason)
+    def _listen(self, on_lost: OnLost | None) -> None:
+        if on_lost is not None:
+            dispatcher = self._get_dispatcher()
+            handler = partial(_report_loss, copy_context(), on_lost)
+            self._handle.wait_lost().submit(dispatcher.queue, dispatcher.register_callback(handler))
 
-        dispatcher = self._get_dispatcher()
-        self._handle.notify_lost(dispatcher.queue, dispatcher.register_callback(handler))
-
-    def _retain(self: L) -> L:
+    def _retain(self: L, on_lost: OnLost | None) -> L:
         """Make the application responsible for releasing the lock."""
-        self._warning = _DiscardWarning(self._handle, self._key)
-        self._handle.retain(_owner.current())
+        self._listen(on_lost)
+        self._warning = _DiscardWarning(self._handle)
+        self._handle.retain(_owner.current().id)
         return self
 
     def check(self) -> None:
@@ -175,29 +156,31 @@ class BaseLock(Scope):
 
         Renewal stops, and neither scope exit, `close()` nor process exit releases the lock. Pass
         the token to `Client.attach`, in any process, before the lease expires. The keys of a set
-        are attached one by one, each with `lock[key].token`.
+        are attached one by one, each with `token_for(key)`.
         """
         return self._handle.detach()
 
-    @property
-    def key(self) -> Key:
-        """The key, as passed to `acquire`. For a set, `key` and `token` describe the first key."""
-        return self.keys[0]
-
-    @property
-    def keys(self) -> tuple[Key, ...]:
-        """The keys of a set in the order of acquisition, or the key of a single lock."""
-        return self._key if isinstance(self._key, KeySet) else (self._key,)
-
-    def __iter__(self) -> Iterator[Key]:
-        return iter(self.keys)
-
-    def __getitem__(self, key: Key) -> Grant:
-        """Return the grant for one of `keys`, or raise `KeyError`: `locks["a"].token`."""
+    def token_for(self, key: Key) -> int:
+        """Return the fencing token for one key of a set, or raise `KeyError`."""
         token = self._handle.token_for(_convert.encode(key))
         if token is None:
             raise KeyError(key)
-        return Grant(key, token)
+        return token
+
+    @property
+    def key(self) -> str:
+        """The key. Invalid UTF-8 becomes U+FFFD. For a set, `key` and `token` are the first's."""
+        return _convert.decode(self.key_bytes)
+
+    @property
+    def key_bytes(self) -> bytes:
+        """The exact key."""
+        return self._handle.keys[0]
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        """The keys of a set in the order of acquisition, or the key of a single lock."""
+        return tuple(map(_convert.decode, self._handle.keys))
 
     @property
     def token(self) -> int:
@@ -220,7 +203,7 @@ class BaseLock(Scope):
         return self._handle.held
 
     @property
-    def lost_reason(self) -> str | None:
+    def lost_reason(self) -> LostReason | None:
         """Why the lock was lost, or `None` if it was not. See "Leases" in docs/semantics.md.
 
         - `"expired"`: an eighth of the lease or less is left.
@@ -230,6 +213,9 @@ class BaseLock(Scope):
         """
         return self._handle.lost_reason
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle a lock; pass the token from detach() to Client.attach()")
+
     def __repr__(self) -> str:
-        state = "held" if self.held else "not held"
-        return f"<fairlock.{type(self).__name__} {self._key!r} token {self.token} {state}>"
+        keys, state = _convert.describe(self._handle.keys), "held" if self.held else "not held"
+        return f"<fairlock.{type(self).__name__} {keys} token {self.token} {state}>"

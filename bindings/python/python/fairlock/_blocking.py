@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-import math
-import time
 from collections.abc import Generator, Iterable
-from typing import TYPE_CHECKING, Any
 
 from . import _callbacks, _convert, _green, _native, _owner
 from ._base import BaseClient, BaseElection, BaseLock
 from ._dispatcher import Dispatcher
 from ._green import run
+from ._options import (
+    AcquireOptions,
+    AttachOptions,
+    CampaignOptions,
+    Options,
+    ScopeOptions,
+    SemaphoreOptions,
+    TryAcquireOptions,
+    Unpack,
+    parse,
+)
 from ._scope import BaseLockScope
 from ._types import (
     Duration,
@@ -20,8 +28,8 @@ from ._types import (
     KeysFunction,
     KeyState,
     Leader,
+    LockEnd,
     LockPage,
-    OnLost,
     Status,
     Waiters,
 )
@@ -33,8 +41,6 @@ class Lock(BaseLock):
     Call `release()` or use `with lock:`, which calls `check()` on entry and raises `LockLost` on
     exit after a loss. Garbage collection never releases the lock; it issues a `RuntimeWarning`.
     """
-
-    _lost_futures: dict[Dispatcher, Any] | None = None
 
     def renew(self, lease: Duration | None = None) -> None:
         """Extend the lease to at least `lease` seconds from now (default: `self.lease`).
@@ -62,39 +68,35 @@ class Lock(BaseLock):
         """End a leadership from `Election.campaign`. The same as `release`."""
         return self.release()
 
-    def wait_lost(self, timeout: Duration | None = None) -> str | None:
-        """Wait until the lock is lost and return `lost_reason`.
+    def wait_lost(self, timeout: Duration | None = None) -> LockEnd | None:
+        """Wait until the lock is no longer held, and return why.
 
-        Return `None` if the lock is released or `timeout` seconds elapse first; `held`
-        distinguishes the two. A timeout of `None` means no limit, and 0 returns immediately.
+        Return `lost_reason`, or `"released"` after `release`, `resign` or `detach`. Return `None`
+        only if the lock is still held after `timeout` seconds. A timeout of `None` means no limit,
+        and 0 returns immediately.
+
+        Raises:
+            ForkedClient: The lock belongs to the parent process.
         """
-        limit = _convert.time_limit(timeout, "timeout")
-        dispatcher = _green.current_dispatcher()
-        if dispatcher is None:
-            return self._handle.wait_lost(limit)
-        # A loss listener cannot be removed, so all waits on one hub share one.
-        futures = self._lost_futures = self._lost_futures or {}
-        if dispatcher not in futures:
-            futures[dispatcher], completion_id = dispatcher.new_future()
-            self._handle.notify_lost(dispatcher.queue, completion_id)
-        deadline = math.inf if limit is None else time.monotonic() + limit
-        while not futures[dispatcher].ready() and (remaining := deadline - time.monotonic()) > 0:
-            futures[dispatcher].wait(dispatcher.wait_timeout if limit is None else remaining)
-        return self.lost_reason
+        end: LockEnd | None = run(self._handle.wait_lost(), _convert.time_limit(timeout, "timeout"))
+        if end is None and not self.held:  # The timeout overtook the result.
+            return run(self._handle.wait_lost())
+        return end
 
     def __enter__(self) -> Lock:
-        self.check()
-        entry = self._new_entry(True)
+        owner = _owner.current()
+        block = self._new_block(True, owner)
         try:
-            self._enter(entry, _owner.current(), 0)
+            self._enter(block, owner, _owner.current_task())
+            self.check()
             return self
-        except BaseException:  # Raised by a signal handler.
-            self._abort(entry)
+        except BaseException:  # A signal handler can raise after any step.
+            self._abort(block)
             raise
 
-    def _new_entry(self, raise_on_lost: bool) -> _native.Entry:
+    def _new_block(self, raise_on_lost: bool, owner: _owner.Owner) -> _native.Block:
         run_release = run if _green.current_dispatcher() else None
-        return _native.Entry(self, self._handle, raise_on_lost, run_release)
+        return _native.Block(self, self._handle, raise_on_lost, run_release, owner.blocks)
 
     def _get_dispatcher(self) -> Dispatcher:
         return _callbacks.get_dispatcher()
@@ -106,32 +108,26 @@ class LockScope(BaseLockScope):
     _usage = "`with client.lock(...) as lock:` or `client.acquire(...)`"
 
     def __enter__(self) -> Lock:
-        owner = _owner.current()
-        lock: Lock | None = self._outer_lock(owner, 0)
-        handle = entry = None
+        owner, task, options = _owner.current(), _owner.current_task(), self._options
+        lock: Lock | None = self._outer_lock(owner, task)
+        handle = block = None
         try:
             if lock is None:
-                if self._on_lost is not None:
-                    _start_callbacks()
+                _start_callbacks(options)
                 handle = run(self._acquire())
-                lock = Lock(self._client, handle, self._key, self._options, self._on_lost)
-            entry = lock._new_entry(self._raise_on_lost)
-            self._enter(entry, owner, 0)
+                lock = Lock(self._client, handle, options)
+            block = lock._new_block(options.raise_on_lost, owner)
+            self._enter(block, owner, task)
+            if handle is not None:
+                lock._listen(options.on_lost)
+            lock.check()  # This thread may have been delayed since the grant.
             return lock
         except BaseException:  # A signal handler can raise after any step.
-            if entry is not None:
-                self._abort(entry)
+            if block is not None:
+                self._abort(block)
             if handle is not None:
                 handle.abandon()
             raise
-
-    if not TYPE_CHECKING:  # Type checkers would otherwise accept any attribute.
-
-        def __getattr__(self, name):
-            raise AttributeError(
-                f"{type(self).__name__!r} object has no attribute {name!r}; "
-                f"to get a lock, use {self._usage}"
-            )
 
 
 class CampaignScope(LockScope):
@@ -150,34 +146,24 @@ class Election(BaseElection):
 
     __slots__ = ()
 
-    def campaign(
-        self,
-        value: str | bytes,
-        *,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-        raise_on_lost: bool = True,
-    ) -> LockScope:
+    def campaign(self, value: str | bytes, **options: Unpack[CampaignOptions]) -> LockScope:
         """Return a scope that waits for leadership and resigns at exit.
 
-        The leadership is always renewed. See `Client.lock` for the other arguments and errors.
+        The leadership is always renewed. Without a wait limit, a campaign outlasts any outage. See
+        `Client.lock` for the errors and for `wait`, `deadline`, `blocking`, `max_hold`, `on_lost`
+        and `raise_on_lost`.
 
         Args:
             value: Up to 512 bytes for observers, such as the candidate's address.
             lease: Seconds for which a crashed leader can go unreplaced. Default: 30; at least 1.
         """
         value = _convert.encode(value, "value")
-        options = _convert.acquire_options(
-            lease, True, max_hold, on_lost, wait=wait, blocking=blocking, value=value
-        )
-        return CampaignScope(self._client, self._key, options, on_lost, False, raise_on_lost)
+        parsed = parse(options, CampaignOptions, value=value)
+        return CampaignScope(self._client, self._key, parsed)
 
     def leader(self) -> Leader | None:
         """Return the current leader, if any. Requires the `inspect` permission."""
-        return _convert.leader(run(self._client.leader(self._encoded)))
+        return _convert.leader(run(self._client._handle.leader(self._key)))
 
     def observe(self) -> Generator[Leader | None, None, None]:
         """Yield the current leader or `None`, and then each change.
@@ -192,7 +178,7 @@ class Election(BaseElection):
         while True:
             yield leader
             known = None if leader is None else leader.token
-            leader = _convert.leader(run(self._client.leader_changed(self._encoded, known)))
+            leader = _convert.leader(run(self._client._handle.leader_changed(self._key, known)))
 
 
 class Client(BaseClient):
@@ -212,22 +198,7 @@ class Client(BaseClient):
         """Wait for a connection, or raise `ConnectionFailed`. Only needed to fail early."""
         run(self._handle.connect())
 
-    def lock(
-        self,
-        key: Key | KeyFunction,
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool | None = None,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-        reentrant: bool = False,
-        raise_on_lost: bool = True,
-    ) -> LockScope:
+    def lock(self, key: Key | KeyFunction, **options: Unpack[ScopeOptions]) -> LockScope:
         """Return a context manager or decorator that holds the lock while its body runs.
 
             with client.lock("report", wait=5) as lock: ...
@@ -239,37 +210,32 @@ class Client(BaseClient):
         detached the lock. See `acquire` for the other arguments and errors, and "Scopes" in
         docs/semantics.md.
 
+        Threads, greenlets and tasks can share the scope, and each gets its own grant. Exit ends the
+        innermost block that was entered in the current `contextvars` context, or else the only open
+        block. Code that exits elsewhere, such as a generator that moves between threads, must
+        therefore call `lock` itself instead of sharing a scope.
+
         Args:
             key: In a decorator, this can be a function of the call's arguments.
             keep_alive: Default: true unless `lease` is given, so that a lease is a hard limit.
             reentrant: Share the lock, and its options, of an enclosing scope for the same client
-                and key in this thread, greenlet or task.
-            raise_on_lost: Whether exit raises `LockLost`.
+                and key in this thread, greenlet or task. A shared scope can share an exclusive
+                lock; otherwise the modes, and the keys of sets, must be equal.
+            raise_on_lost: Whether exit raises `LockLost`. Entry always does.
 
         Raises:
-            WouldDeadlock: On entry, if there is such an enclosing scope and `reentrant` is false,
-                or it has another mode or another set of keys.
-            LockLost: On exit, if the lock was lost and the body raised no exception.
+            WouldDeadlock: On entry, if there is such an enclosing scope and its lock cannot be
+                shared, or if waiting would block the event loop of a task whose scope has the key.
+            LockLost: On entry, if the lock is already lost; the body does not run. On exit, if the
+                lock was lost and the body raised no exception.
+            RuntimeError: On exit, if several blocks are open and none was entered in this context.
+                No lock is released.
         """
-        options = _convert.acquire_options(
-            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking, shared, limit
-        )
-        return LockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
+        keys = _convert.scope_keys(key, _convert.encode)
+        return LockScope(self, keys, parse(options, ScopeOptions, scoped=True))
 
     def semaphore(
-        self,
-        key: Key | KeyFunction,
-        limit: int,
-        *,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool | None = None,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-        reentrant: bool = False,
-        raise_on_lost: bool = True,
+        self, key: Key | KeyFunction, limit: int, **options: Unpack[SemaphoreOptions]
     ) -> LockScope:
         """Return a scope that holds one of `limit` permits.
 
@@ -278,69 +244,30 @@ class Client(BaseClient):
         This is `lock(key, limit=limit)`. Permits are held concurrently, so their tokens cannot
         fence a single resource. See "Shared locks and semaphores" in docs/semantics.md.
         """
-        options = _convert.acquire_options(
-            lease,
-            keep_alive,
-            max_hold,
-            on_lost,
-            min_hold,
-            wait,
-            blocking,
-            limit=_convert.permits(limit),
-        )
-        return LockScope(self._handle, key, options, on_lost, reentrant, raise_on_lost)
+        parsed = parse(options, SemaphoreOptions, scoped=True, limit=_convert.permits(limit))
+        return LockScope(self, _convert.scope_keys(key, _convert.encode), parsed)
 
     def lock_all(
-        self,
-        keys: Iterable[Key] | KeysFunction,
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool | None = None,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-        reentrant: bool = False,
-        raise_on_lost: bool = True,
+        self, keys: Iterable[Key] | KeysFunction, **options: Unpack[ScopeOptions]
     ) -> LockScope:
         """Like `lock`, but for 1 to 1,024 keys.
 
             with client.lock_all(["a", "b"], wait=5) as locks:
-                transfer(locks["a"].token, locks["b"].token)
+                transfer(locks.token_for("a"), locks.token_for("b"))
 
         The keys are deduplicated and acquired in sorted order, so sets cannot deadlock with each
         other. `wait` is one budget for all keys. A call that fails or is interrupted releases the
         keys that it has. The result is one `Lock` for the whole set, and losing any key loses it.
         See "Lock sets" in docs/semantics.md.
         """
-        options = _convert.acquire_options(
-            lease, keep_alive, max_hold, on_lost, min_hold, wait, blocking, shared, limit
-        )
-        return LockScope(
-            self._handle, _convert.scope_keys(keys), options, on_lost, reentrant, raise_on_lost
-        )
+        key_set = _convert.scope_keys(keys, _convert.key_set)
+        return LockScope(self, key_set, parse(options, ScopeOptions, scoped=True))
 
     def election(self, key: Key) -> Election:
         """Return the leader election for `key`. Does not contact the server."""
-        return Election(self._handle, key)
+        return Election(self, key)
 
-    def acquire(
-        self,
-        key: Key,
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool = False,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-    ) -> Lock:
+    def acquire(self, key: Key, **options: Unpack[AcquireOptions]) -> Lock:
         """Wait in the key's FIFO queue and return the lock. See "Locks" in docs/semantics.md.
 
         An interrupted call leaves the queue, and a grant that is already in flight is released.
@@ -352,126 +279,71 @@ class Client(BaseClient):
             limit: Take one of this many permits of a semaphore. Excludes `shared`.
             lease: Seconds until the lock expires unless it is renewed. Default: 30.
             wait: Maximum seconds to wait, including retries. `None` (the default), infinity and 0
-                all mean no limit.
-            blocking: If false, raise `WaitTimeout` at once unless the key is free. Excludes `wait`.
+                all mean no limit, so use `deadline` for a computed wait.
+            deadline: The `time.monotonic()` value at which to stop waiting. A past deadline tries
+                once. Excludes `wait`.
+            blocking: If false, raise `WaitTimeout` at once unless the key is free. Excludes `wait`
+                and `deadline`.
             keep_alive: Renew in the background every `lease / 3`. Requires a lease of at least 1
                 second.
             min_hold: Seconds after the grant for which the server keeps the key held, even if the
                 lock is released or expires sooner. Releasing does not wait for it.
             max_hold: Seconds after which automatic renewal stops. Requires `keep_alive`.
             on_lost: Called once with `Lock.lost_reason` if the lock is lost before it is released.
-                All callbacks share one daemon thread, so a slow one delays the others. Exceptions
-                are passed to `threading.excepthook`. If `threading` is monkey-patched, each
-                callback runs in a new greenlet.
+                It runs in a copy of the caller's context. All callbacks share one daemon thread, so
+                a slow one delays the others. Exceptions are passed to `threading.excepthook`, and
+                so is `SystemExit`, which cannot end the process from there. If `threading` is
+                monkey-patched, each callback runs in a new greenlet.
 
         Raises:
-            WaitTimeout: The lock was not granted within `wait`.
+            WaitTimeout: The lock was not granted within `wait` or by `deadline`.
             Refused: With the code `conflict`, if the key is in use with a different `limit`.
             TypeError, ValueError: An argument is invalid.
         """
-        options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking, shared, limit
-        )
-        if on_lost is not None:
-            _start_callbacks()
-        handle = run(self._handle.acquire(_convert.encode(key), options))
-        return Lock(self._handle, handle, key, options, on_lost)._retain()
+        return self._acquire(_convert.encode(key), parse(options, AcquireOptions))
 
-    def try_acquire(
-        self,
-        key: Key,
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        keep_alive: bool = False,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-    ) -> Lock | None:
-        """Like `acquire`, but return `None` instead of waiting if the key is not free."""
-        options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, shared=shared, limit=limit
-        )
-        if on_lost is not None:
-            _start_callbacks()
-        handle = run(self._handle.try_acquire(_convert.encode(key), options))
-        return (
-            None if handle is None else Lock(self._handle, handle, key, options, on_lost)._retain()
-        )
+    def try_acquire(self, key: Key, **options: Unpack[TryAcquireOptions]) -> Lock | None:
+        """Like `acquire`, but return `None` instead of waiting if the key is not free.
 
-    def acquire_all(
-        self,
-        keys: Iterable[Key],
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        wait: Duration | None = None,
-        blocking: bool = True,
-        keep_alive: bool = False,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-    ) -> Lock:
+        It does not accept `wait`, `deadline` or `blocking`.
+        """
+        return self._try_acquire(_convert.encode(key), parse(options, TryAcquireOptions))
+
+    def acquire_all(self, keys: Iterable[Key], **options: Unpack[AcquireOptions]) -> Lock:
         """Like `acquire`, but for a set of keys. See `Client.lock_all`."""
-        keys = _convert.key_set(keys)
-        options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, wait, blocking, shared, limit
-        )
-        if on_lost is not None:
-            _start_callbacks()
-        handle = run(self._handle.acquire(_convert.encode_keys(keys), options))
-        return Lock(self._handle, handle, keys, options, on_lost)._retain()
+        return self._acquire(_convert.key_set(keys), parse(options, AcquireOptions))
 
     def try_acquire_all(
-        self,
-        keys: Iterable[Key],
-        *,
-        shared: bool = False,
-        limit: int | None = None,
-        lease: Duration | None = None,
-        keep_alive: bool = False,
-        min_hold: Duration | None = None,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
+        self, keys: Iterable[Key], **options: Unpack[TryAcquireOptions]
     ) -> Lock | None:
         """Like `try_acquire`, but for a set of keys. See `Client.lock_all`."""
-        keys = _convert.key_set(keys)
-        options = _convert.acquire_options(
-            lease, keep_alive or False, max_hold, on_lost, min_hold, shared=shared, limit=limit
-        )
-        if on_lost is not None:
-            _start_callbacks()
-        handle = run(self._handle.try_acquire(_convert.encode_keys(keys), options))
-        return (
-            None if handle is None else Lock(self._handle, handle, keys, options, on_lost)._retain()
-        )
+        return self._try_acquire(_convert.key_set(keys), parse(options, TryAcquireOptions))
 
-    def attach(
-        self,
-        key: Key,
-        token: int,
-        *,
-        lease: Duration | None = None,
-        keep_alive: bool = False,
-        max_hold: Duration | None = None,
-        on_lost: OnLost | None = None,
-    ) -> Lock:
-        """Take over a lock from `Lock.detach`, and renew it for `lease` seconds (default: 30).
+    def attach(self, key: Key, token: int, **options: Unpack[AttachOptions]) -> Lock:
+        """Take over a lock from `Lock.detach`. It gets a new lease and a new, higher token.
 
             with client.attach("export", token, keep_alive=True): ...
 
-        The options are those of `acquire`. An interrupted call does not release the lock.
+        The options `lease`, `keep_alive`, `max_hold` and `on_lost` are those of `acquire`. An
+        interrupted call leaves the lock to expire.
 
         Raises:
-            LockLost: The token no longer holds the key.
+            LockLost: The token no longer holds the key, for example after an earlier attach.
         """
-        options = _convert.acquire_options(lease, keep_alive or False, max_hold, on_lost)
-        if on_lost is not None:
-            _start_callbacks()
-        call = self._handle.attach(_convert.encode(key), _convert.token(token), options)
-        return Lock(self._handle, run(call), key, options, on_lost)._retain()
+        parsed = parse(options, AttachOptions)
+        _start_callbacks(parsed)
+        call = self._handle.attach(_convert.encode(key), _convert.token(token), parsed)
+        return Lock(self, run(call), parsed)._retain(parsed.on_lost)
+
+    def _acquire(self, keys: _convert.Keys, options: Options) -> Lock:
+        _start_callbacks(options)
+        handle = run(self._handle.acquire(keys, options, options.time_left()))
+        return Lock(self, handle, options)._retain(options.on_lost)
+
+    def _try_acquire(self, keys: _convert.Keys, options: Options) -> Lock | None:
+        _start_callbacks(options)
+        handle = run(self._handle.try_acquire(keys, options))
+        return None if handle is None else Lock(self, handle, options)._retain(options.on_lost)
 
     def locked(self, key: Key) -> bool:
         """Return whether any client holds the key. The answer can be outdated when it arrives."""
@@ -548,6 +420,7 @@ class Client(BaseClient):
         self.close()
 
 
-def _start_callbacks() -> None:
+def _start_callbacks(options: Options) -> None:
     # If the callback thread cannot start, fail before the lock is requested.
-    _callbacks.get_dispatcher()
+    if options.on_lost is not None:
+        _callbacks.get_dispatcher()

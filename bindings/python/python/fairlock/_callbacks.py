@@ -1,6 +1,7 @@
 """Runs the `on_lost` callbacks of blocking clients, and passes log records to `logging`.
 
-Both happen on one daemon thread per process, or in greenlets if `threading` is monkey-patched.
+Each has its own daemon thread, because a log handler that uses the network tends to block just when
+locks are lost. If `threading` is monkey-patched, both run in greenlets.
 """
 
 import logging
@@ -11,54 +12,63 @@ from contextlib import suppress
 from typing import Any
 
 from . import _convert, _green, _native
-from ._dispatcher import WAKEUP_READ_SIZE, Dispatcher
+from ._dispatcher import Dispatcher
 
 _logger = logging.getLogger("fairlock")
 _FLUSH_TIMEOUT = 0.1
 
 
 class _ThreadDispatcher(Dispatcher):
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
         super().__init__()
         self.wakeup_rx.setblocking(True)  # Overrides socket.setdefaulttimeout().
-        threading.Thread(target=self._run, name="fairlock-callbacks", daemon=True).start()
+        threading.Thread(target=self._run, name=f"fairlock-{name}", daemon=True).start()
 
     def _run(self) -> None:
         while not self.queue.inherited:
             if not self.collect():
-                self.wakeup_rx.recv(WAKEUP_READ_SIZE)
+                self.read_wakeup()
             try:
                 self.dispatch()
-            except BaseException:
-                _report_exception()
+            except BaseException as error:
+                _report(error)
 
 
-def _report_exception() -> None:
+def _report(error: BaseException) -> None:
+    if isinstance(error, SystemExit):  # The default hook ignores it.
+        cause = error
+        error = RuntimeError(
+            "SystemExit cannot end the process from a background thread; "
+            "use signal.raise_signal(signal.SIGINT) or os._exit()"
+        )
+        error.__cause__ = cause
     # Other locks depend on this thread, so it must survive even a failing hook.
     with suppress(BaseException):
-        args = threading.ExceptHookArgs((*sys.exc_info(), threading.current_thread()))
-        threading.excepthook(args)
+        args = (type(error), error, error.__traceback__, threading.current_thread())
+        threading.excepthook(threading.ExceptHookArgs(args))
 
 
 class _Runner:
-    """Owns the dispatcher, which starts on first use."""
+    """Owns the dispatchers `"callbacks"` and `"log"`, which start on first use."""
 
-    def __init__(self, create: Callable[[], Dispatcher]) -> None:
-        self._create = create
-        self._dispatcher: Dispatcher | None = None
+    def __init__(self, hub_dispatcher: Callable[[], Dispatcher] | None) -> None:
+        self._hub_dispatcher = hub_dispatcher
+        self._dispatchers: dict[str, Dispatcher] = {}
         self._starting = threading.RLock()
         self._logging = threading.Lock()
 
-    def dispatcher(self) -> Dispatcher:
-        if self._dispatcher is None:
+    def dispatcher(self, name: str) -> Dispatcher:
+        if name not in self._dispatchers:
             with self._starting:
-                if self._dispatcher is None:
-                    self._dispatcher = self._create()
-                    self._watch_log()
-        return self._dispatcher
+                if name not in self._dispatchers:
+                    hub = self._hub_dispatcher
+                    self._dispatchers[name] = hub() if hub else _ThreadDispatcher(name)
+                    if name == "log":
+                        self._watch_log()
+        return self._dispatchers[name]
 
     def _watch_log(self) -> None:
-        dispatcher = self.dispatcher()
+        dispatcher = self.dispatcher("log")
         _native.notify_log(dispatcher.queue, dispatcher.register_callback(self._on_log))
 
     def _on_log(self, _: object) -> None:
@@ -81,7 +91,7 @@ def _forward_log() -> None:
     for level, message, event, key, server in records:
         extra = {
             "fairlock_event": event,
-            "fairlock_key": key and _convert.decode_key(key),
+            "fairlock_key": None if key is None else _convert.decode(key),
             "fairlock_server": server,
         }
         _logger.log(level, message, extra=extra)
@@ -95,14 +105,14 @@ _started_generation: int | None = None
 
 
 def _runner() -> _Runner:
-    create = _green.patched_dispatcher() or _ThreadDispatcher
+    create = _green.patched_dispatcher()
     key = (_native.fork_generation(), create)
     return _runners.get(key) or _runners.setdefault(key, _Runner(create))
 
 
 def get_dispatcher() -> Dispatcher:
     """Return the dispatcher for callbacks. Raise an exception if it cannot start."""
-    return _runner().dispatcher()
+    return _runner().dispatcher("callbacks")
 
 
 def start_logging() -> None:
@@ -113,7 +123,7 @@ def start_logging() -> None:
     if generation == _started_generation and "greenlet" not in sys.modules:
         return
     try:
-        _runner().dispatcher()
+        _runner().dispatcher("log")
         _started_generation = generation
     except (RuntimeError, OSError):  # Shutting down, or out of threads or descriptors.
         pass

@@ -3,11 +3,13 @@
 The Rust client enforces limits such as the key length and the minimum lease.
 """
 
+import inspect
 import math
 import operator
 import os
 import reprlib
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import fields
 from datetime import timedelta
 from typing import Any
 
@@ -16,8 +18,6 @@ from ._types import (
     HeldLock,
     Holders,
     Key,
-    KeySet,
-    KeysFunction,
     KeyState,
     Leader,
     LockPage,
@@ -27,14 +27,8 @@ from ._types import (
     Waiters,
 )
 
-# (shared, limit, value), or None for a plain exclusive lock
-ModeOptions = tuple[bool, int | None, bytes] | None
-# (lease, wait, blocking, keep_alive, min_hold, max_hold, mode), as in `src/client.rs`
-AcquireOptions = tuple[
-    float | None, float | None, bool, bool | None, float | None, float | None, ModeOptions
-]
-
-_CO_COROUTINE = 0x80  # inspect.CO_COROUTINE, without the cost of importing inspect
+# One key, or a lock set.
+Keys = bytes | list[bytes]
 
 
 def _type_error(name: str, expected: str, value: object) -> TypeError:
@@ -51,23 +45,16 @@ def encode(value: str | bytes, name: str = "key") -> bytes:
     raise _type_error(name, "str or bytes", value)
 
 
-def key_set(keys: Iterable[Key]) -> KeySet:
+def key_set(keys: Iterable[Key]) -> list[bytes]:
     if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
         raise _type_error("keys", "a list of keys", keys)
-    unique = {encode(key): key for key in keys}
-    return KeySet(unique[encoded] for encoded in sorted(unique))
+    return [encode(key) for key in keys]
 
 
-def scope_keys(keys: Iterable[Key] | KeysFunction) -> KeySet | Callable[..., KeySet]:
+def scope_keys(keys: Any, convert: Callable[[Any], Keys]) -> Keys | Callable[..., Keys]:
     if callable(keys):
-        return lambda *args, **kwargs: key_set(keys(*args, **kwargs))
-    return key_set(keys)
-
-
-def encode_keys(key: Key | KeySet) -> bytes | list[bytes]:
-    if isinstance(key, str):
-        return key.encode()
-    return [encode(each) for each in key] if isinstance(key, KeySet) else encode(key)
+        return lambda *args, **kwargs: convert(keys(*args, **kwargs))
+    return convert(keys)
 
 
 def seconds(value: Duration, name: str) -> float:
@@ -83,7 +70,7 @@ def seconds(value: Duration, name: str) -> float:
         raise ValueError(f"{name} is out of range") from None
     if not 0 <= number < 2.0**63:
         problem = "must not be negative" if number < 0 else "is out of range"
-        hint = " (use 0 to wait without limit)" if name == "wait" else ""
+        hint = "; use deadline= for a computed wait" if name == "wait" and number < 0 else ""
         raise ValueError(f"{name} {problem}, got {value}{hint}")
     # A tiny wait must not be rounded to zero, which means no limit.
     return 1e-9 if 0 < number < 1e-9 else number
@@ -97,14 +84,30 @@ def time_limit(value: Duration | None, name: str) -> float | None:
     return None if value is None or value == math.inf else seconds(value, name)
 
 
-def optional_str(value: str | None, name: str) -> str | None:
-    if value is None or isinstance(value, str):
-        return value
-    raise _type_error(name, "str", value)
+def wait(value: Duration, name: str) -> float:
+    if isinstance(value, bool):
+        raise TypeError(f"wait must be a duration, got {value}; did you mean blocking={value}?")
+    return time_limit(value, name) or 0
 
 
-def optional_path(value: StrPath | None) -> str | None:
-    return None if value is None else os.fsdecode(value)
+def deadline(value: float, name: str) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise _type_error(name, "a time.monotonic() value", value)
+    if not (-math.inf <= value < 2.0**63 or value == math.inf):
+        raise ValueError(f"{name} is out of range, got {value}")
+    return value
+
+
+def text(value: str, name: str) -> str:
+    if not isinstance(value, str):
+        raise _type_error(name, "str", value)
+    return value
+
+
+def path(value: StrPath, name: str) -> str:
+    if not isinstance(value, str | bytes | os.PathLike):
+        raise _type_error(name, "a path", value)
+    return os.fsdecode(value)
 
 
 def flag(value: bool, name: str) -> bool:
@@ -133,8 +136,8 @@ def limit(value: int) -> int:
     return _positive_int(value, "limit", 100_000)
 
 
-def permits(value: int) -> int:
-    return _positive_int(value, "limit", 2**32 - 1)
+def permits(value: int, name: str = "limit") -> int:
+    return _positive_int(value, name, 2**32 - 1)
 
 
 def addresses(value: str | Sequence[str], name: str) -> list[str]:
@@ -148,38 +151,6 @@ def addresses(value: str | Sequence[str], name: str) -> list[str]:
     return list(value)
 
 
-def acquire_options(
-    lease: Duration | None,
-    keep_alive: bool | None,
-    max_hold: Duration | None,
-    on_lost: OnLost | None,
-    min_hold: Duration | None = None,
-    wait: Duration | None = None,
-    blocking: bool = True,
-    shared: bool = False,
-    limit: int | None = None,
-    value: bytes = b"",
-) -> AcquireOptions:
-    if on_lost is not None:
-        _check_on_lost(on_lost)
-    if blocking is not True and not flag(blocking, "blocking") and wait is not None:
-        raise ValueError(f"wait cannot be combined with blocking=False, got {wait}")
-    if isinstance(wait, bool):
-        raise TypeError(f"wait must be a duration, got {wait}; did you mean blocking={wait}?")
-    mode = None
-    if shared is not False or limit is not None or value:
-        mode = (flag(shared, "shared"), None if limit is None else permits(limit), value)
-    return (
-        None if lease is None else seconds(lease, "lease"),
-        None if wait is None else time_limit(wait, "wait"),
-        blocking,
-        None if keep_alive is None else flag(keep_alive, "keep_alive"),
-        None if min_hold is None else seconds(min_hold, "min_hold"),
-        None if max_hold is None else seconds(max_hold, "max_hold"),
-        mode,
-    )
-
-
 def page_options(
     prefix: Key | None, after: Key | None, rows: int
 ) -> tuple[bytes, bytes | None, int]:
@@ -190,46 +161,45 @@ def page_options(
     )
 
 
-def _check_on_lost(callback: OnLost) -> None:
-    if not callable(callback):
-        raise _type_error("on_lost", "callable", callback)
-    code = getattr(callback, "__code__", None)
-    if getattr(code, "co_flags", 0) & _CO_COROUTINE:
-        raise TypeError("on_lost must not be a coroutine function, because it is never awaited")
+def callback(value: OnLost, name: str) -> OnLost:
+    if not callable(value):
+        raise _type_error(name, "callable", value)
+    if inspect.iscoroutinefunction(value):
+        raise TypeError(f"{name} must not be a coroutine function, because it is never awaited")
+    return value
 
 
-def decode_key(key: bytes) -> Key:
-    try:
-        return key.decode()
-    except UnicodeDecodeError:
-        return key
+def decode(data: bytes) -> str:
+    return data.decode(errors="replace")
+
+
+def describe(keys: Keys) -> str:
+    return ", ".join(repr(decode(key)) for key in (keys if isinstance(keys, list) else [keys]))
 
 
 def _held_lock(row: tuple[Any, ...]) -> HeldLock:
-    key, *fields, value = row
-    return HeldLock._make((decode_key(key), *fields, value and decode_key(value)))
+    key, *middle, value = row
+    return HeldLock(*(decode(key), key, *middle, None if value is None else decode(value), value))
 
 
 def key_state(waiters: int, row: tuple[Any, ...] | None) -> KeyState:
     if row is None:
-        return KeyState(False, waiters, None, None, None, None, None, None, 0, None)
-    fields = _held_lock(row)._asdict()
-    del fields["key"]
-    return KeyState(held=True, **fields)
+        return KeyState(held=False, waiters=waiters)
+    lock = _held_lock(row)
+    return KeyState(True, *(getattr(lock, field.name) for field in fields(KeyState)[1:]))
 
 
-def holders(total: int, rows: list[tuple[Any, ...]]) -> Holders:
-    return Holders(total, [_held_lock(row) for row in rows])
+def holders(count: int, rows: list[tuple[Any, ...]]) -> Holders:
+    return Holders(count, [_held_lock(row) for row in rows])
 
 
 def leader(row: tuple[Any, ...] | None) -> Leader | None:
-    return None if row is None else Leader(decode_key(row[0]), *row[1:])
+    return None if row is None else Leader(decode(row[0]), *row)
 
 
-def waiters(total: int, rows: list[tuple[Any, ...]]) -> Waiters:
-    return Waiters(total, [Waiter(*row) for row in rows])
+def waiters(count: int, rows: list[tuple[Any, ...]]) -> Waiters:
+    return Waiters(count, [Waiter(*row) for row in rows])
 
 
 def lock_page(rows: list[tuple[Any, ...]], next_key: bytes | None) -> LockPage:
-    locks = [_held_lock(row) for row in rows]
-    return LockPage(locks, None if next_key is None else decode_key(next_key))
+    return LockPage([_held_lock(row) for row in rows], next_key)

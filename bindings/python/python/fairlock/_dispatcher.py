@@ -8,6 +8,7 @@ import _socket
 import itertools
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from . import _native
@@ -15,20 +16,26 @@ from . import _native
 WAKEUP_READ_SIZE = 64
 
 
-class _WakeupSocket(_socket.socket):
+class WakeupSocket(_socket.socket):
     """A socket that is unaffected by monkey-patching."""
 
-    def __del__(self) -> None:
+    generation: int | None = None
+
+    def __del__(self, fork_generation: Callable[[], int] = _native.fork_generation) -> None:
         # Event loops have no close hook, so closing on collection is not worth a ResourceWarning.
-        self.close()
+        if self.generation == fork_generation():
+            self.close()
+        else:  # A forked child may have closed the descriptor and reused its number.
+            self.detach()
 
 
 class Dispatcher:
     """A completion queue and the handlers that are waiting for its results."""
 
-    def __init__(self, socket_type: Callable[..., Any] = _WakeupSocket) -> None:
+    def __init__(self, socket_type: Callable[..., Any] = WakeupSocket) -> None:
         self.queue, fileno = _native.CompletionQueue.open()
         self.wakeup_rx = socket_type(fileno=fileno)
+        self.wakeup_rx.generation = _native.fork_generation()
         self._ids = itertools.count()
         self._handlers: dict[int, Callable[[Any], None]] = {}
         self._ready: deque[tuple[int, object]] = deque()
@@ -46,6 +53,14 @@ class Dispatcher:
     def ignore(self, completion_id: int) -> None:
         """Discard the result for `completion_id` when it arrives."""
         self._handlers.pop(completion_id, None)
+
+    def read_wakeup(self) -> bool:
+        """Read from `wakeup_rx`. Return false in a forked child, which must not touch it."""
+        if self.queue.inherited:
+            return False
+        with suppress(BlockingIOError):
+            self.wakeup_rx.recv(WAKEUP_READ_SIZE)
+        return True
 
     def collect(self) -> int:
         """Drain the queue and return the number of results that are ready to dispatch."""

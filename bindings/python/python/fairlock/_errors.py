@@ -1,5 +1,7 @@
 """Exception classes. `src/error.rs` instantiates them by name, without calling `__init__`."""
 
+from ._types import LostReason
+
 
 class Error(Exception):
     """Base class of fairlock's exceptions. Invalid arguments raise `ValueError` or `TypeError`."""
@@ -7,16 +9,19 @@ class Error(Exception):
     is_retryable: bool = False
     """Whether the same call may succeed later."""
 
-    key: str | bytes | None = None
-    """The key concerned, if any, without the namespace. A `str` if it is valid UTF-8."""
+    key: str | None = None
+    """The key concerned, if any, without the namespace. Invalid UTF-8 becomes U+FFFD."""
+
+    key_bytes: bytes | None = None
+    """The exact key."""
 
 
 class WaitTimeout(Error, TimeoutError):
-    """The lock was not granted within `wait`, or at once with `blocking=False`."""
+    """The lock was not granted within `wait`, by `deadline`, or at once with `blocking=False`."""
 
 
 class WouldDeadlock(Error, RuntimeError):
-    """A thread, greenlet or task nested two scopes for one key that cannot share a lock."""
+    """A scope would wait for another scope that cannot end until it does. See `Client.lock`."""
 
 
 class ConnectionFailed(Error, ConnectionError):
@@ -37,10 +42,10 @@ class Refused(Error):
 class LockLost(Error):
     """The lock is no longer held."""
 
-    reason: str
-    """`expired`, `taken`, `unconfirmed` or `closed`. See `Lock.lost_reason`."""
+    reason: LostReason
+    """See `Lock.lost_reason`."""
 
-    def __init__(self, message: str = "", reason: str = "") -> None:
+    def __init__(self, message: str = "", reason: LostReason = "taken") -> None:
         super().__init__(message)
         self.reason = reason
 
@@ -61,7 +66,7 @@ class ForkedClient(Error):
     """A forked child used a lock or an embedded server that belongs to its parent."""
 
 
-class ServerFailed(Error):
+class ServerError(Error):
     """The embedded server failed to start or stopped unexpectedly."""
 
 

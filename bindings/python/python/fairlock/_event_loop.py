@@ -9,21 +9,17 @@ import socket
 import weakref
 from asyncio import AbstractEventLoop, Future, get_running_loop
 from collections.abc import Coroutine
-from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 from . import _native
-from ._dispatcher import WAKEUP_READ_SIZE, Dispatcher
+from ._dispatcher import WAKEUP_READ_SIZE, Dispatcher, WakeupSocket
 
 T = TypeVar("T")
 
 
-class _LoopSocket(socket.socket):
+class _LoopSocket(WakeupSocket, socket.socket):
     """The proactor loop treats anything but a `socket.socket` as a file."""
-
-    def __del__(self) -> None:
-        self.close()  # Without a ResourceWarning, because event loops have no close hook.
 
 
 class _LoopDispatcher(Dispatcher):
@@ -39,9 +35,8 @@ class _LoopDispatcher(Dispatcher):
             self._start_recv()
 
     def _on_readable(self) -> None:
-        with suppress(BlockingIOError):
-            self.wakeup_rx.recv(WAKEUP_READ_SIZE)
-        self._run_batch()
+        if self.read_wakeup():
+            self._run_batch()
 
     def _start_recv(self) -> None:
         self._step_recv(self._loop.sock_recv(self.wakeup_rx, WAKEUP_READ_SIZE))
@@ -87,7 +82,13 @@ def get_dispatcher(loop: AbstractEventLoop) -> Dispatcher:
 
 async def run(call: _native.Call[T]) -> T:
     """Submit `call` and wait for its result. Cancelling the task cancels the call."""
-    loop = get_running_loop()
+    try:
+        loop = get_running_loop()
+    except RuntimeError:
+        raise RuntimeError(
+            "AsyncClient supports only asyncio, and no asyncio event loop is running; "
+            "under trio, use Client in a worker thread"
+        ) from None
     future: Future[T] = loop.create_future()
     try:
         call.submit(*_register(loop, future))
@@ -101,13 +102,6 @@ async def run(call: _native.Call[T]) -> T:
             if isinstance(result, _native.Lock):
                 result.abandon()
         raise
-
-
-def lost_future(loop: AbstractEventLoop, lock: _native.Lock) -> Future[str | None]:
-    """Return a future for the reason why `lock` was lost, or `None` if it was released."""
-    future: Future[str | None] = loop.create_future()
-    lock.notify_lost(*_register(loop, future))
-    return future
 
 
 def _register(loop: AbstractEventLoop, future: Future[T]) -> tuple[_native.CompletionQueue, int]:

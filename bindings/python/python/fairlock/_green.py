@@ -7,15 +7,16 @@ unless the application has imported it.
 
 from __future__ import annotations
 
+import math
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from sys import modules
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from . import _native
-from ._dispatcher import WAKEUP_READ_SIZE, Dispatcher
+from ._dispatcher import Dispatcher
 
 T = TypeVar("T")
 
@@ -47,11 +48,8 @@ class HubDispatcher(Dispatcher, ABC):
         """Return an object with `ready()` and `wait(timeout)`, and the id that resolves it."""
 
     def _on_readable(self) -> bool:
-        # A hub survives a fork, and the child must not consume the parent's wake-ups.
-        if self.queue.inherited:
+        if not self.read_wakeup():  # A hub survives a fork.
             return False
-        with suppress(BlockingIOError):
-            self.wakeup_rx.recv(WAKEUP_READ_SIZE)
         self.collect()
         self.dispatch()
         return True
@@ -142,15 +140,22 @@ def patched_dispatcher() -> Callable[[], Dispatcher] | None:
     return None
 
 
-def run(call: _native.Call[T]) -> T:
-    """Run `call`, blocking only the current greenlet or thread. An exception cancels the call."""
+def run(call: _native.Call[T], timeout: float | None = None) -> T:
+    """Run `call`, blocking only the current greenlet or thread. An exception cancels the call.
+
+    `timeout` is for calls whose result can be `None`, which is returned when it elapses.
+    """
     if "greenlet" not in modules or (dispatcher := current_dispatcher()) is None:
-        return call.block()
+        return call.block(timeout)
     future, completion_id = dispatcher.new_future()
     try:
         call.submit(dispatcher.queue, completion_id)
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
         while not future.ready():
-            future.wait(dispatcher.wait_timeout)
+            if (remaining := deadline - time.monotonic()) <= 0:
+                call.cancel()
+                return cast(T, None)
+            future.wait(dispatcher.wait_timeout if timeout is None else remaining)
         result: T | BaseException = future.wait()
     except BaseException:
         call.cancel()

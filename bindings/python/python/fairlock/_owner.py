@@ -1,7 +1,8 @@
-"""Identifies the thread or greenlet that acquires a lock, and releases locks at exit."""
+"""Identifies the thread, greenlet and task that acquires a lock, and releases locks at exit."""
 
 import atexit
 import itertools
+import sys
 import threading
 from typing import Any
 from weakref import WeakValueDictionary
@@ -21,26 +22,44 @@ class _Local(threading.local):
         self.thread = _Thread()
 
 
+class Owner:
+    """The state of one thread or greenlet."""
+
+    def __init__(self) -> None:
+        self.id = next(_ids)
+        # The open `with` blocks that began here, each with its `current_task()`.
+        self.blocks: dict[_native.Block, int] = {}
+
+
 _local = _Local()
 _ids = itertools.count()
-_owners: WeakValueDictionary[int, Any] = WeakValueDictionary()
+_threads: WeakValueDictionary[int, Any] = WeakValueDictionary()
 
 
-def current() -> int:
-    """Return the id of the running greenlet or thread."""
-    owner: Any = _green.current_greenlet() or _local.thread
+def current() -> Owner:
+    """Return the state of the running greenlet or thread."""
+    thread: Any = _green.current_greenlet() or _local.thread
     try:
-        owner_id: int = owner._fairlock_id
+        owner: Owner = thread._fairlock_owner
     except AttributeError:
-        owner_id = owner._fairlock_id = next(_ids)
-        _owners[owner_id] = owner
-    return owner_id
+        owner = thread._fairlock_owner = Owner()
+        _threads[owner.id] = thread
+    return owner
+
+
+def current_task() -> int:
+    """Return an id for the running asyncio task, or 0 if this thread is not running a loop."""
+    # asyncio is slow to import, and another thread may have only begun to import it.
+    asyncio: Any = sys.modules.get("asyncio")
+    if hasattr(asyncio, "current_task") and (loop := asyncio._get_running_loop()) is not None:
+        return id(asyncio.current_task(loop))
+    return 0
 
 
 @atexit.register
 def _at_exit() -> None:
     # A daemon thread may still be in its critical section, so its locks are left to expire.
-    owners = [reference() for reference in _owners.valuerefs()]
-    running = {owner._fairlock_id for owner in owners if owner is not None and not owner.dead}
-    _native.release_all_except(running - {current()})
+    threads = [reference() for reference in _threads.valuerefs()]
+    running = {each._fairlock_owner.id for each in threads if each is not None and not each.dead}
+    _native.release_all_except(running - {current().id})
     _callbacks.stop_logging()

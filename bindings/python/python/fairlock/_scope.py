@@ -3,29 +3,29 @@
 from __future__ import annotations
 
 import functools
-import sys
+import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from . import _convert, _native
+from . import _convert, _native, _owner
 from ._errors import WouldDeadlock
-from ._types import Key, KeySet, OnLost
+from ._options import Options
 
 if TYPE_CHECKING:
     from ._asyncio import AsyncLock
+    from ._base import BaseClient, BaseLock
     from ._blocking import Lock
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 _LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
-_CO_ANY_GENERATOR = 0x220  # inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
-# The caller's blocks, outermost first, as (entry, thread or greenlet id, task id or 0). The ids are
-# needed because tasks and threads can inherit a context. The context is needed because a pool
-# thread can enter a block on behalf of one request and then serve another.
-Frame = tuple[_native.Entry, int, int]
-_frames: ContextVar[tuple[Frame, ...]] = ContextVar("fairlock.frames", default=())
+# The blocks that enclose the caller, outermost first. Tasks and threads can inherit them.
+_enclosing: ContextVar[tuple[_native.Block, ...]] = ContextVar("fairlock.enclosing", default=())
+
+# redis-py's names.
+_REPLACEMENTS = {"extend": "renew(lease)", "reacquire": "renew()", "owned": "held"}
 
 
 def current_lock() -> Lock | AsyncLock:
@@ -40,8 +40,8 @@ def current_lock() -> Lock | AsyncLock:
     Raises:
         RuntimeError: The caller is not inside such a block.
     """
-    for entry, _, _ in reversed(_frames.get()):
-        if (lock := entry.lock) is not None:
+    for block in reversed(_enclosing.get()):
+        if (lock := block.lock) is not None:
             return cast("Lock | AsyncLock", lock)
     raise RuntimeError("current_lock() was called outside a lock's scope")
 
@@ -49,109 +49,107 @@ def current_lock() -> Lock | AsyncLock:
 class Scope(_native.Scope):
     __slots__ = ()
 
-    # Used by `src/scope.rs`.
-    _frames = _frames
-    _getframe = sys._getframe
+    _enclosing = _enclosing  # Used by `src/scope.rs`.
+    _is_async = False
+    _usage = ""
 
-    def _enter(self, entry: _native.Entry, owner: int, task: int) -> None:
-        """Begin a block. Must be called directly by `__enter__` or `__aenter__`."""
+    def _enter(self, block: _native.Block, owner: _owner.Owner, task: int) -> None:
         # Exit may run in another context, so ended blocks are removed here.
-        frames = _frames.get()
-        while frames and frames[-1][0].lock is None:
-            frames = frames[:-1]
-        if frames:  # Blocks in generators can end in any order.
-            frames = tuple(frame for frame in frames if frame[0].lock is not None)
-        _frames.set(frames + ((entry, owner, task),))
-        caller = sys._getframe(1).f_back
-        in_generator = caller is not None and caller.f_code.co_flags & _CO_ANY_GENERATOR
-        self._push(entry, owner, id(caller) if in_generator else None)
+        enclosing = [outer for outer in _enclosing.get() if outer.lock is not None]
+        _enclosing.set((*enclosing, block))
+        owner.blocks[block] = task
+        self._push(block, owner.id)
+
+    if not TYPE_CHECKING:  # Type checkers would otherwise accept any attribute.
+
+        def __getattr__(self, name):
+            message = f"{type(self).__name__!r} object has no attribute {name!r}"
+            if self._usage:
+                message += f"; to get a lock, use {self._usage}"
+            if name in _REPLACEMENTS:
+                message += f"; use lock.{_REPLACEMENTS[name]}"
+            raise AttributeError(message)
 
 
 class BaseLockScope(Scope):
-    __slots__ = (
-        "_client",
-        "_encoded",
-        "_key",
-        "_on_lost",
-        "_options",
-        "_raise_on_lost",
-        "_reentrant",
-    )
+    __slots__ = ("_client", "_keys", "_options")
 
     def __init__(
         self,
-        client: _native.Client,
-        key: Key | KeySet | Callable[..., Key | KeySet],
-        options: _convert.AcquireOptions,
-        on_lost: OnLost | None,
-        reentrant: bool,
-        raise_on_lost: bool,
+        client: BaseClient,
+        keys: _convert.Keys | Callable[..., _convert.Keys],
+        options: Options,
     ) -> None:
         self._client = client
-        self._key: Any = key
-        self._encoded = None if callable(key) else _convert.encode_keys(key)
+        self._keys = keys
         self._options = options
-        self._on_lost = on_lost
-        self._reentrant = reentrant is not False and _convert.flag(reentrant, "reentrant")
-        self._raise_on_lost = raise_on_lost is True or _convert.flag(raise_on_lost, "raise_on_lost")
 
     def _acquire(self) -> _native.Call[_native.Lock]:
-        if self._encoded is None:
+        if callable(self._keys):
             raise TypeError("key can be a function only when client.lock() is used as a decorator")
-        return self._client.acquire(self._encoded, self._options)
+        return self._client._handle.acquire(self._keys, self._options, self._options.time_left())
 
-    def _outer_lock(self, owner: int, task: int) -> Any:
+    def _outer_lock(self, owner: _owner.Owner, task: int) -> Any:
         """Return the lock to reenter, or `None` if the caller has to acquire the key."""
-        for entry, outer_owner, outer_task in _frames.get():
-            lock = entry.lock
-            if lock is None or lock._client is not self._client or outer_owner != owner:
+        enclosing = _enclosing.get()
+        # Blocking an event loop stops all of its tasks. Otherwise only enclosing blocks count,
+        # because a pool thread can begin a block for one request and then serve another.
+        for block in tuple(owner.blocks) if task and not self._is_async else enclosing:
+            lock, outer_task = block.lock, owner.blocks.get(block)
+            if lock is None or outer_task is None or lock._client is not self._client._handle:
                 continue
-            if task and outer_task and task != outer_task:
+            if self._is_async and lock._is_async and task != outer_task:
                 continue
-            wanted = self._encoded if isinstance(self._encoded, list) else [self._encoded]
-            common = [key for key in wanted if key and lock._handle.token_for(key)]
+            wanted: set[Any] = set(self._keys) if isinstance(self._keys, list) else {self._keys}
+            common = wanted.intersection(lock._handle.keys)
             if not common or not (lock.held or lock.lost_reason):
                 continue
-            if task != outer_task:
-                hint = "blocking and asyncio scopes cannot share it"
-            elif lock._options[-1] != self._options[-1]:
-                hint = "it cannot be reentered in another mode"
-            elif not len(common) == len(wanted) == len(lock.keys):
-                hint = "overlapping lock sets cannot be nested"
-            elif not self._reentrant:
-                hint = "pass reentrant=True to share it"
-                if (mode := self._options[-1]) and (limit := mode[1]):
-                    hint += f", or use acquire(key, limit={limit}) to take another permit"
-            else:
-                lock.check()
+            if block not in enclosing or outer_task not in (0, task):
+                hint = (
+                    "waiting for it would block the event loop, so use `async with` and AsyncClient"
+                )
+            elif (hint := self._obstacle(lock, wanted)) == "":
                 return lock
-            key = _convert.decode_key(common[0])
-            error = WouldDeadlock(f"an enclosing scope already has lock {key!r}; {hint}")
-            error.key = key
+            key = min(common)
+            error = WouldDeadlock(
+                f"a scope on this thread has lock {_convert.decode(key)!r}; {hint}"
+            )
+            error.key, error.key_bytes = _convert.decode(key), key
             raise error
         return None
 
+    def _obstacle(self, outer: BaseLock, keys: set[bytes]) -> str:
+        """Return why this scope cannot share the lock of an enclosing one, or an empty string."""
+        shared, limit = self._options.shared, self._options.limit
+        if self._is_async != outer._is_async:
+            return "blocking and asyncio scopes cannot share it"
+        if limit != outer._limit or (outer._shared and not shared):
+            return "it cannot be reentered in another mode"
+        if keys != set(outer._handle.keys):
+            return "overlapping lock sets cannot be nested"
+        if self._options.reentrant:
+            return ""
+        another = f", or use acquire(key, limit={limit}) to take another permit" if limit else ""
+        return f"pass reentrant=True to share it{another}"
+
     def __call__(self, function: F) -> F:
         """Decorate a regular or `async` function, so that each call holds the lock."""
-        import inspect
-
         if not callable(function):
             raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"cannot decorate generator {function!r}; use `with` in its body")
         inner = inspect.unwrap(function)
         wraps_generator = inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)
-        settings = (self._options, self._on_lost, self._reentrant, self._raise_on_lost)
 
-        def key(*args: Any, **kwargs: Any) -> Any:
-            return self._key(*args, **kwargs) if callable(self._key) else self._key
+        def keys(*args: Any, **kwargs: Any) -> _convert.Keys:
+            return self._keys(*args, **kwargs) if callable(self._keys) else self._keys
 
         if inspect.iscoroutinefunction(function):
             from ._asyncio import AsyncLockScope
 
             @functools.wraps(function)
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
-                async with AsyncLockScope(self._client, key(*args, **kwargs), *settings):
+                async with AsyncLockScope(self._client, keys(*args, **kwargs), self._options):
                     return await function(*args, **kwargs)
 
             return cast(F, async_wrapper)
@@ -160,7 +158,7 @@ class BaseLockScope(Scope):
 
         @functools.wraps(function)
         def wrapper(*args: Any, **kwargs: Any) -> Any:
-            with LockScope(self._client, key(*args, **kwargs), *settings):
+            with LockScope(self._client, keys(*args, **kwargs), self._options):
                 result = function(*args, **kwargs)
                 # A wrapper may consume its generator or turn it into a context manager.
                 if isinstance(result, Generator | AsyncGenerator | Awaitable) or (
@@ -175,8 +173,13 @@ class BaseLockScope(Scope):
 
         return cast(F, wrapper)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # cloudpickle sends a decorated function by value, with its scope.
+        return type(self), (self._client, self._keys, self._options)
+
     def __repr__(self) -> str:
-        return f"<fairlock.{type(self).__name__} {self._key!r}>"
+        keys = repr(self._keys) if callable(self._keys) else _convert.describe(self._keys)
+        return f"<fairlock.{type(self).__name__} {keys}>"
 
 
 def _cancel(result: object) -> None:

@@ -26,7 +26,7 @@ class Server:
     Raises:
         TypeError: A setting is unknown.
         ValueError: A setting is invalid.
-        ServerFailed: The server could not start.
+        ServerError: The server could not start.
     """
 
     def __init__(
@@ -42,12 +42,12 @@ class Server:
             _check_name(name)
         if listen is None and node is None:
             listen = "127.0.0.1:0"
-        settings["listen"] = _convert.optional_str(listen, "listen")
-        settings["node"] = _convert.optional_str(node, "node")
+        settings["listen"] = None if listen is None else _convert.text(listen, "listen")
+        settings["node"] = None if node is None else _convert.text(node, "node")
         if peers is not None:
             settings["peers"] = ",".join(_convert.addresses(peers, "peers"))
         self._handle = _native.Server(
-            _convert.optional_path(data_dir),
+            None if data_dir is None else _convert.path(data_dir, "data_dir"),
             [(name, _format(value)) for name, value in settings.items() if value is not None],
         )
 

@@ -2,44 +2,37 @@
 
 import os
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import Literal, NamedTuple
+from typing import Literal
 
 Duration = float | timedelta
 Key = str | bytes
 KeyFunction = Callable[..., Key]
 KeysFunction = Callable[..., Iterable[Key]]
+LostReason = Literal["expired", "taken", "unconfirmed", "closed"]
+LockEnd = Literal[LostReason, "released"]
 Mode = Literal["exclusive", "shared", "permit"]
-OnLost = Callable[[str], object]
+OnLost = Callable[[LostReason], object]
 StrPath = str | os.PathLike[str]
 
 
-class KeySet(tuple[Key, ...]):
-    """The keys of a lock set, in the order of acquisition."""
-
-    __slots__ = ()
-
-
-class Grant(NamedTuple):
-    """The result of `lock[key]`."""
-
-    key: Key
-    token: int
-    """The fencing token for this key."""
-
-
-class Leader(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Leader:
     """The leader of an `Election`."""
 
-    value: str | bytes
-    """The value passed to `campaign`. A `str` if it is valid UTF-8."""
+    value: str
+    """The value passed to `campaign`. Invalid UTF-8 becomes U+FFFD."""
+    value_bytes: bytes
+    """The exact value."""
     token: int
     """The fencing token of this leadership."""
     name: str | None
     """The leader's client name."""
 
 
-class KeyState(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class KeyState:
     """The result of `Client.inspect`. The holder's fields are `None` if the key is free.
 
     With several holders, they describe the latest. `Client.holders` lists them all.
@@ -48,27 +41,32 @@ class KeyState(NamedTuple):
     held: bool
     waiters: int
     """Length of the queue."""
-    token: int | None
-    remaining: float | None
+    token: int | None = None
+    remaining: float | None = None
     """Seconds until the lease expires."""
-    name: str | None
+    name: str | None = None
     """The holder's client name."""
-    address: str | None
+    address: str | None = None
     """The holder's network address, as seen by the server."""
-    mode: Mode | None
-    limit: int | None
+    mode: Mode | None = None
+    limit: int | None = None
     """The semaphore's limit, if `mode` is `"permit"`."""
-    holders: int
+    holders: int = 0
     """Number of holders."""
-    value: str | bytes | None
-    """The value that a leader published. A `str` if it is valid UTF-8."""
+    value: str | None = None
+    """The value that a leader published. Invalid UTF-8 becomes U+FFFD."""
+    value_bytes: bytes | None = None
+    """The exact value."""
 
 
-class HeldLock(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class HeldLock:
     """An entry of a `LockPage` or of `Holders`. The other fields are as in `KeyState`."""
 
-    key: Key
-    """A `str` if the key is valid UTF-8, otherwise `bytes`."""
+    key: str
+    """Invalid UTF-8 becomes U+FFFD."""
+    key_bytes: bytes
+    """The exact key."""
     token: int
     remaining: float
     waiters: int
@@ -77,28 +75,32 @@ class HeldLock(NamedTuple):
     mode: Mode
     limit: int | None
     holders: int
-    value: str | bytes | None
+    value: str | None
+    value_bytes: bytes | None
 
 
-class Holders(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Holders:
     """The result of `Client.holders`."""
 
-    total: int
+    count: int
     """Number of holders."""
     first: list[HeldLock]
     """Up to `limit` holders, in token order."""
 
 
-class LockPage(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class LockPage:
     """The result of `Client.locks`."""
 
     locks: list[HeldLock]
     """Held locks, in an order chosen by the server."""
-    next: Key | None
+    next: bytes | None
     """The `after` argument for the next page, or `None` on the last page."""
 
 
-class Waiter(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Waiter:
     """A queued request."""
 
     position: int
@@ -111,20 +113,21 @@ class Waiter(NamedTuple):
     limit: int | None
 
 
-class Waiters(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Waiters:
     """The result of `Client.waiters`."""
 
-    total: int
+    count: int
     """Length of the queue."""
     first: list[Waiter]
     """Up to `limit` waiters from the head of the queue."""
 
 
-class Status(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Status:
     """The result of `Client.status`."""
 
-    role: str
-    """`starting`, `standby`, `active` or `leaving`."""
+    role: Literal["starting", "standby", "active", "leaving"]
     node: str
     """Address of the node that replied."""
     active: str | None

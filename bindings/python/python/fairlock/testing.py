@@ -70,7 +70,7 @@ class Cluster:
         while time.monotonic() < deadline:
             for address in self._nodes:
                 try:
-                    with Client(address, follow_redirects="listed", connect_timeout=1) as client:
+                    with Client(address, follow_redirects="listed", retry_for=0) as client:
                         status = client.status()
                 except ConnectionFailed:
                     continue

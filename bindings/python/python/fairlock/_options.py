@@ -1,0 +1,149 @@
+"""The keyword arguments of clients and of their acquire methods.
+
+Each `TypedDict` lists a method's options, for both type checkers and the check at run time.
+`BaseClient.__init__`, `Client.acquire` and `Client.lock` document them.
+"""
+
+import math
+import sys
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
+
+from . import _convert
+from ._types import Duration, Key, OnLost, StrPath
+
+if sys.version_info >= (3, 11):
+    from typing import Unpack as Unpack
+elif TYPE_CHECKING:
+    from typing_extensions import Unpack as Unpack
+else:
+    Unpack = list  # At run time, it only has to accept a subscript.
+
+
+class ClientOptions(TypedDict, total=False):
+    namespace: Key | None
+    name: str | None
+    secret: str | bytes | None
+    secret_file: StrPath | None
+    connect_timeout: Duration | None
+    retry_for: Duration | None
+    follow_redirects: Literal["any", "listed"] | None
+    tls: bool | None
+    ca_file: StrPath | None
+    cert_file: StrPath | None
+    key_file: StrPath | None
+    server_name: str | None
+
+
+class _LeaseOptions(TypedDict, total=False):
+    lease: Duration | None
+    max_hold: Duration | None
+    on_lost: OnLost | None
+
+
+class _WaitOptions(TypedDict, total=False):
+    wait: Duration | None
+    deadline: float | None
+    blocking: bool
+
+
+class AttachOptions(_LeaseOptions, total=False):
+    keep_alive: bool | None
+
+
+class TryAcquireOptions(AttachOptions, total=False):
+    shared: bool
+    limit: int | None
+    min_hold: Duration | None
+
+
+class AcquireOptions(TryAcquireOptions, _WaitOptions):
+    pass
+
+
+class CampaignOptions(_LeaseOptions, _WaitOptions, total=False):
+    raise_on_lost: bool
+
+
+class SemaphoreOptions(CampaignOptions, AttachOptions, total=False):
+    min_hold: Duration | None
+    reentrant: bool
+
+
+class ScopeOptions(SemaphoreOptions, AcquireOptions):
+    pass
+
+
+_KINDS: dict[Callable[[Any, str], object], str] = {
+    _convert.seconds: "connect_timeout retry_for lease min_hold max_hold",
+    _convert.flag: "tls shared blocking keep_alive reentrant raise_on_lost",
+    _convert.text: "name follow_redirects server_name",
+    _convert.encode: "namespace secret",
+    _convert.path: "secret_file ca_file cert_file key_file",
+    _convert.wait: "wait",
+    _convert.deadline: "deadline",
+    _convert.permits: "limit",
+    _convert.callback: "on_lost",
+}
+_CONVERTERS = {name: converter for converter, names in _KINDS.items() for name in names.split()}
+
+# redis-py's names.
+_REPLACEMENTS = {
+    "timeout": "lease= for how long the lock lasts, or wait= for how long to wait for it",
+    "blocking_timeout": "wait=",
+    "host": "servers='host:port'",
+    "port": "servers='host:port'",
+    "username": "secret='user:password'",
+    "password": "secret=",
+}
+
+
+def convert(given: Mapping[str, object], accepted: Any) -> dict[str, Any]:
+    """Check `given` against the `TypedDict` class `accepted`. `None` selects the default."""
+    converted = {}
+    for name, value in given.items():
+        if name not in accepted.__optional_keys__:
+            hint = f"; use {_REPLACEMENTS[name]}" if name in _REPLACEMENTS else ""
+            raise TypeError(f"unexpected keyword argument {name!r}{hint}")
+        if value is not None:
+            converted[name] = _CONVERTERS[name](value, name)
+    return converted
+
+
+@dataclass(slots=True)
+class Options:
+    """The validated options of an acquire or attach. `src/client.rs` reads the attributes."""
+
+    scoped: bool = False
+    shared: bool = False
+    limit: int | None = None
+    value: bytes | None = None
+    """Set only for a campaign."""
+    lease: float | None = None
+    wait: float | None = None
+    deadline: float | None = None
+    blocking: bool = True
+    keep_alive: bool | None = None
+    min_hold: float | None = None
+    max_hold: float | None = None
+    on_lost: OnLost | None = None
+    reentrant: bool = False
+    raise_on_lost: bool = True
+
+    def time_left(self) -> float | None:
+        """Return the seconds until the deadline, if any. Python's clock may differ from Rust's."""
+        if not self.blocking:
+            return 0
+        if self.deadline is None or self.deadline == math.inf:
+            return None
+        return max(0, self.deadline - time.monotonic())
+
+
+def parse(given: Mapping[str, object], accepted: Any, **fixed: Any) -> Options:
+    """Validate a method's keyword arguments. `fixed` has those that the method itself sets."""
+    options = Options(**convert(given, accepted), **fixed)
+    if (options.wait is not None) + (options.deadline is not None) + (not options.blocking) > 1:
+        raise ValueError("only one of wait, deadline and blocking=False can be given")
+    return options
