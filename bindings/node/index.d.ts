@@ -1,22 +1,20 @@
 /// <reference types="node" />
 /// <reference lib="esnext.disposable" />
 
-// All durations are in milliseconds. docs/ refers to the directory in the fairlock source tree.
+// Durations are in milliseconds, and fractions are rounded up. In results, `key` and `value` are
+// text, with U+FFFD in place of invalid UTF-8; `keyBytes` and `valueBytes` are exact. docs/ refers
+// to the directory in the fairlock source tree.
 
 /** A lock key of 1 to 512 bytes. A string and its UTF-8 encoding are the same key. */
 export type Key = string | Uint8Array
 
 /**
- * One key, or a lock set of 1 to 1,024 keys.
- *
- * The keys of a set are sorted, deduplicated and acquired in that order within one `waitMs`, so sets
- * cannot deadlock with each other. Earlier keys are renewed during the wait and released on failure.
- * Losing one key loses the set. See docs/semantics.md, "Lock sets".
- *
- * @example
- * await client.withLock([from, to], (set) => transfer(set.tokenFor(from), set.tokenFor(to)))
+ * - `expired`: at most an eighth of the lease is left.
+ * - `unconfirmed`: no renewal was confirmed in time.
+ * - `taken`: the server no longer accepts the token, for example after a forced release.
+ * - `closed`: the client was closed.
  */
-export type Keys = Key | readonly Key[]
+export type LostReason = 'expired' | 'unconfirmed' | 'taken' | 'closed'
 
 /** How a key is held or requested. A `'permit'` belongs to a semaphore. */
 export type Mode = 'exclusive' | 'shared' | 'permit'
@@ -42,13 +40,12 @@ export interface ClientOptions {
   secret?: string | Uint8Array
   /** File with the secret; a trailing newline is ignored. Default: `FAIRLOCK_SECRET_FILE`. */
   secretFile?: string
-  /**
-   * Timeout of one connection attempt, and how long a call waits while disconnected. A call may
-   * exceed this timeout because it tries every server before failing.
-   * Default: 3,000.
-   */
+  /** Timeout of one connection attempt. Default: 3,000. */
   connectTimeoutMs?: number
-  /** How long an acquire keeps retrying after all connections have failed. Default: 0. */
+  /**
+   * How long an acquire or query retries while it reaches no active node. It always makes one
+   * attempt per connection, which is all that 0 allows. Default: 3,000.
+   */
   retryForMs?: number
   /** Follow redirects to any address, or only to those in `servers`. Default: `'any'`. */
   followRedirects?: 'any' | 'listed'
@@ -83,8 +80,11 @@ export interface AttachOptions extends CallOptions {
   keepAlive?: boolean
   /** Stops renewing after this time, so that a hung task loses the lock. Requires `keepAlive`. */
   maxHoldMs?: number
-  /** Called once if the lock is lost. Equivalent to a listener on {@link Lock.lostSignal}. */
-  onLost?: (error: LockLost) => void
+  /**
+   * Called once if the lock is lost, in the `AsyncLocalStorage` context of the acquire. As with a
+   * listener on {@link Lock.lostSignal}, an error that it throws is an uncaught exception.
+   */
+  onLost?: (reason: LostReason) => void
 }
 
 export interface TryAcquireOptions extends AttachOptions {
@@ -95,13 +95,13 @@ export interface TryAcquireOptions extends AttachOptions {
   minHoldMs?: number
   /**
    * Shared locks can be held together. All requests wait in one FIFO queue, so a reader never
-   * overtakes a waiting writer. A shared lock cannot be upgraded. Default: `'exclusive'`.
+   * overtakes a waiting writer. A shared lock cannot be upgraded. Default: false.
    */
-  mode?: 'exclusive' | 'shared'
+  shared?: boolean
   /**
    * Requests one permit of a semaphore that admits this many holders. While the key is in use, a
-   * request with another limit, or with none, is {@link Refused} with the reason `conflict`. Permits
-   * are held concurrently, so their tokens cannot fence a single resource. Excludes `mode`.
+   * request with another limit, or with none, is {@link Refused} with the code `conflict`. Permits
+   * are held concurrently, so their tokens cannot fence a single resource. Excludes `shared`.
    */
   limit?: number
 }
@@ -109,8 +109,8 @@ export interface TryAcquireOptions extends AttachOptions {
 export interface AcquireOptions extends TryAcquireOptions {
   /** Maximum time to wait in the queue. Both 0, the default, and `Infinity` mean no limit. */
   waitMs?: number
-  /** If false, rejects with {@link WaitTimeout} instead of waiting. Excludes `waitMs`. */
-  blocking?: boolean
+  /** When to stop waiting, as a `performance.now()` value. A past one tries once. Excludes `waitMs`. */
+  deadline?: number
 }
 
 /**
@@ -146,7 +146,7 @@ export class Client implements AsyncDisposable {
    * Aborting removes the request from the queue and releases a grant that is in flight. Once the
    * lock is acquired, the signal has no effect.
    *
-   * @throws {@link WaitTimeout} if `waitMs` elapses first.
+   * @throws {@link WaitTimeout} if `waitMs` or `deadline` passes first.
    * @example
    * const lock = await client.acquire('order:42', { leaseMs: 30_000, waitMs: 5_000 })
    * try {
@@ -155,7 +155,7 @@ export class Client implements AsyncDisposable {
    *   await lock.release()
    * }
    */
-  acquire(key: Keys, options?: AcquireOptions): Promise<Lock>
+  acquire(key: Key, options?: AcquireOptions): Promise<Lock>
 
   /**
    * Like {@link Client.acquire}, but resolves to `null` instead of waiting in the queue.
@@ -164,7 +164,7 @@ export class Client implements AsyncDisposable {
    * await using lock = await client.tryAcquire('report')
    * if (lock !== null) await buildReport()
    */
-  tryAcquire(key: Keys, options?: TryAcquireOptions): Promise<Lock | null>
+  tryAcquire(key: Key, options?: TryAcquireOptions): Promise<Lock | null>
 
   /**
    * Acquires `key`, runs `body`, releases the lock and resolves to the result of `body`.
@@ -174,21 +174,48 @@ export class Client implements AsyncDisposable {
    * for that. An unconfirmed release is only logged. See docs/semantics.md, "Clients".
    *
    * @throws The error of `body`, or else {@link LockLost} if the lock was lost before `body` ended.
-   * To ignore a loss, call {@link Lock.release} in `body`.
+   * `body` does not start if the lock is already lost. To ignore a later loss, call
+   * {@link Lock.release} in `body`.
    * @throws `TypeError` if `body` returns a generator, which would run without the lock.
    * @example
    * await client.withLock('order:42', { waitMs: 5_000 }, (lock) => updateOrder(lock.token))
    */
-  withLock<T>(key: Keys, body: (lock: Lock) => T | PromiseLike<T>): Promise<T>
+  withLock<T>(key: Key, body: (lock: Lock) => T | PromiseLike<T>): Promise<T>
   withLock<T>(
-    key: Keys,
+    key: Key,
     options: AcquireOptions | undefined,
     body: (lock: Lock) => T | PromiseLike<T>,
   ): Promise<T>
 
   /**
-   * Takes over a lock that was detached, usually by another process, and renews it for `leaseMs`.
-   * If the call is aborted, the lock is either released or left to expire.
+   * Like {@link Client.acquire}, for a set of 1 to 1,024 keys.
+   *
+   * The keys are sorted, deduplicated and acquired in that order within one wait, so sets cannot
+   * deadlock with each other. Earlier keys are renewed during the wait and released on failure.
+   * Losing one key loses the set. See docs/semantics.md, "Lock sets".
+   */
+  acquireAll(keys: readonly Key[], options?: AcquireOptions): Promise<Lock>
+
+  /** Like {@link Client.acquireAll}, but resolves to `null` instead of waiting in a queue. */
+  tryAcquireAll(keys: readonly Key[], options?: TryAcquireOptions): Promise<Lock | null>
+
+  /**
+   * Like {@link Client.withLock}, for a set of keys. See {@link Client.acquireAll}.
+   *
+   * @example
+   * await client.withLockAll([from, to], (set) => transfer(set.tokenFor(from), set.tokenFor(to)))
+   */
+  withLockAll<T>(keys: readonly Key[], body: (lock: Lock) => T | PromiseLike<T>): Promise<T>
+  withLockAll<T>(
+    keys: readonly Key[],
+    options: AcquireOptions | undefined,
+    body: (lock: Lock) => T | PromiseLike<T>,
+  ): Promise<T>
+
+  /**
+   * Takes over a lock that was detached, usually by another process, with a new lease and a new,
+   * higher token. Only one attach of a token succeeds. If the call is aborted, the lock is left to
+   * expire. See docs/semantics.md, "Detach and attach".
    *
    * @throws {@link LockLost} if `token` no longer holds `key`.
    * @example
@@ -236,10 +263,10 @@ export class Client implements AsyncDisposable {
   release(key: Key, token: Token): Promise<boolean>
 
   /**
-   * Renews a lock by its token, so that it expires no earlier than `leaseMs` (default: 30,000) from
-   * now. Resolves to `false` if `token` does not hold `key`.
+   * Renews a lock by its token, so that it expires no earlier than `leaseMs` from now.
+   * Resolves to `false` if `token` does not hold `key`.
    */
-  renew(key: Key, token: Token, options?: CallOptions & { leaseMs?: number }): Promise<boolean>
+  renew(key: Key, token: Token, options: CallOptions & { leaseMs: number }): Promise<boolean>
 
   /**
    * Closes the client. Pending calls reject with {@link ClientClosed}. Held locks are reported as
@@ -264,7 +291,7 @@ export class Election {
   /**
    * Waits to become the leader, and then publishes `value` (up to 512 bytes). The leadership is
    * renewed automatically; `leaseMs` bounds how long a crashed leader goes unreplaced. Aborting
-   * withdraws the candidacy.
+   * withdraws the candidacy. Without a wait limit, a campaign outlasts any outage.
    *
    * @example
    * await using term = await client.election('scheduler').campaign('10.0.0.5:80')
@@ -274,7 +301,7 @@ export class Election {
     value: string | Uint8Array,
     options?: Pick<
       AcquireOptions,
-      'leaseMs' | 'waitMs' | 'blocking' | 'maxHoldMs' | 'onLost' | 'signal'
+      'leaseMs' | 'waitMs' | 'deadline' | 'maxHoldMs' | 'onLost' | 'signal'
     >,
   ): Promise<Lock>
 
@@ -292,8 +319,9 @@ export class Election {
 }
 
 export interface Leader {
-  /** The value that the leader campaigned with, as a string if it is valid UTF-8. */
-  value: string | Uint8Array
+  /** The value that the leader campaigned with. */
+  value: string
+  valueBytes: Uint8Array
   /** The fencing token of this leadership. */
   token: bigint
   /** The leader's client name. */
@@ -309,12 +337,13 @@ export interface Leader {
 export class Lock implements AsyncDisposable {
   private constructor()
 
-  /** The key, as it was passed. For a set, this is the first of {@link Lock.keys}. */
-  readonly key: Key
+  /** For a set, this is the first of {@link Lock.keys}. */
+  readonly key: string
+  readonly keyBytes: Uint8Array
   /** The fencing token to pass to the protected resource. See {@link Fence}. */
   readonly token: bigint
-  /** All keys that the lock covers, sorted, as strings if they are valid UTF-8. */
-  readonly keys: Key[]
+  /** All keys that the lock covers, sorted. */
+  readonly keys: string[]
   /** Returns the fencing token of one key of a set. Throws `RangeError` for any other key. */
   tokenFor(key: Key): bigint
   /** The lease of the acquire, or of the latest renewal that extended it. */
@@ -335,6 +364,17 @@ export class Lock implements AsyncDisposable {
    * await fetch(url, { signal: lock.lostSignal })
    */
   readonly lostSignal: AbortSignal
+
+  /**
+   * Waits until the lock is no longer held. Resolves to the reason of a loss, or to `'released'`
+   * after a release, resignation or detach. Unlike {@link Lock.lostSignal}, it keeps the process
+   * alive. Aborting does not affect the lock.
+   *
+   * @example
+   * process.once('SIGTERM', () => term.resign())
+   * console.log(`no longer the leader: ${await term.waitLost()}`)
+   */
+  waitLost(options?: CallOptions): Promise<LostReason | 'released'>
 
   /**
    * Renews the lock, so that it expires no earlier than `leaseMs` (default: the current lease) from
@@ -370,7 +410,7 @@ export class Lock implements AsyncDisposable {
    */
   detach(): bigint
 
-  toJSON(): { key: string | number[]; token: string; held: boolean }
+  toJSON(): { key: string; token: string; held: boolean }
 
   /**
    * Releases the lock, unless it was already released or detached. An unconfirmed release is only
@@ -383,7 +423,8 @@ export class Lock implements AsyncDisposable {
 
 /**
  * A message on the `fairlock` diagnostics channel. While the channel has no subscriber, warnings
- * that concern a lock are passed to `process.emitWarning`.
+ * that concern a lock are passed to `process.emitWarning`. Those of the final release at exit are
+ * written to stderr. If 1,024 records are waiting, further ones are counted in `log_dropped`.
  *
  * @example
  * diagnostics_channel.subscribe('fairlock', (record) => logger[record.level](record.message))
@@ -396,11 +437,13 @@ export interface LogRecord {
     | 'disconnected'
     | 'reconnected'
     | 'failover'
+    | 'outage'
     | 'lock_lost'
     | 'lock_discarded'
     | 'release_failed'
-  /** The key concerned, as a string if it is valid UTF-8. */
-  key?: Key
+    | 'log_dropped'
+  key?: string
+  keyBytes?: Uint8Array
   /** The server concerned, as `host:port`. */
   server?: string
   message: string
@@ -420,6 +463,7 @@ export type KeyState =
       limit: null
       holders: 0
       value: null
+      valueBytes: null
     }
 
 export interface Waiter {
@@ -441,9 +485,7 @@ export interface Waiters {
 }
 
 export interface HeldLock {
-  /** The key decoded as UTF-8, with U+FFFD in place of invalid bytes. */
   key: string
-  /** The exact key. */
   keyBytes: Uint8Array
   mode: Mode
   /** The limit of a semaphore. */
@@ -451,7 +493,8 @@ export interface HeldLock {
   /** The number of holders of the key. */
   holders: number
   /** The value that a leader published. */
-  value: string | Uint8Array | null
+  value: string | null
+  valueBytes: Uint8Array | null
   token: bigint
   /** Time until the lease expires. */
   remainingMs: number
@@ -620,12 +663,12 @@ export class Fence {
   constructor()
 
   /**
-   * Records `token` as the highest token of `key`. With `mode: 'shared'`, it is compared only with
+   * Records `token` as the highest token of `key`. With `shared: true`, it is compared only with
    * the tokens of writers, so readers do not reject each other.
    *
    * @throws {@link StaleToken} if a higher token is already recorded.
    */
-  check(key: Key, token: Token, options?: { mode?: 'exclusive' | 'shared' }): void
+  check(key: Key, token: Token, options?: { shared?: boolean }): void
   /** Returns the highest token recorded for `key`, or `null`. */
   highest(key: Key): bigint | null
   /** Removes the entry for `key`, after which any token is accepted. */
@@ -637,13 +680,14 @@ export class FairlockError extends Error {
   readonly code: string
   /** Whether the same call may succeed later. */
   readonly isRetryable: boolean
-  /** The key of the failed operation, as a string if it is valid UTF-8. */
-  readonly key?: Key
+  /** The key of the failed operation. */
+  readonly key?: string
+  readonly keyBytes?: Uint8Array
   /** Returns `name`, `message` and the properties of the error. */
   toJSON(): Record<string, unknown>
 }
 
-/** The lock was not acquired within `waitMs`. The request has left the queue. */
+/** The lock was not acquired in time. The request has left the queue. */
 export class WaitTimeout extends FairlockError {
   readonly code: 'ERR_WAIT_TIMEOUT'
 }
@@ -657,19 +701,13 @@ export class ConnectionFailed extends FairlockError {
 export class Refused extends FairlockError {
   readonly code: 'ERR_REFUSED'
   /** The protocol error code, such as `auth`, `denied` or `busy`. See docs/protocol.md. */
-  readonly reason: string
+  readonly serverCode: string
 }
 
 /** The lock was lost before it was released. */
 export class LockLost extends FairlockError {
   readonly code: 'ERR_LOCK_LOST'
-  /**
-   * - `expired`: at most an eighth of the lease is left.
-   * - `taken`: the server no longer accepts the token, for example after a forced release.
-   * - `unconfirmed`: no renewal was confirmed in time.
-   * - `closed`: the client was closed.
-   */
-  readonly reason: 'expired' | 'taken' | 'unconfirmed' | 'closed'
+  readonly reason: LostReason
 }
 
 /** No server confirmed a release within 5 s. Retry it, or let the lease expire. */

@@ -5,6 +5,7 @@ const { throwIfAborted } = require('./abort')
 const { Election } = require('./election')
 const { convertErrors, typeError } = require('./errors')
 const { Lock, RENEW_OPTIONS } = require('./lock')
+const { flushLogs } = require('./log')
 const native = require('./native')
 const { call, getQueue } = require('./queue')
 const { asyncDispose, customInspect, formatObject, internal, serializable } = require('./util')
@@ -36,13 +37,13 @@ const ATTACH_OPTIONS = {
 const TRY_ACQUIRE_OPTIONS = {
   ...ATTACH_OPTIONS,
   minHoldMs: validate.number,
-  mode: validate.mode,
+  shared: validate.boolean,
   limit: validate.number,
 }
 const ACQUIRE_OPTIONS = {
   ...TRY_ACQUIRE_OPTIONS,
   waitMs: validate.number,
-  blocking: validate.boolean,
+  deadline: validate.number,
 }
 const LISTING_OPTIONS = { ...CALL_OPTIONS, limit: validate.number }
 const LOCKS_OPTIONS = { ...LISTING_OPTIONS, prefix: validate.bytes, after: validate.bytes }
@@ -87,41 +88,63 @@ class Client {
   }
 
   acquire(key, options) {
-    return this.#acquire(key, options, false)
+    return this.#acquire(validate.key, key, options, false)
   }
 
-  async #acquire(key, options, scoped) {
-    key = ownedKeys(key)
+  acquireAll(keys, options) {
+    return this.#acquire(validate.keys, keys, options, false)
+  }
+
+  async #acquire(validateKey, key, options = {}, scoped) {
+    key = validateKey(key)
     const { onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
-    validate.waitOptions(options ?? {})
-    const nativeLock = await call((id) => this.#native.acquire(id, key, options, scoped), signal)
-    return new Lock(internal, nativeLock, key, onLost)
+    const timeLeft = validate.timeLeft(options)
+    const start = (id) => this.#native.acquire(id, key, options, timeLeft, scoped)
+    return new Lock(internal, await call(start, signal), onLost)
   }
 
-  async tryAcquire(key, options = {}) {
-    key = ownedKeys(key)
+  tryAcquire(key, options) {
+    return this.#tryAcquire(validate.key, key, options)
+  }
+
+  tryAcquireAll(keys, options) {
+    return this.#tryAcquire(validate.keys, keys, options)
+  }
+
+  async #tryAcquire(validateKey, key, options = {}) {
+    key = validateKey(key)
     const { onLost, signal } = validate.options(options, TRY_ACQUIRE_OPTIONS)
     const nativeLock = await call((id) => this.#native.tryAcquire(id, key, options), signal)
-    return nativeLock === null ? null : new Lock(internal, nativeLock, key, onLost)
+    return nativeLock && new Lock(internal, nativeLock, onLost)
   }
 
   async attach(key, token, options = {}) {
-    key = ownedKey(key)
+    validate.bytes(key, 'key')
     token = validate.token(token)
     const { onLost, signal } = validate.options(options, ATTACH_OPTIONS)
     const nativeLock = await call((id) => this.#native.attach(id, key, token, options), signal)
-    return new Lock(internal, nativeLock, key, onLost)
+    return new Lock(internal, nativeLock, onLost)
   }
 
-  async withLock(key, options, body) {
+  withLock(key, options, body) {
+    return this.#withLock(validate.key, key, options, body)
+  }
+
+  withLockAll(keys, options, body) {
+    return this.#withLock(validate.keys, keys, options, body)
+  }
+
+  async #withLock(validateKey, key, options, body) {
     if (body === undefined && typeof options === 'function') [options, body] = [undefined, options]
     if (typeof options === 'function') {
       throw typeError('options must come before the function: withLock(key, options, body)')
     }
     validate.callback(body, 'body')
-    const lock = await this.#acquire(key, options, true)
+    const lock = await this.#acquire(validateKey, key, options, true)
     let result
     try {
+      // The event loop may have been blocked for longer than the lease since the grant.
+      lock.check()
       result = await body(lock)
       if (isGeneratorObject(result)) {
         throw typeError(
@@ -138,7 +161,7 @@ class Client {
   }
 
   election(key) {
-    return new Election(internal, this.#native, ownedKey(key))
+    return new Election(internal, this.#native, validate.key(key))
   }
 
   async inspect(key, options) {
@@ -195,12 +218,14 @@ class Client {
     validate.bytes(key, 'key')
     token = validate.token(token)
     const { leaseMs, signal } = validate.options(options, RENEW_OPTIONS)
+    validate.number(leaseMs, 'leaseMs')
     return await call((id) => this.#native.renew(id, key, token, leaseMs), signal)
   }
 
   async close() {
     this.#closed = true
     await call((id) => this.#native.close(id))
+    flushLogs(getQueue(), false)
   }
 
   [asyncDispose]() {
@@ -214,17 +239,6 @@ class Client {
   [customInspect](...args) {
     return formatObject('Client', this.toJSON(), ...args)
   }
-}
-
-/** Validates a key and copies it if it is binary, so that the caller can reuse the buffer. */
-function ownedKey(key) {
-  validate.bytes(key, 'key')
-  return typeof key === 'string' ? key : new Uint8Array(key)
-}
-
-/** Like `ownedKey`, but also accepts the array of a lock set. */
-function ownedKeys(keys) {
-  return Array.isArray(keys) ? Array.from(keys, ownedKey) : ownedKey(keys)
 }
 
 module.exports = { Client }

@@ -11,7 +11,7 @@ const CAMPAIGN_OPTIONS = {
   ...CALL_OPTIONS,
   leaseMs: validate.number,
   waitMs: validate.number,
-  blocking: validate.boolean,
+  deadline: validate.number,
   maxHoldMs: validate.number,
   onLost: validate.callback,
 }
@@ -24,15 +24,16 @@ class Election {
   constructor(guard, nativeClient, key) {
     if (guard !== internal) throw typeError('illegal constructor; use client.election()')
     this.#client = nativeClient
-    this.#key = key
+    // A copy, so that the caller can reuse its buffer.
+    this.#key = typeof key === 'string' ? key : new Uint8Array(key)
   }
 
   async campaign(value, options = {}) {
     validate.bytes(value, 'value')
     const { onLost, signal } = validate.options(options, CAMPAIGN_OPTIONS)
-    validate.waitOptions(options)
-    const start = (id) => this.#client.campaign(id, this.#key, value, options)
-    return new Lock(internal, await call(start, signal), this.#key, onLost)
+    const timeLeft = validate.timeLeft(options)
+    const start = (id) => this.#client.campaign(id, this.#key, value, options, timeLeft)
+    return new Lock(internal, await call(start, signal), onLost)
   }
 
   leader(options) {

@@ -83,16 +83,19 @@ function toOptionName(name) {
 }
 
 /** Converts an error that the addon threw or queued to its public class. */
-function fromNative({ code, message, reason, key, isRetryable = false }) {
+function fromNative({ code, message, serverCode, reason, keyBytes, isRetryable = false }) {
   message = message.replace(RUST_OPTION, toOptionName)
   if (code === 'ERR_INVALID_ARG_TYPE') return typeError(message)
   if (code === 'ERR_OUT_OF_RANGE') return rangeError(message)
   const Class = classByCode.get(code) ?? FairlockError
   const error = new Class(message)
   error.isRetryable = isRetryable
+  if (serverCode !== undefined) error.serverCode = serverCode
   if (reason !== undefined) error.reason = reason
-  if (key !== undefined) error.key = key
-  return error
+  if (keyBytes === undefined) return error
+  error.key = Buffer.from(keyBytes).toString()
+  // Not enumerable, so that a printed error shows its key only once.
+  return Object.defineProperty(error, 'keyBytes', { value: keyBytes })
 }
 
 /** Runs a synchronous addon call and converts the error it throws. */
@@ -100,7 +103,8 @@ function convertErrors(fn, key) {
   try {
     return fn()
   } catch (error) {
-    throw fromNative({ code: error.code, message: error.message, key })
+    const keyBytes = key === undefined ? key : new Uint8Array(Buffer.from(key))
+    throw fromNative({ code: error.code, message: error.message, keyBytes })
   }
 }
 

@@ -11,8 +11,8 @@ class Fence {
   check(key, token, options) {
     validate.bytes(key, 'key')
     token = validate.token(token)
-    const { mode } = validate.options(options, { mode: validate.mode })
-    const check = mode === 'shared' ? 'checkShared' : 'check'
+    const { shared } = validate.options(options, { shared: validate.boolean })
+    const check = shared ? 'checkShared' : 'check'
     convertErrors(() => this.#native[check](key, token), key)
   }
 

@@ -1,5 +1,6 @@
 'use strict'
 
+const { AsyncResource } = require('node:async_hooks')
 const { fromNative, rangeError, typeError } = require('./errors')
 const { call, submit } = require('./queue')
 const { asyncDispose, customInspect, formatObject, internal, toJSON } = require('./util')
@@ -10,23 +11,25 @@ const RENEW_OPTIONS = { leaseMs: validate.number, signal: validate.signal }
 /** Documented in index.d.ts. */
 class Lock {
   #native
-  #key
   /** Created on first use, because most locks are never watched. */
   #lostController
 
-  constructor(guard, nativeLock, key, onLost) {
+  constructor(guard, nativeLock, onLost) {
     if (guard !== internal) throw typeError('illegal constructor; use client.acquire()')
     this.#native = nativeLock
-    this.#key = Array.isArray(key) ? nativeLock.keys()[0] : key
     if (onLost === undefined) return
     const signal = this.lostSignal
     // If the lock is already lost, let the caller receive it before `onLost` runs.
-    if (signal.aborted) process.nextTick(onLost, signal.reason)
-    else signal.addEventListener('abort', () => onLost(signal.reason), { once: true })
+    if (signal.aborted) process.nextTick(onLost, signal.reason.reason)
+    else signal.addEventListener('abort', () => onLost(signal.reason.reason), { once: true })
   }
 
   get key() {
-    return this.#key
+    return this.#native.key()
+  }
+
+  get keyBytes() {
+    return this.#native.keyBytes()
   }
 
   get token() {
@@ -61,9 +64,15 @@ class Lock {
       this.#lostController = new AbortController()
       const error = this.#native.lostError()
       if (error !== null) this.#lostController.abort(fromNative(error))
-      else submit((id) => this.#native.watch(id), abortOnError(this.#lostController))
+      else submit((id) => this.#native.waitLost(id), abortOnLoss(this.#lostController))
     }
     return this.#lostController.signal
+  }
+
+  async waitLost(options) {
+    const { signal } = validate.options(options, { signal: validate.signal })
+    const lost = await call((id) => this.#native.waitLost(id), signal)
+    return lost?.reason ?? 'released'
   }
 
   check() {
@@ -104,10 +113,10 @@ class Lock {
 }
 
 /** Defined outside the class so that the callback does not keep a discarded `Lock` reachable. */
-function abortOnError(controller) {
-  return (error) => {
-    if (error !== null) controller.abort(fromNative(error))
-  }
+function abortOnLoss(controller) {
+  return AsyncResource.bind((_, lost) => {
+    if (lost) controller.abort(fromNative(lost))
+  })
 }
 
 module.exports = { Lock, RENEW_OPTIONS }

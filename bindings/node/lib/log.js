@@ -1,9 +1,32 @@
 'use strict'
 
+const { setImmediate, setTimeout } = require('node:timers')
 const channel = require('node:diagnostics_channel').channel('fairlock')
 
+/** A loss is queued just after its log record. The delay lets it overtake a slow subscriber. */
+const DELAY_MS = 10
+let scheduled = false
+
+/** Publishes one record per event loop iteration, so that losses overtake the remaining ones. */
+function scheduleLogs(queue) {
+  if (scheduled) return
+  scheduled = true
+  const publishNext = () => {
+    const record = queue.nextLog()
+    scheduled = record !== null
+    if (!scheduled) return
+    setImmediate(publishNext)
+    publish(record, false)
+  }
+  setTimeout(() => setImmediate(publishNext), DELAY_MS).unref()
+}
+
+function flushLogs(queue, exiting) {
+  for (let record; (record = queue.nextLog()) !== null;) publish(record, exiting)
+}
+
 /** Publishes a log record. Without a subscriber, problems with a lock become process warnings. */
-function log(record, exiting) {
+function publish(record, exiting) {
   if (channel.hasSubscribers) return channel.publish(record)
   if (record.level !== 'warn' || record.key === undefined) return
   const warning = new Error(record.message)
@@ -14,4 +37,4 @@ function log(record, exiting) {
   else process.emitWarning(warning)
 }
 
-module.exports = { log }
+module.exports = { flushLogs, scheduleLogs }

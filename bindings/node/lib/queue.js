@@ -3,15 +3,16 @@
 // Turns the addon's completions (src/queue.rs) into promises. The main thread and each worker load
 // their own instance of this module, and so have their own queue.
 
+const { AsyncResource } = require('node:async_hooks')
 const { nextTick } = require('node:process')
 const { setImmediate } = require('node:timers')
 const { onAbort, throwIfAborted } = require('./abort')
 const { convertErrors, fromNative } = require('./errors')
-const { log } = require('./log')
+const { flushLogs, scheduleLogs } = require('./log')
 const native = require('./native')
 
 const WAKEUPS_PER_YIELD = 8
-/** The id under which the addon delivers log records. */
+/** The id of the completion that announces log records. */
 const LOG_ID = -1
 
 /** The `(error, value)` callbacks of pending operations, by call id. */
@@ -19,7 +20,6 @@ const callbacks = new Map()
 let nextId = 0
 let queue
 let wakeups = 0
-let exiting = false
 
 /** The number of pending calls and running servers that keep the event loop alive. */
 let refCount = 0
@@ -27,20 +27,14 @@ let referenced = false
 /** True from `drain` until the promise continuations that it triggered have run. */
 let inBatch = false
 
-function getQueue() {
-  if (queue === undefined) {
-    queue = new (native().CompletionQueue)(onReady)
-    process.once('exit', onExit)
-  }
-  return queue
-}
+// Completions run in the context in which the queue was created. Binding it keeps the
+// AsyncLocalStorage values of the first client's creator from leaking into log subscribers.
+const createQueue = AsyncResource.bind(() => {
+  process.once('exit', () => flushLogs(queue, true))
+  return new (native().CompletionQueue)(onReady)
+})
 
-/** Releases held locks and delivers the remaining log records. */
-function onExit() {
-  exiting = true
-  queue.releaseAll()
-  queue.drain(complete)
-}
+const getQueue = () => (queue ??= createQueue())
 
 function refLoop() {
   refCount++
@@ -76,7 +70,7 @@ function drain() {
 }
 
 function complete(id, error, value) {
-  if (id === LOG_ID) return log(value, exiting)
+  if (id === LOG_ID) return scheduleLogs(queue)
   const callback = callbacks.get(id)
   callbacks.delete(id)
   callback(error, value)

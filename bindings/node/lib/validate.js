@@ -36,6 +36,20 @@ function bytes(value, name) {
   else if (!isUint8Array(value)) throw invalidType(value, name, 'a string or a Uint8Array')
 }
 
+/** Returns the keys of a lock set as a plain array. */
+function keys(value) {
+  if (!Array.isArray(value)) throw invalidType(value, 'keys', 'an array')
+  return Array.from(value, (key) => (bytes(key, 'key'), key))
+}
+
+function key(value) {
+  if (Array.isArray(value)) {
+    throw typeError('key must not be an array; use acquireAll, tryAcquireAll or withLockAll')
+  }
+  bytes(value, 'key')
+  return value
+}
+
 function addresses(value, name) {
   if (typeof value === 'string') return string(value, name)
   if (!Array.isArray(value)) throw invalidType(value, name, 'a string or an array of strings')
@@ -66,18 +80,16 @@ function token(value) {
   return number
 }
 
-function mode(value, name) {
-  string(value, name)
-  if (value !== 'exclusive' && value !== 'shared') {
-    throw rangeError(`${name} must be 'exclusive' or 'shared', got ${JSON.stringify(value)}`)
+/** Checks the options that limit a wait. Returns the milliseconds until `deadline`, if it is set. */
+function timeLeft({ deadline, waitMs }) {
+  if (waitMs < 0) {
+    throw rangeError(
+      `waitMs must not be negative, got ${waitMs}; for a computed wait, use deadline`,
+    )
   }
-}
-
-/** Rejects options that ask both to wait and not to wait. */
-function waitOptions({ blocking, waitMs }) {
-  if (blocking === false && waitMs !== undefined) {
-    throw rangeError(`waitMs cannot be combined with blocking: false, got ${waitMs}`)
-  }
+  if (deadline === undefined) return undefined
+  if (waitMs !== undefined) throw rangeError('waitMs cannot be combined with deadline')
+  return deadline - performance.now()
 }
 
 function scalar(value, name) {
@@ -86,6 +98,12 @@ function scalar(value, name) {
   }
 }
 
+/** Options that other libraries have. */
+const REPLACEMENTS = new Map([
+  ['blocking', 'use tryAcquire(), or deadline: 0 to try once'],
+  ['mode', 'use shared: true, or limit'],
+])
+
 function unknownOption(name, known) {
   const prefix = name.slice(0, 5).toLowerCase()
   const similar = known.filter((option) => option.toLowerCase().startsWith(prefix))
@@ -93,7 +111,7 @@ function unknownOption(name, known) {
     similar.length > 0
       ? `did you mean ${similar.join(' or ')}?`
       : `expected one of ${known.join(', ')}`
-  return typeError(`unknown option ${JSON.stringify(name)}; ${hint}`)
+  return typeError(`unknown option ${JSON.stringify(name)}; ${REPLACEMENTS.get(name) ?? hint}`)
 }
 
 const NO_OPTIONS = Object.freeze({})
@@ -116,12 +134,13 @@ module.exports = {
   boolean: ofType('boolean'),
   bytes,
   callback: ofType('function'),
-  mode,
+  key,
+  keys,
   number: ofType('number'),
   options,
   scalar,
   signal,
   string,
+  timeLeft,
   token,
-  waitOptions,
 }

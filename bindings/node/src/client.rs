@@ -5,7 +5,7 @@ use crate::error::{ErrorInfo, Result};
 use crate::lock::Lock;
 use crate::queue::{CallId, CompletionQueue};
 use crate::types::{Holders, KeyState, Leader, LockPage, Status, Waiters};
-use fairlock::{Acquire, DEFAULT_LEASE, FollowRedirects};
+use fairlock::{Acquire, FollowRedirects};
 use napi::bindgen_prelude::{BigInt, Either, Uint8Array};
 use napi_derive::napi;
 use std::convert::identity;
@@ -60,15 +60,18 @@ impl Client {
         &self,
         id: CallId,
         keys: Keys<'_>,
-        options: Option<AcquireOptions>,
+        options: AcquireOptions,
+        time_left_ms: Option<f64>,
         scoped: bool,
     ) -> Result<()> {
-        let options = options.unwrap_or_default();
-        let mut acquire = options.apply_with_wait(match &keys {
-            Keys::A(text) => self.inner.acquire(text),
-            Keys::B(bytes) => self.inner.acquire(&bytes[..]),
-            Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
-        })?;
+        let mut acquire = options.apply_with_wait(
+            time_left_ms,
+            match &keys {
+                Keys::A(text) => self.inner.acquire(text),
+                Keys::B(bytes) => self.inner.acquire(&bytes[..]),
+                Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
+            },
+        )?;
         if scoped && options.keep_alive.is_none() {
             acquire = acquire.scoped();
         }
@@ -102,7 +105,10 @@ impl Client {
                 .attach(key_bytes(&key), to_token(&token)?)
                 .into_acquire(),
         )?;
-        self.queue.submit(id, attach.into(), self.wrap_lock());
+        let wrap = self.wrap_lock();
+        let guard = |lock| UndeliveredAttach(Some(lock));
+        self.queue
+            .submit_guarded(id, attach.into(), guard, |mut lock| lock.0.take().map(wrap));
         Ok(())
     }
 
@@ -113,9 +119,11 @@ impl Client {
         key: Key<'_>,
         value: Key<'_>,
         options: AcquireOptions,
+        time_left_ms: Option<f64>,
     ) -> Result<()> {
         let election = self.inner.election(key_bytes(&key));
-        let campaign = options.apply_with_wait(election.campaign(key_bytes(&value)))?;
+        let campaign =
+            options.apply_with_wait(time_left_ms, election.campaign(key_bytes(&value)))?;
         self.queue.submit(id, campaign.into(), self.wrap_lock());
         Ok(())
     }
@@ -163,14 +171,8 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
-    pub fn renew(
-        &self,
-        id: CallId,
-        key: Key<'_>,
-        token: BigInt,
-        lease_ms: Option<f64>,
-    ) -> Result<()> {
-        let lease = lease_ms.map_or(Ok(DEFAULT_LEASE), |millis| to_duration("leaseMs", millis))?;
+    pub fn renew(&self, id: CallId, key: Key<'_>, token: BigInt, lease_ms: f64) -> Result<()> {
+        let lease = to_duration("leaseMs", lease_ms)?;
         let call = self.inner.renew(key_bytes(&key), to_token(&token)?, lease);
         self.queue.submit(id, call, identity);
         Ok(())
@@ -223,27 +225,37 @@ impl Client {
     }
 }
 
+/// Leaves the grant of an aborted attach to expire. Dropping the lock would release it.
+struct UndeliveredAttach(Option<fairlock::Lock>);
+
+impl Drop for UndeliveredAttach {
+    fn drop(&mut self) {
+        self.0.iter().for_each(fairlock::Lock::discard);
+    }
+}
+
 /// Documented in `index.d.ts`.
 #[napi(object, object_to_js = false)]
-#[derive(Default)]
 pub(crate) struct AcquireOptions {
     pub lease_ms: Option<f64>,
     pub keep_alive: Option<bool>,
     pub min_hold_ms: Option<f64>,
     pub max_hold_ms: Option<f64>,
     pub wait_ms: Option<f64>,
-    pub mode: Option<String>,
+    pub shared: Option<bool>,
     pub limit: Option<f64>,
-    pub blocking: Option<bool>,
 }
 
 impl AcquireOptions {
-    fn apply_with_wait(&self, mut acquire: Acquire) -> Result<Acquire> {
+    /// `time_left_ms` is the time until `deadline`, whose clock only JavaScript can read.
+    fn apply_with_wait(&self, time_left_ms: Option<f64>, mut acquire: Acquire) -> Result<Acquire> {
         if let Some(millis) = self.wait_ms.filter(|millis| *millis != f64::INFINITY) {
             acquire = acquire.wait(to_duration("waitMs", millis)?);
         }
-        if self.blocking == Some(false) {
-            acquire = acquire.deadline(Instant::now());
+        if let Some(millis) = time_left_ms.filter(|millis| *millis != f64::INFINITY) {
+            // The upper bound prevents an overflow. The core rejects it.
+            let time_left = to_duration("deadline", millis.clamp(0.0, 1e12))?;
+            acquire = acquire.deadline(Instant::now() + time_left);
         }
         self.apply(acquire)
     }
@@ -253,14 +265,10 @@ impl AcquireOptions {
         if let Some(millis) = self.lease_ms {
             acquire = acquire.lease(to_duration("leaseMs", millis)?);
         }
-        if self.mode.as_deref() == Some("shared") {
+        if self.shared == Some(true) {
             acquire = acquire.shared();
         }
         if self.limit.is_some() {
-            if let Some(mode) = &self.mode {
-                let message = format!("limit cannot be combined with mode {mode:?}");
-                return Err(ErrorInfo::range_error(message));
-            }
             acquire = acquire.limit(to_limit(self.limit)?);
         }
         if self.keep_alive == Some(true) {

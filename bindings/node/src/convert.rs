@@ -16,7 +16,7 @@ pub(crate) fn key_bytes<'a>(key: &'a Key<'_>) -> &'a [u8] {
     }
 }
 
-/// A key or value. The addon returns a string if it is valid UTF-8, and bytes otherwise.
+/// A key that does not borrow from JavaScript.
 pub(crate) type OwnedKey = Either<String, Uint8Array>;
 
 /// One key, or the keys of a lock set.
@@ -29,24 +29,24 @@ pub(crate) fn owned_key_bytes(key: &OwnedKey) -> &[u8] {
     }
 }
 
-pub(crate) fn to_owned_key(key: &[u8]) -> OwnedKey {
-    String::from_utf8(key.to_vec()).map_or_else(
-        |error| Either::B(Uint8Array::new(error.into_bytes())),
-        Either::A,
-    )
+/// Decodes a key, value or name, replacing invalid UTF-8.
+pub(crate) fn to_text(bytes: impl AsRef<[u8]>) -> String {
+    String::from_utf8_lossy(bytes.as_ref()).into_owned()
 }
 
-/// Converts the option `name`. A value that would round to zero is rejected, because a zero wait
-/// is unlimited.
+pub(crate) fn to_bytes(bytes: impl Into<Vec<u8>>) -> Uint8Array {
+    Uint8Array::new(bytes.into())
+}
+
+/// Converts the option `name`. A positive value never becomes zero, which is an unlimited wait.
 pub(crate) fn to_duration(name: &str, millis: f64) -> Result<Duration> {
-    Duration::try_from_secs_f64(millis / 1000.0)
-        .ok()
-        .filter(|duration| duration.is_zero() == (millis == 0.0))
-        .ok_or_else(|| {
-            ErrorInfo::range_error(format!(
-                "{name} must be a valid duration in milliseconds, got {millis}"
-            ))
-        })
+    match Duration::try_from_secs_f64(millis / 1000.0) {
+        Ok(_) if millis == 0.0 => Ok(Duration::ZERO),
+        Ok(duration) if millis > 0.0 => Ok(duration.max(Duration::from_nanos(1))),
+        _ => Err(ErrorInfo::range_error(format!(
+            "{name} must be a valid duration in milliseconds, got {millis}"
+        ))),
+    }
 }
 
 pub(crate) fn to_millis(duration: Duration) -> f64 {

@@ -1,8 +1,9 @@
 //! Maps Rust errors to the codes from which `lib/errors.js` selects an error class.
 
-use crate::convert::{OwnedKey, to_owned_key};
+use crate::convert::to_bytes;
 use fairlock::{Error, ErrorKind, ServerError};
 use napi::JsError;
+use napi::bindgen_prelude::Uint8Array;
 use napi_derive::napi;
 
 pub(crate) type Result<T> = std::result::Result<T, ErrorInfo>;
@@ -12,9 +13,9 @@ pub(crate) type Result<T> = std::result::Result<T, ErrorInfo>;
 pub(crate) struct ErrorInfo {
     pub code: &'static str,
     pub message: String,
-    /// The server's error code for `Refused`, or the cause of `LockLost`.
-    pub reason: Option<String>,
-    pub key: Option<OwnedKey>,
+    pub server_code: Option<String>,
+    pub reason: Option<&'static str>,
+    pub key_bytes: Option<Uint8Array>,
     pub is_retryable: bool,
 }
 
@@ -23,8 +24,9 @@ impl ErrorInfo {
         Self {
             code,
             message,
+            server_code: None,
             reason: None,
-            key: None,
+            key_bytes: None,
             is_retryable: false,
         }
     }
@@ -48,7 +50,7 @@ impl From<Error> for ErrorInfo {
             ErrorKind::WaitTimeout => ("ERR_WAIT_TIMEOUT", None),
             ErrorKind::ConnectionFailed => ("ERR_CONNECTION_FAILED", None),
             ErrorKind::InvalidArgument => ("ERR_OUT_OF_RANGE", None),
-            ErrorKind::Refused { .. } => ("ERR_REFUSED", error.code()),
+            ErrorKind::Refused { .. } => ("ERR_REFUSED", None),
             ErrorKind::LockLost { reason } => ("ERR_LOCK_LOST", Some(reason.as_str())),
             ErrorKind::ReleaseUnconfirmed => ("ERR_RELEASE_UNCONFIRMED", None),
             ErrorKind::StaleToken => ("ERR_STALE_TOKEN", None),
@@ -58,6 +60,9 @@ impl From<Error> for ErrorInfo {
             _ => ("ERR_INTERNAL", None),
         };
         let message = match error.as_invalid_duration() {
+            Some(invalid) if invalid.option == "deadline" => {
+                "deadline must be a performance.now() value at most 1 year ahead".to_owned()
+            }
             Some(invalid) => invalid.message(
                 format_args!("{}Ms", camel_case(invalid.option)),
                 invalid.value.as_secs_f64() * 1000.0,
@@ -67,8 +72,12 @@ impl From<Error> for ErrorInfo {
         Self {
             code,
             message,
-            reason: reason.map(str::to_owned),
-            key: error.key_bytes().map(to_owned_key),
+            server_code: error
+                .code()
+                .filter(|_| code == "ERR_REFUSED")
+                .map(str::to_owned),
+            reason,
+            key_bytes: error.key_bytes().map(to_bytes),
             is_retryable: error.is_retryable(),
         }
     }

@@ -1,11 +1,11 @@
 //! The native half of `lib/lock.js`.
 
-use crate::convert::{Key, OwnedKey, key_bytes, to_duration, to_millis, to_owned_key};
+use crate::convert::{Key, key_bytes, to_bytes, to_duration, to_millis, to_text};
 use crate::error::{ErrorInfo, Result};
-use crate::queue::{CallId, Completer, CompletionQueue};
+use crate::queue::{CallId, CompletionQueue};
 use crate::types::LogRecord;
-use fairlock::{Error, LostReason};
-use napi::bindgen_prelude::BigInt;
+use fairlock::{Error, LockEnd, LostReason};
+use napi::bindgen_prelude::{BigInt, Uint8Array};
 use napi_derive::napi;
 use std::convert::identity;
 
@@ -29,11 +29,18 @@ impl Lock {
     }
 
     #[napi(catch_unwind)]
-    pub fn keys(&self) -> Vec<OwnedKey> {
-        self.inner
-            .tokens()
-            .map(|(key, _)| to_owned_key(key))
-            .collect()
+    pub fn key(&self) -> String {
+        self.inner.key().into_owned()
+    }
+
+    #[napi(catch_unwind)]
+    pub fn key_bytes(&self) -> Uint8Array {
+        to_bytes(self.inner.key_bytes())
+    }
+
+    #[napi(catch_unwind)]
+    pub fn keys(&self) -> Vec<String> {
+        self.inner.tokens().map(|(key, _)| to_text(key)).collect()
     }
 
     #[napi(catch_unwind)]
@@ -79,13 +86,15 @@ impl Lock {
         self.queue.submit(id, self.inner.finish(), identity);
     }
 
-    /// Fails with `LockLost` when the lock is lost, or succeeds when it is released or detached.
+    /// Completes with a `LockLost` error as its value, or with `null` once the lock is released.
     #[napi(catch_unwind)]
-    pub fn watch(&self, id: CallId) {
+    pub fn wait_lost(&self, id: CallId) {
         let key = self.inner.key_bytes().to_vec();
-        let mut guard = WatchGuard(Some(self.queue.register(id)));
-        self.inner
-            .on_lost_inline(move |reason| guard.complete(Err(lost_error(reason, &key))));
+        self.queue
+            .submit(id, self.inner.wait_lost(), move |end| match end {
+                LockEnd::Released => None,
+                LockEnd::Lost(reason) => Some(lost_error(reason, &key)),
+            });
     }
 
     #[napi(catch_unwind)]
@@ -107,37 +116,17 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         if self.inner.is_held() {
-            let key = String::from_utf8_lossy(self.inner.key_bytes());
-            self.queue.log(LogRecord {
-                level: "warn",
-                event: "lock_discarded",
-                key: Some(to_owned_key(self.inner.key_bytes())),
-                server: None,
-                message: format!(
-                    "lock {key:?} was garbage collected without release() or detach(); it stays held"
-                ),
-            });
+            let key = self.inner.key();
+            let message = format!(
+                "lock {key:?} was garbage collected without release() or detach(); it stays held"
+            );
+            let key = Some(self.inner.key_bytes());
+            self.queue
+                .log(LogRecord::warning("lock_discarded", key, message));
         }
     }
 }
 
 fn lost_error(reason: LostReason, key: &[u8]) -> ErrorInfo {
     Error::lost(reason).with_key(key).into()
-}
-
-/// Completes a watch even if the core drops the callback uncalled, so that JavaScript can free it.
-struct WatchGuard(Option<Completer>);
-
-impl WatchGuard {
-    fn complete(&mut self, result: Result<()>) {
-        if let Some(completer) = self.0.take() {
-            completer.complete(result);
-        }
-    }
-}
-
-impl Drop for WatchGuard {
-    fn drop(&mut self) {
-        self.complete(Ok(()));
-    }
 }

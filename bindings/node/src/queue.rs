@@ -6,23 +6,28 @@
 
 use crate::error::{ErrorInfo, Result};
 use crate::types::LogRecord;
-use fairlock::__internal::LockRegistry;
+use fairlock::__internal::{LockRegistry, at_exit};
 use fairlock::{Call, CancelHandle};
 use napi::bindgen_prelude::{FnArgs, Function, ToNapiValue, Unknown};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Status};
 use napi_derive::napi;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
+use std::convert::identity;
+use std::io::{self, Write};
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
 /// Assigned by `lib/queue.js` and never reused.
 pub(crate) type CallId = i64;
 
-/// The id under which log records are delivered.
+/// The id of the completion that announces log records.
 const LOG_ID: CallId = -1;
-/// Further records are dropped while the event loop is blocked.
+/// Further records are counted and dropped.
 const MAX_QUEUED_LOGS: usize = 1024;
+
+/// The queues of the environments that have not exited.
+static OPEN_QUEUES: Mutex<Vec<CompletionQueue>> = Mutex::new(Vec::new());
 
 /// A weak function: it keeps the event loop alive only while it is referenced.
 type Waker = ThreadsafeFunction<(), (), (), Status, false, true>;
@@ -52,9 +57,10 @@ struct Shared {
 struct State {
     /// The calls that JavaScript is waiting for. Other results are discarded.
     pending: HashMap<CallId, Option<CancelHandle>>,
-    /// At most one entry per call, and the log records.
+    /// At most one entry per call.
     completed: Vec<(CallId, Result<Value>)>,
-    queued_logs: usize,
+    logs: VecDeque<LogRecord>,
+    dropped_logs: u64,
     /// Set when the environment exits.
     closed: bool,
 }
@@ -76,6 +82,14 @@ impl CompletionQueue {
             }),
         };
         env.add_env_cleanup_hook(queue.clone(), |queue| queue.close())?;
+        // Cleanup hooks do not run after `process.exit()` or an uncaught exception.
+        extern "C" fn close_all() {
+            let queues = mem::take(&mut *lock(&OPEN_QUEUES));
+            queues.iter().for_each(CompletionQueue::close);
+        }
+        static REGISTERED: Once = Once::new();
+        REGISTERED.call_once(|| at_exit(close_all));
+        lock(&OPEN_QUEUES).push(queue.clone());
         Ok(queue)
     }
 
@@ -85,11 +99,7 @@ impl CompletionQueue {
     /// are written together. Returns whether the caller must call [`uncork`](Self::uncork).
     #[napi(catch_unwind)]
     pub fn drain<'a>(&self, env: &'a Env, on_complete: OnComplete<'a>) -> napi::Result<bool> {
-        let batch = {
-            let mut state = self.state();
-            state.queued_logs = 0;
-            mem::take(&mut state.completed)
-        };
+        let batch = mem::take(&mut self.state().completed);
         let corked = batch.len() > 1;
         if corked {
             fairlock::__internal::cork();
@@ -124,14 +134,15 @@ impl CompletionQueue {
         }
     }
 
-    /// Cancels pending calls and releases the environment's locks, blocking for at most 1 s.
+    /// Removes the oldest log record.
     #[napi(catch_unwind)]
-    pub fn release_all(&self) {
-        let pending = mem::take(&mut self.state().pending);
-        for handle in pending.into_values().flatten() {
-            handle.cancel();
-        }
-        self.shared.locks.release_all(|_| true);
+    pub fn next_log(&self) -> Option<LogRecord> {
+        let mut state = self.state();
+        state.logs.pop_front().or_else(|| {
+            let count = mem::take(&mut state.dropped_logs);
+            let message = format!("dropped {count} log records because the event loop is too slow");
+            (count > 0).then(|| LogRecord::warning("log_dropped", None, message))
+        })
     }
 
     /// Sets whether the queue keeps the event loop alive.
@@ -155,10 +166,22 @@ impl CompletionQueue {
         call: Call<T>,
         convert: impl FnOnce(T) -> V + Send + 'static,
     ) {
+        self.submit_guarded(id, call, identity, convert);
+    }
+
+    /// Like `submit`, but first passes the result to `guard`, even if it is never delivered.
+    pub(crate) fn submit_guarded<T: Send + 'static, G: Send + 'static, V: ToNapiValue>(
+        &self,
+        id: CallId,
+        call: Call<T>,
+        guard: fn(T) -> G,
+        convert: impl FnOnce(G) -> V + Send + 'static,
+    ) {
         let queue = self.clone();
         let defer = |value| -> Value { Box::new(|env| convert(value).into_unknown(env)) };
-        let handle =
-            call.submit_inline(move |result| queue.push(id, result.map(defer).map_err(Into::into)));
+        let handle = call.submit_inline(move |result| {
+            queue.push(id, result.map(guard).map(defer).map_err(Into::into))
+        });
         // The call may have completed already, but only this thread drains the queue.
         self.state().pending.insert(id, Some(handle));
     }
@@ -179,10 +202,14 @@ impl CompletionQueue {
 
     pub(crate) fn log(&self, record: LogRecord) {
         let mut state = self.state();
-        if state.queued_logs < MAX_QUEUED_LOGS {
-            state.queued_logs += 1;
+        if state.logs.len() == MAX_QUEUED_LOGS {
+            state.dropped_logs += 1;
+            return;
+        }
+        state.logs.push_back(record);
+        if state.logs.len() == 1 {
             drop(state);
-            self.push(LOG_ID, Ok(Box::new(|env| record.into_unknown(env))));
+            self.push(LOG_ID, Ok(Box::new(|env| ().into_unknown(env))));
         }
     }
 
@@ -201,12 +228,30 @@ impl CompletionQueue {
         }
     }
 
-    /// Runs when the environment is destroyed. A terminated worker emits no `exit` event.
+    /// Cancels pending calls and releases the environment's locks, blocking for at most 1 s.
+    ///
+    /// This runs once the environment can no longer run JavaScript. An `exit` listener would
+    /// release the locks before the application's later listeners have finished.
     fn close(&self) {
-        self.state().closed = true;
-        self.release_all();
-        let undelivered = mem::take(&mut self.state().completed);
+        lock(&OPEN_QUEUES).retain(|queue| !Arc::ptr_eq(&queue.shared, &self.shared));
+        let mut state = self.state();
+        state.closed = true;
+        let (pending, undelivered) = (
+            mem::take(&mut state.pending),
+            mem::take(&mut state.completed),
+        );
+        drop(state);
+        pending
+            .into_values()
+            .flatten()
+            .for_each(|call| call.cancel());
         drop(undelivered);
+        self.shared.locks.release_all(|_| true);
+        while let Some(record) = self.next_log() {
+            if record.level == "warn" && record.key.is_some() {
+                let _ = writeln!(io::stderr(), "FairlockWarning: {}", record.message);
+            }
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -1,6 +1,6 @@
 //! Plain result objects, documented under the same names in `index.d.ts`.
 
-use crate::convert::{OwnedKey, to_millis, to_owned_key};
+use crate::convert::{to_bytes, to_millis, to_text};
 use fairlock::LogLevel;
 use napi::bindgen_prelude::{BigInt, Uint8Array};
 use napi_derive::napi;
@@ -17,7 +17,8 @@ pub(crate) struct KeyState {
     pub mode: Option<&'static str>,
     pub limit: Option<u32>,
     pub holders: f64,
-    pub value: Option<OwnedKey>,
+    pub value: Option<String>,
+    pub value_bytes: Option<Uint8Array>,
 }
 
 #[napi(object, object_from_js = false, use_nullable = true)]
@@ -29,7 +30,8 @@ pub(crate) struct HeldLock {
     pub mode: &'static str,
     pub limit: Option<u32>,
     pub holders: f64,
-    pub value: Option<OwnedKey>,
+    pub value: Option<String>,
+    pub value_bytes: Option<Uint8Array>,
     pub waiters: f64,
     pub name: Option<String>,
     pub address: String,
@@ -43,7 +45,8 @@ pub(crate) struct Holders {
 
 #[napi(object, object_from_js = false, use_nullable = true)]
 pub(crate) struct Leader {
-    pub value: OwnedKey,
+    pub value: String,
+    pub value_bytes: Uint8Array,
     pub token: BigInt,
     pub name: Option<String>,
 }
@@ -88,15 +91,10 @@ pub(crate) struct Status {
 pub(crate) struct LogRecord {
     pub level: &'static str,
     pub event: &'static str,
-    pub key: Option<OwnedKey>,
+    pub key: Option<String>,
+    pub key_bytes: Option<Uint8Array>,
     pub server: Option<String>,
     pub message: String,
-}
-
-/// Decodes a key or name, replacing invalid UTF-8.
-fn lossy_string(bytes: Vec<u8>) -> String {
-    String::from_utf8(bytes)
-        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
 }
 
 impl From<fairlock::KeyState> for KeyState {
@@ -111,11 +109,12 @@ impl From<fairlock::KeyState> for KeyState {
                 mode: Some(lock.mode.as_str()),
                 limit: lock.mode.limit().map(u32::from),
                 holders: lock.holders as f64,
-                value: lock.value_bytes.as_deref().map(to_owned_key),
+                value: lock.value_bytes.as_ref().map(to_text),
+                value_bytes: lock.value_bytes.map(to_bytes),
                 waiters: lock.waiters as f64,
                 token: Some(BigInt::from(lock.token.get())),
                 remaining_ms: Some(to_millis(lock.remaining)),
-                name: lock.name.map(lossy_string),
+                name: lock.name.map(to_text),
                 address: Some(lock.address),
             },
             _ => Self::default(),
@@ -126,16 +125,17 @@ impl From<fairlock::KeyState> for KeyState {
 impl From<fairlock::HeldLock> for HeldLock {
     fn from(lock: fairlock::HeldLock) -> Self {
         Self {
-            key: lossy_string(lock.key_bytes.clone()),
-            key_bytes: Uint8Array::new(lock.key_bytes),
+            key: to_text(&lock.key_bytes),
+            key_bytes: to_bytes(lock.key_bytes),
             token: BigInt::from(lock.token.get()),
             remaining_ms: to_millis(lock.remaining),
             mode: lock.mode.as_str(),
             limit: lock.mode.limit().map(u32::from),
             holders: lock.holders as f64,
-            value: lock.value_bytes.as_deref().map(to_owned_key),
+            value: lock.value_bytes.as_ref().map(to_text),
+            value_bytes: lock.value_bytes.map(to_bytes),
             waiters: lock.waiters as f64,
-            name: lock.name.map(lossy_string),
+            name: lock.name.map(to_text),
             address: lock.address,
         }
     }
@@ -153,9 +153,10 @@ impl From<fairlock::Holders> for Holders {
 impl From<fairlock::Leader> for Leader {
     fn from(leader: fairlock::Leader) -> Self {
         Self {
-            value: to_owned_key(&leader.value_bytes),
+            value: to_text(&leader.value_bytes),
+            value_bytes: to_bytes(leader.value_bytes),
             token: leader.token.get().into(),
-            name: leader.name.map(lossy_string),
+            name: leader.name.map(to_text),
         }
     }
 }
@@ -164,7 +165,7 @@ impl From<fairlock::LockPage> for LockPage {
     fn from(page: fairlock::LockPage) -> Self {
         Self {
             locks: page.locks.into_iter().map(HeldLock::from).collect(),
-            next: page.next.map(Uint8Array::new),
+            next: page.next.map(to_bytes),
         }
     }
 }
@@ -175,7 +176,7 @@ impl From<fairlock::Waiter> for Waiter {
             position: waiter.position as f64,
             waited_ms: to_millis(waiter.waited),
             mode: waiter.mode.as_str(),
-            name: waiter.name.map(lossy_string),
+            name: waiter.name.map(to_text),
             address: waiter.address,
         }
     }
@@ -208,6 +209,19 @@ impl From<fairlock::Status> for Status {
     }
 }
 
+impl LogRecord {
+    pub(crate) fn warning(event: &'static str, key: Option<&[u8]>, message: String) -> Self {
+        Self {
+            level: "warn",
+            event,
+            key: key.map(to_text),
+            key_bytes: key.map(to_bytes),
+            server: None,
+            message,
+        }
+    }
+}
+
 impl From<&fairlock::LogRecord> for LogRecord {
     fn from(record: &fairlock::LogRecord) -> Self {
         Self {
@@ -217,7 +231,8 @@ impl From<&fairlock::LogRecord> for LogRecord {
                 LogLevel::Warn => "warn",
             },
             event: record.event,
-            key: record.key.as_deref().map(to_owned_key),
+            key: record.key.as_ref().map(to_text),
+            key_bytes: record.key.clone().map(to_bytes),
             server: record.server.clone(),
             message: record.message.clone(),
         }

@@ -46,9 +46,9 @@ function* invalidAcquires(client) {
     for (const [kind, keys] of Object.entries(badKeys)) {
       for (const key of keys) yield [kind, `${name} key`, () => method(key, {})]
     }
-    for (const leaseMs of [...invalidDurations, 0, 0.5, 366 * 86_400_000])
+    for (const leaseMs of [...invalidDurations, 0, 366 * 86_400_000])
       yield ['RangeError', `${name} leaseMs ${leaseMs}`, () => method('k', { leaseMs })]
-    for (const maxHoldMs of [...invalidDurations, 0, 0.5])
+    for (const maxHoldMs of [...invalidDurations, 0])
       yield [
         'RangeError',
         `${name} maxHoldMs ${maxHoldMs}`,
@@ -72,7 +72,7 @@ function* invalidAcquires(client) {
       `${name} maxHoldMs without keepAlive`,
       () => method('k', { leaseMs: 5_000, maxHoldMs: 1_000 }),
     ]
-    for (const minHoldMs of [...invalidDurations, 0.5])
+    for (const minHoldMs of invalidDurations)
       yield ['RangeError', `${name} minHoldMs ${minHoldMs}`, () => method('k', { minHoldMs })]
     for (const keepAlive of [1, 'yes', null])
       yield ['TypeError', `${name} keepAlive`, () => method('k', { keepAlive })]
@@ -96,13 +96,10 @@ function* invalidAcquires(client) {
     if (name === 'tryAcquire')
       yield ['TypeError', 'tryAcquire waitMs', () => method('k', { waitMs: 1 })]
     else {
-      for (const waitMs of [
-        ...invalidDurations.filter((ms) => ms !== Infinity),
-        0.5,
-        1e-9,
-        366 * 86_400_000,
-      ])
+      for (const waitMs of [...invalidDurations.filter((ms) => ms !== Infinity), 366 * 86_400_000])
         yield ['RangeError', `${name} waitMs ${waitMs}`, () => method('k', { waitMs })]
+      for (const deadline of [NaN, Date.now(), 1e300])
+        yield ['RangeError', `${name} deadline ${deadline}`, () => method('k', { deadline })]
       for (const value of nonNumbers)
         yield ['TypeError', `${name} waitMs ${String(value)}`, () => method('k', { waitMs: value })]
     }
@@ -121,7 +118,7 @@ function* invalidAdminCalls(client) {
       yield [kind, 'inspect', () => client.inspect(key)]
       yield [kind, 'waiters', () => client.waiters(key)]
       yield [kind, 'release', () => client.release(key, 1n)]
-      yield [kind, 'renew', () => client.renew(key, 1n)]
+      yield [kind, 'renew', () => client.renew(key, 1n, { leaseMs: 1 })]
       if (key !== undefined && key?.length !== 0)
         yield [kind, 'locks', () => client.locks({ prefix: key })]
     }
@@ -130,7 +127,7 @@ function* invalidAdminCalls(client) {
     for (const token of values) {
       yield [kind, 'release token', () => client.release('k', token)]
       yield [kind, 'attach token', () => client.attach('k', token)]
-      yield [kind, 'renew token', () => client.renew('k', token)]
+      yield [kind, 'renew token', () => client.renew('k', token, { leaseMs: 1 })]
     }
   }
   for (const leaseMs of [...invalidDurations, 0])
@@ -139,6 +136,9 @@ function* invalidAdminCalls(client) {
     yield ['RangeError', `waiters limit ${limit}`, () => client.waiters('k', { limit })]
     yield ['RangeError', `locks limit ${limit}`, () => client.locks({ limit })]
   }
+  yield ['TypeError', 'renew without a lease', () => client.renew('k', 1n)]
+  yield ['TypeError', 'acquireAll key', () => client.acquireAll('k')]
+  yield ['TypeError', 'acquireAll keys', () => client.acquireAll(['k', 1])]
   yield ['TypeError', 'waiters limit', () => client.waiters('k', { limit: '1' })]
   yield ['TypeError', 'locks option', () => client.locks({ prefixes: 'k' })]
   yield ['TypeError', 'locks options', () => client.locks('k')]
@@ -350,7 +350,8 @@ test('keys are compared as bytes', async (t) => {
   for (const key of unusualKeys) {
     const lock = await client.tryAcquire(key)
     assert.notEqual(lock, null, `${key} collides with another key`)
-    assert.deepEqual(lock.key, key)
+    assert.deepEqual([...lock.keyBytes], [...Buffer.from(key)])
+    assert.equal(lock.key, Buffer.from(key).toString())
     held.push(lock)
   }
   assert.equal(await client.tryAcquire(Buffer.from('\u00e4')), null)
@@ -361,7 +362,8 @@ test('keys are compared as bytes', async (t) => {
       lock.token,
     ]),
   )
-  for (const lock of held) assert.equal(seen.get(Buffer.from(lock.key).toString('hex')), lock.token)
+  for (const lock of held)
+    assert.equal(seen.get(Buffer.from(lock.keyBytes).toString('hex')), lock.token)
   for (const lock of held) assert.equal(await lock.release(), true)
 })
 
@@ -379,7 +381,7 @@ test('ignores undefined options and copies binary keys', async (t) => {
   })
   bytes.fill(0)
   const lock = await promise
-  assert.equal(Buffer.from(lock.key).toString(), text)
+  assert.equal(lock.key, text)
   assert.equal(lock.leaseMs, 30_000)
   assert.equal((await client.inspect(text)).token, lock.token)
   await lock.release()
@@ -400,6 +402,27 @@ test('string and binary keys match at any length', async (t) => {
       await lock.release()
     }
   }
+})
+
+test('errors name the replacement of a wrong argument', async (t) => {
+  const client = newClient(t, '127.0.0.1:1')
+  await assert.rejects(client.acquire('k', { blocking: false }), /use tryAcquire/)
+  await assert.rejects(client.acquire('k', { mode: 'shared' }), /use shared/)
+  await assert.rejects(client.acquire('k', { waitMs: -1 }), /use deadline$/)
+  await assert.rejects(client.acquire('k', { deadline: Date.now() }), /performance\.now/)
+  await assert.rejects(client.acquire(['a', 'b']), /use acquireAll/)
+})
+
+test('binary keys and values are reported as text and as bytes', async (t) => {
+  const client = newClient(t, await startServer())
+  const bytes = Uint8Array.of(0x61, 0xff)
+  const election = client.election(bytes)
+  await election.campaign(bytes)
+  const [held] = (await client.locks()).locks
+  for (const { value, valueBytes } of [held, await election.leader(), await client.inspect(bytes)])
+    assert.deepEqual([value, valueBytes], ['a\ufffd', bytes])
+  for (const { key, keyBytes } of [held, await rejection(client.acquire(bytes, { deadline: 0 }))])
+    assert.deepEqual([key, keyBytes], ['a\ufffd', bytes])
 })
 
 test('withLock explains swapped arguments', async (t) => {

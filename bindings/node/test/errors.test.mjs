@@ -21,7 +21,7 @@ function assertError(error, name, code, reason) {
   assert.equal(error.code, code)
   assert.ok(error instanceof fairlock[name], `instance of ${name}`)
   assert.ok(error instanceof FairlockError && error instanceof Error)
-  assert.equal(error.reason, reason)
+  assert.equal(name === 'Refused' ? error.serverCode : error.reason, reason)
   const retryable = ['WaitTimeout', 'ConnectionFailed', 'ReleaseUnconfirmed'].includes(name)
   assert.equal(error.isRetryable, retryable || reason === 'busy')
   assert.ok(error.message.length > 10, error.message)
@@ -43,7 +43,7 @@ test('WaitTimeout after waitMs', async (t) => {
 
 test('ConnectionFailed lists each address', async (t) => {
   const dead = [await unusedAddress(), await unusedAddress()]
-  const client = newClient(t, dead, { connectTimeoutMs: 300 })
+  const client = newClient(t, dead, { retryForMs: 0 })
   for (const call of [
     () => client.acquire('k'),
     () => client.tryAcquire('k'),
@@ -59,7 +59,7 @@ test('ConnectionFailed lists each address', async (t) => {
     assert.ok(performance.now() - start < 5_000)
   }
   assertError(
-    await rejection(fairlock.Client.connect({ servers: dead, connectTimeoutMs: 300 })),
+    await rejection(fairlock.Client.connect({ servers: dead, retryForMs: 0 })),
     'ConnectionFailed',
     'ERR_CONNECTION_FAILED',
   )

@@ -1,6 +1,7 @@
 // Acquiring, renewing, releasing and losing locks.
 
 import assert from 'node:assert/strict'
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import test from 'node:test'
@@ -42,6 +43,7 @@ test('acquire, inspect, release', async (t) => {
       limit: null,
       holders: 1,
       value: null,
+      valueBytes: null,
       waiters: 0,
       token: lock.token,
       remainingMs: 0,
@@ -65,6 +67,7 @@ test('acquire, inspect, release', async (t) => {
     limit: null,
     holders: 0,
     value: null,
+    valueBytes: null,
   })
 })
 
@@ -294,7 +297,7 @@ test('list, renew and release by token', async (t) => {
     assert.equal(await operator.renew(key, token, { leaseMs: 60_000 }), true)
   for (const { key, token } of seen) assert.equal(await operator.release(key, token), true)
   assert.equal(await operator.release(seen[0].key, seen[0].token), false)
-  assert.equal(await operator.renew(seen[0].key, seen[0].token), false)
+  assert.equal(await operator.renew(seen[0].key, seen[0].token, { leaseMs: 1 }), false)
   for (const lock of locks) assert.equal(await lock.release(), false)
 })
 
@@ -318,21 +321,52 @@ test('expiry is reported once, before the next grant', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const events = []
-  const lock = await client.acquire(key, { leaseMs: 200, onLost: (error) => events.push(error) })
+  const lock = await client.acquire(key, { leaseMs: 200, onLost: (why) => events.push(why) })
   const next = client.acquire(key)
   lock.lostSignal.addEventListener('abort', () => events.push('signal'))
   const second = await next
   assert.equal(lock.held, false)
   await eventually(() => lock.lostSignal.aborted)
-  assert.ok(events[0] instanceof LockLost)
-  assert.equal(events[0].reason, 'expired')
-  assert.equal(events[0], lock.lostSignal.reason)
+  assert.deepEqual([events[0], lock.lostSignal.reason.reason], ['expired', 'expired'])
+  assert.equal(lock.lostSignal.reason.key, key)
   assert.throws(() => lock.lostSignal.throwIfAborted(), LockLost)
   assert.deepEqual(events.slice(1), ['signal'])
   assert.equal(await lock.release(), false)
   assert.equal(await second.release(), true)
   await sleep(50)
   assert.equal(events.length, 2)
+})
+
+test('waitLost tells a loss from a release, and can be aborted', async (t) => {
+  const client = newClient(t, server)
+  for (const [expected, end] of [
+    ['released', (lock) => lock.release()],
+    ['released', (lock) => lock.detach()],
+    ['taken', (lock) => client.forceRelease(lock.key).then(() => rejection(lock.renew()))],
+    ['closed', () => client.close()],
+  ]) {
+    const lock = await client.acquire(newKey())
+    const waiting = lock.waitLost()
+    const signal = AbortSignal.timeout(1)
+    await assert.rejects(lock.waitLost({ signal }), { name: 'TimeoutError' })
+    assert.equal(lock.held, true)
+    await end(lock)
+    assert.deepEqual([await waiting, await lock.waitLost()], [expected, expected])
+  }
+})
+
+test('a loss is reported before its log record, in the context of the acquire', async (t) => {
+  const client = newClient(t, server)
+  const [key, storage, events] = [newKey(), new AsyncLocalStorage(), []]
+  const onLog = (record) => record.key === key && events.push(record.event)
+  subscribe('fairlock', onLog)
+  t.after(() => unsubscribe('fairlock', onLog))
+  const onLost = () => events.push(storage.getStore())
+  const lock = await storage.run('request', () => client.acquire(key, { onLost }))
+  const waiting = lock.waitLost().then((end) => events.push(end))
+  await Promise.all([client.forceRelease(key).then(() => rejection(lock.renew())), waiting])
+  await eventually(() => events.length === 3)
+  assert.deepEqual(events, ['request', 'taken', 'lock_lost'])
 })
 
 test('onLost runs after acquire resolves', async (t) => {
@@ -342,7 +376,7 @@ test('onLost runs after acquire resolves', async (t) => {
   const acquire = async () =>
     await client.acquire(newKey(), {
       leaseMs: 20,
-      onLost: ({ reason }) => events.push([reason, lock.held]),
+      onLost: (reason) => events.push([reason, lock.held]),
     })
   const granted = acquire()
   // Block the event loop until the lease has expired.
@@ -457,14 +491,14 @@ test('GC keeps a lock and its listeners, and warns', async (t) => {
   subscribe('fairlock', onLog)
   t.after(() => unsubscribe('fairlock', onLog))
   let lost
-  const options = { leaseMs: 3_000, keepAlive: true, onLost: (error) => (lost = error) }
+  const options = { leaseMs: 3_000, keepAlive: true, onLost: (reason) => (lost = reason) }
   await new Client(server.address).acquire(key, options).then(() => {})
   await eventually(() => (collectGarbage(), events.length > 0))
 
   // Only a renewal can detect the forced release.
   assert.equal(await newClient(t, server).forceRelease(key), true)
-  await eventually(() => lost)
-  assert.deepEqual([lost.reason, lost.key], ['taken', key])
+  await eventually(() => events.length > 1)
+  assert.equal(lost, 'taken')
   assert.deepEqual(events, ['lock_discarded', 'lock_lost'])
 })
 

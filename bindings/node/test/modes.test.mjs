@@ -6,7 +6,7 @@ import { Fence } from '../index.mjs'
 import { eventually, newClient, newKey, startServer, waiterCount } from './helpers.mjs'
 
 const server = await startServer()
-const shared = { mode: 'shared' }
+const shared = { shared: true }
 
 test('readers share a key but do not overtake a writer', async (t) => {
   const client = newClient(t, server)
@@ -34,11 +34,13 @@ test('a semaphore enforces one limit', async (t) => {
   const key = newKey()
   const permits = await Promise.all([1, 2, 3].map(() => client.tryAcquire(key, { limit: 2 })))
   assert.deepEqual(permits.map(Boolean), [true, true, false])
-  await assert.rejects(client.acquire(key, { limit: 3 }), { name: 'Refused', reason: 'conflict' })
-  for (const options of [{ limit: 0 }, { limit: 1.5 }, { limit: 2, ...shared }, { mode: 'read' }]) {
+  await assert.rejects(client.acquire(key, { limit: 3 }), {
+    name: 'Refused',
+    serverCode: 'conflict',
+  })
+  for (const options of [{ limit: 0 }, { limit: 1.5 }, { limit: 2, ...shared }]) {
     await assert.rejects(client.acquire(key, options), RangeError)
   }
-  await assert.rejects(client.tryAcquire(key, { limit: 2, mode: 'exclusive' }), RangeError)
   const { mode, limit, holders } = await client.inspect(key)
   assert.deepEqual([mode, limit, holders], ['permit', 2, 2])
   assert.equal(await client.forceRelease(key), true)
@@ -53,13 +55,13 @@ test('a lock set is released as a whole', async (t) => {
     assert.throws(() => set.tokenFor('c'), RangeError)
     await client.forceRelease('b')
   }
-  await assert.rejects(client.withLock(['b', 'a', Buffer.from('b')], body), {
+  await assert.rejects(client.withLockAll(['b', 'a', Buffer.from('b')], body), {
     name: 'LockLost',
     key: 'b',
   })
-  await client.withLock('b', async () => assert.equal(await client.tryAcquire(['a', 'b']), null))
+  await client.withLock('b', async () => assert.equal(await client.tryAcquireAll(['a', 'b']), null))
   assert.equal(await client.locked('a'), false)
-  await assert.rejects(client.acquire([]), /1 to 1024 keys, got 0/)
+  await assert.rejects(client.acquireAll([]), /1 to 1024 keys, got 0/)
 })
 
 test('an observer follows the leader', async (t) => {
@@ -83,10 +85,10 @@ test('an observer follows the leader', async (t) => {
   await assert.rejects(election.campaign('x'.repeat(513)), /at most 512 bytes long, got 513/)
 })
 
-test('a campaign can be non-blocking', async (t) => {
+test('a campaign with a past deadline tries once', async (t) => {
   const election = newClient(t, server).election(newKey())
-  const term = await election.campaign('first', { blocking: false })
-  await assert.rejects(election.campaign('second', { blocking: false }), { name: 'WaitTimeout' })
-  await assert.rejects(election.campaign('second', { blocking: false, waitMs: 5 }), RangeError)
+  const term = await election.campaign('first', { deadline: 0 })
+  await assert.rejects(election.campaign('second', { deadline: 0 }), { name: 'WaitTimeout' })
+  await assert.rejects(election.campaign('second', { deadline: 0, waitMs: 5 }), RangeError)
   await term.resign()
 })

@@ -62,6 +62,40 @@ test('process.exit releases all but detached locks', async (t) => {
   assert.deepEqual([await client.locked(held), await client.locked(detached)], [false, true])
 })
 
+test('locks are released after all exit listeners', async (t) => {
+  const client = newClient(t, server)
+  for (const ending of ['', 'process.exit()', 'throw new Error()']) {
+    const key = newKey()
+    const { output } = await runScript(`${prelude} const lock = await client.acquire('${key}')
+      process.on('exit', () => console.log(lock.held))
+      ${ending}`)
+    assert.deepEqual([output, await client.locked(key)], ['true\n', false], ending)
+  }
+})
+
+test('waitLost prevents exit', async () => {
+  await assertCleanExit(
+    `${prelude} const lock = await client.acquire('${newKey()}')
+    setTimeout(() => lock.release(), 100).unref()
+    console.log(await lock.waitLost())`,
+    { output: 'released\n' },
+  )
+})
+
+test('log subscribers do not inherit the context of the first client', async () => {
+  await assertCleanExit(
+    `import { AsyncLocalStorage } from 'node:async_hooks'
+    import { subscribe } from 'node:diagnostics_channel'
+    import { Client } from '../index.mjs'
+    const storage = new AsyncLocalStorage()
+    storage.run('request', () => new Client('${server.address}'))
+    const timer = setTimeout(() => {}, 20_000)
+    const store = new Promise((resolve) => subscribe('fairlock', () => resolve(storage.getStore())))
+    console.log(await store.finally(() => clearTimeout(timer)))`,
+    { output: 'undefined\n' },
+  )
+})
+
 test('a loss that is found at exit causes a warning', async () => {
   const { errors } =
     await runScript(`${prelude} globalThis.lock = await client.acquire('${newKey()}')

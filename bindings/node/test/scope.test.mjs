@@ -31,6 +31,28 @@ test('a scope reports a loss unless the body threw or released', async (t) => {
   await assert.rejects(lock[Symbol.asyncDispose](), { name: 'LockLost' })
 })
 
+test('a scope does not start with a lost lock', async (t) => {
+  const client = newClient(t, server)
+  await client.status()
+  const scope = client.withLock(newKey(), { leaseMs: 100 }, () => assert.fail('the body ran'))
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_000)
+  await assert.rejects(scope, { name: 'LockLost', reason: 'expired' })
+})
+
+test('an aborted attach does not release the lock', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const token = (await client.acquire(key)).detach()
+  const abort = new AbortController()
+  const attaching = client.attach(key, token, { signal: abort.signal })
+  // The result arrives, but cannot be delivered.
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200)
+  abort.abort()
+  await assert.rejects(attaching, { name: 'AbortError' })
+  await client.status()
+  assert.equal(await client.locked(key), true)
+})
+
 test('a scope rejects generators', async (t) => {
   const client = newClient(t, server)
   for (const body of [function* () {}, async function* () {}, function* () {}.bind(null)]) {
@@ -46,13 +68,16 @@ test('a scope renews by default', async (t) => {
   await assert.rejects(run({ keepAlive: false }), /maxHoldMs requires keepAlive/)
 })
 
-test('blocking: false fails during a minimum hold', async (t) => {
+test('a limited wait fails during a minimum hold', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const run = (options) => client.withLock(key, options, () => {})
   await run({ minHoldMs: 60_000, waitMs: Infinity })
-  await assert.rejects(run({ blocking: false }), { name: 'WaitTimeout', key })
-  await assert.rejects(run({ blocking: false, waitMs: 5 }), RangeError)
+  const deadline = performance.now() + 50
+  for (const options of [{ deadline: 0 }, { waitMs: 1e-9 }, { waitMs: 0.5 }, { deadline }])
+    await assert.rejects(run(options), { name: 'WaitTimeout', key })
+  assert.ok(performance.now() >= deadline)
+  await assert.rejects(run({ deadline: 0, waitMs: 5 }), RangeError)
 })
 
 test('a lock can be passed as JSON', async (t) => {

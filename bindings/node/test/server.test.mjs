@@ -17,12 +17,12 @@ test('starts on a free port, serves, stops', async () => {
     maxOutputBuffer: '1MiB',
   })
   assert.match(server.address, /^127\.0\.0\.1:\d+$/)
-  const client = new Client({ servers: server.address, connectTimeoutMs: 200 })
+  const client = new Client({ servers: server.address, retryForMs: 0 })
   assert.equal(await client.withLock(newKey(), () => 5), 5)
   await client.close()
   await Promise.all([server.stop(), server.stop()])
   await server.stop()
-  const late = new Client({ servers: server.address, connectTimeoutMs: 200 })
+  const late = new Client({ servers: server.address, retryForMs: 0 })
   await assert.rejects(late.status(), { code: 'ERR_CONNECTION_FAILED' })
   await late.close()
 })
@@ -30,7 +30,7 @@ test('starts on a free port, serves, stops', async () => {
 test('Symbol.asyncDispose stops the server', async () => {
   const server = await Server.start({ listen: '127.0.0.1:0' })
   await server[Symbol.asyncDispose]()
-  await assert.rejects(Client.connect({ servers: server.address, connectTimeoutMs: 200 }), {
+  await assert.rejects(Client.connect({ servers: server.address, retryForMs: 0 }), {
     code: 'ERR_CONNECTION_FAILED',
   })
 })

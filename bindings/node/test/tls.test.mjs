@@ -52,9 +52,7 @@ test('mutual TLS', async (t) => {
     keyFile: file('client.key'),
   })
   await (await known.acquire('k')).release()
-  const error = await rejection(
-    Client.connect({ servers: server.address, caFile, connectTimeoutMs: 1000 }),
-  )
+  const error = await rejection(Client.connect({ servers: server.address, caFile, retryForMs: 0 }))
   assert.equal(error.code, 'ERR_CONNECTION_FAILED')
   assert.match(error.message, /requires a client certificate; set certFile and keyFile/)
 })
@@ -62,14 +60,10 @@ test('mutual TLS', async (t) => {
 test('handshake failures are explained', async (t) => {
   const caFile = file('ca.pem')
   const untrusted = await startServer(t, identity('stranger'))
-  let error = await rejection(
-    Client.connect({ servers: untrusted.address, caFile, connectTimeoutMs: 1000 }),
-  )
+  let error = await rejection(Client.connect({ servers: untrusted.address, caFile, retryForMs: 0 }))
   assert.match(error.message, /not signed by a trusted CA/)
   const plain = await startServer(t, {})
-  error = await rejection(
-    Client.connect({ servers: plain.address, caFile, connectTimeoutMs: 1000 }),
-  )
+  error = await rejection(Client.connect({ servers: plain.address, caFile, retryForMs: 0 }))
   assert.match(error.message, /does not use TLS/)
   error = await rejection(Client.connect({ servers: untrusted.address, tls: false }))
   assert.equal(error.code, 'ERR_REFUSED')

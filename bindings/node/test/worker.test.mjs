@@ -50,6 +50,17 @@ test('workers exclude each other', async (t) => {
   assert.equal(counter[0], 250)
 })
 
+test('a worker releases its locks after all exit listeners', async (t) => {
+  const client = newClient(t, server)
+  for (const ending of ['', 'process.exit()']) {
+    const [key, held] = [newKey(), new Int32Array(new SharedArrayBuffer(4))]
+    const code = `const lock = await client.acquire(workerData.key)
+      process.on('exit', () => (workerData.held[0] = lock.held)); ${ending}`
+    await once(startWorker(code, { key, held }), 'exit')
+    assert.deepEqual([held[0], await client.locked(key)], [1, false], ending)
+  }
+})
+
 test('worker exit releases its locks', async (t) => {
   const client = newClient(t, server)
   const key = newKey()

@@ -26,7 +26,9 @@ pub fn cork() {
 /// Writes the requests that were buffered since [`cork`].
 pub fn uncork() {
     CORKED_UNTIL.set(0);
-    for shared in CLIENTS.take().iter().filter_map(Weak::upgrade) {
+    // In an `atexit` handler the list is gone, and the driver writes once the cork expires.
+    let clients = CLIENTS.try_with(RefCell::take).unwrap_or_default();
+    for shared in clients.iter().filter_map(Weak::upgrade) {
         shared.with(State::flush);
     }
 }

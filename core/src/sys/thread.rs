@@ -58,7 +58,7 @@ fn swap_cancel_state(state: c_int) -> c_int {
 }
 
 /// Runs `handler` when the process exits normally.
-pub(crate) fn at_exit(handler: extern "C" fn()) {
+pub fn at_exit(handler: extern "C" fn()) {
     unsafe extern "C" {
         fn atexit(handler: extern "C" fn()) -> c_int;
     }

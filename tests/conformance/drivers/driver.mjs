@@ -46,11 +46,11 @@ function encode (key) {
   return Buffer.from(escaped).toString()
 }
 
-const formatLeader = (leader) => leader ? `leader ${leader.token} ${encode(leader.value)}` : 'leader none'
+const formatLeader = (leader) => leader ? `leader ${leader.token} ${encode(leader.valueBytes)}` : 'leader none'
 
 function formatError (error) {
   if (error instanceof ScopeError) return 'error scope'
-  if (error instanceof Refused) return `error refused ${error.reason}`
+  if (error instanceof Refused) return `error refused ${error.serverCode}`
   if (error instanceof LockLost) return `error lock_lost ${error.reason}`
   if (error instanceof WaitTimeout) return 'error wait_timeout'
   if (error instanceof ConnectionFailed) return 'error connection_failed'
@@ -90,7 +90,7 @@ class Context {
   granted (op, lock) {
     if (lock === null) return 'none'
     this.locks.set(op, lock)
-    return `granted ${encode(lock.key)} ${lock.token}`
+    return `granted ${encode(lock.keyBytes)} ${lock.token}`
   }
 
   take (op) {
@@ -126,11 +126,11 @@ class Context {
       leaseMs: options.lease && Number(options.lease),
       ...(options.wait && { waitMs: Number(options.wait) }),
       ...(flags.includes('keep_alive') && { keepAlive: true }),
-      ...(flags.includes('shared') && { mode: 'shared' }),
+      ...(flags.includes('shared') && { shared: true }),
       ...(options.limit && { limit: Number(options.limit) }),
       ...(options.min_hold && { minHoldMs: Number(options.min_hold) }),
       maxHoldMs: options.max_hold && Number(options.max_hold),
-      onLost: (lost) => this.report(op, `lost ${lost.reason}`),
+      onLost: (reason) => this.report(op, `lost ${reason}`),
       signal,
     }
   }
@@ -146,7 +146,7 @@ class Context {
       case 'try':
         return this.granted(op, await this.client.tryAcquire(key(first), lockOptions))
       case 'acquire_all':
-        return this.granted(op, await this.client.acquire(first.split(',').map(key), lockOptions))
+        return this.granted(op, await this.client.acquireAll(first.split(',').map(key), lockOptions))
       case 'attach':
         return this.granted(op, await this.client.attach(key(first), second, lockOptions))
       case 'campaign':
@@ -190,7 +190,7 @@ class Context {
         await this.scope(this.take(first), () => { throw new ScopeError('scope') })
         return 'unreachable'
       case 'fence':
-        this.fence.check(key(first), BigInt(second), { mode: lockOptions.mode })
+        this.fence.check(key(first), BigInt(second), { shared: lockOptions.shared })
         return 'passed'
       case 'close':
         await this.client.close()
