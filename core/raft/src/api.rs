@@ -153,7 +153,7 @@ pub struct Status {
     pub has_quorum: bool,
     /// Whether this node has a quorum and has applied all but the latest commits.
     pub synced: bool,
-    /// Why this node is unfit to lead, if it is.
+    /// Why this node is unfit to lead, unless it merely has no quorum.
     pub fault: Option<&'static str>,
     /// Whether this node is known not to be a member. False while it recovers its log.
     pub needs_membership: bool,

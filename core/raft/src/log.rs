@@ -8,7 +8,9 @@ use openraft::{LogIdOptionExt, LogState, RaftLogReader};
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 const MAX_PENDING_JOBS: usize = 256;
 /// A replication message has several entries only if they fit in this size.
@@ -27,14 +29,26 @@ struct Job {
 pub(crate) struct Log {
     contents: Arc<Mutex<LogContents>>,
     jobs: mpsc::Sender<Job>,
+    /// When the running write began.
+    writing_since: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Log {
     pub(crate) fn new(writer: LogWriter, contents: LogContents) -> Self {
         let (jobs, receiver) = mpsc::channel(MAX_PENDING_JOBS);
-        tokio::spawn(write_jobs(writer, receiver));
+        let writing_since = Arc::<Mutex<_>>::default();
+        tokio::spawn(write_jobs(writer, receiver, writing_since.clone()));
         let contents = Arc::new(Mutex::new(contents));
-        Self { contents, jobs }
+        Self {
+            contents,
+            jobs,
+            writing_since,
+        }
+    }
+
+    /// Returns how long the running write has taken so far, or zero if there is none.
+    pub(crate) fn write_age(&self) -> Duration {
+        lock(&self.writing_since).map_or(Duration::ZERO, |time| time.elapsed())
     }
 
     async fn submit(&self, mut writes: Vec<Write>, done: Callback) -> io::Result<()> {
@@ -90,18 +104,24 @@ impl Log {
     }
 }
 
-async fn write_jobs(mut writer: LogWriter, mut receiver: mpsc::Receiver<Job>) {
+async fn write_jobs(
+    mut writer: LogWriter,
+    mut receiver: mpsc::Receiver<Job>,
+    writing_since: Arc<Mutex<Option<Instant>>>,
+) {
     let mut jobs = Vec::new();
     while receiver.recv_many(&mut jobs, MAX_PENDING_JOBS).await > 0 {
         // A replacement includes all earlier writes.
         let replacement = jobs.iter().rposition(|job| job.replace);
         let needed = jobs[replacement.unwrap_or(0)..].iter_mut();
         let writes: Vec<_> = needed.flat_map(|job| job.writes.drain(..)).collect();
+        *lock(&writing_since) = Some(Instant::now());
         let task = tokio::task::spawn_blocking(move || match replacement {
             Some(_) => writer.replace(&writes).map(|()| writer),
             None => writer.append(&writes).map(|()| writer),
         });
         let result = task.await.unwrap_or_else(|panic| Err(panic.into()));
+        *lock(&writing_since) = None;
         for job in jobs.drain(..) {
             (job.done)(match &result {
                 Ok(_) => Ok(()),

@@ -257,13 +257,18 @@ impl RaftNode {
                 progress: progress(id),
             }
         });
+        let fault = if !recent(self.log.write_age()) {
+            Some("a write to the Raft log has stalled")
+        } else {
+            (has_quorum && !connected).then_some("cannot connect to a majority of the voters")
+        };
         Status {
             term: metrics.current_term,
             commit_index: metrics.last_applied.map_or(0, |id| id.index),
             snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
             has_quorum,
             synced: has_quorum && metrics.last_applied >= sync_point,
-            fault: (!connected).then_some("cannot connect to a majority of the voters"),
+            fault,
             needs_membership,
             members: members.collect(),
             leader: contact.map(|contact| contact.advertise),

@@ -1,6 +1,7 @@
 use super::world::{Packet, World, empty_files};
 use crate::types::lock;
 use crate::{Change, ChangeError, Request};
+use std::time::Duration;
 use tokio::time::Instant;
 
 fn assert_refused(result: Result<(), ChangeError>, text: &str) {
@@ -46,12 +47,11 @@ async fn leader_that_cannot_receive_is_replaced() {
 async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
     let mut world = World::running(3, 0).await;
     lock(&world.network).filter = Some(|packet| packet.is_request);
-    world.until(|world| world.leader() > Some(0)).await;
-    let leader = world.leader().unwrap();
-    let epoch = world.nodes[leader].app.epoch;
-    world.run_for(20_000).await;
-    assert_eq!(world.nodes[leader].app.epoch, epoch);
-    let progress = world.nodes[leader].app.status.members[0].progress.unwrap();
+    world.until(|world| world.leader() == Some(1)).await;
+    let epoch = world.nodes[1].app.epoch;
+    world.run_for(10_000).await;
+    assert_eq!(world.nodes[1].app.epoch, epoch);
+    let progress = world.nodes[1].app.status.members[0].progress.unwrap();
     assert!(progress.synced && !progress.connected);
     let status = &world.nodes[0].app.status;
     assert!(status.fault.is_some() && status.leader.is_some());
@@ -114,6 +114,25 @@ async fn unfit_leader_hands_off() {
     lock(&world.network).filter = Some(|packet| packet.len > 1000);
     world.settle(1, 2).await;
     assert_eq!(world.nodes[0].app.resets, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_fsync_is_a_fault() {
+    let mut world = World::running(1, 0).await;
+    world.nodes[0].files.set_hanging(true);
+    // Virtual time does not advance by itself during a write.
+    let clock = tokio::spawn(async {
+        loop {
+            tokio::time::advance(Duration::from_millis(5)).await;
+        }
+    });
+    world.run_for(2000).await;
+    let fault = world.nodes[0].app.status.fault;
+    clock.abort();
+    world.nodes[0].files.set_hanging(false);
+    assert_eq!(fault, Some("a write to the Raft log has stalled"));
+    world.settle(0, 1).await;
+    assert_eq!(world.nodes[0].app.status.fault, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,6 +42,7 @@ struct State {
     /// The number of operations after which all others fail.
     remaining: Option<usize>,
     failing_file: Option<&'static str>,
+    hanging: bool,
 }
 
 #[derive(Clone, Default)]
@@ -70,6 +71,11 @@ impl MemoryDisk {
     /// Makes the fsyncs of a file and its replacements fail.
     pub(super) fn fail_fsync(&self, name: &'static str) {
         lock(&self.0).failing_file = Some(name);
+    }
+
+    /// Makes fsyncs block, or lets them continue.
+    pub(super) fn set_hanging(&self, hanging: bool) {
+        lock(&self.0).hanging = hanging;
     }
 
     /// Makes all writes fail after this many more operations, as if the process had been killed.
@@ -159,6 +165,9 @@ impl File for MemoryFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        while lock(&self.0.0).hanging {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
         self.0.execute(|state| {
             let inode = &mut state.inodes[self.1];
             if (state.failing_file).is_some_and(|name| inode.name.starts_with(name)) {

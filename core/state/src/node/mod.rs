@@ -432,16 +432,15 @@ impl Node {
         };
         let synced = nodes.iter().any(|node| node.is_self && node.synced);
         let raft = cluster.raft().map(Raft::status);
+        let raft_problem =
+            raft.and_then(|raft| raft.fault.or((!raft.has_quorum).then_some(raft::NO_QUORUM)));
         let not_ready = match self.role() {
             _ if self.lifecycle == Lifecycle::Failed => Some("stopping after a fatal error"),
-            Role::Starting | Role::Standby if raft.is_some_and(|raft| !raft.has_quorum) => {
-                Some(raft::NO_QUORUM)
-            }
+            Role::Starting | Role::Standby if raft_problem.is_some() => raft_problem,
             Role::Starting => Some("starting, no active node found yet"),
             Role::Active if journal.rejects_grants() => Some(JOURNAL_FAILING),
             Role::Active => cluster.is_handing_off().then_some("handoff in progress"),
-            Role::Standby => (raft.and_then(|raft| raft.fault))
-                .or((!synced).then_some("standby is not synced yet")),
+            Role::Standby => (!synced).then_some("standby is not synced yet"),
             _ => Some("shutting down"),
         };
         let mut counters = self.counters.clone();

@@ -68,7 +68,8 @@ pub struct RaftStatus {
     pub has_quorum: bool,
     /// Whether this node has a quorum and has applied all but the latest commits.
     pub synced: bool,
-    /// Why this node is unfit to lead, if it is. A leader with a lasting fault gives up its role.
+    /// Why this node is unfit to lead, unless it merely has no quorum. A leader with a lasting
+    /// fault gives up its role.
     pub fault: Option<&'static str>,
     /// Whether this node is known not to be a member. False while it recovers its log.
     pub needs_membership: bool,

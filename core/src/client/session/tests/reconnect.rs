@@ -198,6 +198,21 @@ fn keep_alive_leaves_minority() {
 }
 
 #[test]
+fn keep_alive_behind_load_balancer_leaves_minority() {
+    let mut cluster = Cluster {
+        active: 1,
+        blocked: (0..5).collect(),
+        fail_fast: true,
+        ..Cluster::default()
+    };
+    let mut h = cluster.client(&["lb:1"]);
+    h.hold("k", 3000, true);
+    (cluster.active, cluster.minority) = (4, vec![1, 2]);
+    cluster.run(&mut h, 20 * SECOND);
+    assert_eq!(h.lost, []);
+}
+
+#[test]
 fn waiter_survives_quick_failovers() {
     for crash in [true, false] {
         let mut h = Cluster::default().client(&NODES[..2]);
