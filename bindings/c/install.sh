@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds and installs the header, the shared and static libraries, and the pkg-config and CMake
-# files. On Windows, run it in Git Bash with the MSVC toolchain.
+# Builds and installs the header, the shared and static libraries, and the pkg-config, CMake and
+# valgrind files. On Windows, run it in Git Bash with the MSVC toolchain.
 #
 # PREFIX            installation prefix (default: /usr/local)
 # LIBDIR            library directory (default: $PREFIX/lib)
@@ -56,6 +56,8 @@ Windows | MINGW* | MSYS*)
     install -m 755 "$build_dir/libfairlock_c.so" "$lib/libfairlock.so.$version"
     ln -sf "libfairlock.so.$version" "$lib/$shared"
     ln -sf "$shared" "$lib/libfairlock.so"
+    install -d "$destdir$prefix/share/fairlock"
+    install -m 644 "$here/fairlock.supp" "$destdir$prefix/share/fairlock/fairlock.supp"
     ;;
 esac
 

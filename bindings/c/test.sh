@@ -82,9 +82,8 @@ memcheck() {
     local options=(--leak-check=full --show-leak-kinds=all --errors-for-leak-kinds=all)
     case $1 in
     # A forked child leaks inherited state by design.
-    */fork.c) options=(--leak-check=no) ;;
-    # Valgrind misreports the authentication tags that ring computes in assembly as undefined.
-    */tls.c) options+=(--undef-value-errors=no) ;;
+    */fork.c | */cancel.c) options=(--leak-check=no) ;;
+    */tls.c) options+=("--suppressions=$prefix/share/fairlock/fairlock.supp") ;;
     esac
     compile "$1"
     timeout 600 valgrind --quiet --error-exitcode=9 --fair-sched=yes \
@@ -139,7 +138,7 @@ job() { # NAME COMMAND...
 for name in installed_files staged_install exported_symbols static_link readme bench; do
     job "$name" "$name"
 done
-for source in {locks,errors,callbacks,threads,fork,exit,tls,cluster}.c raii.cpp; do
+for source in {locks,errors,callbacks,cancel,threads,fork,exit,tls,cluster}.c raii.cpp; do
     job "${source%.*}" native "tests/programs/$source"
     job "${source%.*}-valgrind" memcheck "tests/programs/$source"
 done

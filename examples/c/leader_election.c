@@ -5,14 +5,11 @@
  * A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
  */
 
-#define _POSIX_C_SOURCE 200809L
-
 #include <fairlock.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 static void check(fairlock_status status)
 {
@@ -35,10 +32,12 @@ static fairlock_lock *campaign(fairlock_client *client, const char *name)
 
 static void lead(const char *name, fairlock_lock *lock, int steps)
 {
-    const struct timespec step = {0, 50 * 1000000L};
     printf("%s is the leader\n", name);
-    for (int i = 0; i < steps && fairlock_lock_held(lock); i++)
-        nanosleep(&step, NULL); /* One step of the leader's work. */
+    for (int i = 0; i < steps; i++) {
+        /* Do one step of the leader's work here. Then pause, unless the leadership has ended. */
+        if (fairlock_lock_wait_lost(lock, 50, NULL) != FAIRLOCK_WAIT_TIMEOUT)
+            break;
+    }
     printf("%s %s\n", name, fairlock_lock_held(lock) ? "steps down" : "lost the lock");
     fairlock_resign(lock); /* Frees the handle even if the lock was lost. */
 }

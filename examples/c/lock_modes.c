@@ -35,21 +35,19 @@ int main(void)
     check(fairlock_client_open(NULL, NULL, &client));
 
     fairlock_options reader = FAIRLOCK_OPTIONS_INIT;
-    reader.mode = FAIRLOCK_SHARED;
+    reader.shared = 1;
     printf("two readers, writer admitted: %s\n", admits_third(client, "document", &reader, NULL));
 
     fairlock_options permit = FAIRLOCK_OPTIONS_INIT;
-    permit.mode = FAIRLOCK_PERMIT;
     permit.limit = 2;
     printf("two permits, third admitted: %s\n", admits_third(client, "gpu", &permit, &permit));
 
-    const fairlock_key keys[] = {{"account:3", FAIRLOCK_NUL_TERMINATED},
-                                 {"account:7", FAIRLOCK_NUL_TERMINATED}};
+    const char *const keys[] = {"account:3", "account:7"};
     fairlock_lock *set;
-    check(fairlock_acquire_all(client, keys, 2, NULL, &set));
+    check(fairlock_acquire_all(client, keys, NULL, 2, NULL, &set));
     for (int i = 0; i < 2; i++) {
-        uint64_t token = fairlock_lock_token_for(set, keys[i].data, keys[i].length);
-        printf("locked %s with token %" PRIu64 "\n", (const char *)keys[i].data, token);
+        uint64_t token = fairlock_lock_token_for(set, keys[i], FAIRLOCK_NUL_TERMINATED);
+        printf("locked %s with token %" PRIu64 "\n", keys[i], token);
     }
     check(fairlock_release(set));
     fairlock_client_close(client);

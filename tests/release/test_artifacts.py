@@ -206,6 +206,39 @@ class TestC:
         run("cc", SMOKE / "client.c", "-o", "client", *flags)
         smoke(prefix / "bin/fairlock", "c", "./client")
 
+    @staticmethod
+    def compile(prefix, source):
+        flags = run("pkg-config", "--cflags", "--libs", "fairlock").split()
+        run("cc", source, "-o", "program", "-pthread", *flags, f"-Wl,-rpath,{prefix}/lib")
+
+    @linux
+    def test_pthread_cancel(self, prefix):
+        # Cancellation unwinds the stack, so this depends on how the library is linked.
+        self.compile(prefix, ROOT / "bindings/c/tests/programs/cancel.c")
+        assert run("./program", "pthread_cancel_is_postponed").startswith("ok ")
+
+    @linux
+    @pytest.mark.parametrize("tls", [False, True])
+    def test_valgrind(self, prefix, tls, monkeypatch):
+        # Optimized code can branch on values that it then discards, so a debug build is no proof.
+        self.compile(prefix, SMOKE / "client.c")
+        serve = [prefix / "bin/fairlock", "serve", "--ephemeral", "--listen=127.0.0.1:0"]
+        valgrind = ["valgrind", "--quiet", "--error-exitcode=9", "--leak-check=full"]
+        if tls:
+            request = "req -x509 -newkey ed25519 -nodes -keyout key.pem -out cert.pem -subj /CN=test"
+            extensions = ["subjectAltName=IP:127.0.0.1", "basicConstraints=CA:FALSE"]
+            run("openssl", *request.split(), *(f"-addext={text}" for text in extensions))
+            serve += ["--tls-cert=cert.pem", "--tls-key=key.pem"]
+            valgrind.append(f"--suppressions={prefix}/share/fairlock/fairlock.supp")
+        with subprocess.Popen(serve, stdout=subprocess.PIPE, text=True) as server:
+            try:
+                monkeypatch.setenv("FAIRLOCK_SERVERS", server.stdout.readline().split()[2])
+                if tls:
+                    monkeypatch.setenv("FAIRLOCK_CA_FILE", "cert.pem")
+                assert run(*valgrind, "./program") == "ok\n"
+            finally:
+                server.terminate()
+
     @pytest.mark.parametrize("target", ["fairlock::fairlock", "fairlock::static"])
     def test_cmake(self, prefix, target, tmp_path):
         Path("CMakeLists.txt").write_text(f"""

@@ -35,34 +35,46 @@
  *
  * Request errors
  *   Functions that contact a server block, and can fail with FAIRLOCK_INVALID_ARGUMENT,
- *   FAIRLOCK_CONNECTION_FAILED, FAIRLOCK_REFUSED, FAIRLOCK_CLOSED and, in a callback,
- *   FAIRLOCK_WOULD_DEADLOCK.
+ *   FAIRLOCK_CONNECTION_FAILED, FAIRLOCK_REFUSED, FAIRLOCK_CLOSED and FAIRLOCK_CANCELLED.
+ *
+ * Cancellation
+ *   A thread selects a token with fairlock_use_cancel_token(). When any thread passes that token to
+ *   fairlock_cancel(), the calls that were started with it, blocking or asynchronous, fail with
+ *   FAIRLOCK_CANCELLED. Later ones fail without starting. This applies to every call that waits for
+ *   a server or a lock, but not to closing a client or to starting and stopping a server.
+ *
+ *   Signals do not interrupt a call. No function is a cancellation point: pthread_cancel() takes
+ *   effect after it has returned. To stop a waiting thread, cancel its token too.
  *
  * Threads
  *   Any thread may use any handle, concurrently with others. The call that frees a handle must be
- *   its last use. All clients share one background thread, which blocks signals. No function is
- *   async-signal-safe.
+ *   its last use. The library's threads block signals. No function is async-signal-safe or
+ *   async-cancel-safe.
  *
  * Asynchronous calls
  *   If an _async function returns FAIRLOCK_OK, its callback runs exactly once, even if the call is
- *   cancelled or the client is closed. It may run before the function returns, but these callbacks
- *   never nest. A NULL argument or malformed options struct fails immediately, without a callback.
+ *   cancelled or the client is closed. It may run before the function returns. A NULL argument, a
+ *   malformed options struct or an already cancelled token fails immediately, without a callback.
  *   The callback receives all other errors.
  *
  * Callbacks
- *   Completion, loss and log callbacks each run one at a time on their own library thread, so one
- *   that blocks delays only others of its kind. A callback must not throw or longjmp.
- *   It may call accessors, _async functions, fairlock_cancel(), fairlock_release()
- *   and fairlock_client_close().
+ *   Completion, loss and log callbacks each have one library thread per process. A callback may
+ *   block and may call any function. That delays other callbacks of its kind, but never renewals or
+ *   blocking calls. It must return, rather than throw, longjmp or exit its thread.
  *
  * Fork
- *   A child can use an inherited client, which then opens new connections. Locks, pending calls and
- *   their callbacks stay with the parent. A child that is forked in a callback should call exec or
- *   _exit: on the background thread it inherits blocked signals, and exits if the callback returns.
+ *   A child can use an inherited client, which then opens new connections, and may first close all
+ *   inherited descriptors. Locks, pending calls, their callbacks and servers stay with the parent. A
+ *   child that is forked in a callback should call exec or _exit: it inherits blocked signals, and
+ *   exits if the callback returns.
  *
  * Exit
  *   Exiting does not release locks; they expire. To release them, close the client. All functions
  *   work in atexit handlers and thread-local destructors.
+ *
+ * Compatibility
+ *   Later versions may append fields to structs and values to enums. Options carry their size. All
+ *   other structs are allocated by the library and reached through a pointer.
  */
 
 
@@ -79,23 +91,16 @@
 
 /** Initializes a fairlock_client_options with the defaults. */
 #define FAIRLOCK_CLIENT_OPTIONS_INIT \
-  { sizeof(fairlock_client_options), NULL, NULL, NULL, FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS, 0, \
-    FAIRLOCK_FOLLOW_ANY, FAIRLOCK_TLS_AUTO, NULL, NULL, NULL, NULL, NULL, NULL, NULL }
+  { sizeof(fairlock_client_options), NULL, NULL, NULL, 0, 0, 0, 0, NULL, NULL, NULL, NULL, NULL, \
+    NULL, NULL }
 
 /** Initializes a fairlock_options with the defaults. */
-#define FAIRLOCK_OPTIONS_INIT \
-  { sizeof(fairlock_options), FAIRLOCK_DEFAULT_LEASE_MS, 0, 0, 0, NULL, NULL, 0, \
-    FAIRLOCK_EXCLUSIVE, 0 }
+#define FAIRLOCK_OPTIONS_INIT { sizeof(fairlock_options), 0, 0, 0, 0, 0, 0, 0, 0, NULL, NULL }
 
 /**
- * The default of `lease_ms`.
+ * The `retry_for_ms` that makes a call fail after one attempt per connection.
  */
-#define FAIRLOCK_DEFAULT_LEASE_MS 30000
-
-/**
- * The default of `connect_timeout_ms`.
- */
-#define FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS 3000
+#define FAIRLOCK_NO_RETRY -1
 
 /**
  * Follow redirects to any address.
@@ -123,25 +128,54 @@
 #define FAIRLOCK_TLS_OFF 2
 
 /**
- * A lock with one holder.
+ * The mode of a lock with one holder.
  */
 #define FAIRLOCK_EXCLUSIVE 0
 
 /**
- * A read lock, which can be held together with other shared locks. It never overtakes a waiting
- * writer, and cannot be upgraded.
+ * The mode of a lock that was requested with `shared`.
  */
 #define FAIRLOCK_SHARED 1
 
 /**
- * One permit of a semaphore. Permits are held concurrently, so they cannot fence one resource.
+ * The mode of a semaphore's permit, which was requested with `limit`.
  */
 #define FAIRLOCK_PERMIT 2
 
 /**
- * The size of the buffer for fairlock_server_reserve_address(), including the NUL.
+ * A sufficient buffer size for fairlock_server_reserve_address(), including the NUL.
  */
 #define FAIRLOCK_ADDRESS_SIZE 32
+
+/**
+ * Why a lock was lost.
+ */
+typedef enum fairlock_lost_reason {
+  /**
+   * No lock has ended.
+   */
+  FAIRLOCK_LOST_NONE = 0,
+  /**
+   * The lease was not renewed, and at most an eighth of it remains.
+   */
+  FAIRLOCK_LOST_EXPIRED = 1,
+  /**
+   * The server no longer has the grant, for example after a forced release or a failover.
+   */
+  FAIRLOCK_LOST_TAKEN = 2,
+  /**
+   * No server confirmed a renewal before the last eighth of the lease.
+   */
+  FAIRLOCK_LOST_UNCONFIRMED = 3,
+  /**
+   * The client was closed.
+   */
+  FAIRLOCK_LOST_CLOSED = 4,
+  /**
+   * The lock was released, resigned or detached. Only fairlock_lock_wait_lost() reports this.
+   */
+  FAIRLOCK_LOST_RELEASED = 5,
+} fairlock_lost_reason;
 
 /**
  * The result of a call. The values are stable, and later versions may add more.
@@ -152,7 +186,7 @@ typedef enum fairlock_status {
    */
   FAIRLOCK_OK = 0,
   /**
-   * The lock was not acquired within `wait_ms`. The request is removed from the queue.
+   * `wait_ms` or `deadline_ms` has passed. An acquire is removed from the queue.
    */
   FAIRLOCK_WAIT_TIMEOUT = 1,
   /**
@@ -164,11 +198,11 @@ typedef enum fairlock_status {
    */
   FAIRLOCK_INVALID_ARGUMENT = 3,
   /**
-   * The server rejected the request. fairlock_last_reason() returns its error code.
+   * The server rejected the request. fairlock_last_code() returns its error code.
    */
   FAIRLOCK_REFUSED = 4,
   /**
-   * The lock was lost. fairlock_last_reason() returns why.
+   * The lock was lost. fairlock_last_lost_reason() returns why.
    */
   FAIRLOCK_LOCK_LOST = 5,
   /**
@@ -198,15 +232,11 @@ typedef enum fairlock_status {
   /**
    * An embedded server could not start, or stopped with an error.
    */
-  FAIRLOCK_SERVER_FAILED = 100,
-  /**
-   * A blocking function was called from a callback.
-   */
-  FAIRLOCK_WOULD_DEADLOCK = 101,
+  FAIRLOCK_SERVER_ERROR = 12,
   /**
    * A bug in the library. Please report it with the message.
    */
-  FAIRLOCK_INTERNAL = 102,
+  FAIRLOCK_INTERNAL = 13,
 } fairlock_status;
 
 /**
@@ -228,31 +258,9 @@ typedef enum fairlock_log_level {
 } fairlock_log_level;
 
 /**
- * Why a lock was lost.
+ * Cancels calls from another thread. See "Cancellation" at the top of this header.
  */
-typedef enum fairlock_lost_reason {
-  /**
-   * The lease was not renewed, and at most an eighth of it remains.
-   */
-  FAIRLOCK_LOST_EXPIRED = 1,
-  /**
-   * The server no longer has the grant, for example after a forced release or a failover.
-   */
-  FAIRLOCK_LOST_TAKEN = 2,
-  /**
-   * No server confirmed a renewal before the last eighth of the lease.
-   */
-  FAIRLOCK_LOST_UNCONFIRMED = 3,
-  /**
-   * The client was closed.
-   */
-  FAIRLOCK_LOST_CLOSED = 4,
-} fairlock_lost_reason;
-
-/**
- * Cancels an asynchronous call. It stays valid after the call completes or the client closes.
- */
-typedef struct fairlock_cancel_handle fairlock_cancel_handle;
+typedef struct fairlock_cancel_token fairlock_cancel_token;
 
 /**
  * A client for a server or cluster. It reconnects and follows failovers in the background, and
@@ -278,7 +286,7 @@ typedef struct fairlock_fence fairlock_fence;
  * An acquired lock. It is not tied to a thread or connection.
  *
  * The handle stays valid after the lock is lost or its client is closed. Free it with
- * fairlock_release(), fairlock_release_async() or fairlock_lock_detach().
+ * fairlock_release(), fairlock_release_async(), fairlock_lock_detach() or fairlock_lock_free().
  */
 typedef struct fairlock_lock fairlock_lock;
 
@@ -294,11 +302,10 @@ typedef struct fairlock_result fairlock_result;
 typedef struct fairlock_server fairlock_server;
 
 /**
- * Receives a log message, possibly on several threads at once. The strings are valid until it
- * returns.
+ * Receives a log message. The strings are valid until it returns.
  *
- * `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "lock_lost"
- * or "release_failed".
+ * `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "lock_lost",
+ * "release_failed", or "log_dropped" if this callback was too slow for 1,024 queued messages.
  */
 typedef void (*fairlock_log_callback)(void *data,
                                       enum fairlock_log_level level,
@@ -306,13 +313,14 @@ typedef void (*fairlock_log_callback)(void *data,
                                       const char *message);
 
 /**
- * Options for fairlock_client_open(). Initialize them with FAIRLOCK_CLIENT_OPTIONS_INIT.
+ * Options for fairlock_client_open(). Initialize them with FAIRLOCK_CLIENT_OPTIONS_INIT, or set
+ * `size` and zero the rest. Zero or NULL selects the default in every field.
  *
- * A NULL string selects the default. Changed TLS files are read again for new connections.
+ * Changed TLS files are read again for new connections.
  */
 typedef struct fairlock_client_options {
   /**
-   * The size of this struct, set by the macro.
+   * The size of this struct.
    */
   size_t size;
   /**
@@ -329,16 +337,14 @@ typedef struct fairlock_client_options {
   const char *secret_file;
   /**
    * The limit for each connection attempt, including TLS and authentication. Default: 3000.
-   *
-   * While the client is disconnected, a call waits this long for a connection. A call may exceed
-   * this timeout because it tries every server before failing.
    */
   uint64_t connect_timeout_ms;
   /**
-   * How long an acquire keeps retrying before it fails with FAIRLOCK_CONNECTION_FAILED.
-   * Default: 0, which allows one attempt per connection.
+   * How long a call keeps retrying without reaching an active node before it fails with
+   * FAIRLOCK_CONNECTION_FAILED, or FAIRLOCK_NO_RETRY. It always makes one attempt per
+   * connection. Default: 3000.
    */
-  uint64_t retry_for_ms;
+  int64_t retry_for_ms;
   /**
    * FAIRLOCK_FOLLOW_ANY (the default) or FAIRLOCK_FOLLOW_LISTED.
    */
@@ -387,56 +393,64 @@ typedef struct fairlock_client_options {
 typedef void (*fairlock_lost_callback)(void *data, enum fairlock_lost_reason reason);
 
 /**
- * Options for acquiring a lock. Initialize them with FAIRLOCK_OPTIONS_INIT.
+ * Options for acquiring a lock. Initialize them with FAIRLOCK_OPTIONS_INIT, or set `size` and zero
+ * the rest. Zero selects the default in every field.
  */
 typedef struct fairlock_options {
   /**
-   * The size of this struct, set by the macro.
+   * The size of this struct.
    */
   size_t size;
   /**
-   * How long the lock lasts unless it is renewed, from 1 to the server's `max_lease`. If this
+   * How long the lock lasts unless it is renewed, up to the server's `max_lease`. If this
    * process dies, other clients wait until the lease expires. Default: 30000.
    */
   uint64_t lease_ms;
   /**
-   * How long to wait for the lock. Default: 0, which means no limit. To avoid waiting, use
-   * fairlock_try_acquire().
+   * How long to wait for the lock. Default: no limit. To avoid waiting, use
+   * fairlock_try_acquire(). For a time budget that may run out, use `deadline_ms`.
    */
   uint64_t wait_ms;
   /**
-   * If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
-   * `lease_ms` of at least 1000. Default: 0.
+   * When to stop waiting, on the clock of fairlock_now_ms(). If it has passed, the call makes one
+   * attempt. Conflicts with `wait_ms`. Default: none.
    */
-  int keep_alive;
+  uint64_t deadline_ms;
+  /**
+   * Keeps the key locked for at least this long after the grant, even if the lock is released or
+   * expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: none.
+   */
+  uint64_t min_hold_ms;
   /**
    * Stops renewing this long after the grant, so that a hung thread cannot hold the lock
-   * forever. Requires `keep_alive`. Default: 0, which means no limit.
+   * forever. Requires `keep_alive`. Default: no limit.
    */
   uint64_t max_hold_ms;
   /**
+   * If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
+   * `lease_ms` of at least 1000.
+   */
+  int keep_alive;
+  /**
+   * If nonzero, requests a read lock, which can be held together with other shared locks. It
+   * never overtakes a waiting writer, and cannot be upgraded.
+   */
+  int shared;
+  /**
+   * If nonzero, requests one permit of a semaphore with this many. Permits are held concurrently,
+   * so they cannot fence one resource. While the key is in use, a request with another limit or
+   * mode fails with FAIRLOCK_REFUSED and the code "conflict".
+   */
+  uint64_t limit;
+  /**
    * Registered as with fairlock_lock_on_lost() when the lock is granted, so it may run before
-   * the caller receives the handle. Default: NULL.
+   * the caller receives the handle.
    */
   fairlock_lost_callback on_lost;
   /**
    * The `data` argument of `on_lost`.
    */
   void *on_lost_data;
-  /**
-   * Keeps the key locked for at least this long after the grant, even if the lock is released or
-   * expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: 0.
-   */
-  uint64_t min_hold_ms;
-  /**
-   * FAIRLOCK_EXCLUSIVE (the default), FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
-   */
-  int mode;
-  /**
-   * The number of permits with FAIRLOCK_PERMIT, and 0 otherwise. While the key is in use, a
-   * request with another limit or mode fails with FAIRLOCK_REFUSED and the reason "conflict".
-   */
-  uint32_t limit;
 } fairlock_options;
 
 /**
@@ -454,43 +468,30 @@ typedef void (*fairlock_acquire_callback)(void *data,
 typedef void (*fairlock_done_callback)(void *data, enum fairlock_status status);
 
 /**
- * One key of a lock set.
- */
-typedef struct fairlock_key {
-  /**
-   * The bytes of the key.
-   */
-  const void *data;
-  /**
-   * Their number, or FAIRLOCK_NUL_TERMINATED.
-   */
-  size_t length;
-} fairlock_key;
-
-/**
  * The leader of an election.
  */
 typedef struct fairlock_leader {
   /**
-   * The fencing token of this leadership, or 0 if there is no leader.
+   * The fencing token of this leadership.
    */
   uint64_t token;
   /**
-   * The length of `value` in bytes, without the NUL.
+   * The value that the leader campaigned with, followed by a NUL.
+   */
+  const char *value;
+  /**
+   * The length of the value in bytes, without the NUL.
    */
   size_t value_length;
   /**
-   * The value that the leader campaigned with, followed by a NUL.
+   * The leader's client name, or NULL if it sent none.
    */
-  char value[513];
-  /**
-   * The leader's client name, or "" if it sent none.
-   */
-  char name[129];
+  const char *name;
 } fairlock_leader;
 
 /**
  * Receives the result of fairlock_observe_async(). `leader` is valid until the callback returns.
+ * It is NULL if there is no leader or `status` is an error.
  */
 typedef void (*fairlock_leader_callback)(void *data,
                                          enum fairlock_status status,
@@ -566,6 +567,10 @@ typedef struct fairlock_waiter {
    * FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
    */
   int mode;
+  /**
+   * The limit of a semaphore, or 0.
+   */
+  uint32_t limit;
 } fairlock_waiter;
 
 /**
@@ -618,20 +623,6 @@ typedef struct fairlock_node_status {
   const char *config_error;
 } fairlock_node_status;
 
-/**
- * A server setting, as listed in docs/configuration.md. Durations are in seconds.
- */
-typedef struct fairlock_setting {
-  /**
-   * The name, such as "max_lease".
-   */
-  const char *name;
-  /**
-   * The value as text, such as "60".
-   */
-  const char *value;
-} fairlock_setting;
-
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus
@@ -650,13 +641,25 @@ const char *fairlock_version(void);
 const char *fairlock_last_error(void);
 
 /**
- * Returns a machine-readable reason for this thread's last error, or "" if it has none.
+ * Returns the server's error code for this thread's last error, or "" if it has none.
  *
- * For FAIRLOCK_REFUSED this is the server's error code, such as "auth", "denied" or "busy". For
- * FAIRLOCK_LOCK_LOST it is "expired", "taken", "unconfirmed" or "closed". The string has the same
- * lifetime as that of fairlock_last_error().
+ * FAIRLOCK_REFUSED has a code such as "auth", "denied" or "busy". The string has the same lifetime
+ * as that of fairlock_last_error().
  */
-const char *fairlock_last_reason(void);
+const char *fairlock_last_code(void);
+
+/**
+ * Returns why the lock was lost if this thread's last error is FAIRLOCK_LOCK_LOST, and otherwise
+ * FAIRLOCK_LOST_NONE.
+ */
+enum fairlock_lost_reason fairlock_last_lost_reason(void);
+
+/**
+ * Returns the time in milliseconds on a monotonic clock, for `deadline_ms`.
+ *
+ * The clock starts far above 0, so that adding a negative duration yields a deadline in the past.
+ */
+uint64_t fairlock_now_ms(void);
 
 /**
  * Returns the name of a status as a static string, such as "FAIRLOCK_WAIT_TIMEOUT", or
@@ -666,7 +669,7 @@ const char *fairlock_status_string(int status);
 
 /**
  * Returns the name of a loss reason as a static string: "expired", "taken", "unconfirmed",
- * "closed", or "unknown" for any other value.
+ * "closed", "released", "none", or "unknown" for any other value.
  */
 const char *fairlock_lost_reason_string(int reason);
 
@@ -698,18 +701,41 @@ enum fairlock_status fairlock_client_wait_connected(const struct fairlock_client
  * Pending calls fail with FAIRLOCK_CLOSED, including those already blocked in other threads. Held
  * locks are reported as lost and released, waiting at most 1 s. Their handles must still be freed.
  *
- * Blocks until the callbacks of all the client's asynchronous calls have returned. Closing the
- * last client also stops the background thread. In a callback this function does not block, and
- * the remaining callbacks run later; they must not use the client.
+ * Blocks until `on_log` and the callbacks of all the client's asynchronous calls have returned.
+ * Closing the last client also stops the background threads. In a callback this function does
+ * neither, and the remaining callbacks run later; they must not use the client.
  */
 void fairlock_client_close(struct fairlock_client *client);
+
+/**
+ * Creates a token. Free it with fairlock_cancel_token_free().
+ */
+struct fairlock_cancel_token *fairlock_cancel_token_new(void);
+
+/**
+ * Applies `token` to the calls that this thread starts from now on, and returns the previous
+ * token so that it can be restored. NULL means none, which is how each thread and each callback
+ * starts. Several threads can use one token.
+ */
+struct fairlock_cancel_token *fairlock_use_cancel_token(struct fairlock_cancel_token *token);
+
+/**
+ * Cancels the calls that were started with `token`, and all that will be. Does not block, and may
+ * be called repeatedly. A call that has already completed keeps its result.
+ */
+enum fairlock_status fairlock_cancel(const struct fairlock_cancel_token *token);
+
+/**
+ * Frees a token without cancelling its calls. No thread may start another call with it. NULL is
+ * ignored.
+ */
+void fairlock_cancel_token_free(struct fairlock_cancel_token *token);
 
 /**
  * Acquires the lock on `key`, blocking in FIFO order if it is held. `options` may be NULL. Free
  * the lock with fairlock_release(). See "Locks" in docs/semantics.md.
  *
- * Signals do not interrupt the wait. For a wait that can be cancelled, use
- * fairlock_acquire_async().
+ * If it is cancelled, the request leaves the queue, and a grant that is in flight is released.
  *
  * Errors: FAIRLOCK_WAIT_TIMEOUT and the "Request errors" at the top of this header.
  */
@@ -720,7 +746,7 @@ enum fairlock_status fairlock_acquire(const struct fairlock_client *client,
                                       struct fairlock_lock **lock);
 
 /**
- * Like fairlock_acquire(), but does not queue and ignores `wait_ms`.
+ * Like fairlock_acquire(), but does not queue and ignores `wait_ms` and `deadline_ms`.
  *
  * Errors: FAIRLOCK_WOULD_BLOCK if the key is held, and the "Request errors" at the top of this
  * header.
@@ -733,7 +759,11 @@ enum fairlock_status fairlock_try_acquire(const struct fairlock_client *client,
 
 /**
  * Takes over a lock that was detached with fairlock_lock_detach(), usually by another process, and
- * renews it for `lease_ms`. `options` may be NULL; `wait_ms` and `min_hold_ms` must be 0.
+ * gives it a lease of `lease_ms`. The lock gets a new, higher token, so only one attach of `token`
+ * succeeds. If the call is cancelled, the grant is left to expire.
+ *
+ * `options` may be NULL. Only `lease_ms`, `keep_alive`, `max_hold_ms` and `on_lost` apply; the
+ * others must be 0.
  *
  * Errors: FAIRLOCK_LOCK_LOST if `token` no longer holds `key`, and the "Request errors" at the top
  * of this header.
@@ -747,42 +777,23 @@ enum fairlock_status fairlock_attach(const struct fairlock_client *client,
 
 /**
  * The asynchronous form of fairlock_acquire().
- *
- * Unless `cancel` is NULL, it receives a handle for fairlock_cancel() before the callback can run.
- * Free that handle with fairlock_cancel_handle_free().
  */
 enum fairlock_status fairlock_acquire_async(const struct fairlock_client *client,
                                             const void *key,
                                             size_t key_length,
                                             const struct fairlock_options *options,
                                             fairlock_acquire_callback callback,
-                                            void *data,
-                                            struct fairlock_cancel_handle **cancel);
+                                            void *data);
 
 /**
- * The asynchronous form of fairlock_try_acquire(). See fairlock_acquire_async() for `cancel`.
+ * The asynchronous form of fairlock_try_acquire().
  */
 enum fairlock_status fairlock_try_acquire_async(const struct fairlock_client *client,
                                                 const void *key,
                                                 size_t key_length,
                                                 const struct fairlock_options *options,
                                                 fairlock_acquire_callback callback,
-                                                void *data,
-                                                struct fairlock_cancel_handle **cancel);
-
-/**
- * Cancels an acquire or observation, unless it has already completed. Does not block or free the
- * handle, and may be called repeatedly.
- *
- * The callback receives FAIRLOCK_CANCELLED. The request leaves the server's queue, and a grant
- * that is already in flight is released.
- */
-enum fairlock_status fairlock_cancel(const struct fairlock_cancel_handle *handle);
-
-/**
- * Frees a cancel handle without cancelling the call. NULL is ignored.
- */
-void fairlock_cancel_handle_free(struct fairlock_cancel_handle *handle);
+                                                void *data);
 
 /**
  * Returns the key, followed by a NUL, and stores its length unless `length` is NULL. The bytes
@@ -818,15 +829,16 @@ uint64_t fairlock_lock_lease_ms(const struct fairlock_lock *lock);
 uint64_t fairlock_lock_remaining_ms(const struct fairlock_lock *lock);
 
 /**
- * Returns 1 if the lock is held, or 0 if it is known to be lost or was inherited through fork().
- * Does not contact the server.
+ * Returns 1 if the lock is held, or 0 if it is known to be lost, has been released or was
+ * inherited through fork(). Does not contact the server.
  */
 int fairlock_lock_held(const struct fairlock_lock *lock);
 
 /**
  * Like fairlock_lock_held(), but returns a status and sets the last error.
  *
- * Errors: FAIRLOCK_LOCK_LOST and FAIRLOCK_FORKED.
+ * Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED, or FAIRLOCK_INVALID_ARGUMENT if it was released or
+ * detached.
  */
 enum fairlock_status fairlock_lock_check(const struct fairlock_lock *lock);
 
@@ -848,17 +860,28 @@ enum fairlock_status fairlock_lock_renew_async(const struct fairlock_lock *lock,
                                                void *data);
 
 /**
- * Sets the callback that runs once if the lock is lost before it is released. It replaces the
- * previous callback, and NULL removes it. If the lock is already lost, `callback` runs on this
- * thread before the function returns.
+ * Blocks until the lock ends, and stores why unless `reason` is NULL: it was lost, or another
+ * thread released or detached it (FAIRLOCK_LOST_RELEASED; see fairlock_lock_retain()). A `wait_ms`
+ * of 0 means no limit.
+ *
+ * Errors: FAIRLOCK_WAIT_TIMEOUT only if the lock is still held, FAIRLOCK_CANCELLED and
+ * FAIRLOCK_FORKED.
+ */
+enum fairlock_status fairlock_lock_wait_lost(const struct fairlock_lock *lock,
+                                             uint64_t wait_ms,
+                                             enum fairlock_lost_reason *reason);
+
+/**
+ * Sets the callback that runs once if the lock is lost before it is released, or has already been
+ * lost. It replaces the previous callback, and NULL removes it.
  *
  * Lease expiry is reported when an eighth of the lease remains, and so before the key is granted
  * again, unless this process is paused. After a forced release, lost server state or split brain,
  * another client may hold the lock before you are notified. See "Leases" and "Failures" in
  * docs/semantics.md.
  *
- * This function and those that free the lock wait for the previous callback if another thread is
- * running it. Once they return, it is never called again and its data can be freed.
+ * This function, and releasing, detaching or freeing the lock, wait for the previous callback if
+ * another thread is running it. Afterwards it is never called again, and its data can be freed.
  */
 enum fairlock_status fairlock_lock_on_lost(const struct fairlock_lock *lock,
                                            fairlock_lost_callback callback,
@@ -867,17 +890,18 @@ enum fairlock_status fairlock_lock_on_lost(const struct fairlock_lock *lock,
 /**
  * Releases a lock and frees the handle, even on failure. NULL is ignored.
  *
- * Blocks until a server confirms the release, retrying every 200 ms for 5 s. In a callback it
- * does not block: the release continues in the background, and FAIRLOCK_OK means only that the
- * lock was not known to be lost.
+ * Blocks until a server confirms the release, retrying every 200 ms for 5 s. If the call is
+ * cancelled, the release continues in the background.
  *
  * Errors: FAIRLOCK_LOCK_LOST if the lock had been lost, FAIRLOCK_RELEASE_UNCONFIRMED,
- * FAIRLOCK_REFUSED, or FAIRLOCK_FORKED if the lock belongs to the parent process, which keeps it.
+ * FAIRLOCK_REFUSED, FAIRLOCK_CANCELLED, or FAIRLOCK_FORKED if the lock belongs to the parent
+ * process, which keeps it.
  */
 enum fairlock_status fairlock_release(struct fairlock_lock *lock);
 
 /**
- * The asynchronous form of fairlock_release(). `callback` may be NULL, but `lock` may not.
+ * The asynchronous form of fairlock_release(). `callback` may be NULL, but `lock` may not. It
+ * cannot be cancelled.
  */
 enum fairlock_status fairlock_release_async(struct fairlock_lock *lock,
                                             fairlock_done_callback callback,
@@ -892,8 +916,23 @@ enum fairlock_status fairlock_release_async(struct fairlock_lock *lock,
 uint64_t fairlock_lock_detach(struct fairlock_lock *lock);
 
 /**
+ * Adds a reference to a handle and returns the handle, which must then be freed once more. This
+ * lets one thread use a lock while another releases it. NULL is ignored.
+ */
+struct fairlock_lock *fairlock_lock_retain(struct fairlock_lock *lock);
+
+/**
+ * Frees one reference to a handle. If that was the last one and the lock is still held, it is
+ * released in the background. NULL is ignored.
+ */
+void fairlock_lock_free(struct fairlock_lock *lock);
+
+/**
  * Acquires 1 to 1,024 keys as one lock. The options apply to every key, and `wait_ms` to all
  * together. fairlock_lock_token_for() returns the token of each key.
+ *
+ * `keys` and `key_lengths` have `count` elements. If `key_lengths` is NULL, all keys are
+ * NUL-terminated.
  *
  * The keys are sorted, deduplicated and acquired in that order, so sets cannot deadlock with each
  * other. Earlier keys are renewed during the wait and released on failure. Losing one key loses the
@@ -902,7 +941,8 @@ uint64_t fairlock_lock_detach(struct fairlock_lock *lock);
  * Errors: those of fairlock_acquire(), and FAIRLOCK_LOCK_LOST if a key is lost during the wait.
  */
 enum fairlock_status fairlock_acquire_all(const struct fairlock_client *client,
-                                          const struct fairlock_key *keys,
+                                          const char *const *keys,
+                                          const size_t *key_lengths,
                                           size_t count,
                                           const struct fairlock_options *options,
                                           struct fairlock_lock **lock);
@@ -911,29 +951,30 @@ enum fairlock_status fairlock_acquire_all(const struct fairlock_client *client,
  * Like fairlock_acquire_all(), but fails with FAIRLOCK_WOULD_BLOCK instead of waiting for a key.
  */
 enum fairlock_status fairlock_try_acquire_all(const struct fairlock_client *client,
-                                              const struct fairlock_key *keys,
+                                              const char *const *keys,
+                                              const size_t *key_lengths,
                                               size_t count,
                                               const struct fairlock_options *options,
                                               struct fairlock_lock **lock);
 
 /**
- * The asynchronous form of fairlock_acquire_all(). See fairlock_acquire_async() for `cancel`.
+ * The asynchronous form of fairlock_acquire_all().
  */
 enum fairlock_status fairlock_acquire_all_async(const struct fairlock_client *client,
-                                                const struct fairlock_key *keys,
+                                                const char *const *keys,
+                                                const size_t *key_lengths,
                                                 size_t count,
                                                 const struct fairlock_options *options,
                                                 fairlock_acquire_callback callback,
-                                                void *data,
-                                                struct fairlock_cancel_handle **cancel);
+                                                void *data);
 
 /**
  * Blocks until this client is the leader of the election on `key`, and publishes `value` (up to 512
  * bytes). End the leadership with fairlock_resign(). See "Elections" in docs/semantics.md.
  *
  * The leadership is a lock that is always renewed automatically. `lease_ms` bounds how long a
- * crashed leader goes unreplaced, and `on_lost` is called if the leadership is lost. `mode` must be
- * FAIRLOCK_EXCLUSIVE.
+ * crashed leader goes unreplaced, and `on_lost` is called if the leadership is lost. `shared` and
+ * `limit` must be 0.
  *
  * Errors: those of fairlock_acquire().
  */
@@ -946,7 +987,7 @@ enum fairlock_status fairlock_campaign(const struct fairlock_client *client,
                                        struct fairlock_lock **lock);
 
 /**
- * The asynchronous form of fairlock_campaign(). See fairlock_acquire_async() for `cancel`.
+ * The asynchronous form of fairlock_campaign().
  */
 enum fairlock_status fairlock_campaign_async(const struct fairlock_client *client,
                                              const void *key,
@@ -955,8 +996,7 @@ enum fairlock_status fairlock_campaign_async(const struct fairlock_client *clien
                                              size_t value_length,
                                              const struct fairlock_options *options,
                                              fairlock_acquire_callback callback,
-                                             void *data,
-                                             struct fairlock_cancel_handle **cancel);
+                                             void *data);
 
 /**
  * Resigns, so that the next candidate becomes the leader. The same as fairlock_release().
@@ -964,27 +1004,19 @@ enum fairlock_status fairlock_campaign_async(const struct fairlock_client *clien
 enum fairlock_status fairlock_resign(struct fairlock_lock *lock);
 
 /**
- * Stores the current leader of the election on `key` in `leader`.
+ * Queries the leader of the election on `key`. fairlock_result_leader() returns it.
  *
  * Errors: the "Request errors" at the top of this header.
  */
 enum fairlock_status fairlock_get_leader(const struct fairlock_client *client,
                                          const void *key,
                                          size_t key_length,
-                                         struct fairlock_leader *leader);
+                                         struct fairlock_result **result);
 
 /**
- * Blocks until the leader's token differs from `known_token` (0 for no leader), and stores the new
- * leader. The server notifies the client, which keeps retrying through failovers and outages.
- *
- * ```c
- * fairlock_leader leader;
- * fairlock_status status = fairlock_get_leader(client, "scheduler", 9, &leader);
- * while (status == FAIRLOCK_OK) {
- *     puts(leader.token != 0 ? leader.value : "no leader");
- *     status = fairlock_observe(client, "scheduler", 9, leader.token, &leader);
- * }
- * ```
+ * Blocks until the leader's token differs from `known_token` (0 for no leader).
+ * fairlock_result_leader() returns the new leader; pass its token to the next call. The server
+ * notifies the client, which keeps retrying through failovers and outages.
  *
  * Errors: the "Request errors" at the top of this header, except FAIRLOCK_CONNECTION_FAILED.
  */
@@ -992,23 +1024,21 @@ enum fairlock_status fairlock_observe(const struct fairlock_client *client,
                                       const void *key,
                                       size_t key_length,
                                       uint64_t known_token,
-                                      struct fairlock_leader *leader);
+                                      struct fairlock_result **result);
 
 /**
  * The asynchronous form of fairlock_observe(). To keep observing, call it again from the callback.
- * See fairlock_acquire_async() for `cancel`.
  */
 enum fairlock_status fairlock_observe_async(const struct fairlock_client *client,
                                             const void *key,
                                             size_t key_length,
                                             uint64_t known_token,
                                             fairlock_leader_callback callback,
-                                            void *data,
-                                            struct fairlock_cancel_handle **cancel);
+                                            void *data);
 
 /**
  * Queries the state of a key. fairlock_result_lock() returns its latest holder at index 0, and
- * fairlock_result_waiting() returns the length of its queue.
+ * fairlock_result_count() returns the length of its queue.
  *
  * Errors: the "Request errors" at the top of this header.
  */
@@ -1018,7 +1048,7 @@ enum fairlock_status fairlock_inspect(const struct fairlock_client *client,
                                       struct fairlock_result **result);
 
 /**
- * Lists the first `limit` holders (1 to 100,000) of a key. fairlock_result_lock() returns them in
+ * Lists the first `limit` holders (at most 100,000; 0 selects 1,000) of a key. fairlock_result_lock() returns them in
  * token order.
  *
  * Errors: the "Request errors" at the top of this header.
@@ -1030,8 +1060,8 @@ enum fairlock_status fairlock_holders(const struct fairlock_client *client,
                                       struct fairlock_result **result);
 
 /**
- * Lists the first `limit` waiters (1 to 100,000) for a key. fairlock_result_waiter() returns them
- * in queue order, and fairlock_result_waiting() returns the length of the whole queue.
+ * Lists the first `limit` waiters (at most 100,000; 0 selects 1,000) for a key. fairlock_result_waiter() returns them
+ * in queue order, and fairlock_result_count() returns the length of the whole queue.
  *
  * Errors: the "Request errors" at the top of this header.
  */
@@ -1042,7 +1072,7 @@ enum fairlock_status fairlock_waiters(const struct fairlock_client *client,
                                       struct fairlock_result **result);
 
 /**
- * Lists up to `limit` held locks (1 to 100,000) whose keys start with `prefix`.
+ * Lists up to `limit` held locks (at most 100,000; 0 selects 1,000) whose keys start with `prefix`.
  * fairlock_result_lock() returns them in unspecified order.
  *
  * An empty prefix matches all keys and may be NULL. `after` is NULL for the first page, and the
@@ -1063,7 +1093,7 @@ enum fairlock_status fairlock_locks(const struct fairlock_client *client,
  *
  * Errors: the "Request errors" at the top of this header.
  */
-enum fairlock_status fairlock_server_status(const struct fairlock_client *client,
+enum fairlock_status fairlock_client_status(const struct fairlock_client *client,
                                             struct fairlock_result **result);
 
 /**
@@ -1079,12 +1109,18 @@ const struct fairlock_waiter *fairlock_result_waiter(const struct fairlock_resul
                                                      size_t index);
 
 /**
- * Returns the length of the queue from fairlock_inspect() or fairlock_waiters().
+ * Returns the length of the queue from fairlock_inspect() or fairlock_waiters(), or the number of
+ * holders from fairlock_holders(). It can exceed the number of entries in the result.
  */
-uint64_t fairlock_result_waiting(const struct fairlock_result *result);
+uint64_t fairlock_result_count(const struct fairlock_result *result);
 
 /**
- * Returns the status from fairlock_server_status(), or NULL for the result of another query.
+ * Returns the leader from fairlock_get_leader() or fairlock_observe(), or NULL if there is none.
+ */
+const struct fairlock_leader *fairlock_result_leader(const struct fairlock_result *result);
+
+/**
+ * Returns the status from fairlock_client_status(), or NULL for the result of another query.
  */
 const struct fairlock_node_status *fairlock_result_node(const struct fairlock_result *result);
 
@@ -1194,14 +1230,15 @@ void fairlock_fence_free(struct fairlock_fence *fence);
  * Starts a server and blocks until it accepts connections. Free it with fairlock_server_stop().
  *
  * `listen` is a "host:port". NULL selects the "listen" or "node" setting, or else a free loopback
- * port. `settings` is NULL or an array that ends with {NULL, NULL}. The server persists nothing
- * unless "data_dir" is set. Set "peers" and "node" to join a cluster.
+ * port. `settings` is NULL or alternates names and values, as in {"max_lease", "60", NULL}. See
+ * docs/configuration.md; durations are in seconds. The server persists nothing unless "data_dir"
+ * is set. Set "peers" and "node" to join a cluster.
  *
- * Errors: FAIRLOCK_INVALID_ARGUMENT if a setting is invalid, or FAIRLOCK_SERVER_FAILED if the
+ * Errors: FAIRLOCK_INVALID_ARGUMENT if a setting is invalid, or FAIRLOCK_SERVER_ERROR if the
  * address, the data directory or a file cannot be used.
  */
 enum fairlock_status fairlock_server_start(const char *listen,
-                                           const struct fairlock_setting *settings,
+                                           const char *const *settings,
                                            struct fairlock_server **server);
 
 /**
@@ -1213,7 +1250,7 @@ const char *fairlock_server_address(const struct fairlock_server *server);
  * Shuts a server down gracefully, blocks until it has stopped, and frees the handle, even on
  * failure. NULL is ignored.
  *
- * Errors: FAIRLOCK_SERVER_FAILED if the server had already failed, or FAIRLOCK_FORKED if it
+ * Errors: FAIRLOCK_SERVER_ERROR if the server had already failed, or FAIRLOCK_FORKED if it
  * belongs to the parent process, where it keeps running.
  */
 enum fairlock_status fairlock_server_stop(struct fairlock_server *server);
@@ -1228,11 +1265,12 @@ enum fairlock_status fairlock_server_kill(struct fairlock_server *server);
  * Reserves a free loopback port until a server in this process listens on it. Use this to build
  * the "peers" list of a test cluster before starting its nodes.
  *
- * Writes "ip:port" to `address`, a buffer of FAIRLOCK_ADDRESS_SIZE bytes.
+ * Writes "ip:port" to `address`, a buffer of `size` bytes.
  *
- * Errors: FAIRLOCK_SERVER_FAILED if no socket can be bound.
+ * Errors: FAIRLOCK_INVALID_ARGUMENT if `size` is less than FAIRLOCK_ADDRESS_SIZE, or
+ * FAIRLOCK_SERVER_ERROR if no socket can be bound.
  */
-enum fairlock_status fairlock_server_reserve_address(char *address);
+enum fairlock_status fairlock_server_reserve_address(char *address, size_t size);
 
 #ifdef __cplusplus
 }  // extern "C"

@@ -1,15 +1,22 @@
 //! Queries about locks and nodes, and operations by token.
 
-use crate::args::{self, bytes, output, required};
+use crate::args::{self, bytes, client_and_key, output, required};
 use crate::callback::block_on;
 use crate::client::fairlock_client;
 use crate::error::{Result, catch, catch_or_default};
-use crate::options::{FAIRLOCK_EXCLUSIVE, FAIRLOCK_PERMIT, FAIRLOCK_SHARED};
 use crate::types::{fairlock_status, millis, nul_terminated};
-use fairlock::{HeldLock, KeyState, LostReason, Mode, Status, Waiter};
+use fairlock::__internal::DEFAULT_ROWS;
+use fairlock::{HeldLock, KeyState, Leader, LostReason, Mode, Status, Waiter};
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr;
 use std::time::Duration;
+
+/// The mode of a lock with one holder.
+pub const FAIRLOCK_EXCLUSIVE: c_int = 0;
+/// The mode of a lock that was requested with `shared`.
+pub const FAIRLOCK_SHARED: c_int = 1;
+/// The mode of a semaphore's permit, which was requested with `limit`.
+pub const FAIRLOCK_PERMIT: c_int = 2;
 
 /// A held lock, as reported by the server.
 #[repr(C)]
@@ -49,6 +56,21 @@ pub struct fairlock_waiter {
     pub address: *const c_char,
     /// FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
     pub mode: c_int,
+    /// The limit of a semaphore, or 0.
+    pub limit: u32,
+}
+
+/// The leader of an election.
+#[repr(C)]
+pub struct fairlock_leader {
+    /// The fencing token of this leadership.
+    pub token: u64,
+    /// The value that the leader campaigned with, followed by a NUL.
+    pub value: *const c_char,
+    /// The length of the value in bytes, without the NUL.
+    pub value_length: usize,
+    /// The leader's client name, or NULL if it sent none.
+    pub name: *const c_char,
 }
 
 /// The status of a node.
@@ -84,7 +106,8 @@ pub struct fairlock_node_status {
 pub struct fairlock_result {
     locks: Vec<fairlock_held_lock>,
     waiters: Vec<fairlock_waiter>,
-    waiting: u64,
+    count: u64,
+    pub(crate) leader: Option<fairlock_leader>,
     node: Option<fairlock_node_status>,
     next: Option<Vec<u8>>,
     /// Storage for the strings in the other fields.
@@ -122,8 +145,18 @@ impl fairlock_result {
             name: waiter.name.map_or(ptr::null(), |name| self.store(name)),
             address: self.store(waiter.address),
             mode: mode(waiter.mode),
+            limit: waiter.mode.limit().map_or(0, u32::from),
         };
         self.waiters.push(waiter);
+    }
+
+    pub(crate) fn set_leader(&mut self, leader: Option<Leader>) {
+        self.leader = leader.map(|leader| fairlock_leader {
+            token: leader.token.get(),
+            value: self.store(&leader.value_bytes),
+            value_length: leader.value_bytes.len(),
+            name: leader.name.map_or(ptr::null(), |name| self.store(name)),
+        });
     }
 
     fn set_node(&mut self, status: Status) {
@@ -153,20 +186,26 @@ fn mode(mode: Mode) -> c_int {
     }
 }
 
-/// Lets `fill` populate a new result, and stores it in `out` on success.
-fn query(
+/// Runs the body of a query, which fills a new result. Stores that in `out` on success.
+pub(crate) fn query(
     out: Option<&mut *mut fairlock_result>,
     fill: impl FnOnce(&mut fairlock_result) -> Result<()>,
-) -> Result<()> {
-    let out = required(out, "result")?;
-    let mut result = Box::<fairlock_result>::default();
-    fill(&mut result)?;
-    *out = Box::into_raw(result);
-    Ok(())
+) -> fairlock_status {
+    catch(|| {
+        let out = required(out, "result")?;
+        let mut result = Box::<fairlock_result>::default();
+        fill(&mut result)?;
+        *out = Box::into_raw(result);
+        Ok(())
+    })
+}
+
+fn rows(limit: u32) -> u32 {
+    if limit == 0 { DEFAULT_ROWS } else { limit }
 }
 
 /// Queries the state of a key. fairlock_result_lock() returns its latest holder at index 0, and
-/// fairlock_result_waiting() returns the length of its queue.
+/// fairlock_result_count() returns the length of its queue.
 ///
 /// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
@@ -176,32 +215,22 @@ pub unsafe extern "C" fn fairlock_inspect(
     key_length: usize,
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
-    catch(|| {
-        // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length`
-        // bytes, and `result` is NULL or writable.
-        let (out, client, key) = unsafe {
-            (
-                output(result),
-                client.as_ref(),
-                bytes(key, key_length, "key")?,
-            )
-        };
-        let call = required(client, "client")?.inner.inspect(key);
-        query(out, |result| {
-            match block_on(call)? {
-                KeyState::Free { waiters } => result.waiting = waiters,
-                KeyState::Held(lock) => {
-                    result.waiting = lock.waiters;
-                    result.push_lock(lock);
-                }
-                other => unreachable!("unsupported key state {other:?}"),
+    // SAFETY: each pointer is NULL or valid.
+    query(unsafe { output(result) }, |result| {
+        let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+        match block_on(client.inner.inspect(key))? {
+            KeyState::Free { waiters } => result.count = waiters,
+            KeyState::Held(lock) => {
+                result.count = lock.waiters;
+                result.push_lock(lock);
             }
-            Ok(())
-        })
+            other => unreachable!("unsupported key state {other:?}"),
+        }
+        Ok(())
     })
 }
 
-/// Lists the first `limit` holders (1 to 100,000) of a key. fairlock_result_lock() returns them in
+/// Lists the first `limit` holders (at most 100,000; 0 selects 1,000) of a key. fairlock_result_lock() returns them in
 /// token order.
 ///
 /// Errors: the "Request errors" at the top of this header.
@@ -213,28 +242,20 @@ pub unsafe extern "C" fn fairlock_holders(
     limit: u32,
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
-    catch(|| {
-        // SAFETY: `result` is NULL or writable, `client` is NULL or a live handle, and `key` is NULL
-        // or readable for `key_length` bytes.
-        let (result, client, key) = unsafe {
-            (
-                output(result),
-                client.as_ref(),
-                bytes(key, key_length, "key")?,
-            )
-        };
-        let call = required(client, "client")?.inner.holders(key, limit);
-        query(result, |result| {
-            for holder in block_on(call)?.first {
-                result.push_lock(holder);
-            }
-            Ok(())
-        })
+    // SAFETY: each pointer is NULL or valid.
+    query(unsafe { output(result) }, |result| {
+        let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+        let holders = block_on(client.inner.holders(key, rows(limit)))?;
+        result.count = holders.count;
+        for holder in holders.first {
+            result.push_lock(holder);
+        }
+        Ok(())
     })
 }
 
-/// Lists the first `limit` waiters (1 to 100,000) for a key. fairlock_result_waiter() returns them
-/// in queue order, and fairlock_result_waiting() returns the length of the whole queue.
+/// Lists the first `limit` waiters (at most 100,000; 0 selects 1,000) for a key. fairlock_result_waiter() returns them
+/// in queue order, and fairlock_result_count() returns the length of the whole queue.
 ///
 /// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
@@ -245,29 +266,19 @@ pub unsafe extern "C" fn fairlock_waiters(
     limit: u32,
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
-    catch(|| {
-        // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length`
-        // bytes, and `result` is NULL or writable.
-        let (out, client, key) = unsafe {
-            (
-                output(result),
-                client.as_ref(),
-                bytes(key, key_length, "key")?,
-            )
-        };
-        let call = required(client, "client")?.inner.waiters(key, limit);
-        query(out, |result| {
-            let waiters = block_on(call)?;
-            result.waiting = waiters.count;
-            for waiter in waiters.first {
-                result.push_waiter(waiter);
-            }
-            Ok(())
-        })
+    // SAFETY: each pointer is NULL or valid.
+    query(unsafe { output(result) }, |result| {
+        let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+        let waiters = block_on(client.inner.waiters(key, rows(limit)))?;
+        result.count = waiters.count;
+        for waiter in waiters.first {
+            result.push_waiter(waiter);
+        }
+        Ok(())
     })
 }
 
-/// Lists up to `limit` held locks (1 to 100,000) whose keys start with `prefix`.
+/// Lists up to `limit` held locks (at most 100,000; 0 selects 1,000) whose keys start with `prefix`.
 /// fairlock_result_lock() returns them in unspecified order.
 ///
 /// An empty prefix matches all keys and may be NULL. `after` is NULL for the first page, and the
@@ -284,27 +295,22 @@ pub unsafe extern "C" fn fairlock_locks(
     limit: u32,
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
-    catch(|| {
-        // SAFETY: `client` is NULL or a live handle, `prefix` and `after` are NULL or readable for
-        // their lengths, and `result` is NULL or writable.
-        let (out, client, prefix, after) = unsafe {
+    // SAFETY: each pointer is NULL or valid.
+    query(unsafe { output(result) }, |result| {
+        let (client, prefix, after) = unsafe {
             (
-                output(result),
                 required(client.as_ref(), "client")?,
                 (prefix_length != 0).then(|| bytes(prefix, prefix_length, "prefix")),
                 (!after.is_null()).then(|| bytes(after, after_length, "after")),
             )
         };
         let prefix = prefix.transpose()?.unwrap_or_default();
-        let call = client.inner.locks(prefix, after.transpose()?, limit);
-        query(out, |result| {
-            let page = block_on(call)?;
-            result.next = page.next;
-            for lock in page.locks {
-                result.push_lock(lock);
-            }
-            Ok(())
-        })
+        let page = block_on(client.inner.locks(prefix, after.transpose()?, rows(limit)))?;
+        result.next = page.next;
+        for lock in page.locks {
+            result.push_lock(lock);
+        }
+        Ok(())
     })
 }
 
@@ -312,17 +318,14 @@ pub unsafe extern "C" fn fairlock_locks(
 ///
 /// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_server_status(
+pub unsafe extern "C" fn fairlock_client_status(
     client: *const fairlock_client,
     result: *mut *mut fairlock_result,
 ) -> fairlock_status {
-    catch(|| {
-        // SAFETY: `client` is NULL or a live handle, and `result` is NULL or writable.
-        let (out, client) = unsafe { (output(result), client.as_ref()) };
-        let call = required(client, "client")?.inner.status();
-        query(out, |result| {
-            block_on(call).map(|status| result.set_node(status))
-        })
+    // SAFETY: each pointer is NULL or valid.
+    query(unsafe { output(result) }, |result| {
+        let client = required(unsafe { client.as_ref() }, "client")?;
+        block_on(client.inner.status()).map(|status| result.set_node(status))
     })
 }
 
@@ -344,13 +347,22 @@ pub extern "C" fn fairlock_result_waiter(
     catch_or_default(|| Ok(required(result, "result")?.waiters.get(index)))
 }
 
-/// Returns the length of the queue from fairlock_inspect() or fairlock_waiters().
+/// Returns the length of the queue from fairlock_inspect() or fairlock_waiters(), or the number of
+/// holders from fairlock_holders(). It can exceed the number of entries in the result.
 #[unsafe(no_mangle)]
-pub extern "C" fn fairlock_result_waiting(result: Option<&fairlock_result>) -> u64 {
-    catch_or_default(|| Ok(required(result, "result")?.waiting))
+pub extern "C" fn fairlock_result_count(result: Option<&fairlock_result>) -> u64 {
+    catch_or_default(|| Ok(required(result, "result")?.count))
 }
 
-/// Returns the status from fairlock_server_status(), or NULL for the result of another query.
+/// Returns the leader from fairlock_get_leader() or fairlock_observe(), or NULL if there is none.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_result_leader(
+    result: Option<&fairlock_result>,
+) -> Option<&fairlock_leader> {
+    catch_or_default(|| Ok(required(result, "result")?.leader.as_ref()))
+}
+
+/// Returns the status from fairlock_client_status(), or NULL for the result of another query.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_result_node(
     result: Option<&fairlock_result>,
@@ -394,16 +406,9 @@ pub unsafe extern "C" fn fairlock_locked(
     locked: *mut c_int,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: `locked` is NULL or writable, `client` is NULL or a live handle, and `key` is
-        // NULL or readable for `key_length` bytes.
-        let (locked, client, key) = unsafe {
-            (
-                output(locked),
-                client.as_ref(),
-                bytes(key, key_length, "key")?,
-            )
-        };
-        let (client, locked) = (required(client, "client")?, required(locked, "locked")?);
+        // SAFETY: each pointer is NULL or valid.
+        let locked = required(unsafe { output(locked) }, "locked")?;
+        let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
         *locked = block_on(client.inner.locked(key))?.into();
         Ok(())
     })
@@ -422,16 +427,10 @@ pub unsafe extern "C" fn fairlock_force_release(
     released: *mut c_int,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: `released` is NULL or writable, `client` is NULL or a live handle, and `key` is
-        // NULL or readable for `key_length` bytes.
-        let (released, client, key) = unsafe {
-            (
-                output(released),
-                client.as_ref(),
-                bytes(key, key_length, "key")?,
-            )
-        };
-        let was_held = block_on(required(client, "client")?.inner.force_release(key))?;
+        // SAFETY: each pointer is NULL or valid.
+        let released = unsafe { output(released) };
+        let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+        let was_held = block_on(client.inner.force_release(key))?;
         if let Some(released) = released {
             *released = was_held.into();
         }
@@ -452,11 +451,9 @@ pub unsafe extern "C" fn fairlock_release_token(
     token: u64,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: `client` is NULL or a live handle, and `key` is NULL or readable for `key_length`
-        // bytes.
-        let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")?) };
-        let (client, token) = (required(client, "client")?, args::token(token)?);
-        check_held(block_on(client.inner.release(key, token))?)
+        // SAFETY: each pointer is NULL or valid.
+        let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+        check_held(block_on(client.inner.release(key, args::token(token)?))?)
     })
 }
 
@@ -474,11 +471,9 @@ pub unsafe extern "C" fn fairlock_renew_token(
     lease_ms: u64,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: `client` is NULL or a live handle, and `key` is NULL or readable for `key_length`
-        // bytes.
-        let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")?) };
-        let (client, token) = (required(client, "client")?, args::token(token)?);
-        let lease = Duration::from_millis(lease_ms);
+        // SAFETY: each pointer is NULL or valid.
+        let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+        let (token, lease) = (args::token(token)?, Duration::from_millis(lease_ms));
         check_held(block_on(client.inner.renew(key, token, lease))?)
     })
 }

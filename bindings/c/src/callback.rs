@@ -1,10 +1,11 @@
-//! Invokes C callbacks, and lets callers wait until a callback's data can be freed.
+//! Runs calls, invokes C callbacks, and lets callers wait until a callback's data can be freed.
 
-use crate::error::{Error, Result};
+use crate::cancel::{Cancellation, fairlock_use_cancel_token};
+use crate::error::Result;
 use crate::types::fairlock_lost_callback;
 use crate::types::fairlock_status::{self, *};
 use fairlock::__internal::{Block, PerProcess, fork_generation};
-use fairlock::LostReason;
+use fairlock::{Call, Error, LostReason};
 use std::cell::Cell;
 use std::ffi::c_void;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -17,18 +18,45 @@ pub(crate) fn in_callback() -> bool {
     IN_CALLBACK.get()
 }
 
-/// Waits for a call. In a callback, fails without starting it.
-pub(crate) fn block_on<T: Send + 'static>(call: impl Block<T>) -> Result<T> {
-    if in_callback() {
-        let message = "a blocking call in a callback would deadlock; use an asynchronous call";
-        return Err(Error::new(FAIRLOCK_WOULD_DEADLOCK, message));
+/// Waits for a call, unless this thread's token cancels it.
+pub(crate) fn block_on<T: Send + 'static>(call: Call<T>) -> Result<T> {
+    let cancellation = Cancellation::register()?;
+    let mut future = call.into_future();
+    cancellation.attach(future.start());
+    Ok(future.block()?)
+}
+
+/// Starts a call that this thread's token can cancel. `complete` receives its result.
+pub(crate) fn submit<T: Send + 'static>(
+    call: Call<T>,
+    group: &WaitGroup,
+    complete: impl FnOnce(Result<T>) + Send + 'static,
+) -> Result<()> {
+    let cancellation = Cancellation::register()?;
+    let (registered, pending) = (cancellation.clone(), group.add());
+    cancellation.attach(call.submit(move |result| {
+        drop(registered);
+        pending.run(|| complete(result.map_err(Error::into)));
+    }));
+    Ok(())
+}
+
+/// Converts a result to the arguments of a callback, and sets the last error for it.
+pub(crate) fn split<T>(result: Result<T>) -> (fairlock_status, Option<T>) {
+    match result {
+        Ok(value) => (FAIRLOCK_OK, Some(value)),
+        Err(error) => (error.set_last(), None),
     }
-    Ok(call.block()?)
 }
 
 fn invoke(callback: impl FnOnce()) {
     let previous = IN_CALLBACK.replace(true);
-    callback();
+    // SAFETY: NULL and the previous token are both valid.
+    unsafe {
+        let token = fairlock_use_cancel_token(std::ptr::null_mut());
+        callback();
+        fairlock_use_cancel_token(token);
+    }
     IN_CALLBACK.set(previous);
 }
 
@@ -55,10 +83,10 @@ impl UserData {
 
 /// A mutex with a condition variable. A forked child starts with the default value.
 #[derive(Default)]
-struct Monitor<T: Send>(PerProcess<(Mutex<T>, Condvar)>);
+pub(crate) struct Monitor<T: Send>(PerProcess<(Mutex<T>, Condvar)>);
 
 impl<T: Send + Default> Monitor<T> {
-    fn lock(&self) -> MutexGuard<'_, T> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         let (mutex, _) = self.0.get_or_init(Default::default);
         mutex.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,77 +106,37 @@ impl<T: Send + Default> Monitor<T> {
 pub(crate) struct WaitGroup(Arc<Monitor<usize>>);
 
 impl WaitGroup {
-    pub(crate) fn wait(&self) {
-        drop(self.0.wait_while(|count| *count > 0));
-    }
-
-    /// Invokes a callback now, and counts it until it returns.
-    pub(crate) fn run(&self, callback: impl FnOnce()) {
-        let generation = fork_generation();
-        self.add();
-        invoke(callback);
-        // If the callback forked, the child's count has restarted at zero.
-        if generation == fork_generation() {
-            self.done();
-        }
-    }
-
-    fn add(&self) {
+    pub(crate) fn add(&self) -> PendingCallback {
         *self.0.lock() += 1;
-    }
-
-    fn done(&self) {
-        let mut count = self.0.lock();
-        *count -= 1;
-        if *count == 0 {
-            self.0.condvar().notify_all();
-        }
-    }
-}
-
-/// Invokes a completion callback exactly once, even if dropped, but never in a forked child.
-pub(crate) struct CallbackGuard<T: Default> {
-    callback: Option<Box<dyn FnOnce(fairlock_status, T) + Send>>,
-    group: WaitGroup,
-    fork_generation: u32,
-}
-
-impl<T: Default> CallbackGuard<T> {
-    pub(crate) fn new(
-        group: &WaitGroup,
-        callback: impl FnOnce(fairlock_status, T) + Send + 'static,
-    ) -> Self {
-        group.add();
-        Self {
-            callback: Some(Box::new(callback)),
-            group: group.clone(),
+        PendingCallback {
+            group: self.clone(),
             fork_generation: fork_generation(),
         }
     }
 
-    pub(crate) fn complete(&mut self, result: Result<T>) {
-        if let Some(callback) = self.callback.take()
-            && !self.is_inherited()
-        {
-            invoke(|| match result {
-                Ok(value) => callback(FAIRLOCK_OK, value),
-                Err(error) => callback(error.set_last(), T::default()),
-            });
-        }
-    }
-
-    fn is_inherited(&self) -> bool {
-        self.fork_generation != fork_generation()
+    pub(crate) fn wait(&self) {
+        drop(self.0.wait_while(|count| *count > 0));
     }
 }
 
-impl<T: Default> Drop for CallbackGuard<T> {
+/// Counts in its [`WaitGroup`] until it is dropped.
+pub(crate) struct PendingCallback {
+    group: WaitGroup,
+    fork_generation: u32,
+}
+
+impl PendingCallback {
+    pub(crate) fn run(self, callback: impl FnOnce()) {
+        invoke(callback);
+    }
+}
+
+impl Drop for PendingCallback {
     fn drop(&mut self) {
-        if self.callback.is_some() {
-            self.complete(Err(Error::new(FAIRLOCK_CLOSED, "client is closed")));
-        }
-        if !self.is_inherited() {
-            self.group.done();
+        // If the callback forked, the child's count has restarted at zero.
+        if self.fork_generation == fork_generation() {
+            *self.group.0.lock() -= 1;
+            self.group.0.condvar().notify_all();
         }
     }
 }
@@ -161,52 +149,34 @@ pub(crate) struct LossListener(Arc<Monitor<ListenerState>>);
 struct ListenerState {
     callback: fairlock_lost_callback,
     data: UserData,
-    reason: Option<LostReason>,
     /// The thread that is running the callback.
     running_on: Option<usize>,
 }
 
 impl LossListener {
     /// Replaces the callback, first waiting for the old one if another thread is running it.
-    ///
-    /// `reason` is the lock's current loss reason, which `notify` may not have delivered yet. If
-    /// the lock is lost, the new callback runs immediately.
-    pub(crate) fn set(
-        &self,
-        callback: fairlock_lost_callback,
-        data: UserData,
-        reason: Option<LostReason>,
-    ) {
-        let mut state = self
-            .0
-            .wait_while(|state| state.running_on.is_some_and(|id| id != thread_id()));
+    pub(crate) fn set(&self, callback: fairlock_lost_callback, data: *mut c_void) {
+        let running =
+            |state: &mut ListenerState| state.running_on.is_some_and(|id| id != thread_id());
+        let mut state = self.0.wait_while(running);
         state.callback = callback;
-        state.data = data;
-        state.reason = state.reason.or(reason);
-        self.invoke_if_lost(state);
+        state.data = UserData(data);
     }
 
-    pub(crate) fn clear(&self) {
-        self.set(None, UserData::default(), None);
-    }
-
-    pub(crate) fn notify(&self, reason: LostReason) {
-        let mut state = self.0.lock();
-        state.reason = Some(reason);
-        self.invoke_if_lost(state);
-    }
-
-    fn invoke_if_lost(&self, mut state: MutexGuard<'_, ListenerState>) {
-        if let Some(reason) = state.reason
-            && let Some(callback) = state.callback.take()
-        {
-            let data = state.data;
-            let previous = state.running_on.replace(thread_id());
-            drop(state);
-            // SAFETY: the callback and its data stay valid until `set` replaces them.
-            invoke(|| unsafe { callback(data.get(), reason.into()) });
-            self.0.lock().running_on = previous;
-            self.0.condvar().notify_all();
+    /// Returns a function for `Lock::on_lost` that invokes and removes the current callback.
+    pub(crate) fn notifier(&self) -> impl FnOnce(LostReason) + Send + use<> {
+        let monitor = self.0.clone();
+        move |reason| {
+            let mut state = monitor.lock();
+            if let Some(callback) = state.callback.take() {
+                let data = state.data;
+                let previous = state.running_on.replace(thread_id());
+                drop(state);
+                // SAFETY: the callback and its data stay valid until `set` replaces them.
+                invoke(|| unsafe { callback(data.get(), reason.into()) });
+                monitor.lock().running_on = previous;
+                monitor.condvar().notify_all();
+            }
         }
     }
 }

@@ -6,13 +6,13 @@ use crate::error::{catch, catch_or_default};
 use crate::log::Logger;
 use crate::options::{client_builder, fairlock_client_options};
 use crate::types::fairlock_status;
-use fairlock::__internal::join_background_thread;
+use fairlock::__internal::{Block, join_background_thread};
 use fairlock::Client;
 use std::ffi::c_char;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-/// How long closing the last client waits for the background thread to stop.
+/// How long closing the last client waits for the background threads to stop.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Includes handles inherited through fork, because the child can use and close them.
@@ -45,13 +45,8 @@ pub unsafe extern "C" fn fairlock_client_open(
         let logger = Logger::new(callbacks.clone());
         // SAFETY: `client` is NULL or writable, `servers` is NULL or NUL-terminated, and `options`
         // is NULL or initialized.
-        let (client, builder) = unsafe {
-            (
-                output(client),
-                client_builder(servers, options, logger.clone())?,
-            )
-        };
-        let client = required(client, "client")?;
+        let client = required(unsafe { output(client) }, "client")?;
+        let builder = unsafe { client_builder(servers, options, logger.clone()) }?;
         *client = Box::into_raw(Box::new(fairlock_client {
             inner: builder.build()?,
             callbacks,
@@ -82,9 +77,9 @@ pub unsafe extern "C" fn fairlock_client_wait_connected(
 /// Pending calls fail with FAIRLOCK_CLOSED, including those already blocked in other threads. Held
 /// locks are reported as lost and released, waiting at most 1 s. Their handles must still be freed.
 ///
-/// Blocks until the callbacks of all the client's asynchronous calls have returned. Closing the
-/// last client also stops the background thread. In a callback this function does not block, and
-/// the remaining callbacks run later; they must not use the client.
+/// Blocks until `on_log` and the callbacks of all the client's asynchronous calls have returned.
+/// Closing the last client also stops the background threads. In a callback this function does
+/// neither, and the remaining callbacks run later; they must not use the client.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
     catch_or_default(|| {
@@ -93,13 +88,9 @@ pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
         let Some(borrowed) = (unsafe { client.as_ref() }) else {
             return Ok(());
         };
-        let mut result = Ok(());
-        if in_callback() {
-            borrowed.inner.close().submit(drop);
-            borrowed.logger.stop();
-        } else {
-            result = block_on(borrowed.inner.close());
-            borrowed.logger.stop();
+        let result = borrowed.inner.close().block();
+        borrowed.logger.stop();
+        if !in_callback() {
             borrowed.callbacks.wait();
         }
         // SAFETY: the caller has passed ownership.
@@ -108,6 +99,6 @@ pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
             let deadline = Instant::now() + JOIN_TIMEOUT;
             join_background_thread(|| OPEN_CLIENTS.load(SeqCst) == 0 && Instant::now() < deadline);
         }
-        result
+        Ok(result?)
     });
 }

@@ -1,6 +1,8 @@
 //! Converts errors and panics to a status and a thread-local message.
 
+use crate::types::fairlock_lost_reason;
 use crate::types::fairlock_status::{self, *};
+use fairlock::__internal::without_cancellation;
 use fairlock::{ErrorKind, ServerError};
 use std::any::Any;
 use std::cell::Cell;
@@ -8,13 +10,14 @@ use std::ffi::c_char;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const MESSAGE_SIZE: usize = 2048;
-const REASON_SIZE: usize = 64;
+const CODE_SIZE: usize = 64;
 
 thread_local! {
     // Fixed buffers need no destructor, so they remain accessible in `atexit` handlers and in
     // other thread-local destructors.
     static MESSAGE: Cell<[u8; MESSAGE_SIZE]> = const { Cell::new([0; MESSAGE_SIZE]) };
-    static REASON: Cell<[u8; REASON_SIZE]> = const { Cell::new([0; REASON_SIZE]) };
+    static CODE: Cell<[u8; CODE_SIZE]> = const { Cell::new([0; CODE_SIZE]) };
+    static REASON: Cell<fairlock_lost_reason> = const { Cell::new(fairlock_lost_reason::FAIRLOCK_LOST_NONE) };
 }
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -22,7 +25,8 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 pub(crate) struct Error {
     status: fairlock_status,
     message: String,
-    reason: String,
+    code: String,
+    reason: fairlock_lost_reason,
 }
 
 impl Error {
@@ -30,7 +34,8 @@ impl Error {
         Self {
             status,
             message: message.to_string(),
-            reason: String::new(),
+            code: String::new(),
+            reason: Default::default(),
         }
     }
 
@@ -48,7 +53,8 @@ impl Error {
     /// Stores this as the thread's last error and returns its status.
     pub(crate) fn set_last(self) -> fairlock_status {
         MESSAGE.set(to_buffer(&self.message));
-        REASON.set(to_buffer(&self.reason));
+        CODE.set(to_buffer(&self.code));
+        REASON.set(self.reason);
         self.status
     }
 }
@@ -75,13 +81,14 @@ impl From<fairlock::Error> for Error {
             None => error.to_string(),
         };
         let reason = match error.kind() {
-            ErrorKind::LockLost { reason } => reason.as_str(),
-            _ => error.code().unwrap_or_default(),
+            ErrorKind::LockLost { reason } => (*reason).into(),
+            _ => Default::default(),
         };
         Self {
             status,
             message,
-            reason: reason.to_owned(),
+            code: error.code().unwrap_or_default().to_owned(),
+            reason,
         }
     }
 }
@@ -91,7 +98,7 @@ impl From<ServerError> for Error {
         match error {
             ServerError::Setting(_) => Self::invalid_argument(error),
             ServerError::Forked => Self::new(FAIRLOCK_FORKED, error),
-            _ => Self::new(FAIRLOCK_SERVER_FAILED, error),
+            _ => Self::new(FAIRLOCK_SERVER_ERROR, error),
         }
     }
 }
@@ -121,8 +128,9 @@ pub(crate) fn catch_or_default<T: Default>(body: impl FnOnce() -> Result<T>) -> 
         .unwrap_or_default()
 }
 
+/// Every exported function that can make a system call must run its whole body in this.
 fn catch_panic<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
-    catch_unwind(AssertUnwindSafe(body)).map_err(Error::from_panic)?
+    without_cancellation(|| catch_unwind(AssertUnwindSafe(body))).map_err(Error::from_panic)?
 }
 
 /// Returns the message of this thread's last error, truncated to 2047 bytes, or "" if there is
@@ -134,14 +142,20 @@ pub extern "C" fn fairlock_last_error() -> *const c_char {
     MESSAGE.with(Cell::as_ptr).cast()
 }
 
-/// Returns a machine-readable reason for this thread's last error, or "" if it has none.
+/// Returns the server's error code for this thread's last error, or "" if it has none.
 ///
-/// For FAIRLOCK_REFUSED this is the server's error code, such as "auth", "denied" or "busy". For
-/// FAIRLOCK_LOCK_LOST it is "expired", "taken", "unconfirmed" or "closed". The string has the same
-/// lifetime as that of fairlock_last_error().
+/// FAIRLOCK_REFUSED has a code such as "auth", "denied" or "busy". The string has the same lifetime
+/// as that of fairlock_last_error().
 #[unsafe(no_mangle)]
-pub extern "C" fn fairlock_last_reason() -> *const c_char {
-    REASON.with(Cell::as_ptr).cast()
+pub extern "C" fn fairlock_last_code() -> *const c_char {
+    CODE.with(Cell::as_ptr).cast()
+}
+
+/// Returns why the lock was lost if this thread's last error is FAIRLOCK_LOCK_LOST, and otherwise
+/// FAIRLOCK_LOST_NONE.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_last_lost_reason() -> fairlock_lost_reason {
+    REASON.get()
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ mod types;
 // The header declares functions in the order of their modules.
 mod client;
 
+mod cancel;
+
 mod acquire;
 mod lock;
 mod set;

@@ -1,49 +1,59 @@
 //! The lock handle: accessors, renewal, loss notification and release.
 
 use crate::args::{bytes, output, required};
-use crate::callback::{CallbackGuard, LossListener, UserData, WaitGroup, block_on, in_callback};
-use crate::error::{Result, catch, catch_or_default};
+use crate::callback::{LossListener, UserData, WaitGroup, block_on, split, submit};
+use crate::cancel::Cancellation;
+use crate::error::{Error, Result, catch, catch_or_default};
+use crate::options::nonzero_millis;
 use crate::types::{
-    fairlock_done_callback, fairlock_lost_callback, fairlock_status, millis, nul_terminated,
+    fairlock_done_callback, fairlock_lost_callback, fairlock_lost_reason, fairlock_status, millis,
+    nul_terminated,
 };
-use fairlock::__internal::{Block, fork_generation};
-use fairlock::{Call, Lock, LostReason, Token};
+use fairlock::__internal::Block;
+use fairlock::{Call, Lock, LockEnd, LostReason, Token};
 use std::ffi::{c_char, c_int, c_void};
+use std::ptr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::AcqRel};
 use std::time::Duration;
 
 /// An acquired lock. It is not tied to a thread or connection.
 ///
 /// The handle stays valid after the lock is lost or its client is closed. Free it with
-/// fairlock_release(), fairlock_release_async() or fairlock_lock_detach().
+/// fairlock_release(), fairlock_release_async(), fairlock_lock_detach() or fairlock_lock_free().
 pub struct fairlock_lock {
-    inner: Lock,
+    /// Shared with calls that outlive the handle.
+    inner: Arc<Lock>,
     key: Vec<u8>,
     listener: LossListener,
     callbacks: WaitGroup,
-    fork_generation: u32,
+    references: AtomicUsize,
 }
 
 impl fairlock_lock {
-    pub(crate) fn new(inner: Lock, listener: LossListener, callbacks: WaitGroup) -> Box<Self> {
-        Box::new(Self {
+    pub(crate) fn new(inner: Lock, listener: LossListener, callbacks: WaitGroup) -> *mut Self {
+        Box::into_raw(Box::new(Self {
             key: nul_terminated(inner.key_bytes()),
-            inner,
+            inner: Arc::new(inner),
             listener,
             callbacks,
-            fork_generation: fork_generation(),
-        })
+            references: AtomicUsize::new(1),
+        }))
     }
 
-    /// Takes ownership of a handle once its `on_lost` callback can no longer be using it.
+    /// Removes the `on_lost` callback, gives up one reference and returns the lock.
     ///
     /// # Safety
     ///
-    /// `lock` must be NULL or a valid handle that C does not use afterwards.
-    unsafe fn take(lock: *mut Self) -> Option<Box<Self>> {
+    /// `lock` must be NULL or a live handle. The caller passes ownership of one reference.
+    unsafe fn take(lock: *mut Self) -> Option<(Arc<Lock>, WaitGroup)> {
         // SAFETY: guaranteed by the caller.
         unsafe {
-            lock.as_ref()?.listener.clear();
-            Some(Box::from_raw(lock))
+            let handle = lock.as_ref()?;
+            handle.listener.set(None, ptr::null_mut());
+            let parts = (handle.inner.clone(), handle.callbacks.clone());
+            fairlock_lock_free(lock);
+            Some(parts)
         }
     }
 
@@ -53,21 +63,14 @@ impl fairlock_lock {
             _ => self.inner.renew_for(Duration::from_millis(lease_ms)),
         }
     }
+}
 
-    fn check_held(&self, held: bool) -> Result<()> {
-        if held {
-            return Ok(());
-        }
-        let reason = self.inner.lost_reason().unwrap_or(LostReason::Taken);
-        Err(fairlock::Error::lost(reason).into())
+/// Converts the result of a release.
+fn check_held(lock: &Lock, held: bool) -> Result<()> {
+    if held {
+        return Ok(());
     }
-
-    fn guard(&self, callback: fairlock_done_callback, data: UserData) -> Option<CallbackGuard<()>> {
-        let callback = callback?;
-        // SAFETY: the caller keeps `data` valid until the callback has run, on any thread.
-        let callback = move |status, ()| unsafe { callback(data.get(), status) };
-        Some(CallbackGuard::new(&self.callbacks, callback))
-    }
+    Err(fairlock::Error::lost(lock.lost_reason().unwrap_or(LostReason::Taken)).into())
 }
 
 /// Returns the key, followed by a NUL, and stores its length unless `length` is NULL. The bytes
@@ -126,8 +129,8 @@ pub extern "C" fn fairlock_lock_remaining_ms(lock: Option<&fairlock_lock>) -> u6
     catch_or_default(|| Ok(millis(required(lock, "lock")?.inner.remaining())))
 }
 
-/// Returns 1 if the lock is held, or 0 if it is known to be lost or was inherited through fork().
-/// Does not contact the server.
+/// Returns 1 if the lock is held, or 0 if it is known to be lost, has been released or was
+/// inherited through fork(). Does not contact the server.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_lock_held(lock: Option<&fairlock_lock>) -> c_int {
     catch_or_default(|| Ok(required(lock, "lock")?.inner.is_held().into()))
@@ -135,7 +138,8 @@ pub extern "C" fn fairlock_lock_held(lock: Option<&fairlock_lock>) -> c_int {
 
 /// Like fairlock_lock_held(), but returns a status and sets the last error.
 ///
-/// Errors: FAIRLOCK_LOCK_LOST and FAIRLOCK_FORKED.
+/// Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED, or FAIRLOCK_INVALID_ARGUMENT if it was released or
+/// detached.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_lock_check(lock: Option<&fairlock_lock>) -> fairlock_status {
     catch(|| Ok(required(lock, "lock")?.inner.check()?))
@@ -166,24 +170,67 @@ pub unsafe extern "C" fn fairlock_lock_renew_async(
     catch(|| {
         // SAFETY: `lock` is NULL or a live handle.
         let lock = required(unsafe { lock.as_ref() }, "lock")?;
-        let mut guard = required(lock.guard(callback, UserData(data)), "callback")?;
-        lock.renew(lease_ms)
-            .submit(move |result| guard.complete(result.map_err(Into::into)));
+        let (callback, data) = (required(callback, "callback")?, UserData(data));
+        // SAFETY: the caller keeps `data` valid until the callback has run, on any thread.
+        let complete = move |result| unsafe { callback(data.get(), split(result).0) };
+        submit(lock.renew(lease_ms), &lock.callbacks, complete)
+    })
+}
+
+/// Blocks until the lock ends, and stores why unless `reason` is NULL: it was lost, or another
+/// thread released or detached it (FAIRLOCK_LOST_RELEASED; see fairlock_lock_retain()). A `wait_ms`
+/// of 0 means no limit.
+///
+/// Errors: FAIRLOCK_WAIT_TIMEOUT only if the lock is still held, FAIRLOCK_CANCELLED and
+/// FAIRLOCK_FORKED.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_lock_wait_lost(
+    lock: *const fairlock_lock,
+    wait_ms: u64,
+    reason: *mut fairlock_lost_reason,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: `lock` is NULL or a live handle, and `reason` is NULL or writable.
+        let (reason, lock) = unsafe { (output(reason), lock.as_ref()) };
+        let lock = required(lock, "lock")?.inner.clone();
+        let cancellation = Cancellation::register()?;
+        let mut future = lock.wait_lost().into_future();
+        cancellation.attach(future.start());
+        let mut timed_out = false;
+        let end = match nonzero_millis(wait_ms) {
+            None => future.block(),
+            Some(wait) => future.block_interruptible(wait, || {
+                timed_out = lock.is_held();
+                !timed_out
+            }),
+        };
+        if timed_out {
+            return Err(Error::new(
+                fairlock_status::FAIRLOCK_WAIT_TIMEOUT,
+                "lock is still held",
+            ));
+        }
+        let end = match end? {
+            LockEnd::Released => fairlock_lost_reason::FAIRLOCK_LOST_RELEASED,
+            LockEnd::Lost(reason) => reason.into(),
+        };
+        if let Some(reason) = reason {
+            *reason = end;
+        }
         Ok(())
     })
 }
 
-/// Sets the callback that runs once if the lock is lost before it is released. It replaces the
-/// previous callback, and NULL removes it. If the lock is already lost, `callback` runs on this
-/// thread before the function returns.
+/// Sets the callback that runs once if the lock is lost before it is released, or has already been
+/// lost. It replaces the previous callback, and NULL removes it.
 ///
 /// Lease expiry is reported when an eighth of the lease remains, and so before the key is granted
 /// again, unless this process is paused. After a forced release, lost server state or split brain,
 /// another client may hold the lock before you are notified. See "Leases" and "Failures" in
 /// docs/semantics.md.
 ///
-/// This function and those that free the lock wait for the previous callback if another thread is
-/// running it. Once they return, it is never called again and its data can be freed.
+/// This function, and releasing, detaching or freeing the lock, wait for the previous callback if
+/// another thread is running it. Afterwards it is never called again, and its data can be freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_on_lost(
     lock: *const fairlock_lock,
@@ -194,38 +241,41 @@ pub unsafe extern "C" fn fairlock_lock_on_lost(
         // SAFETY: `lock` is NULL or a live handle.
         let lock = required(unsafe { lock.as_ref() }, "lock")?;
         // Cloned because the callback may free the handle.
-        let listener = lock.listener.clone();
-        listener.set(callback, UserData(data), lock.inner.lost_reason());
+        let (inner, listener) = (lock.inner.clone(), lock.listener.clone());
+        listener.set(callback, data);
+        if callback.is_some() {
+            inner.on_lost(listener.notifier());
+        }
         Ok(())
     })
 }
 
 /// Releases a lock and frees the handle, even on failure. NULL is ignored.
 ///
-/// Blocks until a server confirms the release, retrying every 200 ms for 5 s. In a callback it
-/// does not block: the release continues in the background, and FAIRLOCK_OK means only that the
-/// lock was not known to be lost.
+/// Blocks until a server confirms the release, retrying every 200 ms for 5 s. If the call is
+/// cancelled, the release continues in the background.
 ///
 /// Errors: FAIRLOCK_LOCK_LOST if the lock had been lost, FAIRLOCK_RELEASE_UNCONFIRMED,
-/// FAIRLOCK_REFUSED, or FAIRLOCK_FORKED if the lock belongs to the parent process, which keeps it.
+/// FAIRLOCK_REFUSED, FAIRLOCK_CANCELLED, or FAIRLOCK_FORKED if the lock belongs to the parent
+/// process, which keeps it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_release(lock: *mut fairlock_lock) -> fairlock_status {
     catch(|| {
-        // SAFETY: `lock` is NULL or a live handle, which the caller does not use again.
-        let Some(lock) = (unsafe { fairlock_lock::take(lock) }) else {
+        // SAFETY: `lock` is NULL or a live handle, which the caller gives up.
+        let Some((lock, _)) = (unsafe { fairlock_lock::take(lock) }) else {
             return Ok(());
         };
-        // Releasing an inherited lock fails without blocking.
-        if !in_callback() || lock.fork_generation != fork_generation() {
-            return lock.check_held(lock.inner.release().block()?);
-        }
-        let held = lock.inner.is_held();
-        lock.inner.release().submit(drop);
-        lock.check_held(held)
+        // Unlike other calls, a release starts even if the token is already cancelled.
+        let mut future = lock.release().into_future();
+        let handle = future.start();
+        let cancellation = Cancellation::register()?;
+        cancellation.attach(handle);
+        check_held(&lock, future.block()?)
     })
 }
 
-/// The asynchronous form of fairlock_release(). `callback` may be NULL, but `lock` may not.
+/// The asynchronous form of fairlock_release(). `callback` may be NULL, but `lock` may not. It
+/// cannot be cancelled.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_release_async(
     lock: *mut fairlock_lock,
@@ -233,14 +283,18 @@ pub unsafe extern "C" fn fairlock_release_async(
     data: *mut c_void,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: `lock` is NULL or a live handle, which the caller does not use again.
-        let lock = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
-        let guard = lock.guard(callback, UserData(data));
-        lock.inner.release().submit(move |result| {
-            if let Some(mut guard) = guard {
-                let held = result.map_err(Into::into);
-                guard.complete(held.and_then(|held| lock.check_held(held)));
-            }
+        // SAFETY: `lock` is NULL or a live handle, which the caller gives up.
+        let (lock, callbacks) = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
+        let Some(callback) = callback else {
+            lock.release().submit_inline(drop);
+            return Ok(());
+        };
+        let (data, pending) = (UserData(data), callbacks.add());
+        lock.release().submit(move |result| {
+            let result = result.map_err(Error::from);
+            let (status, _) = split(result.and_then(|held| check_held(&lock, held)));
+            // SAFETY: the caller keeps `data` valid until the callback has run, on any thread.
+            pending.run(|| unsafe { callback(data.get(), status) });
         });
         Ok(())
     })
@@ -253,8 +307,38 @@ pub unsafe extern "C" fn fairlock_release_async(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_detach(lock: *mut fairlock_lock) -> u64 {
     catch_or_default(|| {
-        // SAFETY: `lock` is NULL or a live handle, which the caller does not use again.
-        let lock = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
-        Ok(lock.inner.detach().get())
+        // SAFETY: `lock` is NULL or a live handle, which the caller gives up.
+        let (lock, _) = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
+        Ok(lock.detach().get())
     })
+}
+
+/// Adds a reference to a handle and returns the handle, which must then be freed once more. This
+/// lets one thread use a lock while another releases it. NULL is ignored.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_lock_retain(lock: *mut fairlock_lock) -> *mut fairlock_lock {
+    // SAFETY: `lock` is NULL or a live handle.
+    if let Some(lock) = unsafe { lock.as_ref() } {
+        lock.references.fetch_add(1, AcqRel);
+    }
+    lock
+}
+
+/// Frees one reference to a handle. If that was the last one and the lock is still held, it is
+/// released in the background. NULL is ignored.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_lock_free(lock: *mut fairlock_lock) {
+    catch_or_default(|| {
+        // SAFETY: `lock` is NULL or a live handle, which the caller gives up. It is only borrowed
+        // until a running `on_lost` callback, which may still use it, has returned.
+        unsafe {
+            if let Some(handle) = lock.as_ref()
+                && handle.references.fetch_sub(1, AcqRel) == 1
+            {
+                handle.listener.set(None, ptr::null_mut());
+                drop(Box::from_raw(lock));
+            }
+        }
+        Ok(())
+    });
 }

@@ -19,11 +19,10 @@ pub enum fairlock_log_level {
     FAIRLOCK_LOG_WARN = 3,
 }
 
-/// Receives a log message, possibly on several threads at once. The strings are valid until it
-/// returns.
+/// Receives a log message. The strings are valid until it returns.
 ///
-/// `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "lock_lost"
-/// or "release_failed".
+/// `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "lock_lost",
+/// "release_failed", or "log_dropped" if this callback was too slow for 1,024 queued messages.
 pub type fairlock_log_callback = Option<
     unsafe extern "C" fn(
         data: *mut c_void,
@@ -64,22 +63,14 @@ impl Logger {
                 LogLevel::Info => fairlock_log_level::FAIRLOCK_LOG_INFO,
                 LogLevel::Warn => fairlock_log_level::FAIRLOCK_LOG_WARN,
             };
-            let (event, message) = (
-                nul_terminated(record.event),
-                nul_terminated(&record.message),
-            );
-            self.callbacks.run(|| {
+            let event = nul_terminated(record.event);
+            let message = nul_terminated(&record.message);
+            let (event, message) = (event.as_ptr().cast(), message.as_ptr().cast());
+            self.callbacks.add().run(|| {
                 if !self.stopped.load(SeqCst) {
                     // SAFETY: `data` is valid as long as `on_log_data` requires. Closing stops the
                     // logger and then, unless it runs in a callback, waits for `callbacks`.
-                    unsafe {
-                        callback(
-                            data.get(),
-                            level,
-                            event.as_ptr().cast(),
-                            message.as_ptr().cast(),
-                        )
-                    };
+                    unsafe { callback(data.get(), level, event, message) };
                 }
             });
         })

@@ -1,6 +1,6 @@
 //! Option structs. Each starts with its own size, so that it can grow without breaking the ABI.
 //!
-//! Append new fields, leave no trailing padding, and make zero their default. The INIT macros are
+//! Append new fields, leave no padding, and make zero their default. The INIT macros are
 //! in `cbindgen.toml`.
 
 use crate::args;
@@ -8,15 +8,14 @@ use crate::callback::UserData;
 use crate::error::{Error, Result};
 use crate::log::{Logger, fairlock_log_callback};
 use crate::types::fairlock_lost_callback;
+use fairlock::__internal::lease_clock;
 use fairlock::{Client, ClientBuilder, FollowRedirects};
 use std::ffi::{c_char, c_int, c_void};
 use std::time::Duration;
 use std::{ptr, slice};
 
-/// The default of `lease_ms`.
-pub const FAIRLOCK_DEFAULT_LEASE_MS: u64 = 30_000;
-/// The default of `connect_timeout_ms`.
-pub const FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS: u64 = 3_000;
+/// The `retry_for_ms` that makes a call fail after one attempt per connection.
+pub const FAIRLOCK_NO_RETRY: i64 = -1;
 
 /// Follow redirects to any address.
 pub const FAIRLOCK_FOLLOW_ANY: c_int = 0;
@@ -30,24 +29,17 @@ pub const FAIRLOCK_TLS_ON: c_int = 1;
 /// Never use TLS.
 pub const FAIRLOCK_TLS_OFF: c_int = 2;
 
-/// A lock with one holder.
-pub const FAIRLOCK_EXCLUSIVE: c_int = 0;
-/// A read lock, which can be held together with other shared locks. It never overtakes a waiting
-/// writer, and cannot be upgraded.
-pub const FAIRLOCK_SHARED: c_int = 1;
-/// One permit of a semaphore. Permits are held concurrently, so they cannot fence one resource.
-pub const FAIRLOCK_PERMIT: c_int = 2;
-
 /// A larger `size` is assumed to be uninitialized.
 const MAX_SIZE: usize = 4096;
 
-/// Options for fairlock_client_open(). Initialize them with FAIRLOCK_CLIENT_OPTIONS_INIT.
+/// Options for fairlock_client_open(). Initialize them with FAIRLOCK_CLIENT_OPTIONS_INIT, or set
+/// `size` and zero the rest. Zero or NULL selects the default in every field.
 ///
-/// A NULL string selects the default. Changed TLS files are read again for new connections.
+/// Changed TLS files are read again for new connections.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub struct fairlock_client_options {
-    /// The size of this struct, set by the macro.
+    /// The size of this struct.
     pub size: usize,
     /// The name shown for this client's locks, 1 to 128 bytes. Default: "hostname:pid".
     pub name: *const c_char,
@@ -56,13 +48,11 @@ pub struct fairlock_client_options {
     /// A file to read the secret from instead. Default: $FAIRLOCK_SECRET_FILE.
     pub secret_file: *const c_char,
     /// The limit for each connection attempt, including TLS and authentication. Default: 3000.
-    ///
-    /// While the client is disconnected, a call waits this long for a connection. A call may exceed
-    /// this timeout because it tries every server before failing.
     pub connect_timeout_ms: u64,
-    /// How long an acquire keeps retrying before it fails with FAIRLOCK_CONNECTION_FAILED.
-    /// Default: 0, which allows one attempt per connection.
-    pub retry_for_ms: u64,
+    /// How long a call keeps retrying without reaching an active node before it fails with
+    /// FAIRLOCK_CONNECTION_FAILED, or FAIRLOCK_NO_RETRY. It always makes one attempt per
+    /// connection. Default: 3000.
+    pub retry_for_ms: i64,
     /// FAIRLOCK_FOLLOW_ANY (the default) or FAIRLOCK_FOLLOW_LISTED.
     pub follow_redirects: c_int,
     /// FAIRLOCK_TLS_AUTO (the default), FAIRLOCK_TLS_ON or FAIRLOCK_TLS_OFF.
@@ -87,49 +77,55 @@ pub struct fairlock_client_options {
     pub on_log_data: *mut c_void,
 }
 
-/// Options for acquiring a lock. Initialize them with FAIRLOCK_OPTIONS_INIT.
+/// Options for acquiring a lock. Initialize them with FAIRLOCK_OPTIONS_INIT, or set `size` and zero
+/// the rest. Zero selects the default in every field.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub struct fairlock_options {
-    /// The size of this struct, set by the macro.
+    /// The size of this struct.
     pub size: usize,
-    /// How long the lock lasts unless it is renewed, from 1 to the server's `max_lease`. If this
+    /// How long the lock lasts unless it is renewed, up to the server's `max_lease`. If this
     /// process dies, other clients wait until the lease expires. Default: 30000.
     pub lease_ms: u64,
-    /// How long to wait for the lock. Default: 0, which means no limit. To avoid waiting, use
-    /// fairlock_try_acquire().
+    /// How long to wait for the lock. Default: no limit. To avoid waiting, use
+    /// fairlock_try_acquire(). For a time budget that may run out, use `deadline_ms`.
     pub wait_ms: u64,
-    /// If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
-    /// `lease_ms` of at least 1000. Default: 0.
-    pub keep_alive: c_int,
+    /// When to stop waiting, on the clock of fairlock_now_ms(). If it has passed, the call makes one
+    /// attempt. Conflicts with `wait_ms`. Default: none.
+    pub deadline_ms: u64,
+    /// Keeps the key locked for at least this long after the grant, even if the lock is released or
+    /// expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: none.
+    pub min_hold_ms: u64,
     /// Stops renewing this long after the grant, so that a hung thread cannot hold the lock
-    /// forever. Requires `keep_alive`. Default: 0, which means no limit.
+    /// forever. Requires `keep_alive`. Default: no limit.
     pub max_hold_ms: u64,
+    /// If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
+    /// `lease_ms` of at least 1000.
+    pub keep_alive: c_int,
+    /// If nonzero, requests a read lock, which can be held together with other shared locks. It
+    /// never overtakes a waiting writer, and cannot be upgraded.
+    pub shared: c_int,
+    /// If nonzero, requests one permit of a semaphore with this many. Permits are held concurrently,
+    /// so they cannot fence one resource. While the key is in use, a request with another limit or
+    /// mode fails with FAIRLOCK_REFUSED and the code "conflict".
+    pub limit: u64,
     /// Registered as with fairlock_lock_on_lost() when the lock is granted, so it may run before
-    /// the caller receives the handle. Default: NULL.
+    /// the caller receives the handle.
     pub on_lost: fairlock_lost_callback,
     /// The `data` argument of `on_lost`.
     pub on_lost_data: *mut c_void,
-    /// Keeps the key locked for at least this long after the grant, even if the lock is released or
-    /// expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: 0.
-    pub min_hold_ms: u64,
-    /// FAIRLOCK_EXCLUSIVE (the default), FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
-    pub mode: c_int,
-    /// The number of permits with FAIRLOCK_PERMIT, and 0 otherwise. While the key is in use, a
-    /// request with another limit or mode fails with FAIRLOCK_REFUSED and the reason "conflict".
-    pub limit: u32,
 }
 
-/// # Safety
+/// Returns the time in milliseconds on a monotonic clock, for `deadline_ms`.
 ///
-/// See [`read_versioned`].
-pub(crate) unsafe fn acquire_options(options: *const fairlock_options) -> Result<fairlock_options> {
-    let defaults = fairlock_options {
-        lease_ms: FAIRLOCK_DEFAULT_LEASE_MS,
-        ..Default::default()
-    };
-    // SAFETY: guaranteed by the caller.
-    unsafe { read_versioned(options, defaults) }
+/// The clock starts far above 0, so that adding a negative duration yields a deadline in the past.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_now_ms() -> u64 {
+    (1 << 48) + lease_clock() / 1000
+}
+
+pub(crate) fn nonzero_millis(millis: u64) -> Option<Duration> {
+    (millis != 0).then(|| Duration::from_millis(millis))
 }
 
 /// # Safety
@@ -140,49 +136,39 @@ pub(crate) unsafe fn client_builder(
     options: *const fairlock_client_options,
     logger: Logger,
 ) -> Result<ClientBuilder> {
-    let defaults = fairlock_client_options {
-        connect_timeout_ms: FAIRLOCK_DEFAULT_CONNECT_TIMEOUT_MS,
-        ..Default::default()
-    };
     // SAFETY: guaranteed by the caller.
-    let options = unsafe { read_versioned(options, defaults) }?;
-    let invalid = |name, value| Error::invalid_argument(format!("invalid {name} value {value}"));
+    let options = unsafe { read_versioned(options) }?;
+    let invalid =
+        |name, value: i64| Error::invalid_argument(format!("invalid {name} value {value}"));
 
+    let data = UserData(options.on_log_data);
     let mut builder = logger
-        .install(
-            Client::builder(),
-            options.on_log,
-            UserData(options.on_log_data),
-        )
-        .connect_timeout(Duration::from_millis(options.connect_timeout_ms))
-        .retry_for(Duration::from_millis(options.retry_for_ms))
+        .install(Client::builder(), options.on_log, data)
         .follow_redirects(match options.follow_redirects {
             FAIRLOCK_FOLLOW_ANY => FollowRedirects::Any,
             FAIRLOCK_FOLLOW_LISTED => FollowRedirects::Listed,
-            other => return Err(invalid("follow_redirects", other)),
+            other => return Err(invalid("follow_redirects", other.into())),
         });
+    if let Some(timeout) = nonzero_millis(options.connect_timeout_ms) {
+        builder = builder.connect_timeout(timeout);
+    }
+    builder = match options.retry_for_ms {
+        0 => builder,
+        FAIRLOCK_NO_RETRY => builder.retry_for(Duration::ZERO),
+        millis @ 1.. => builder.retry_for(Duration::from_millis(millis.unsigned_abs())),
+        other => return Err(invalid("retry_for_ms", other)),
+    };
+    use ClientBuilder as B;
     let strings: [(_, _, fn(_, _) -> _); 9] = [
-        ("servers", servers, ClientBuilder::servers),
-        ("name", options.name, ClientBuilder::name),
-        (
-            "key_namespace",
-            options.key_namespace,
-            ClientBuilder::namespace,
-        ),
-        ("secret", options.secret, ClientBuilder::secret),
-        (
-            "secret_file",
-            options.secret_file,
-            ClientBuilder::secret_file,
-        ),
-        ("ca_file", options.ca_file, ClientBuilder::ca_file),
-        ("cert_file", options.cert_file, ClientBuilder::cert_file),
-        ("key_file", options.key_file, ClientBuilder::key_file),
-        (
-            "server_name",
-            options.server_name,
-            ClientBuilder::server_name,
-        ),
+        ("servers", servers, B::servers),
+        ("name", options.name, B::name),
+        ("key_namespace", options.key_namespace, B::namespace),
+        ("secret", options.secret, B::secret),
+        ("secret_file", options.secret_file, B::secret_file),
+        ("ca_file", options.ca_file, B::ca_file),
+        ("cert_file", options.cert_file, B::cert_file),
+        ("key_file", options.key_file, B::key_file),
+        ("server_name", options.server_name, B::server_name),
     ];
     for (name, pointer, set) in strings {
         // SAFETY: guaranteed by the caller.
@@ -194,17 +180,18 @@ pub(crate) unsafe fn client_builder(
         FAIRLOCK_TLS_AUTO => Ok(builder),
         FAIRLOCK_TLS_ON => Ok(builder.tls(true)),
         FAIRLOCK_TLS_OFF => Ok(builder.tls(false)),
-        other => Err(invalid("tls", other)),
+        other => Err(invalid("tls", other.into())),
     }
 }
 
-/// Copies the caller's struct over the defaults in `options`. Fields that an older caller lacks
-/// keep their defaults, and a newer caller's additional fields must be zero.
+/// Copies the caller's struct. Fields that an older caller lacks are zero, and a newer caller's
+/// additional fields must be.
 ///
 /// # Safety
 ///
 /// `pointer` must be NULL or point to some version of `T`, whose first field holds its size.
-unsafe fn read_versioned<T: Copy>(pointer: *const T, mut options: T) -> Result<T> {
+pub(crate) unsafe fn read_versioned<T: Copy + Default>(pointer: *const T) -> Result<T> {
+    let mut options = T::default();
     if pointer.is_null() {
         return Ok(options);
     }
@@ -213,7 +200,7 @@ unsafe fn read_versioned<T: Copy>(pointer: *const T, mut options: T) -> Result<T
     let word = size_of::<usize>();
     if size <= word || size > MAX_SIZE || !size.is_multiple_of(word) {
         return Err(Error::invalid_argument(format!(
-            "invalid options.size {size}; initialize the struct with its INIT macro"
+            "invalid options.size {size}; set it to the size of the struct"
         )));
     }
     let source = pointer.cast::<u8>();

@@ -2,23 +2,14 @@
 
 use crate::args::{output, required, string};
 use crate::error::{Error, Result, catch, catch_or_default, to_buffer};
-use crate::types::fairlock_status::{self, FAIRLOCK_SERVER_FAILED};
+use crate::types::fairlock_status::{self, FAIRLOCK_SERVER_ERROR};
 use crate::types::nul_terminated;
 use fairlock::Server;
 use fairlock::server::Settings;
 use std::ffi::c_char;
 
-/// The size of the buffer for fairlock_server_reserve_address(), including the NUL.
+/// A sufficient buffer size for fairlock_server_reserve_address(), including the NUL.
 pub const FAIRLOCK_ADDRESS_SIZE: usize = 32;
-
-/// A server setting, as listed in docs/configuration.md. Durations are in seconds.
-#[repr(C)]
-pub struct fairlock_setting {
-    /// The name, such as "max_lease".
-    pub name: *const c_char,
-    /// The value as text, such as "60".
-    pub value: *const c_char,
-}
 
 /// A server that runs on its own thread inside this process.
 pub struct fairlock_server {
@@ -29,15 +20,16 @@ pub struct fairlock_server {
 /// Starts a server and blocks until it accepts connections. Free it with fairlock_server_stop().
 ///
 /// `listen` is a "host:port". NULL selects the "listen" or "node" setting, or else a free loopback
-/// port. `settings` is NULL or an array that ends with {NULL, NULL}. The server persists nothing
-/// unless "data_dir" is set. Set "peers" and "node" to join a cluster.
+/// port. `settings` is NULL or alternates names and values, as in {"max_lease", "60", NULL}. See
+/// docs/configuration.md; durations are in seconds. The server persists nothing unless "data_dir"
+/// is set. Set "peers" and "node" to join a cluster.
 ///
-/// Errors: FAIRLOCK_INVALID_ARGUMENT if a setting is invalid, or FAIRLOCK_SERVER_FAILED if the
+/// Errors: FAIRLOCK_INVALID_ARGUMENT if a setting is invalid, or FAIRLOCK_SERVER_ERROR if the
 /// address, the data directory or a file cannot be used.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_server_start(
     listen: *const c_char,
-    settings: *const fairlock_setting,
+    settings: *const *const c_char,
     server: *mut *mut fairlock_server,
 ) -> fairlock_status {
     catch(|| {
@@ -71,7 +63,7 @@ pub extern "C" fn fairlock_server_address(server: Option<&fairlock_server>) -> *
 /// Shuts a server down gracefully, blocks until it has stopped, and frees the handle, even on
 /// failure. NULL is ignored.
 ///
-/// Errors: FAIRLOCK_SERVER_FAILED if the server had already failed, or FAIRLOCK_FORKED if it
+/// Errors: FAIRLOCK_SERVER_ERROR if the server had already failed, or FAIRLOCK_FORKED if it
 /// belongs to the parent process, where it keeps running.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_server_stop(server: Option<Box<fairlock_server>>) -> fairlock_status {
@@ -88,16 +80,24 @@ pub extern "C" fn fairlock_server_kill(server: Option<Box<fairlock_server>>) -> 
 /// Reserves a free loopback port until a server in this process listens on it. Use this to build
 /// the "peers" list of a test cluster before starting its nodes.
 ///
-/// Writes "ip:port" to `address`, a buffer of FAIRLOCK_ADDRESS_SIZE bytes.
+/// Writes "ip:port" to `address`, a buffer of `size` bytes.
 ///
-/// Errors: FAIRLOCK_SERVER_FAILED if no socket can be bound.
+/// Errors: FAIRLOCK_INVALID_ARGUMENT if `size` is less than FAIRLOCK_ADDRESS_SIZE, or
+/// FAIRLOCK_SERVER_ERROR if no socket can be bound.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn fairlock_server_reserve_address(address: *mut c_char) -> fairlock_status {
+pub unsafe extern "C" fn fairlock_server_reserve_address(
+    address: *mut c_char,
+    size: usize,
+) -> fairlock_status {
     catch(|| {
-        // SAFETY: `address` is NULL or writable for FAIRLOCK_ADDRESS_SIZE bytes.
+        if size < FAIRLOCK_ADDRESS_SIZE {
+            let message = format!("size must be at least {FAIRLOCK_ADDRESS_SIZE}, got {size}");
+            return Err(Error::invalid_argument(message));
+        }
+        // SAFETY: `address` is NULL or writable for `size` bytes.
         let buffer = required(unsafe { output(address.cast()) }, "address")?;
         let reserved =
-            Server::free_address().map_err(|error| Error::new(FAIRLOCK_SERVER_FAILED, error))?;
+            Server::free_address().map_err(|error| Error::new(FAIRLOCK_SERVER_ERROR, error))?;
         *buffer = to_buffer::<FAIRLOCK_ADDRESS_SIZE>(&reserved.to_string());
         Ok(())
     })
@@ -105,17 +105,17 @@ pub unsafe extern "C" fn fairlock_server_reserve_address(address: *mut c_char) -
 
 /// # Safety
 ///
-/// `entry` must be NULL or an array of valid settings that ends with a NULL name.
-unsafe fn read_settings(mut entry: *const fairlock_setting) -> Result<Settings> {
+/// `entry` must be NULL or an array of pairs of strings that ends with a NULL name.
+unsafe fn read_settings(mut entry: *const *const c_char) -> Result<Settings> {
     let mut settings = Settings::default();
     // SAFETY: guaranteed by the caller.
     unsafe {
         while let Some(setting) = entry.as_ref()
-            && let Some(name) = string(setting.name, "setting name")?
+            && let Some(name) = string(*setting, "setting name")?
         {
-            let value = required(string(setting.value, name)?, name)?;
+            let value = required(string(*entry.add(1), name)?, name)?;
             settings.set(name, value).map_err(Error::invalid_argument)?;
-            entry = entry.add(1);
+            entry = entry.add(2);
         }
     }
     Ok(settings)

@@ -12,15 +12,15 @@ use std::time::Duration;
 pub enum fairlock_status {
     /// Success.
     FAIRLOCK_OK = 0,
-    /// The lock was not acquired within `wait_ms`. The request is removed from the queue.
+    /// `wait_ms` or `deadline_ms` has passed. An acquire is removed from the queue.
     FAIRLOCK_WAIT_TIMEOUT = 1,
     /// No active node was reachable. The message lists each address and its failure.
     FAIRLOCK_CONNECTION_FAILED = 2,
     /// An argument or option is invalid. The operation had no effect.
     FAIRLOCK_INVALID_ARGUMENT = 3,
-    /// The server rejected the request. fairlock_last_reason() returns its error code.
+    /// The server rejected the request. fairlock_last_code() returns its error code.
     FAIRLOCK_REFUSED = 4,
-    /// The lock was lost. fairlock_last_reason() returns why.
+    /// The lock was lost. fairlock_last_lost_reason() returns why.
     FAIRLOCK_LOCK_LOST = 5,
     /// No server confirmed a release within 5 s. The key may stay locked until the lease expires.
     FAIRLOCK_RELEASE_UNCONFIRMED = 6,
@@ -35,17 +35,18 @@ pub enum fairlock_status {
     /// fairlock_try_acquire() found the key held.
     FAIRLOCK_WOULD_BLOCK = 11,
     /// An embedded server could not start, or stopped with an error.
-    FAIRLOCK_SERVER_FAILED = 100,
-    /// A blocking function was called from a callback.
-    FAIRLOCK_WOULD_DEADLOCK = 101,
+    FAIRLOCK_SERVER_ERROR = 12,
     /// A bug in the library. Please report it with the message.
-    FAIRLOCK_INTERNAL = 102,
+    FAIRLOCK_INTERNAL = 13,
 }
 
 /// Why a lock was lost.
 #[repr(C)]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum fairlock_lost_reason {
+    /// No lock has ended.
+    #[default]
+    FAIRLOCK_LOST_NONE = 0,
     /// The lease was not renewed, and at most an eighth of it remains.
     FAIRLOCK_LOST_EXPIRED = 1,
     /// The server no longer has the grant, for example after a forced release or a failover.
@@ -54,6 +55,8 @@ pub enum fairlock_lost_reason {
     FAIRLOCK_LOST_UNCONFIRMED = 3,
     /// The client was closed.
     FAIRLOCK_LOST_CLOSED = 4,
+    /// The lock was released, resigned or detached. Only fairlock_lock_wait_lost() reports this.
+    FAIRLOCK_LOST_RELEASED = 5,
 }
 
 impl From<LostReason> for fairlock_lost_reason {
@@ -95,8 +98,7 @@ pub extern "C" fn fairlock_status_string(status: c_int) -> *const c_char {
         (FAIRLOCK_FORKED, c"FAIRLOCK_FORKED"),
         (FAIRLOCK_CANCELLED, c"FAIRLOCK_CANCELLED"),
         (FAIRLOCK_WOULD_BLOCK, c"FAIRLOCK_WOULD_BLOCK"),
-        (FAIRLOCK_SERVER_FAILED, c"FAIRLOCK_SERVER_FAILED"),
-        (FAIRLOCK_WOULD_DEADLOCK, c"FAIRLOCK_WOULD_DEADLOCK"),
+        (FAIRLOCK_SERVER_ERROR, c"FAIRLOCK_SERVER_ERROR"),
         (FAIRLOCK_INTERNAL, c"FAIRLOCK_INTERNAL"),
     ];
     let entry = names.iter().find(|(known, _)| *known as c_int == status);
@@ -104,14 +106,16 @@ pub extern "C" fn fairlock_status_string(status: c_int) -> *const c_char {
 }
 
 /// Returns the name of a loss reason as a static string: "expired", "taken", "unconfirmed",
-/// "closed", or "unknown" for any other value.
+/// "closed", "released", "none", or "unknown" for any other value.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_lost_reason_string(reason: c_int) -> *const c_char {
     let names = [
+        (FAIRLOCK_LOST_NONE, c"none"),
         (FAIRLOCK_LOST_EXPIRED, c"expired"),
         (FAIRLOCK_LOST_TAKEN, c"taken"),
         (FAIRLOCK_LOST_UNCONFIRMED, c"unconfirmed"),
         (FAIRLOCK_LOST_CLOSED, c"closed"),
+        (FAIRLOCK_LOST_RELEASED, c"released"),
     ];
     let entry = names.iter().find(|(known, _)| *known as c_int == reason);
     entry.map_or(c"unknown", |(_, name)| name).as_ptr()

@@ -26,18 +26,3 @@ fn header_is_up_to_date() {
         "fairlock.h is out of date; run UPDATE=1 cargo test -p fairlock-c --test header"
     );
 }
-
-#[test]
-fn defaults_match_rust_client() {
-    let header = include_str!("../include/fairlock.h");
-    for (name, default) in [
-        ("LEASE", fairlock::DEFAULT_LEASE),
-        ("CONNECT_TIMEOUT", fairlock::DEFAULT_CONNECT_TIMEOUT),
-    ] {
-        let line = format!(
-            "#define FAIRLOCK_DEFAULT_{name}_MS {}\n",
-            default.as_millis()
-        );
-        assert!(header.contains(&line), "missing {line}");
-    }
-}

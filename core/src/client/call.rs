@@ -167,10 +167,15 @@ pub struct CallFuture<T> {
     fork_generation: u32,
 }
 
-impl<T: Send + 'static> Future for CallFuture<T> {
-    type Output = Result<T, Error>;
+impl<T: Send + 'static> CallFuture<T> {
+    /// Starts the operation before the first poll, so that another thread can cancel it.
+    #[doc(hidden)]
+    pub fn start(&mut self) -> CancelHandle {
+        self.ensure_started();
+        CancelHandle(self.cancel.0.clone())
+    }
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+    fn ensure_started(&mut self) {
         if let Some((call, sender)) = self.unstarted.take() {
             let discard = self.discard;
             self.cancel = call.submit_inline(move |result| {
@@ -179,6 +184,14 @@ impl<T: Send + 'static> Future for CallFuture<T> {
                 }
             });
         }
+    }
+}
+
+impl<T: Send + 'static> Future for CallFuture<T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.ensure_started();
         if self.fork_generation != fork::generation() {
             return Poll::Ready(Err(Error::forked()));
         }

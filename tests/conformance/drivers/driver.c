@@ -1,8 +1,8 @@
 /*
  * The C conformance driver. See ../README.md for the commands.
  *
- * Each call blocks its own thread. Calls marked `cancellable` use the callback API instead, because
- * only those can be cancelled or be in flight when the client is closed.
+ * Each call blocks its own thread. Acquires marked `cancellable` use the callback API instead,
+ * because they must have started before the next command runs.
  */
 #define _POSIX_C_SOURCE 200809L
 
@@ -17,13 +17,12 @@ enum { MAX_OPERATIONS = 32, MAX_WORDS = 24 };
 
 struct context;
 
-/* An operation, with its acquired lock and its cancellation handle. */
+/* An operation, with its acquired lock and its cancellation token. */
 struct operation {
     struct context *context;
     char name[8];
     fairlock_lock *lock;
-    fairlock_cancel_handle *pending;
-    int cancelled;
+    fairlock_cancel_token *token;
 };
 
 struct context {
@@ -53,18 +52,18 @@ static void report(const struct operation *operation, const char *text) {
     printf("%s %s %s\n", operation->context->run_id, operation->name, text);
 }
 
-static void report_status(const struct operation *operation, fairlock_status status, const char *reason) {
+static void report_status(const struct operation *operation, fairlock_status status) {
     char text[128];
     switch (status) {
     case FAIRLOCK_WAIT_TIMEOUT: report(operation, "error wait_timeout"); return;
     case FAIRLOCK_CONNECTION_FAILED: report(operation, "error connection_failed"); return;
     case FAIRLOCK_INVALID_ARGUMENT: report(operation, "error invalid_argument"); return;
     case FAIRLOCK_REFUSED:
-        snprintf(text, sizeof text, "error refused %s", reason);
+        snprintf(text, sizeof text, "error refused %s", fairlock_last_code());
         report(operation, text);
         return;
     case FAIRLOCK_LOCK_LOST:
-        snprintf(text, sizeof text, "error lock_lost %s", reason);
+        snprintf(text, sizeof text, "error lock_lost %s", fairlock_lost_reason_string(fairlock_last_lost_reason()));
         report(operation, text);
         return;
     case FAIRLOCK_RELEASE_UNCONFIRMED: report(operation, "error release_unconfirmed"); return;
@@ -140,6 +139,7 @@ static struct operation *get_operation(struct context *context, const char *name
     if (found == NULL && context->count < MAX_OPERATIONS) {
         found = &context->operations[context->count++];
         found->context = context;
+        found->token = fairlock_cancel_token_new();
         snprintf(found->name, sizeof found->name, "%s", name);
     }
     pthread_mutex_unlock(&mutex);
@@ -147,8 +147,9 @@ static struct operation *get_operation(struct context *context, const char *name
 }
 
 static void on_lost(void *data, fairlock_lost_reason reason) {
-    static const char *const words[] = {"", "lost expired", "lost taken", "lost unconfirmed", "lost closed"};
-    report(data, words[reason]);
+    char text[32];
+    snprintf(text, sizeof text, "lost %s", fairlock_lost_reason_string(reason));
+    report(data, text);
 }
 
 static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
@@ -156,7 +157,7 @@ static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
     if (status == FAIRLOCK_WOULD_BLOCK) {
         report(operation, "none");
     } else if (status != FAIRLOCK_OK) {
-        report_status(operation, status, fairlock_last_reason());
+        report_status(operation, status);
     } else {
         size_t length;
         const char *key = fairlock_lock_key(lock, &length);
@@ -170,96 +171,98 @@ static void acquired(void *data, fairlock_status status, fairlock_lock *lock) {
     }
 }
 
-static void released(struct operation *operation, fairlock_status status, const char *reason) {
-    if (operation->cancelled) return;
+static void released(struct operation *operation, fairlock_status status) {
     if (status == FAIRLOCK_OK) report(operation, "released true");
     else if (status == FAIRLOCK_LOCK_LOST) report(operation, "released false");
-    else report_status(operation, status, reason);
+    else report_status(operation, status);
 }
 
-static void on_released(void *data, fairlock_status status) {
-    released(data, status, fairlock_last_reason());
-}
-
-/* Returns the lock that the command refers to. `take` transfers ownership to the caller. */
+/* Returns the lock that the command refers to. `take` adds a reference for the caller. */
 static fairlock_lock *get_lock(const struct command *command, int take) {
     struct operation *owner = get_operation(command->context, command->words[2]);
     pthread_mutex_lock(&mutex);
     fairlock_lock *lock = owner->lock;
-    if (take) owner->lock = NULL;
     pthread_mutex_unlock(&mutex);
-    return lock;
+    return take ? fairlock_lock_retain(lock) : lock;
 }
 
 static int is(const struct command *command, const char *verb) {
     return strcmp(command->words[0], verb) == 0;
 }
 
+static int is_asynchronous(const struct command *command) {
+    return has_flag(command, "cancellable") && (is(command, "acquire") || is(command, "try") || is(command, "acquire_all"));
+}
+
 /* Reports `text` on success, and the error otherwise. */
 static void report_result(const struct operation *operation, fairlock_status status, const char *text) {
     if (status == FAIRLOCK_OK) report(operation, text);
-    else report_status(operation, status, fairlock_last_reason());
+    else report_status(operation, status);
 }
 
 /* Reports the leader and, for `observe`, each change until a call fails. */
 static void observe(const struct command *command) {
     fairlock_client *client = command->context->client;
-    fairlock_leader leader;
-    fairlock_status status = fairlock_get_leader(client, command->words[2], FAIRLOCK_NUL_TERMINATED, &leader);
-    for (;;) {
-        char encoded[3 * 512 + 1], text[sizeof encoded + 40];
-        encode(leader.value, leader.value_length, encoded);
-        snprintf(text, sizeof text, "leader %llu %s", (unsigned long long)leader.token, encoded);
-        report_result(command->operation, status, leader.token != 0 ? text : "leader none");
-        if (status != FAIRLOCK_OK || is(command, "leader")) return;
-        status = fairlock_observe(client, command->words[2], FAIRLOCK_NUL_TERMINATED, leader.token, &leader);
+    fairlock_result *result;
+    fairlock_status status = fairlock_get_leader(client, command->words[2], FAIRLOCK_NUL_TERMINATED, &result);
+    while (status == FAIRLOCK_OK) {
+        char encoded[3 * 512 + 1], text[sizeof encoded + 40] = "leader none";
+        const fairlock_leader *leader = fairlock_result_leader(result);
+        uint64_t token = leader != NULL ? leader->token : 0;
+        if (leader != NULL) {
+            encode(leader->value, leader->value_length, encoded);
+            snprintf(text, sizeof text, "leader %llu %s", (unsigned long long)token, encoded);
+        }
+        fairlock_result_free(result);
+        report(command->operation, text);
+        if (is(command, "leader")) return;
+        status = fairlock_observe(client, command->words[2], FAIRLOCK_NUL_TERMINATED, token, &result);
     }
+    report_status(command->operation, status);
 }
 
 static void acquire(struct command *command) {
     int is_try = is(command, "try");
     struct operation *operation = command->operation;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.lease_ms = milliseconds(command, "lease", options.lease_ms);
+    options.lease_ms = milliseconds(command, "lease", 0);
     options.wait_ms = milliseconds(command, "wait", 0);
     options.max_hold_ms = milliseconds(command, "max_hold", 0);
     options.keep_alive = has_flag(command, "keep_alive");
     options.min_hold_ms = milliseconds(command, "min_hold", 0);
-    if (has_flag(command, "shared")) options.mode = FAIRLOCK_SHARED;
-    if (option(command, "limit") != NULL) {
-        if (options.mode == FAIRLOCK_EXCLUSIVE) options.mode = FAIRLOCK_PERMIT;
-        options.limit = (uint32_t)atoi(option(command, "limit"));
-    }
+    options.shared = has_flag(command, "shared");
+    if (option(command, "limit") != NULL) options.limit = strtoull(option(command, "limit"), NULL, 10);
+    if (option(command, "deadline") != NULL) options.deadline_ms = fairlock_now_ms() + milliseconds(command, "deadline", 0);
     options.on_lost = on_lost;
     options.on_lost_data = operation;
-    int cancellable = has_flag(command, "cancellable");
+    int cancellable = is_asynchronous(command);
     char *key = command->words[2];
     size_t length = decode(key);
     fairlock_client *client = command->context->client;
     fairlock_lock *lock = NULL;
     fairlock_status status;
     if (is(command, "acquire_all")) {
-        fairlock_key keys[MAX_WORDS];
+        const char *keys[MAX_WORDS];
         size_t count = 0;
         char *rest = NULL;
         for (char *word = strtok_r(key, ",", &rest); word != NULL; word = strtok_r(NULL, ",", &rest)) {
-            keys[count++] = (fairlock_key){word, FAIRLOCK_NUL_TERMINATED};
+            keys[count++] = word;
         }
         if (cancellable) {
-            fairlock_acquire_all_async(client, keys, count, &options, acquired, operation, &operation->pending);
+            fairlock_acquire_all_async(client, keys, NULL, count, &options, acquired, operation);
             return;
         }
-        status = fairlock_acquire_all(client, keys, count, &options, &lock);
+        status = fairlock_acquire_all(client, keys, NULL, count, &options, &lock);
     } else if (is(command, "attach")) {
         status = fairlock_attach(client, key, length, strtoull(command->words[3], NULL, 10), &options, &lock);
     } else if (is(command, "campaign")) {
         char *value = command->words[3];
-        fairlock_campaign_async(client, key, length, value, decode(value), &options, acquired, operation, NULL);
+        fairlock_campaign_async(client, key, length, value, decode(value), &options, acquired, operation);
         return;
     } else if (cancellable) {
-        status = is_try ? fairlock_try_acquire_async(client, key, length, &options, acquired, operation, &operation->pending)
-                        : fairlock_acquire_async(client, key, length, &options, acquired, operation, &operation->pending);
-        if (status != FAIRLOCK_OK) report_status(operation, status, fairlock_last_reason());
+        status = is_try ? fairlock_try_acquire_async(client, key, length, &options, acquired, operation)
+                        : fairlock_acquire_async(client, key, length, &options, acquired, operation);
+        if (status != FAIRLOCK_OK) report_status(operation, status);
         return;
     } else {
         status = (is_try ? fairlock_try_acquire : fairlock_acquire)(client, key, length, &options, &lock);
@@ -276,8 +279,9 @@ static void open_client(struct command *command) {
     if (secret != NULL) decode(secret);
     options.name = name;
     options.secret = secret;
-    options.connect_timeout_ms = milliseconds(command, "connect_timeout", options.connect_timeout_ms);
-    options.retry_for_ms = milliseconds(command, "retry_for", 0);
+    options.connect_timeout_ms = milliseconds(command, "connect_timeout", 0);
+    options.retry_for_ms = (int64_t)milliseconds(command, "retry_for", 0);
+    if (option(command, "retry_for") != NULL && options.retry_for_ms == 0) options.retry_for_ms = FAIRLOCK_NO_RETRY;
     if (listed != NULL && strcmp(listed, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     options.key_namespace = option(command, "namespace");
     const char *prefix = option(command, "url_prefix");
@@ -291,6 +295,7 @@ static void open_client(struct command *command) {
 static void execute(struct command *command) {
     struct operation *operation = command->operation;
     char text[64];
+    fairlock_use_cancel_token(operation->token);
     if (is(command, "open")) {
         open_client(command);
     } else if (is(command, "acquire") || is(command, "try") || is(command, "acquire_all") || is(command, "attach") ||
@@ -313,12 +318,7 @@ static void execute(struct command *command) {
         snprintf(text, sizeof text, "%s %s", is(command, "locked") ? "locked" : "released", result ? "true" : "false");
         report_result(operation, status, text);
     } else if (is(command, "release")) {
-        if (has_flag(command, "cancellable")) {
-            fairlock_release_async(get_lock(command, 1), on_released, operation);
-        } else {
-            fairlock_status status = fairlock_release(get_lock(command, 1));
-            released(operation, status, fairlock_last_reason());
-        }
+        released(operation, fairlock_release(get_lock(command, 1)));
     } else if (is(command, "renew")) {
         fairlock_status status = fairlock_lock_renew(get_lock(command, 0), milliseconds(command, "lease", 0));
         report_result(operation, status, "renewed");
@@ -363,17 +363,6 @@ static void *execute_on_thread(void *data) {
     return NULL;
 }
 
-/* Cancels an operation without blocking. */
-static void cancel(struct operation *operation) {
-    if (operation->pending != NULL) {
-        fairlock_cancel(operation->pending);
-    } else {
-        /* A release cannot be cancelled, so just stop waiting for it. */
-        operation->cancelled = 1;
-        report(operation, "error cancelled");
-    }
-}
-
 static void *close_on_thread(void *client) {
     fairlock_client_close(client);
     return NULL;
@@ -381,10 +370,6 @@ static void *close_on_thread(void *client) {
 
 static void end(struct context *context) {
     /* The context is leaked on purpose: in-flight operations still refer to it. */
-    for (int at = 0; at < context->count; at++) {
-        fairlock_cancel_handle_free(context->operations[at].pending);
-        context->operations[at].pending = NULL;
-    }
     pthread_mutex_lock(&mutex);
     fairlock_client *client = context->blocking == 0 ? context->client : NULL;
     context->client = NULL;
@@ -426,7 +411,7 @@ int main(void) {
             command->operation = get_operation(context, command->words[1]);
         }
         int blocks = strcmp(verb, "end") != 0 && strcmp(verb, "cancel") != 0 && strcmp(verb, "open") != 0 &&
-                     !has_flag(command, "cancellable");
+                     !is_asynchronous(command);
         pthread_t thread;
         pthread_mutex_lock(&mutex);
         context->blocking += blocks;
@@ -435,7 +420,7 @@ int main(void) {
             pthread_detach(thread);
             continue;
         }
-        if (strcmp(verb, "cancel") == 0) cancel(command->operation);
+        if (strcmp(verb, "cancel") == 0) fairlock_cancel(command->operation->token);
         else if (strcmp(verb, "end") != 0) execute(command);
         free(command->line);
         free(command);

@@ -43,13 +43,13 @@ static void async_success(void)
                    renewal = OUTCOME_INIT;
     char key[] = "order:42";
 
-    OK(fairlock_acquire_async(client, key, 8, NULL, on_acquire, &outcome, NULL));
+    OK(fairlock_acquire_async(client, key, 8, NULL, on_acquire, &outcome));
     memset(key, 'x', 8); /* The library must have copied the key. */
     event_wait(&outcome.event, 1);
     CHECK(outcome.status == FAIRLOCK_OK && outcome.lock != NULL);
     CHECK_STR("order:42", fairlock_lock_key(outcome.lock, NULL));
 
-    OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, on_acquire, &second, NULL));
+    OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, on_acquire, &second));
     event_wait(&second.event, 1);
     CHECK(second.status == FAIRLOCK_WOULD_BLOCK && second.lock == NULL);
 
@@ -62,7 +62,7 @@ static void async_success(void)
     CHECK(release.status == FAIRLOCK_OK);
     CHECK(is_free(client, KEY("order:42")));
 
-    OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, on_acquire, &second, NULL));
+    OK(fairlock_try_acquire_async(client, KEY("order:42"), NULL, on_acquire, &second));
     event_wait(&second.event, 2);
     CHECK(second.status == FAIRLOCK_OK && second.lock != NULL);
     OK(fairlock_release_async(second.lock, NULL, NULL));
@@ -81,13 +81,13 @@ static void async_errors(void)
     fairlock_lock *lock;
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    OK(fairlock_acquire_async(client, KEY("k"), &options, on_acquire, &outcome, NULL));
+    OK(fairlock_acquire_async(client, KEY("k"), &options, on_acquire, &outcome));
     event_wait(&outcome.event, 1);
     CHECK(outcome.status == FAIRLOCK_WAIT_TIMEOUT && outcome.lock == NULL);
     CHECK(strlen(outcome.message) > 0);
 
     /* Validation errors also go to the callback. */
-    OK(fairlock_acquire_async(client, "", 0, NULL, on_acquire, &outcome, NULL));
+    OK(fairlock_acquire_async(client, "", 0, NULL, on_acquire, &outcome));
     event_wait(&outcome.event, 2);
     CHECK(outcome.status == FAIRLOCK_INVALID_ARGUMENT && outcome.lock == NULL);
 
@@ -111,14 +111,14 @@ static void cancel_dequeues(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *other = open_client(server);
     static struct outcome outcomes[CALLS];
-    fairlock_cancel_handle *pending[CALLS];
+    fairlock_cancel_token *pending[CALLS];
     fairlock_lock *lock;
 
     OK(fairlock_acquire(other, KEY("k"), NULL, &lock));
     for (int i = 0; i < CALLS; i++) {
         struct outcome initial = OUTCOME_INIT;
         outcomes[i] = initial;
-        OK(fairlock_acquire_async(client, KEY("k"), NULL, on_acquire, &outcomes[i], &pending[i]));
+        pending[i] = acquire_cancellable(client, KEY("k"), on_acquire, &outcomes[i]);
     }
     wait_for_queue(other, KEY("k"), CALLS);
     for (int i = 0; i < CALLS; i++)
@@ -127,7 +127,7 @@ static void cancel_dequeues(void)
         event_wait(&outcomes[i].event, 1);
         CHECK(outcomes[i].status == FAIRLOCK_CANCELLED && outcomes[i].lock == NULL);
         OK(fairlock_cancel(pending[i])); /* Cancelling is idempotent. */
-        fairlock_cancel_handle_free(pending[i]);
+        fairlock_cancel_token_free(pending[i]);
     }
     wait_for_queue(other, KEY("k"), 0);
     OK(fairlock_release(lock));
@@ -149,8 +149,8 @@ static void cancel_races_grant(void)
 
     for (int i = 0; i < ROUNDS; i++) {
         struct outcome outcome = OUTCOME_INIT;
-        fairlock_cancel_handle *pending;
-        OK(fairlock_acquire_async(client, KEY("k"), NULL, on_acquire, &outcome, &pending));
+        fairlock_cancel_token *pending;
+        pending = acquire_cancellable(client, KEY("k"), on_acquire, &outcome);
         struct timespec delay = {0, (i % 40) * 5000L};
         nanosleep(&delay, NULL);
         OK(fairlock_cancel(pending));
@@ -161,7 +161,7 @@ static void cancel_races_grant(void)
         } else {
             CHECK(outcome.status == FAIRLOCK_CANCELLED && outcome.lock == NULL);
         }
-        fairlock_cancel_handle_free(pending);
+        fairlock_cancel_token_free(pending);
     }
     wait_until_free(other, KEY("k"));
     CHECK(queue_length(other, KEY("k")) == 0);
@@ -177,22 +177,22 @@ static void close_completes_calls(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *other = open_client(server);
     struct outcome outcomes[CALLS];
-    fairlock_cancel_handle *pending[CALLS];
+    fairlock_cancel_token *pending[CALLS];
     fairlock_lock *lock;
 
     OK(fairlock_acquire(other, KEY("k"), NULL, &lock));
     for (int i = 0; i < CALLS; i++) {
         struct outcome initial = OUTCOME_INIT;
         outcomes[i] = initial;
-        OK(fairlock_acquire_async(client, KEY("k"), NULL, on_acquire, &outcomes[i], &pending[i]));
+        pending[i] = acquire_cancellable(client, KEY("k"), on_acquire, &outcomes[i]);
     }
     fairlock_client_close(client);
     /* All callbacks must have run before close returned. */
     for (int i = 0; i < CALLS; i++) {
         CHECK(event_count(&outcomes[i].event) == 1);
         CHECK(outcomes[i].status == FAIRLOCK_CLOSED && outcomes[i].lock == NULL);
-        OK(fairlock_cancel(pending[i])); /* The handle outlives its client. */
-        fairlock_cancel_handle_free(pending[i]);
+        OK(fairlock_cancel(pending[i])); /* The token outlives the client. */
+        fairlock_cancel_token_free(pending[i]);
     }
     wait_for_queue(other, KEY("k"), 0);
     OK(fairlock_release(lock));
@@ -215,7 +215,7 @@ static void close_races_grants(void)
             char key[2] = {(char)('a' + i), 0};
             struct outcome initial = OUTCOME_INIT;
             outcomes[i] = initial;
-            OK(fairlock_acquire_async(client, key, 1, NULL, on_acquire, &outcomes[i], NULL));
+            OK(fairlock_acquire_async(client, key, 1, NULL, on_acquire, &outcomes[i]));
         }
         struct timespec delay = {0, round * 20000L};
         nanosleep(&delay, NULL);
@@ -251,15 +251,15 @@ struct reentry {
 static void reenter(void *data, fairlock_status status, fairlock_lock *lock)
 {
     struct reentry *reentry = data;
-    fairlock_lock *none;
+    fairlock_lock *other;
     fairlock_result *result;
     if (status == FAIRLOCK_OK) {
-        reentry->blocking_calls[0] = fairlock_acquire(reentry->client, KEY("other"), NULL, &none);
-        reentry->blocking_calls[1] =
-            fairlock_try_acquire(reentry->client, KEY("other"), NULL, &none);
+        reentry->blocking_calls[0] = fairlock_acquire(reentry->client, KEY("other"), NULL, &other);
+        reentry->blocking_calls[1] = fairlock_release(other);
         reentry->blocking_calls[2] = fairlock_lock_renew(lock, 0);
         reentry->blocking_calls[3] = fairlock_inspect(reentry->client, KEY("other"), &result);
         reentry->blocking_calls[4] = fairlock_client_wait_connected(reentry->client);
+        fairlock_result_free(result);
         CHECK(fairlock_lock_held(lock));
         CHECK_STR("k", fairlock_lock_key(lock, NULL));
         reentry->released = fairlock_release(lock);
@@ -276,10 +276,10 @@ static void blocking_in_callback(void)
     struct reentry reentry = REENTRY_INIT;
 
     reentry.client = client;
-    OK(fairlock_acquire_async(client, KEY("k"), NULL, reenter, &reentry, NULL));
+    OK(fairlock_acquire_async(client, KEY("k"), NULL, reenter, &reentry));
     event_wait(&reentry.outcome.event, 1);
     for (int i = 0; i < 5; i++)
-        CHECK(reentry.blocking_calls[i] == FAIRLOCK_WOULD_DEADLOCK);
+        CHECK(reentry.blocking_calls[i] == FAIRLOCK_OK);
     CHECK(reentry.released == FAIRLOCK_OK);
     wait_until_free(client, KEY("k"));
     fairlock_client_close(client);
@@ -296,8 +296,8 @@ static void close_in_callback(void)
 
     OK(fairlock_acquire(other, KEY("held"), NULL, &lock));
     reentry.client = reentry.to_close = open_client(server);
-    OK(fairlock_acquire_async(reentry.client, KEY("held"), NULL, on_acquire, &pending, NULL));
-    OK(fairlock_acquire_async(reentry.client, KEY("k"), NULL, reenter, &reentry, NULL));
+    OK(fairlock_acquire_async(reentry.client, KEY("held"), NULL, on_acquire, &pending));
+    OK(fairlock_acquire_async(reentry.client, KEY("k"), NULL, reenter, &reentry));
     event_wait(&reentry.outcome.event, 1);
     CHECK(reentry.outcome.status == FAIRLOCK_OK);
     event_wait(&pending.event, 1);
@@ -324,7 +324,7 @@ static void acquire_next(void *data, fairlock_status status, fairlock_lock *lock
     if (--chain->remaining == 0)
         event_signal(&chain->finished);
     else
-        OK(fairlock_acquire_async(chain->client, KEY("k"), NULL, acquire_next, chain, NULL));
+        OK(fairlock_acquire_async(chain->client, KEY("k"), NULL, acquire_next, chain));
 }
 
 static void chained_acquires(void)
@@ -332,7 +332,7 @@ static void chained_acquires(void)
     fairlock_server *server = start_server();
     struct chain chain = {EVENT_INIT, open_client(server), 200};
 
-    OK(fairlock_acquire_async(chain.client, KEY("k"), NULL, acquire_next, &chain, NULL));
+    OK(fairlock_acquire_async(chain.client, KEY("k"), NULL, acquire_next, &chain));
     event_wait(&chain.finished, 1);
     fairlock_client_close(chain.client);
     OK(fairlock_server_stop(server));
@@ -360,7 +360,7 @@ static void retry_acquire(void *data, fairlock_status status, fairlock_lock *loc
         event_signal(&retry->finished);
     else
         OK(fairlock_acquire_async(retry->client, retry_key, retry->key_length, NULL, retry_acquire,
-                                  retry, NULL));
+                                  retry));
     retry->depth--;
 }
 
@@ -373,12 +373,11 @@ static void callbacks_do_not_nest(void)
     struct retry closed = {EVENT_INIT, client, 1, 100000, 0, FAIRLOCK_CLOSED};
     fairlock_lock *lock;
 
-    OK(fairlock_acquire_async(client, retry_key, invalid.key_length, NULL, retry_acquire, &invalid,
-                              NULL));
+    OK(fairlock_acquire_async(client, retry_key, invalid.key_length, NULL, retry_acquire, &invalid));
     event_wait(&invalid.finished, 1);
 
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    OK(fairlock_acquire_async(client, KEY("k"), NULL, retry_acquire, &closed, NULL));
+    OK(fairlock_acquire_async(client, KEY("k"), NULL, retry_acquire, &closed));
     fairlock_client_close(client);
     event_wait(&closed.finished, 1);
     fairlock_release(lock);
@@ -411,7 +410,7 @@ static void release_in_on_lost(void)
     OK(fairlock_acquire(client, KEY("k"), &options, &lost.lock));
     OK(fairlock_lock_on_lost(lost.lock, release_on_lost, &lost));
     event_wait(&lost.event, 1);
-    CHECK(lost.renewed == FAIRLOCK_WOULD_DEADLOCK);
+    CHECK(lost.renewed == FAIRLOCK_LOCK_LOST);
     CHECK(lost.released == FAIRLOCK_LOCK_LOST);
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
@@ -466,10 +465,79 @@ static void close_waits_for_callback(void)
     fairlock_client *client = open_client(server);
     struct slow slow = {EVENT_INIT, EVENT_INIT};
 
-    OK(fairlock_acquire_async(client, KEY("k"), NULL, slow_on_acquire, &slow, NULL));
+    OK(fairlock_acquire_async(client, KEY("k"), NULL, slow_on_acquire, &slow));
     event_wait(&slow.started, 1);
     fairlock_client_close(client);
     CHECK(event_count(&slow.finished) == 1);
+    OK(fairlock_server_stop(server));
+}
+
+/* A callback that blocks until the test lets it return. */
+struct gate {
+    struct event entered, opened;
+};
+
+static void pass_gate(struct gate *gate)
+{
+    event_signal(&gate->entered);
+    event_wait(&gate->opened, 1);
+}
+
+static void block_on_done(void *gate, fairlock_status status)
+{
+    OK(status);
+    pass_gate(gate);
+}
+
+static void block_on_lost(void *gate, fairlock_lost_reason reason)
+{
+    CHECK(reason == FAIRLOCK_LOST_TAKEN);
+    pass_gate(gate);
+}
+
+static void block_on_log(void *gate, fairlock_log_level level, const char *event, const char *text)
+{
+    (void)level, (void)event, (void)text;
+    pass_gate(gate);
+}
+
+static void blocked_callbacks_are_isolated(void)
+{
+    fairlock_server *server = start_server();
+    struct gate log = {EVENT_INIT, EVENT_INIT}, done = log, loss = log;
+    fairlock_client_options client_options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_client *client;
+    fairlock_lock *lost, *kept;
+
+    client_options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
+    client_options.on_log = block_on_log;
+    client_options.on_log_data = &log;
+    OK(fairlock_client_open(fairlock_server_address(server), &client_options, &client));
+    event_wait(&log.entered, 1);
+
+    OK(fairlock_acquire(client, KEY("lost"), NULL, &lost));
+    OK(fairlock_lock_renew_async(lost, 0, block_on_done, &done));
+    event_wait(&done.entered, 1);
+
+    /* Neither of those delays a loss callback. */
+    OK(fairlock_lock_on_lost(lost, block_on_lost, &loss));
+    OK(fairlock_force_release(client, KEY("lost"), NULL));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lost, 0));
+    event_wait(&loss.entered, 1);
+
+    /* With all three blocked, a lock outlasts its lease. */
+    options.lease_ms = 2000;
+    options.keep_alive = 1;
+    OK(fairlock_acquire(client, KEY("kept"), &options, &kept));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(kept, 2500, NULL));
+    OK(fairlock_release(kept));
+
+    event_signal(&log.opened);
+    event_signal(&done.opened);
+    event_signal(&loss.opened);
+    fairlock_lock_free(lost);
+    fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
 
@@ -489,6 +557,7 @@ int main(int argc, char **argv)
         TEST(release_in_on_lost),
         TEST(release_waits_for_on_lost),
         TEST(close_waits_for_callback),
+        TEST(blocked_callbacks_are_isolated),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -22,7 +22,7 @@ static int is_active(const char *address, int standbys)
     fairlock_result *result;
     int active = 0;
     OK(fairlock_client_open(address, &options, &client));
-    if (fairlock_server_status(client, &result) == FAIRLOCK_OK) {
+    if (fairlock_client_status(client, &result) == FAIRLOCK_OK) {
         const fairlock_node_status *node = fairlock_result_node(result);
         int count = node->standbys[0] != '\0';
         for (const char *c = node->standbys; *c != '\0'; c++)
@@ -47,19 +47,19 @@ static void start_cluster(struct cluster *cluster)
 {
     cluster->list[0] = '\0';
     for (int i = 0; i < NODES; i++) {
-        OK(fairlock_server_reserve_address(cluster->addresses[i]));
+        OK(fairlock_server_reserve_address(cluster->addresses[i], FAIRLOCK_ADDRESS_SIZE));
         if (i > 0)
             strcat(cluster->list, ",");
         strcat(cluster->list, cluster->addresses[i]);
     }
     for (int i = 0; i < NODES; i++) {
         /* Long timeouts prevent spurious failovers under valgrind. */
-        const fairlock_setting settings[] = {
-            {"peers", cluster->list},
-            {"node", cluster->addresses[i]},
-            {"failure_timeout", "30"},
-            {"discovery_timeout", "30"},
-            {NULL, NULL},
+        const char *const settings[] = {
+            "peers", cluster->list,
+            "node", cluster->addresses[i],
+            "failure_timeout", "30",
+            "discovery_timeout", "30",
+            NULL,
         };
         OK(fairlock_server_start(NULL, settings, &cluster->nodes[i]));
         CHECK_STR(cluster->addresses[i], fairlock_server_address(cluster->nodes[i]));
@@ -92,7 +92,7 @@ static void check_failover(fairlock_status (*stop)(fairlock_server *))
     fairlock_client *other = open_client_at(cluster.addresses[2]);
     OK(fairlock_acquire(client, KEY("order:42"), NULL, &lock));
     uint64_t token = fairlock_lock_token(lock);
-    OK(fairlock_acquire_async(other, KEY("order:42"), NULL, on_granted, &granted, NULL));
+    OK(fairlock_acquire_async(other, KEY("order:42"), NULL, on_granted, &granted));
     wait_for_queue(client, KEY("order:42"), 1);
     wait_until_active(cluster.addresses[0], NODES - 1);
 
@@ -124,18 +124,20 @@ static void failover_after_crash(void)
 
 static void invalid_cluster_settings(void)
 {
-    static const fairlock_setting cases[][3] = {
-        {{"peers", "a:1,b:1"}, {"node", "c:1"}, {NULL, NULL}},
-        {{"peers", "a:1,a:1"}, {"node", "a:1"}, {NULL, NULL}},
-        {{"peers", "a:1,b:1"}, {NULL, NULL}, {NULL, NULL}},
-        {{"node", "a:1"}, {NULL, NULL}, {NULL, NULL}},
+    static const char *const cases[][5] = {
+        {"peers", "a:1,b:1", "node", "c:1", NULL},
+        {"peers", "a:1,a:1", "node", "a:1", NULL},
+        {"peers", "a:1,b:1", NULL, NULL},
+        {"node", "a:1", NULL, NULL},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         fairlock_server *server;
         CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, cases[i], &server));
         CHECK(server == NULL);
     }
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(NULL));
+    char small[8];
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(small, sizeof small));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_reserve_address(NULL, 64));
     OK(fairlock_server_kill(NULL));
 }
 

@@ -17,7 +17,7 @@ static void wait_timeout(void)
     CHECK(seconds_now() - started >= 0.05);
     CHECK(none == NULL);
     CHECK(strlen(fairlock_last_error()) > 0);
-    CHECK_STR("", fairlock_last_reason());
+    CHECK_STR("", fairlock_last_code());
     OK(fairlock_release(lock));
     CHECK(queue_length(client, KEY("k")) == 0 && is_free(client, KEY("k")));
 
@@ -41,6 +41,7 @@ static void connection_failed(void)
 
     unused_address(address, sizeof address);
     options.connect_timeout_ms = 500;
+    options.retry_for_ms = FAIRLOCK_NO_RETRY;
     OK(fairlock_client_open(address, &options, &client));
     double started = seconds_now();
     CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_acquire(client, KEY("k"), NULL, &lock));
@@ -69,7 +70,7 @@ static void refused(void)
     for (size_t i = 0; i < sizeof codes / sizeof *codes; i++) {
         CHECK_STATUS(FAIRLOCK_REFUSED,
                      fairlock_acquire(client, codes[i], strlen(codes[i]), NULL, &lock));
-        CHECK_STR(codes[i], fairlock_last_reason());
+        CHECK_STR(codes[i], fairlock_last_code());
         CHECK(strstr(fairlock_last_error(), "injected error") != NULL);
     }
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("lease"), NULL, &lock));
@@ -79,7 +80,7 @@ static void refused(void)
 
 static void wrong_secret(void)
 {
-    static const fairlock_setting settings[] = {{"secret", "right"}, {NULL, NULL}};
+    static const char *const settings[] = {"secret", "right", NULL};
     fairlock_server *server;
     fairlock_client *client;
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
@@ -96,7 +97,7 @@ static void wrong_secret(void)
     options.secret = "wrong";
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
     CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("k"), NULL, &lock));
-    CHECK_STR("auth", fairlock_last_reason());
+    CHECK_STR("auth", fairlock_last_code());
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -142,7 +143,8 @@ static void lock_lost(void)
     client = open_client_at(server.address);
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_STR("taken", fairlock_last_reason());
+    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_TAKEN);
+    CHECK_STR("", fairlock_last_code());
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK(!fairlock_lock_held(lock));
@@ -186,10 +188,10 @@ static void closed(void)
     OK(fairlock_server_stop(server));
 }
 
-static void server_failed(void)
+static void server_error(void)
 {
     fairlock_server *server = start_server(), *second = server;
-    CHECK_STATUS(FAIRLOCK_SERVER_FAILED,
+    CHECK_STATUS(FAIRLOCK_SERVER_ERROR,
                  fairlock_server_start(fairlock_server_address(server), NULL, &second));
     CHECK(second == NULL);
     CHECK(strstr(fairlock_last_error(), fairlock_server_address(server)) != NULL);
@@ -201,11 +203,11 @@ static void server_settings(void)
     fairlock_server *server;
     fairlock_client *client;
     fairlock_lock *lock;
-    static const fairlock_setting unknown[] = {{"colour", "blue"}, {NULL, NULL}};
-    static const fairlock_setting invalid[] = {{"max_lease", "-1"}, {NULL, NULL}};
-    static const fairlock_setting none[] = {{"max_lease", NULL}, {NULL, NULL}};
-    static const fairlock_setting empty[] = {{NULL, NULL}};
-    static const fairlock_setting short_lease[] = {{"max_lease", "60"}, {NULL, NULL}};
+    static const char *const unknown[] = {"colour", "blue", NULL};
+    static const char *const invalid[] = {"max_lease", "-1", NULL};
+    static const char *const none[] = {"max_lease", NULL, NULL};
+    static const char *const empty[] = {NULL};
+    static const char *const short_lease[] = {"max_lease", "60", NULL};
 
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_server_start(NULL, unknown, &server));
     CHECK(strstr(fairlock_last_error(), "colour") != NULL);
@@ -250,7 +252,6 @@ static void null_arguments(void)
     fairlock_fence *fence = fairlock_fence_new();
     fairlock_lock *lock, *none;
     fairlock_result *result;
-    fairlock_cancel_handle *pending;
     size_t length = 99;
     OK(fairlock_acquire(client, KEY("held"), NULL, &lock));
 
@@ -267,15 +268,14 @@ static void null_arguments(void)
     INVALID(fairlock_try_acquire(NULL, KEY("k"), NULL, &none));
     INVALID(fairlock_try_acquire(client, NULL, 1, NULL, &none));
     INVALID(fairlock_try_acquire(client, KEY("k"), NULL, NULL));
-    INVALID(fairlock_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL, &pending));
-    CHECK(pending == NULL);
-    INVALID(fairlock_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL, &pending));
-    INVALID(fairlock_acquire_async(client, KEY("k"), NULL, NULL, NULL, &pending));
-    INVALID(fairlock_try_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL, NULL));
-    INVALID(fairlock_try_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL, NULL));
-    INVALID(fairlock_try_acquire_async(client, KEY("k"), NULL, NULL, NULL, NULL));
+    INVALID(fairlock_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_acquire_async(client, KEY("k"), NULL, NULL, NULL));
+    INVALID(fairlock_try_acquire_async(NULL, KEY("k"), NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_try_acquire_async(client, NULL, 1, NULL, unexpected_acquire, NULL));
+    INVALID(fairlock_try_acquire_async(client, KEY("k"), NULL, NULL, NULL));
     INVALID(fairlock_cancel(NULL));
-    fairlock_cancel_handle_free(NULL);
+    fairlock_cancel_token_free(NULL);
 
     CHECK(fairlock_lock_key(NULL, &length) == NULL && length == 0);
     CHECK(fairlock_lock_key(NULL, NULL) == NULL);
@@ -288,6 +288,9 @@ static void null_arguments(void)
     INVALID(fairlock_lock_renew_async(NULL, 0, unexpected_done, NULL));
     INVALID(fairlock_lock_renew_async(lock, 0, NULL, NULL));
     INVALID(fairlock_lock_on_lost(NULL, NULL, NULL));
+    INVALID(fairlock_lock_wait_lost(NULL, 0, NULL));
+    CHECK(fairlock_lock_retain(NULL) == NULL);
+    fairlock_lock_free(NULL);
     OK(fairlock_release(NULL));
     INVALID(fairlock_release_async(NULL, unexpected_done, NULL));
 
@@ -298,17 +301,17 @@ static void null_arguments(void)
     INVALID(fairlock_waiters(NULL, KEY("k"), 1, &result));
     INVALID(fairlock_waiters(client, NULL, 1, 1, &result));
     INVALID(fairlock_waiters(client, KEY("k"), 1, NULL));
-    INVALID(fairlock_waiters(client, KEY("k"), 0, &result));
     INVALID(fairlock_locks(NULL, NULL, 0, NULL, 0, 1, &result));
     INVALID(fairlock_locks(client, NULL, 1, NULL, 0, 1, &result));
     INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 1, NULL));
     INVALID(fairlock_locks(client, NULL, 0, NULL, 0, 100001, &result));
-    INVALID(fairlock_server_status(NULL, &result));
-    INVALID(fairlock_server_status(client, NULL));
+    INVALID(fairlock_client_status(NULL, &result));
+    INVALID(fairlock_client_status(client, NULL));
     CHECK(fairlock_result_lock(NULL, 0) == NULL);
     CHECK(fairlock_result_waiter(NULL, 0) == NULL);
-    CHECK(fairlock_result_waiting(NULL) == 0);
+    CHECK(fairlock_result_count(NULL) == 0);
     CHECK(fairlock_result_node(NULL) == NULL);
+    CHECK(fairlock_result_leader(NULL) == NULL);
     CHECK(fairlock_result_next(NULL, &length) == NULL);
     OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
     CHECK(fairlock_result_next(result, NULL) == NULL);
@@ -360,7 +363,6 @@ static void invalid_options(void)
         uint64_t lease_ms, wait_ms, max_hold_ms;
         int keep_alive;
     } invalid[] = {
-        {0, 0, 0, 0},
         {UINT64_MAX, 0, 0, 0},
         {999, 0, 0, 1},
         {30000, UINT64_MAX, 0, 0},
@@ -369,7 +371,6 @@ static void invalid_options(void)
         {30000, 0, 1000, 0},
     };
     static const char *const messages[] = {
-        "lease_ms must be between 1 ms and 1 year, got 0",
         "lease_ms must be between 1 ms and 1 year, got 18446744073709551615",
         "lease_ms must be at least 1 s with keep_alive, got 999",
         "wait_ms must be 0 (no limit) or between 1 ms and 1 year, got 18446744073709551615",
@@ -406,13 +407,13 @@ static void invalid_options(void)
     INVALID(fairlock_acquire(client, KEY("k"), &newer.known, &lock));
 
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
-    options.connect_timeout_ms = 0;
-    INVALID(fairlock_client_open(address, &options, &none));
-    CHECK(none == NULL);
     options.connect_timeout_ms = UINT64_MAX;
     INVALID(fairlock_client_open(address, &options, &none));
+    CHECK(none == NULL);
     options.connect_timeout_ms = 1000;
-    options.retry_for_ms = UINT64_MAX;
+    options.retry_for_ms = INT64_MAX;
+    INVALID(fairlock_client_open(address, &options, &none));
+    options.retry_for_ms = -2;
     INVALID(fairlock_client_open(address, &options, &none));
     options.retry_for_ms = 0;
     options.follow_redirects = 7;
@@ -433,6 +434,23 @@ static void invalid_options(void)
     INVALID(fairlock_client_open("\xff", NULL, &none));
     INVALID(fairlock_client_open("a:99999", NULL, &none));
 
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+/* Callers from other languages have no INIT macro. */
+static void zero_selects_defaults(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client_options client_options = {.size = sizeof client_options};
+    fairlock_options options = {.size = sizeof options};
+    fairlock_client *client;
+    fairlock_lock *lock;
+
+    OK(fairlock_client_open(fairlock_server_address(server), &client_options, &client));
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    CHECK(fairlock_lock_lease_ms(lock) == 30000);
+    OK(fairlock_release(lock));
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -522,6 +540,7 @@ static void no_sigpipe(void)
 
     /* The client writes to a closed connection. */
     options.connect_timeout_ms = 1000;
+    options.retry_for_ms = FAIRLOCK_NO_RETRY;
     mock_start(&mock, reply_to_acquire_only);
     OK(fairlock_client_open(mock.address, &options, &client));
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
@@ -557,9 +576,9 @@ static void no_sigpipe(void)
 static void *fail_on_new_thread(void *unused)
 {
     CHECK_STR("", fairlock_last_error());
-    CHECK_STR("", fairlock_last_reason());
+    CHECK_STR("", fairlock_last_code());
     fairlock_cancel(NULL);
-    CHECK(strstr(fairlock_last_error(), "handle") != NULL);
+    CHECK(strstr(fairlock_last_error(), "token") != NULL);
     return unused;
 }
 
@@ -590,9 +609,9 @@ static void status_strings(void)
         {8, "FAIRLOCK_CLOSED"},
         {9, "FAIRLOCK_FORKED"},
         {10, "FAIRLOCK_CANCELLED"},
-        {100, "FAIRLOCK_SERVER_FAILED"},
-        {101, "FAIRLOCK_WOULD_DEADLOCK"},
-        {102, "FAIRLOCK_INTERNAL"},
+        {11, "FAIRLOCK_WOULD_BLOCK"},
+        {12, "FAIRLOCK_SERVER_ERROR"},
+        {13, "FAIRLOCK_INTERNAL"},
         {-1, "FAIRLOCK_UNKNOWN"},
         {99, "FAIRLOCK_UNKNOWN"},
     };
@@ -602,7 +621,9 @@ static void status_strings(void)
     CHECK_STR("taken", fairlock_lost_reason_string(FAIRLOCK_LOST_TAKEN));
     CHECK_STR("unconfirmed", fairlock_lost_reason_string(FAIRLOCK_LOST_UNCONFIRMED));
     CHECK_STR("closed", fairlock_lost_reason_string(FAIRLOCK_LOST_CLOSED));
-    CHECK_STR("unknown", fairlock_lost_reason_string(0));
+    CHECK_STR("released", fairlock_lost_reason_string(FAIRLOCK_LOST_RELEASED));
+    CHECK_STR("none", fairlock_lost_reason_string(FAIRLOCK_LOST_NONE));
+    CHECK_STR("unknown", fairlock_lost_reason_string(99));
     CHECK_STR(FAIRLOCK_VERSION, fairlock_version());
 }
 
@@ -619,10 +640,11 @@ int main(int argc, char **argv)
         TEST(lock_lost),
         TEST(stale_token),
         TEST(closed),
-        TEST(server_failed),
+        TEST(server_error),
         TEST(server_settings),
         TEST(null_arguments),
         TEST(invalid_options),
+        TEST(zero_selects_defaults),
         TEST(older_options),
         TEST(password_is_not_echoed),
         TEST(servers_from_env),

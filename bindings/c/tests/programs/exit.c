@@ -24,7 +24,7 @@ static void on_cancelled(void *data, fairlock_status status, fairlock_lock *lock
 {
     CHECK(status == FAIRLOCK_CANCELLED && lock == NULL);
     CHECK_STR("operation cancelled", fairlock_last_error());
-    CHECK_STATUS(FAIRLOCK_WOULD_DEADLOCK, fairlock_lock_renew(held, 0));
+    OK(fairlock_lock_renew(held, 0));
     event_signal(data);
 }
 
@@ -42,6 +42,7 @@ static void use_locks(void)
     CHECK(fairlock_lock_held(lock));
     CHECK(fairlock_lock_remaining_ms(lock) > 0 && fairlock_lock_lease_ms(lock) > 0);
     OK(fairlock_lock_renew(lock, 0));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
     OK(fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock), 1000));
     OK(fairlock_release_token(client, KEY("k"), fairlock_lock_detach(lock)));
     OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
@@ -51,11 +52,10 @@ static void use_locks(void)
 static void use_callbacks(void)
 {
     int before = event_count(&callbacks);
-    fairlock_cancel_handle *cancel;
-    OK(fairlock_acquire_async(client, KEY("held"), NULL, on_cancelled, &callbacks, &cancel));
+    fairlock_cancel_token *cancel = acquire_cancellable(client, KEY("held"), on_cancelled, &callbacks);
     OK(fairlock_cancel(cancel));
-    fairlock_cancel_handle_free(cancel);
-    OK(fairlock_try_acquire_async(client, KEY("k"), NULL, on_acquire, &callbacks, NULL));
+    fairlock_cancel_token_free(cancel);
+    OK(fairlock_try_acquire_async(client, KEY("k"), NULL, on_acquire, &callbacks));
     OK(fairlock_lock_renew_async(held, 0, on_done, &callbacks));
     event_wait(&callbacks, before + 3);
 }
@@ -65,12 +65,12 @@ static void use_queries(void)
     fairlock_result *result;
     size_t length;
     OK(fairlock_waiters(client, KEY("k"), 1, &result));
-    CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_waiting(result) == 0);
+    CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_count(result) == 0);
     fairlock_result_free(result);
     OK(fairlock_locks(client, NULL, 0, NULL, 0, 10, &result));
     CHECK(fairlock_result_lock(result, 0) != NULL && fairlock_result_next(result, &length) == NULL);
     fairlock_result_free(result);
-    OK(fairlock_server_status(client, &result));
+    OK(fairlock_client_status(client, &result));
     CHECK(fairlock_result_node(result)->held == 1);
     fairlock_result_free(result);
 }
@@ -88,7 +88,7 @@ static void use_new_server(void)
 {
     char address[FAIRLOCK_ADDRESS_SIZE];
     fairlock_server *new_server;
-    OK(fairlock_server_reserve_address(address));
+    OK(fairlock_server_reserve_address(address, sizeof address));
     OK(fairlock_server_start(address, NULL, &new_server));
     fairlock_client *new_client = open_client(new_server);
     OK(fairlock_client_wait_connected(new_client));
@@ -132,7 +132,7 @@ static void cleanup(void)
     CHECK(is_free(observer, KEY("held")));
     CHECK(event_count(&callbacks) == before + 1);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(held));
-    CHECK_STR("closed", fairlock_last_reason());
+    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_CLOSED);
     fairlock_client_close(observer);
     OK(fairlock_server_stop(server));
 

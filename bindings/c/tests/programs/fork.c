@@ -8,7 +8,7 @@ struct fixture {
     char address[64];
     fairlock_client *client;
     fairlock_lock *lock;
-    fairlock_cancel_handle *pending;
+    fairlock_cancel_token *pending;
     struct event completed;
 };
 
@@ -29,8 +29,7 @@ static void setup(struct fixture *fixture)
     fixture->client = open_client(fixture->server);
     fixture->completed = initial;
     OK(fairlock_acquire(fixture->client, KEY("parent"), NULL, &fixture->lock));
-    OK(fairlock_acquire_async(fixture->client, KEY("parent"), NULL, count_completion, fixture,
-                              &fixture->pending));
+    fixture->pending = acquire_cancellable(fixture->client, KEY("parent"), count_completion, fixture);
     wait_for_queue(fixture->client, KEY("parent"), 1);
 }
 
@@ -42,7 +41,7 @@ static void teardown(struct fixture *fixture)
     CHECK(event_count(&fixture->completed) == 0);
     OK(fairlock_release(fixture->lock));
     event_wait(&fixture->completed, 1);
-    fairlock_cancel_handle_free(fixture->pending);
+    fairlock_cancel_token_free(fixture->pending);
     fairlock_client_close(fixture->client);
     CHECK(event_count(&fixture->completed) == 1);
     OK(fairlock_server_stop(fixture->server));
@@ -76,8 +75,7 @@ static void use_inherited_client(void *data)
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(fixture->client, KEY("parent"), NULL, &none));
     CHECK(none == NULL);
     OK(fairlock_release(lock));
-    OK(fairlock_acquire_async(fixture->client, KEY("child"), NULL, count_completion, fixture,
-                              NULL));
+    OK(fairlock_acquire_async(fixture->client, KEY("child"), NULL, count_completion, fixture));
     event_wait(&fixture->completed, 1);
     fairlock_client_close(fixture->client);
     CHECK(event_count(&fixture->completed) == 1);
@@ -99,8 +97,9 @@ static void use_inherited_handles(void *data)
     CHECK(!fairlock_lock_held(fixture->lock));
     CHECK(fairlock_lock_remaining_ms(fixture->lock) == 0);
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_lock_renew(fixture->lock, 0));
+    CHECK_STATUS(FAIRLOCK_FORKED, fairlock_lock_wait_lost(fixture->lock, 0, NULL));
     OK(fairlock_cancel(fixture->pending));
-    fairlock_cancel_handle_free(fixture->pending);
+    fairlock_cancel_token_free(fixture->pending);
     CHECK_STATUS(FAIRLOCK_FORKED, fairlock_release(fixture->lock));
     fairlock_client_close(fixture->client);
     CHECK(event_count(&fixture->completed) == 0);
@@ -112,6 +111,21 @@ static void child_cannot_use_locks(void)
     struct fixture fixture;
     setup(&fixture);
     in_child(use_inherited_handles, &fixture);
+    teardown(&fixture);
+}
+
+static void daemonize(void *data)
+{
+    for (int fd = 3; fd < 1024; fd++)
+        close(fd);
+    use_inherited_client(data);
+}
+
+static void child_closes_descriptors(void)
+{
+    struct fixture fixture;
+    setup(&fixture);
+    in_child(daemonize, &fixture);
     teardown(&fixture);
 }
 
@@ -210,10 +224,10 @@ static void fork_in_callback(void)
     fairlock_client *client = open_client(server);
     struct fork_state fork_state = {EVENT_INIT, EVENT_INIT, 0};
     int result;
-    OK(fairlock_acquire_async(client, KEY("k"), NULL, fork_and_return, &fork_state, NULL));
+    OK(fairlock_acquire_async(client, KEY("k"), NULL, fork_and_return, &fork_state));
     event_wait(&fork_state.forked, 1);
     for (int i = 1; i <= 100; i++) {
-        OK(fairlock_acquire_async(client, KEY("k"), NULL, release_on_acquire, &fork_state, NULL));
+        OK(fairlock_acquire_async(client, KEY("k"), NULL, release_on_acquire, &fork_state));
         event_wait(&fork_state.completed, i);
     }
     CHECK(waitpid(fork_state.child, &result, 0) == fork_state.child);
@@ -227,6 +241,7 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(child_opens_client),
         TEST(child_reuses_client),
+        TEST(child_closes_descriptors),
         TEST(child_cannot_use_locks),
         TEST(child_exit_keeps_locks),
         TEST(fork_under_load),

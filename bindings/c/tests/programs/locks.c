@@ -16,9 +16,9 @@ static void acquire_and_release(void)
     CHECK(length == 8);
     CHECK_STR("order:42", fairlock_lock_key(lock, NULL));
     CHECK(fairlock_lock_token(lock) > 0 && fairlock_lock_token(lock) < (uint64_t)1 << 63);
-    CHECK(fairlock_lock_lease_ms(lock) == FAIRLOCK_DEFAULT_LEASE_MS);
+    CHECK(fairlock_lock_lease_ms(lock) == 30000);
     CHECK(fairlock_lock_remaining_ms(lock) > 20000);
-    CHECK(fairlock_lock_remaining_ms(lock) <= FAIRLOCK_DEFAULT_LEASE_MS);
+    CHECK(fairlock_lock_remaining_ms(lock) <= 30000);
     CHECK(fairlock_lock_held(lock) == 1);
     OK(fairlock_release(lock));
     CHECK(is_free(client, KEY("order:42")));
@@ -92,6 +92,87 @@ static void try_acquire(void)
     OK(fairlock_server_stop(server));
 }
 
+static void deadline(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lock *lock, *none;
+    int64_t overdrawn_budget = -1000000000000;
+
+    /* A past deadline makes one attempt. */
+    options.deadline_ms = fairlock_now_ms() + (uint64_t)overdrawn_budget;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
+
+    options.deadline_ms = fairlock_now_ms() + 100;
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
+    CHECK(fairlock_now_ms() >= options.deadline_ms);
+
+    options.wait_ms = 1;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &none));
+    options.wait_ms = 0;
+    options.deadline_ms = UINT64_MAX;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &none));
+
+    OK(fairlock_release(lock));
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void *wait_until_released(void *lock)
+{
+    fairlock_lost_reason reason;
+    OK(fairlock_lock_wait_lost(lock, 0, &reason));
+    CHECK(reason == FAIRLOCK_LOST_RELEASED && !fairlock_lock_held(lock));
+    fairlock_lock_free(lock);
+    return NULL;
+}
+
+static void wait_lost(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lost_reason reason;
+    fairlock_lock *lock;
+    pthread_t thread;
+
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+    pthread_create(&thread, NULL, wait_until_released, fairlock_lock_retain(lock));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 20, &reason));
+    CHECK(reason == FAIRLOCK_LOST_NONE);
+    OK(fairlock_release(lock));
+    pthread_join(thread, NULL);
+
+    options.lease_ms = 300;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    OK(fairlock_lock_wait_lost(lock, TIMEOUT_SECONDS * 1000, &reason));
+    CHECK(reason == FAIRLOCK_LOST_EXPIRED);
+    fairlock_lock_free(lock);
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+static void last_reference_releases(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lock *lock;
+
+    options.keep_alive = 1;
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    fairlock_lock_free(fairlock_lock_retain(lock));
+    OK(fairlock_lock_renew(lock, 0));
+    fairlock_lock_free(lock);
+    wait_until_free(client, KEY("k"));
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
 static void manual_renewal(void)
 {
     fairlock_server *server = start_server();
@@ -156,7 +237,7 @@ static void max_hold_stops_renewal(void)
     OK(fairlock_acquire(other, KEY("k"), NULL, &next));
     CHECK(!fairlock_lock_held(lock));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_STR("expired", fairlock_last_reason());
+    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_EXPIRED);
     OK(fairlock_release(next));
 
     fairlock_client_close(other);
@@ -194,12 +275,13 @@ static void on_lost_runs_once(void)
     CHECK(!fairlock_lock_held(lock));
     CHECK(fairlock_lock_remaining_ms(lock) == 0);
 
-    /* A callback that is registered after the loss runs immediately. */
+    /* A callback that is registered after the loss also runs. */
     OK(fairlock_lock_on_lost(lock, record_loss, &late));
-    CHECK(event_count(&late.event) == 1 && late.reason == FAIRLOCK_LOST_EXPIRED);
+    event_wait(&late.event, 1);
+    CHECK(late.reason == FAIRLOCK_LOST_EXPIRED);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_lock_renew(lock, 0));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_STR("expired", fairlock_last_reason());
+    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_EXPIRED);
     CHECK(event_count(&expired.event) == 1 && event_count(&late.event) == 1);
 
     /* The next renewal detects a forced release. */
@@ -211,7 +293,7 @@ static void on_lost_runs_once(void)
     event_wait(&taken.event, 1);
     CHECK(taken.reason == FAIRLOCK_LOST_TAKEN);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_STR("taken", fairlock_last_reason());
+    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_TAKEN);
 
     fairlock_client_close(client);
     CHECK(event_count(&taken.event) == 1);
@@ -270,7 +352,7 @@ static void close_reports_loss(void)
     CHECK_STR("k", fairlock_lock_key(lock, NULL));
     CHECK(fairlock_lock_token(lock) != 0);
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK_STR("closed", fairlock_last_reason());
+    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_CLOSED);
     CHECK(event_count(&loss.event) == 1);
 
     fairlock_client_close(other);
@@ -335,12 +417,12 @@ static void queries(void)
     CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_node(result) == NULL);
     fairlock_result_free(result);
 
-    OK(fairlock_waiters(client, KEY("page:0"), 10, &result));
+    OK(fairlock_waiters(client, KEY("page:0"), 0, &result));
     const fairlock_waiter *first = fairlock_result_waiter(result, 0);
     CHECK(first != NULL && fairlock_result_waiter(result, 1) == NULL);
     CHECK(first->position == 1 && first->waited_ms < TIMEOUT_SECONDS * 1000);
     CHECK_STR("operator", first->name);
-    CHECK(fairlock_result_waiting(result) == 1);
+    CHECK(fairlock_result_count(result) == 1);
     fairlock_result_free(result);
 
     int seen = 0, pages = 0;
@@ -364,7 +446,7 @@ static void queries(void)
     } while (after_length > 0);
     CHECK(seen == LOCKS && pages >= 3);
 
-    OK(fairlock_server_status(client, &result));
+    OK(fairlock_client_status(client, &result));
     const fairlock_node_status *node = fairlock_result_node(result);
     CHECK(node != NULL && node->held == LOCKS && node->waiting == 1 && node->connections >= 1);
     CHECK_STR("active", node->role);
@@ -444,22 +526,25 @@ static void permits_in_a_set(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    const fairlock_key keys[] = {{KEY("b")}, {"a", FAIRLOCK_NUL_TERMINATED}};
+    const char *const keys[] = {"bx", "a"};
+    const size_t lengths[] = {1, FAIRLOCK_NUL_TERMINATED};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *set, *permit, *none;
-    options.mode = FAIRLOCK_PERMIT;
+    options.limit = ((uint64_t)1 << 32) + 2;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
-    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire_all(client, keys, 0, NULL, &none));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire_all(client, keys, NULL, 0, NULL, &none));
 
     options.limit = 2;
-    OK(fairlock_acquire_all(client, keys, 2, &options, &set));
+    OK(fairlock_acquire_all(client, keys, lengths, 2, &options, &set));
     OK(fairlock_acquire(client, KEY("b"), &options, &permit));
-    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire_all(client, keys, 2, &options, &none));
+    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
+                 fairlock_try_acquire_all(client, keys, lengths, 2, &options, &none));
     CHECK_STATUS(FAIRLOCK_REFUSED, fairlock_acquire(client, KEY("b"), NULL, &none));
-    CHECK_STR("conflict", fairlock_last_reason());
+    CHECK_STR("conflict", fairlock_last_code());
 
     fairlock_result *result;
-    OK(fairlock_holders(client, KEY("b"), 10, &result));
+    OK(fairlock_holders(client, KEY("b"), 1, &result));
+    CHECK(fairlock_result_count(result) == 2 && fairlock_result_lock(result, 1) == NULL);
     const fairlock_held_lock *first = fairlock_result_lock(result, 0);
     CHECK(first->token == fairlock_lock_token_for(set, KEY("b")));
     CHECK(first->mode == FAIRLOCK_PERMIT && first->limit == 2 && first->holders == 2);
@@ -484,20 +569,23 @@ static void election(void)
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
     struct event elected = EVENT_INIT;
-    OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected, NULL));
+    OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected));
     fairlock_lock *term;
     fairlock_options shared = FAIRLOCK_OPTIONS_INIT;
-    shared.mode = FAIRLOCK_SHARED;
+    shared.shared = 1;
     CHECK(fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &term) == FAIRLOCK_INVALID_ARGUMENT);
     OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &term));
     event_wait(&elected, 1);
 
-    fairlock_leader leader;
-    OK(fairlock_get_leader(client, KEY("e"), &leader));
-    CHECK(leader.token == fairlock_lock_token(term) && leader.value_length == 8);
+    fairlock_result *first, *second;
+    OK(fairlock_get_leader(client, KEY("e"), &first));
+    const fairlock_leader *leader = fairlock_result_leader(first);
+    CHECK(leader->token == fairlock_lock_token(term) && leader->value_length == 8);
     OK(fairlock_resign(term));
-    OK(fairlock_observe(client, KEY("e"), leader.token, &leader));
-    CHECK(leader.token == 0);
+    OK(fairlock_observe(client, KEY("e"), leader->token, &second));
+    CHECK(fairlock_result_leader(second) == NULL);
+    fairlock_result_free(first);
+    fairlock_result_free(second);
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -524,6 +612,9 @@ int main(int argc, char **argv)
         TEST(tokens_increase),
         TEST(binary_keys),
         TEST(try_acquire),
+        TEST(deadline),
+        TEST(wait_lost),
+        TEST(last_reference_releases),
         TEST(manual_renewal),
         TEST(keep_alive_renews),
         TEST(max_hold_stops_renewal),

@@ -22,9 +22,9 @@ struct Deleter {
     {
         fairlock_release(lock);
     }
-    void operator()(fairlock_cancel_handle *pending) const
+    void operator()(fairlock_cancel_token *token) const
     {
-        fairlock_cancel_handle_free(pending);
+        fairlock_cancel_token_free(token);
     }
     void operator()(fairlock_server *server) const
     {
@@ -42,7 +42,7 @@ struct Deleter {
 
 using Client = std::unique_ptr<fairlock_client, Deleter>;
 using Lock = std::unique_ptr<fairlock_lock, Deleter>;
-using CancelHandle = std::unique_ptr<fairlock_cancel_handle, Deleter>;
+using CancelToken = std::unique_ptr<fairlock_cancel_token, Deleter>;
 using Server = std::unique_ptr<fairlock_server, Deleter>;
 using Fence = std::unique_ptr<fairlock_fence, Deleter>;
 using Result = std::unique_ptr<fairlock_result, Deleter>;
@@ -98,14 +98,12 @@ extern "C" void trampoline(void *data, fairlock_status status, fairlock_lock *lo
     (*callback)(status, Lock(lock));
 }
 
-CancelHandle acquire_async(const Client &client, const std::string &key, Callback callback)
+void acquire_async(const Client &client, const std::string &key, Callback callback)
 {
     std::unique_ptr<Callback> data(new Callback(std::move(callback)));
-    fairlock_cancel_handle *pending = nullptr;
     throw_unless_ok(fairlock_acquire_async(client.get(), key.data(), key.size(), nullptr,
-                                           trampoline, data.get(), &pending));
+                                           trampoline, data.get()));
     data.release(); // Now owned by the trampoline.
-    return CancelHandle(pending);
 }
 
 void scope_exit_releases()
@@ -154,11 +152,10 @@ void lambda_callback()
     Server server = start();
     Client client = open(server);
     std::promise<Lock> promise;
-    CancelHandle pending =
-        acquire_async(client, std::string("a\0b", 3), [&](fairlock_status status, Lock lock) {
-            CHECK_STATUS(FAIRLOCK_OK, status);
-            promise.set_value(std::move(lock));
-        });
+    acquire_async(client, std::string("a\0b", 3), [&](fairlock_status status, Lock lock) {
+        CHECK_STATUS(FAIRLOCK_OK, status);
+        promise.set_value(std::move(lock));
+    });
     Lock lock = promise.get_future().get();
     std::size_t length = 0;
     const char *key = fairlock_lock_key(lock.get(), &length);
@@ -170,15 +167,16 @@ void cancel_frees_lambda()
     Server server = start();
     Client client = open(server);
     Lock lock = acquire(client, "k");
-    std::vector<CancelHandle> pending;
+    CancelToken token(fairlock_cancel_token_new());
+    fairlock_cancel_token *previous = fairlock_use_cancel_token(token.get());
     std::atomic<int> cancelled{0};
     for (int i = 0; i < 50; i++)
-        pending.push_back(acquire_async(client, "k", [&](fairlock_status status, Lock) {
+        acquire_async(client, "k", [&](fairlock_status status, Lock) {
             CHECK_STATUS(FAIRLOCK_CANCELLED, status);
             cancelled++;
-        }));
-    for (const CancelHandle &handle : pending)
-        throw_unless_ok(fairlock_cancel(handle.get()));
+        });
+    fairlock_use_cancel_token(previous);
+    throw_unless_ok(fairlock_cancel(token.get()));
     client.reset(); // Waits for all callbacks.
     CHECK(cancelled == 50);
 }

@@ -145,7 +145,7 @@ static inline uint64_t queue_length(fairlock_client *client, const void *key, si
 {
     fairlock_result *result;
     OK(fairlock_inspect(client, key, length, &result));
-    uint64_t count = fairlock_result_waiting(result);
+    uint64_t count = fairlock_result_count(result);
     fairlock_result_free(result);
     return count;
 }
@@ -176,6 +176,19 @@ static inline void wait_until_free(fairlock_client *client, const void *key, siz
         CHECK(seconds_now() < deadline);
         sleep_ms(1);
     }
+}
+
+/* Starts an acquire with its own token, which the caller frees. */
+static inline fairlock_cancel_token *acquire_cancellable(fairlock_client *client, const void *key,
+                                                         size_t length,
+                                                         fairlock_acquire_callback callback,
+                                                         void *data)
+{
+    fairlock_cancel_token *token = fairlock_cancel_token_new();
+    fairlock_cancel_token *previous = fairlock_use_cancel_token(token);
+    OK(fairlock_acquire_async(client, key, length, NULL, callback, data));
+    fairlock_use_cancel_token(previous);
+    return token;
 }
 
 /* Runs `body` in a child process and checks that it exits successfully. */

@@ -19,12 +19,8 @@ static fairlock_server *start_tls_server(const char *certificate, const char *ke
                                          const char *client_ca)
 {
     fairlock_server *server;
-    fairlock_setting settings[4] = {
-        {"tls_cert", certificate}, {"tls_key", key}, {NULL, NULL}, {NULL, NULL}};
-    if (client_ca != NULL) {
-        settings[2].name = "tls_client_ca";
-        settings[2].value = client_ca;
-    }
+    const char *const settings[] = {
+        "tls_cert", certificate, "tls_key", key, client_ca ? "tls_client_ca" : NULL, client_ca, NULL};
     OK(fairlock_server_start(NULL, settings, &server));
     return server;
 }
@@ -114,10 +110,9 @@ static void invalid_tls_options(void)
     CHECK(fairlock_client_open("localhost", &options, &client) == FAIRLOCK_INVALID_ARGUMENT);
     CHECK(strstr(fairlock_last_error(), "invalid tls value 7") != NULL);
     fairlock_server *server;
-    fairlock_setting settings[] = {{"tls_cert", cert_path("expired.pem")},
-                                   {"tls_key", cert_path("expired.key")},
-                                   {NULL, NULL}};
-    CHECK(fairlock_server_start(NULL, settings, &server) == FAIRLOCK_SERVER_FAILED);
+    const char *const settings[] = {"tls_cert", cert_path("expired.pem"),
+                                    "tls_key", cert_path("expired.key"), NULL};
+    CHECK(fairlock_server_start(NULL, settings, &server) == FAIRLOCK_SERVER_ERROR);
     CHECK(strstr(fairlock_last_error(), "certificate: expired") != NULL);
 }
 

@@ -1,0 +1,198 @@
+/* Cancellation tokens and pthread_cancel(). */
+
+#define _XOPEN_SOURCE 700
+#include "mock_server.h"
+
+static fairlock_client *client;
+static fairlock_cancel_token *token;
+static struct event requests = EVENT_INIT;
+
+/* Grants the key "held", and leaves other requests pending. */
+static void stall(FILE *out, char op, const char *key, const char *tag)
+{
+    if (op == 'A' && strcmp(key, "held") == 0)
+        fprintf(out, "A %s 7 %s\n", key, tag);
+    else if (op == 'C')
+        fprintf(out, "C %s ok %s\n", key, tag);
+    else
+        event_signal(&requests);
+}
+
+enum {
+    ACQUIRE,
+    TRY_ACQUIRE,
+    ACQUIRE_ALL,
+    ATTACH,
+    CAMPAIGN,
+    GET_LEADER,
+    OBSERVE,
+    INSPECT,
+    RENEW_TOKEN,
+    RELEASE_TOKEN,
+    FORCE_RELEASE,
+    RENEW,
+    RELEASE,
+    CALLS
+};
+
+static fairlock_status call(int which, fairlock_lock *held)
+{
+    const char *const keys[] = {"k", "l"};
+    fairlock_lock *lock;
+    fairlock_result *result;
+    switch (which) {
+    case ACQUIRE: return fairlock_acquire(client, KEY("k"), NULL, &lock);
+    case TRY_ACQUIRE: return fairlock_try_acquire(client, KEY("k"), NULL, &lock);
+    case ACQUIRE_ALL: return fairlock_acquire_all(client, keys, NULL, 2, NULL, &lock);
+    case ATTACH: return fairlock_attach(client, KEY("k"), 7, NULL, &lock);
+    case CAMPAIGN: return fairlock_campaign(client, KEY("k"), KEY("v"), NULL, &lock);
+    case GET_LEADER: return fairlock_get_leader(client, KEY("k"), &result);
+    case OBSERVE: return fairlock_observe(client, KEY("k"), 0, &result);
+    case INSPECT: return fairlock_inspect(client, KEY("k"), &result);
+    case RENEW_TOKEN: return fairlock_renew_token(client, KEY("k"), 7, 1000);
+    case RELEASE_TOKEN: return fairlock_release_token(client, KEY("k"), 7);
+    case FORCE_RELEASE: return fairlock_force_release(client, KEY("k"), NULL);
+    case RENEW: return fairlock_lock_renew(held, 0);
+    default: return fairlock_release(fairlock_lock_retain(held));
+    }
+}
+
+static void *cancel_after_request(void *unused)
+{
+    event_wait(&requests, 1);
+    OK(fairlock_cancel(token));
+    return unused;
+}
+
+static void cancel_pending_call(void *which)
+{
+    struct mock_server server;
+    fairlock_lock *held;
+    pthread_t thread;
+
+    mock_start(&server, stall);
+    client = open_client_at(server.address);
+    OK(fairlock_acquire(client, KEY("held"), NULL, &held));
+    token = fairlock_cancel_token_new();
+    CHECK(fairlock_use_cancel_token(token) == NULL);
+    pthread_create(&thread, NULL, cancel_after_request, NULL);
+    CHECK_STATUS(FAIRLOCK_CANCELLED, call(*(int *)which, held));
+    pthread_join(thread, NULL);
+    CHECK_STATUS(FAIRLOCK_CANCELLED, call(*(int *)which, held));
+}
+
+/* Each call has its own process, because closing would wait for the stalled server. */
+static void token_cancels_every_request(void)
+{
+    for (int which = 0; which < CALLS; which++)
+        in_child(cancel_pending_call, &which);
+}
+
+static void *wait_with_token(void *lock)
+{
+    fairlock_lock *none;
+    fairlock_use_cancel_token(token);
+    CHECK_STATUS(FAIRLOCK_CANCELLED, lock != NULL ? fairlock_lock_wait_lost(lock, 0, NULL)
+                                                  : fairlock_acquire(client, KEY("k"), NULL, &none));
+    return NULL;
+}
+
+static void unexpected(void *data, fairlock_status status, fairlock_lock *lock)
+{
+    (void)data, (void)status, (void)lock;
+    CHECK(!"unexpected callback");
+}
+
+static void token_affects_only_its_threads(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_lock *lock, *none;
+    pthread_t threads[3];
+
+    client = open_client(server);
+    token = fairlock_cancel_token_new();
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+    for (int i = 0; i < 3; i++)
+        pthread_create(&threads[i], NULL, wait_with_token, i == 0 ? lock : NULL);
+    wait_for_queue(client, KEY("k"), 2);
+    OK(fairlock_cancel(token));
+    for (int i = 0; i < 3; i++)
+        pthread_join(threads[i], NULL);
+    wait_for_queue(client, KEY("k"), 0);
+
+    /* Only a release still takes effect with a cancelled token. */
+    fairlock_use_cancel_token(token);
+    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_acquire(client, KEY("free"), NULL, &none));
+    CHECK_STATUS(FAIRLOCK_CANCELLED,
+                 fairlock_acquire_async(client, KEY("free"), NULL, unexpected, NULL));
+    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_release(fairlock_lock_retain(lock)));
+    CHECK(!fairlock_lock_held(lock));
+    CHECK(fairlock_use_cancel_token(NULL) == token);
+    wait_until_free(client, KEY("k"));
+
+    fairlock_lock_free(lock);
+    fairlock_cancel_token_free(token);
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
+/* The pending request would act at the first cancellation point inside the library. */
+static void *use_library_while_cancelled(void *finished)
+{
+    char address[FAIRLOCK_ADDRESS_SIZE];
+    fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    fairlock_server *server;
+    fairlock_client *none;
+    fairlock_lock *lock;
+    int locked;
+
+    CHECK(pthread_cancel(pthread_self()) == 0);
+    options.secret_file = "/no/such/file";
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_client_open(NULL, &options, &none));
+    OK(fairlock_server_reserve_address(address, sizeof address));
+    OK(fairlock_server_start(address, NULL, &server));
+    client = open_client(server);
+    OK(fairlock_acquire(client, KEY("a"), NULL, &lock));
+    OK(fairlock_lock_renew(lock, 0));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(lock, 1, NULL));
+    OK(fairlock_locked(client, KEY("a"), &locked));
+    OK(fairlock_release(lock));
+    OK(fairlock_acquire(client, KEY("b"), NULL, &lock));
+    fairlock_lock_free(lock);
+    OK(fairlock_acquire(client, KEY("c"), NULL, &lock));
+    OK(fairlock_release_async(lock, NULL, NULL));
+
+    /* The library's fork handler closes descriptors. */
+    pid_t child = fork();
+    if (child == 0)
+        execlp("true", "true", (char *)NULL), _exit(1);
+
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+    *(pid_t *)finished = child;
+    pthread_testcancel();
+    return NULL;
+}
+
+static void pthread_cancel_is_postponed(void)
+{
+    pthread_t thread;
+    pid_t child = 0;
+    void *result;
+    int status;
+    pthread_create(&thread, NULL, use_library_while_cancelled, &child);
+    pthread_join(thread, &result);
+    CHECK(result == PTHREAD_CANCELED && child > 0);
+    CHECK(waitpid(child, &status, 0) == child && status == 0);
+}
+
+int main(int argc, char **argv)
+{
+    static const struct test tests[] = {
+        TEST(token_cancels_every_request),
+        TEST(token_affects_only_its_threads),
+        TEST(pthread_cancel_is_postponed),
+        {NULL, NULL},
+    };
+    return run_tests(tests, argc, argv);
+}
