@@ -400,15 +400,15 @@ import tempfile
 client, async_client = fairlock.Client(), fairlock.AsyncClient()
 lock = client.acquire("parent", on_lost=print)
 async def use():
-    async with async_client.lock("async"): pass
-gc.disable()
-asyncio.run(use())  # Leaves its dispatcher to the garbage collector.
+    async with async_client.lock("async"):
+        return fairlock._event_loop.get_dispatcher(asyncio.get_running_loop())
+inherited = [asyncio.run(use())]
 
 def work():
     os.closerange(3, 1024)
     files = [tempfile.TemporaryFile(buffering=0) for _ in range(40)]
     for file in files: os.pwrite(file.fileno(), b"data", 0)
-    fairlock._callbacks._runners.clear()  # As interpreter shutdown would.
+    assert not inherited.pop().read_wakeup()
     with client.lock("child", on_lost=print): pass
     asyncio.run(use())
     gc.collect()
