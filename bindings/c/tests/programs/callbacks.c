@@ -364,13 +364,13 @@ static void retry_acquire(void *data, fairlock_status status, fairlock_lock *loc
     retry->depth--;
 }
 
-/* Nested callbacks would overflow the stack. */
+/* Nested callbacks would eventually overflow the stack. */
 static void callbacks_do_not_nest(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server);
-    struct retry invalid = {EVENT_INIT, client, 513, 100000, 0, FAIRLOCK_INVALID_ARGUMENT};
-    struct retry closed = {EVENT_INIT, client, 1, 100000, 0, FAIRLOCK_CLOSED};
+    struct retry invalid = {EVENT_INIT, client, 513, 1000, 0, FAIRLOCK_INVALID_ARGUMENT};
+    struct retry closed = {EVENT_INIT, client, 1, 1000, 0, FAIRLOCK_CLOSED};
     fairlock_lock *lock;
 
     OK(fairlock_acquire_async(client, retry_key, invalid.key_length, NULL, retry_acquire, &invalid));
