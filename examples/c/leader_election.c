@@ -7,9 +7,18 @@
 
 #include <fairlock.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+static volatile sig_atomic_t stopping;
+
+static void request_stop(int number)
+{
+    (void)number;
+    stopping = 1;
+}
 
 static void check(fairlock_status status)
 {
@@ -33,7 +42,7 @@ static fairlock_lock *campaign(fairlock_client *client, const char *name)
 static void lead(const char *name, fairlock_lock *lock, int steps)
 {
     printf("%s is the leader\n", name);
-    for (int i = 0; i < steps; i++) {
+    for (int i = 0; i < steps && !stopping; i++) {
         /* Do one step of the leader's work here. Then pause, unless the leadership has ended. */
         if (fairlock_lock_wait_lost(lock, 50, NULL) != FAIRLOCK_WAIT_TIMEOUT)
             break;
@@ -56,6 +65,8 @@ int main(void)
 
     /* Let alpha win, so that the output is deterministic. */
     fairlock_lock *lock = campaign(alpha, "alpha");
+    /* By default SIGTERM kills the process, which leaves no leader until the lease expires. */
+    signal(SIGTERM, request_stop);
     pthread_t thread;
     if (pthread_create(&thread, NULL, run_beta, beta) != 0)
         return EXIT_FAILURE;

@@ -25,6 +25,10 @@ async function lead(name, lock, workMs) {
   }
 }
 
+// By default SIGTERM kills the process, which leaves no leader until the lease expires. Exiting
+// stops the work and then resigns.
+process.once('SIGTERM', () => process.exit())
+
 const alpha = new Client()
 const beta = new Client()
 

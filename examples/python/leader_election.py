@@ -5,6 +5,8 @@ A leader that loses the lock stops working. Its writes still need fencing (docs/
 """
 
 import asyncio
+import contextlib
+import signal
 
 import fairlock
 
@@ -19,15 +21,29 @@ async def campaign(election: fairlock.AsyncElection, name: str, steps: int) -> N
         print(f"{name} steps down")
 
 
-async def main() -> None:
+async def elect() -> None:
     async with fairlock.AsyncClient() as client:
         election = client.election("leader")
         alpha = asyncio.create_task(campaign(election, "alpha", 25))
         # Let alpha win, so that the output is deterministic.
-        async for leader in election.observe():
-            if leader is not None and leader.value == "alpha":
-                break
-        await asyncio.gather(alpha, campaign(election, "beta", 1))
+        try:
+            async for leader in election.observe():
+                if leader is not None and leader.value == "alpha":
+                    break
+            await asyncio.gather(alpha, campaign(election, "beta", 1))
+        finally:
+            # Stop the work before closing the client releases its lock.
+            alpha.cancel()
+            await asyncio.wait([alpha])
+
+
+async def main() -> None:
+    task = asyncio.create_task(elect())
+    # By default SIGTERM kills the process, which leaves no leader until the lease expires.
+    # Cancellation leaves the campaign's block, which resigns.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    with contextlib.suppress(asyncio.CancelledError):
+        await task
 
 
 asyncio.run(main())

@@ -3,14 +3,17 @@
 import celery
 import fairlock
 
+QUEUE_LEASE = 600  # Seconds. It must cover the time in the queue.
+
 app = celery.Celery()  # Uses CELERY_BROKER_URL and CELERY_RESULT_BACKEND.
+# Deliver a task again if its worker crashes.
+app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
 client = fairlock.Client()
 
 
 def request_export(customer):
     """Queue an export and return its result, or return None if one is queued or running."""
-    # The lease must cover the time in the queue.
-    lock = client.try_acquire(f"export:{customer}", lease=600)
+    lock = client.try_acquire(f"export:{customer}", lease=QUEUE_LEASE)
     if lock is None:
         return None
     with lock:  # Releases the lock if the task cannot be queued.
@@ -19,7 +22,26 @@ def request_export(customer):
     return result
 
 
-@app.task
-def export(customer, token):
-    with client.attach(f"export:{customer}", int(token), keep_alive=True):
-        return f"exported {customer}"
+@app.task(bind=True, default_retry_delay=5, max_retries=200)
+def export(task, customer, token):
+    key = f"export:{customer}"
+    try:
+        lock = client.attach(key, int(token), keep_alive=True)
+    except fairlock.LockLost:
+        # A crashed worker has used the token, or the lease expired in the queue.
+        lock = client.try_acquire(key, keep_alive=True)
+        if lock is None:
+            raise task.retry() from None
+    with lock:
+        try:
+            return write_export(customer, lock.token)
+        except ConnectionError as error:
+            # Keep the key locked for the retry, which needs the new token.
+            lock.renew(lease=QUEUE_LEASE)
+            retry = task.retry((customer, str(lock.token)), exc=error, throw=False)
+            lock.detach()
+            raise retry from error
+
+
+def write_export(customer, token):
+    return f"exported {customer}"

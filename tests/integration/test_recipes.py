@@ -117,7 +117,43 @@ def test_gunicorn_with_gevent(sandbox, client, db, preload):
         assert sorted(balances) == list(range(1, 19))
 
 
-def test_celery_worker_takes_over_lock(sandbox, client, monkeypatch):
+def test_fastapi_with_more_waiters_than_threads(sandbox, client):
+    spawn_python(sandbox, "uvicorn api:app --port 7430 --log-level warning")
+
+    def deposit(account):
+        url = sandbox.map_ports(f"http://127.0.0.1:7430/accounts/{account}/deposit")
+        with urlopen(Request(url, b"")) as response:
+            return json.load(response)["token"]
+
+    eventually(lambda: deposit(2))
+    with ThreadPoolExecutor(60) as pool:
+        with client.lock("account:1"):
+            tokens = pool.map(deposit, [1] * 60)
+            eventually(lambda: client.inspect("account:1").waiters == 60)
+            assert deposit(2)
+        assert len(set(tokens)) == 60
+    assert not client.locked("account:1")
+
+
+# A worker whose first export for a customer fails in the way that the customer's name selects.
+FAULTY_WORKER = """
+import os, signal, tasks
+
+def write_export(customer, token, write=tasks.write_export):
+    with open(customer, "a") as tokens:
+        first = tokens.tell() == 0
+        print(token, file=tokens)
+    if first and customer == "error":
+        raise ConnectionResetError
+    if first and customer == "crash":
+        os.kill(os.getpid(), signal.SIGKILL)
+    return write(customer, token)
+
+app, tasks.write_export = tasks.app, write_export
+"""
+
+
+def test_celery_with_retry_and_redelivery(sandbox, client, monkeypatch):
     sandbox.spawn("redis-server", "--bind", "127.0.0.1", "--port", sandbox.map_ports("7430"))
     eventually(lambda: sandbox.connect(7430))
     url = sandbox.map_ports("redis://127.0.0.1:7430")
@@ -126,15 +162,67 @@ def test_celery_worker_takes_over_lock(sandbox, client, monkeypatch):
         monkeypatch.setenv(name, value)
     import tasks
 
+    def runs(customer):
+        return [int(token) for token in (sandbox.home / customer).read_text().split()]
+
     with tasks.client:
-        result = tasks.request_export("acme")
+        results = {name: tasks.request_export(name) for name in ("acme", "error", "crash")}
         assert tasks.request_export("acme") is None
-    token = client.inspect("export:acme").token
-    spawn_python(sandbox, "celery --app tasks worker --concurrency 2")
-    assert result.get(timeout=60) == "exported acme"
-    assert not client.locked("export:acme")
-    with pytest.raises(fairlock.LockLost):
-        tasks.export.delay("acme", str(token)).get(timeout=60)
+    (sandbox.home / "faulty.py").write_text(FAULTY_WORKER)
+    spawn_python(sandbox, "celery --app faulty worker --concurrency 2")
+
+    # The key passes from the failed run to its retry, so a waiter gets it only after both.
+    with client.lock("export:error", wait=60):
+        assert len(runs("error")) == 2
+
+    # The redelivered task waits for the crashed worker's lease, which this cuts short.
+    eventually(lambda: results["crash"].state == "RETRY")
+    assert runs("crash") == [client.inspect("export:crash").token]
+    client.force_release("export:crash")
+
+    for name, result in results.items():
+        assert result.get(timeout=60) == f"exported {name}"
+        assert not client.locked(f"export:{name}")
+    assert (len(runs("acme")), len(runs("crash"))) == (1, 2)
+
+
+def test_leader_resigns_on_sigterm(sandbox, client):
+    election = client.election("scheduler")
+    old = spawn_python(sandbox, "leader old")
+    eventually(election.leader)
+    standby = spawn_python(sandbox, "leader standby")
+    spawn_python(sandbox, "leader new")
+    eventually(lambda: client.inspect("scheduler").waiters == 2)
+    for process in standby, old:
+        process.terminate()
+        assert process.wait() == 0
+    assert election.leader().value == "new"
+
+
+@pytest.mark.parametrize("language", ["c", "node", "python", "rust"])
+def test_election_example_resigns_on_sigterm(sandbox, client, language):
+    source = RECIPES.parent / language / "leader_election"
+    bindings = RECIPES.parents[1] / "bindings"
+    build = Path(os.environ["FAIRLOCK_BIN"]).parent
+    if language == "c":
+        command = [sandbox.home / "example"]
+        flags = [f"-I{bindings}/c/include", "-pthread", "-ldl", "-lm", "-o", *command]
+        subprocess.run(["cc", f"{source}.c", build / "libfairlock_c.a", *flags], check=True)
+    elif language == "node":
+        (sandbox.home / "node_modules").mkdir()
+        (sandbox.home / "node_modules/fairlock").symlink_to(bindings / "node")
+        addon = shutil.copy(build / "libfairlock_node.so", sandbox.home / "fairlock.node")
+        sandbox.env["FAIRLOCK_NODE_ADDON"] = str(addon)
+        command = ["node", shutil.copy(f"{source}.mjs", sandbox.home)]
+    elif language == "python":
+        command = [sys.executable, f"{source}.py"]
+    else:
+        command = [build / "leader_election"]
+    process = sandbox.spawn(*command, stdout=subprocess.DEVNULL)
+    eventually(lambda: client.inspect("leader").waiters)
+    process.terminate()
+    assert process.wait() == 0
+    assert not client.locked("leader")
 
 
 def test_haproxy_across_failover(sandbox):

@@ -4,6 +4,7 @@
 //! A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
 
 use fairlock::{Client, Error, Lock};
+use signal_hook::{consts::SIGTERM, iterator::Signals};
 use std::time::Duration;
 
 async fn campaign(client: &Client, name: &str) -> Result<Lock, Error> {
@@ -23,22 +24,32 @@ async fn lead(name: &str, lock: Lock, work_time: Duration) -> Result<(), Error> 
     Ok(())
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Error> {
-    let alpha = Client::builder().build()?;
-    let beta = Client::builder().build()?;
-
+async fn elect(alpha: &Client, beta: &Client) -> Result<(), Error> {
     // Let alpha win, so that the output is deterministic.
-    let lock = campaign(&alpha, "alpha").await?;
+    let lock = campaign(alpha, "alpha").await?;
     let first = lead("alpha", lock, Duration::from_millis(1250));
     let second = async {
-        lead(
-            "beta",
-            campaign(&beta, "beta").await?,
-            Duration::from_millis(50),
-        )
-        .await
+        let lock = campaign(beta, "beta").await?;
+        lead("beta", lock, Duration::from_millis(50)).await
     };
     tokio::try_join!(first, second)?;
+    Ok(())
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // By default SIGTERM kills the process, which leaves no leader until the lease expires.
+    let mut signals = Signals::new([SIGTERM])?;
+    let (terminate, terminated) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || terminate.send(signals.forever().next()));
+
+    let alpha = Client::builder().build()?;
+    let beta = Client::builder().build()?;
+    // Dropping the future stops the work, resigns and withdraws the waiting candidate.
+    tokio::select! {
+        result = elect(&alpha, &beta) => result?,
+        _ = terminated => {}
+    }
+    tokio::try_join!(alpha.close(), beta.close())?;
     Ok(())
 }
