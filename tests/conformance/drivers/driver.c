@@ -322,6 +322,11 @@ static void execute(struct command *command) {
     } else if (is(command, "renew")) {
         fairlock_status status = fairlock_lock_renew(get_lock(command, 0), milliseconds(command, "lease", 0));
         report_result(operation, status, "renewed");
+    } else if (is(command, "wait_lost")) {
+        fairlock_lost_reason reason = FAIRLOCK_LOST_RELEASED;
+        fairlock_status status = fairlock_lock_wait_lost(get_lock(command, 0), 0, &reason);
+        snprintf(text, sizeof text, "ended %s", fairlock_lost_reason_string(reason));
+        report_result(operation, status, text);
     } else if (is(command, "remaining")) {
         uint64_t remaining = fairlock_lock_remaining_ms(get_lock(command, 0));
         snprintf(text, sizeof text, "remaining %llu", (unsigned long long)remaining);

@@ -125,6 +125,7 @@ class Context {
     return {
       leaseMs: options.lease && Number(options.lease),
       ...(options.wait && { waitMs: Number(options.wait) }),
+      ...(options.deadline && { deadline: performance.now() + Number(options.deadline) }),
       ...(flags.includes('keep_alive') && { keepAlive: true }),
       ...(flags.includes('shared') && { shared: true }),
       ...(options.limit && { limit: Number(options.limit) }),
@@ -179,6 +180,8 @@ class Context {
       case 'renew':
         await this.locks.get(first).renew({ leaseMs: options.lease && Number(options.lease), signal })
         return 'renewed'
+      case 'wait_lost':
+        return `ended ${await this.locks.get(first).waitLost({ signal })}`
       case 'remaining':
         return `remaining ${Math.floor(this.locks.get(first).remainingMs)}`
       case 'held':

@@ -10,6 +10,7 @@ import queue
 import signal
 import sys
 import threading
+import time
 import warnings
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -64,6 +65,8 @@ class Command:
     def lock_options(self) -> dict[str, Any]:
         options = {name: self.seconds(name) for name in ("lease", "wait", "min_hold", "max_hold")}
         given: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
+        if (deadline := self.seconds("deadline")) is not None:
+            given["deadline"] = time.monotonic() + deadline
         if "keep_alive" in self.arguments:
             given["keep_alive"] = True
         if "shared" in self.arguments:
@@ -223,6 +226,8 @@ def sync_call(context: Context, command: Command) -> None:
             case "release":
                 released = context.locks[command.arguments[0]].release()
                 context.report(op, f"released {format_bool(released)}")
+            case "wait_lost":
+                context.report(op, f"ended {context.locks[command.arguments[0]].wait_lost()}")
             case "renew":
                 context.locks[command.arguments[0]].renew(command.seconds("lease"))
                 context.report(op, "renewed")
@@ -308,6 +313,8 @@ async def async_call(context: Context, command: Command) -> None:
             case "release":
                 released = await context.locks[command.arguments[0]].release()
                 context.report(op, f"released {format_bool(released)}")
+            case "wait_lost":
+                context.report(op, f"ended {await context.locks[command.arguments[0]].wait_lost()}")
             case "renew":
                 await context.locks[command.arguments[0]].renew(command.seconds("lease"))
                 context.report(op, "renewed")

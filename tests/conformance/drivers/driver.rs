@@ -83,6 +83,10 @@ impl Context {
                 };
                 self.run(command.op, call, |()| "renewed".to_owned());
             }
+            "wait_lost" => {
+                let call = self.lock(command).wait_lost();
+                self.run(command.op, call, |end| format!("ended {end}"));
+            }
             "remaining" => report(&format!(
                 "remaining {}",
                 self.lock(command).remaining().as_millis()
@@ -179,6 +183,9 @@ impl Context {
         };
         if let Some(wait) = command.time("wait") {
             acquire = acquire.wait(wait);
+        }
+        if let Some(time) = command.time("deadline") {
+            acquire = acquire.deadline(std::time::Instant::now() + time);
         }
         self.run_acquire(acquire, command);
     }
