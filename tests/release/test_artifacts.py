@@ -42,9 +42,7 @@ def members(archive):
     """Return the size of each regular file by its base name."""
     if archive.suffix in (".whl", ".zip"):
         with zipfile.ZipFile(archive) as files:
-            return {
-                Path(file.filename).name: file.file_size for file in files.infolist()
-            }
+            return {Path(file.filename).name: file.file_size for file in files.infolist()}
     with tarfile.open(archive) as files:
         return {Path(file.name).name: file.size for file in files if file.isfile()}
 
@@ -53,23 +51,16 @@ def members(archive):
 def dist(tmp_path_factory):
     if directory := os.environ.get("FAIRLOCK_DIST"):
         return Path(directory).absolute()
-    return build(
-        tmp_path_factory.mktemp("dist"), "server", "c", "npm", "wheel", "universal"
-    )
+    return build(tmp_path_factory.mktemp("dist"), "server", "c", "npm", "wheel", "universal")
 
 
 @pytest.fixture(autouse=True)
 def without_rust(dist, monkeypatch, tmp_path_factory):
     path = [str(Path(sys.executable).parent), str(NODE_TOOLS / ".bin")]
     for directory in os.get_exec_path():
-        if shutil.which("cargo", path=directory) or shutil.which(
-            "rustc", path=directory
-        ):
+        if shutil.which("cargo", path=directory) or shutil.which("rustc", path=directory):
             # Rust may share its directory with programs that the tests need.
-            programs, directory = (
-                Path(directory).iterdir(),
-                tmp_path_factory.mktemp("bin"),
-            )
+            programs, directory = Path(directory).iterdir(), tmp_path_factory.mktemp("bin")
             for program in programs:
                 if not program.name.startswith(("cargo", "rust")):
                     (directory / program.name).symlink_to(program)
@@ -81,9 +72,7 @@ def without_rust(dist, monkeypatch, tmp_path_factory):
 def test_checksums(dist):
     listed = re.findall(r"(\w+) [ *](.+)", (dist / "SHA256SUMS").read_text())
     files = dist.glob("*fairlock*")
-    assert set(listed) == {
-        (hashlib.sha256(f.read_bytes()).hexdigest(), f.name) for f in files
-    }
+    assert set(listed) == {(hashlib.sha256(f.read_bytes()).hexdigest(), f.name) for f in files}
 
 
 def test_licenses(dist):
@@ -92,21 +81,15 @@ def test_licenses(dist):
         for name in ("LICENSE-APACHE", "LICENSE-MIT"):
             assert sizes.get(name) == (ROOT / name).stat().st_size, archive
         if archive.suffix != ".crate" and archive.name not in (SDIST, NPM_ROOT):
-            assert sizes.get("THIRD-PARTY-LICENSES", 0) > sizes["LICENSE-APACHE"], (
-                archive
-            )
+            assert sizes.get("THIRD-PARTY-LICENSES", 0) > sizes["LICENSE-APACHE"], archive
 
 
 @linux
-@pytest.mark.skipif(
-    os.environ.get("FAIRLOCK_PROFILE") == "dev", reason="needs a release build"
-)
+@pytest.mark.skipif(os.environ.get("FAIRLOCK_PROFILE") == "dev", reason="needs a release build")
 def test_library_sizes(dist):
     assert members(only(dist, NPM_PLATFORM))["fairlock.node"] <= 6_000_000
     with zipfile.ZipFile(only(dist, WHEEL)) as wheel:
-        client = [
-            file for file in wheel.infolist() if file.filename.startswith("fairlock/")
-        ]
+        client = [file for file in wheel.infolist() if file.filename.startswith("fairlock/")]
     assert sum(file.compress_size for file in client) <= 4 << 20
 
 
@@ -122,47 +105,17 @@ class TestPython:
     @linux
     def test_interpreter_exit(self, dist):
         # Python unwinds the stacks of daemon threads, so this depends on how the wheel is linked.
-        run(
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--no-index",
-            "--target=.",
-            only(dist, WHEEL),
-        )
-        tests = (
-            f"{ROOT}/bindings/python/tests/test_exit.py::test_exit_is_prompt_and_clean"
-        )
-        run(
-            sys.executable,
-            "-Bm",
-            "pytest",
-            "-pno:cacheprovider",
-            "-c",
-            os.devnull,
-            tests,
-        )
+        run(sys.executable, "-m", "pip", "install", "--no-index", "--target=.", only(dist, WHEEL))
+        tests = f"{ROOT}/bindings/python/tests/test_exit.py::test_exit_is_prompt_and_clean"
+        run(sys.executable, "-Bm", "pytest", "-pno:cacheprovider", "-c", os.devnull, tests)
 
     def test_contents(self, dist):
         names = set(members(only(dist, WHEEL)))
-        assert {
-            "py.typed",
-            "_native.pyi",
-            "_native.pyd" if WINDOWS else "_native.abi3.so",
-        } <= names
+        assert {"py.typed", "_native.pyi", "_native.pyd" if WINDOWS else "_native.abi3.so"} <= names
         assert not [name for name in names if name.startswith(("test_", "conftest"))]
 
     def test_install_to_directory(self, dist):
-        run(
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--no-index",
-            "--target=.",
-            only(dist, WHEEL),
-        )
+        run(sys.executable, "-m", "pip", "install", "--no-index", "--target=.", only(dist, WHEEL))
         assert VERSION in run(sys.executable, "-m", "fairlock", "--version")
 
     def test_twine(self, dist):
@@ -178,9 +131,7 @@ class TestNode:
     @pytest.fixture(autouse=True)
     def server(self, dist, empty_directory, tmp_path):
         assert "warn" not in npm_install(dist / NPM_ROOT, only(dist, NPM_PLATFORM))
-        Path("main.cjs").write_text(
-            "new (require('fairlock').Fence)(); console.log('loaded')"
-        )
+        Path("main.cjs").write_text("new (require('fairlock').Fence)(); console.log('loaded')")
         return only(tmp_path, f"node_modules/@fairlock/*/fairlock{EXE}")
 
     def test_manifests(self, server):
@@ -189,9 +140,7 @@ class TestNode:
         assert root["optionalDependencies"][platform["name"]] == platform["version"]
         host = run("node", "--print", "process.platform + ' ' + process.arch").split()
         assert platform["os"] + platform["cpu"] == host
-        assert (
-            "scripts" not in root and not Path("node_modules/fairlock/build").exists()
-        )
+        assert "scripts" not in root and not Path("node_modules/fairlock/build").exists()
 
     def test_client(self, server):
         smoke(server, "node", "node")
@@ -204,18 +153,13 @@ class TestNode:
     def test_command_and_client(self, runtime, monkeypatch):
         monkeypatch.setenv("DENO_NO_UPDATE_CHECK", "1")
         monkeypatch.setenv("DO_NOT_TRACK", "1")
-        command = f"{runtime} node_modules/fairlock/lib/cli.js serve --ephemeral --listen 127.0.0.1:0"
-        with subprocess.Popen(
-            command.split(), stdout=subprocess.PIPE, text=True
-        ) as server:
+        command = (
+            f"{runtime} node_modules/fairlock/lib/cli.js serve --ephemeral --listen 127.0.0.1:0"
+        )
+        with subprocess.Popen(command.split(), stdout=subprocess.PIPE, text=True) as server:
             try:
-                monkeypatch.setenv(
-                    "FAIRLOCK_SERVERS", server.stdout.readline().split()[-1]
-                )
-                assert (
-                    run(*runtime.split(), shutil.copy(SMOKE / "client.mjs", "."))
-                    == "ok\n"
-                )
+                monkeypatch.setenv("FAIRLOCK_SERVERS", server.stdout.readline().split()[-1])
+                assert run(*runtime.split(), shutil.copy(SMOKE / "client.mjs", ".")) == "ok\n"
             finally:
                 server.send_signal(signal.SIGTERM)
             assert server.wait(60) == 0
@@ -230,10 +174,7 @@ class TestNode:
         ("bundler", "external"),
         [
             ("esbuild --bundle --platform=node --outdir=dist", "--external:fairlock"),
-            (
-                "webpack --target=node --mode=none --externals-type=commonjs",
-                "--externals=fairlock",
-            ),
+            ("webpack --target=node --mode=none --externals-type=commonjs", "--externals=fairlock"),
         ],
         ids=["esbuild", "webpack"],
     )
@@ -259,11 +200,7 @@ class TestC:
     def test_pkg_config(self, prefix, static):
         query = ["pkg-config", "--cflags", "--libs", f"fairlock = {VERSION}"]
         if static:
-            flags = (
-                run(*query, "--static")
-                .replace("-lfairlock", "-l:libfairlock.a")
-                .split()
-            )
+            flags = run(*query, "--static").replace("-lfairlock", "-l:libfairlock.a").split()
         else:
             flags = [*run(*query).split(), f"-Wl,-rpath,{prefix}/lib"]
         run("cc", SMOKE / "client.c", "-o", "client", *flags)
@@ -272,15 +209,7 @@ class TestC:
     @staticmethod
     def compile(prefix, source):
         flags = run("pkg-config", "--cflags", "--libs", "fairlock").split()
-        run(
-            "cc",
-            source,
-            "-o",
-            "program",
-            "-pthread",
-            *flags,
-            f"-Wl,-rpath,{prefix}/lib",
-        )
+        run("cc", source, "-o", "program", "-pthread", *flags, f"-Wl,-rpath,{prefix}/lib")
 
     @linux
     def test_pthread_cancel(self, prefix):
@@ -293,26 +222,19 @@ class TestC:
     def test_valgrind(self, prefix, tls, monkeypatch):
         # Optimized code can branch on values that it then discards, so a debug build is no proof.
         self.compile(prefix, SMOKE / "client.c")
-        serve = [
-            prefix / "bin/fairlock",
-            "serve",
-            "--ephemeral",
-            "--listen=127.0.0.1:0",
-        ]
+        serve = [prefix / "bin/fairlock", "serve", "--ephemeral", "--listen=127.0.0.1:0"]
         valgrind = ["valgrind", "--quiet", "--error-exitcode=9", "--leak-check=full"]
         if tls:
-            request = "req -x509 -newkey ed25519 -nodes -keyout key.pem -out cert.pem -subj /CN=test"
-            extensions = ["subjectAltName=IP:127.0.0.1", "basicConstraints=CA:FALSE"]
-            run(
-                "openssl", *request.split(), *(f"-addext={text}" for text in extensions)
+            request = (
+                "req -x509 -newkey ed25519 -nodes -keyout key.pem -out cert.pem -subj /CN=test"
             )
+            extensions = ["subjectAltName=IP:127.0.0.1", "basicConstraints=CA:FALSE"]
+            run("openssl", *request.split(), *(f"-addext={text}" for text in extensions))
             serve += ["--tls-cert=cert.pem", "--tls-key=key.pem"]
             valgrind.append(f"--suppressions={prefix}/share/fairlock/fairlock.supp")
         with subprocess.Popen(serve, stdout=subprocess.PIPE, text=True) as server:
             try:
-                monkeypatch.setenv(
-                    "FAIRLOCK_SERVERS", server.stdout.readline().split()[2]
-                )
+                monkeypatch.setenv("FAIRLOCK_SERVERS", server.stdout.readline().split()[2])
                 if tls:
                     monkeypatch.setenv("FAIRLOCK_CA_FILE", "cert.pem")
                 assert run(*valgrind, "./program") == "ok\n"
@@ -334,6 +256,4 @@ class TestC:
         """)
         run("cmake", "-B", "build", f"-DCMAKE_PREFIX_PATH={prefix}")
         run("cmake", "--build", "build", "--config", "Release")
-        smoke(
-            prefix / f"bin/fairlock{EXE}", "c", only(tmp_path, f"build/**/client{EXE}")
-        )
+        smoke(prefix / f"bin/fairlock{EXE}", "c", only(tmp_path, f"build/**/client{EXE}"))
