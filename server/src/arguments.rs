@@ -122,7 +122,7 @@ grant the same lock. With --cluster-mode raft, only a majority grants.";
 const STATUS_HELP: &str = "\
 Queries the given servers and all their peers. STANDBYS lists the synchronized replicas. \
 An unreachable node is shown as `down`, and one that refuses the query as `error`.\n\n\
-Exits with 69 if no node is reachable, and with 1 if more than one node is active (split brain), \
+Exits with 69 if no node is reachable, and with 1 if there is more than one cluster or active node, \
 a node is misconfigured, or a Raft cluster has no quorum.";
 
 const MEMBER_HELP: &str = "\

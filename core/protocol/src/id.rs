@@ -1,4 +1,4 @@
-//! Request and client identifiers.
+//! Request, client and cluster identifiers.
 
 use crate::codec::{Encode, parse_u64, split_once};
 use bytes::BufMut;
@@ -51,12 +51,7 @@ pub struct ClientId(pub [u8; 16]);
 
 impl ClientId {
     pub(crate) fn parse(field: &[u8]) -> Option<ClientId> {
-        let digits: &[u8; 32] = field.try_into().ok()?;
-        let mut id = 0_u128;
-        for &digit in digits {
-            id = (id << 4) | u128::from(char::from(digit).to_digit(16)?);
-        }
-        Some(ClientId(id.to_be_bytes()))
+        Some(ClientId(parse_hex(field, 32)?.to_be_bytes()))
     }
 }
 
@@ -76,4 +71,35 @@ impl fmt::Debug for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ClientId({self})")
     }
+}
+
+/// Identifies a cluster or a single node: 64 random bits, encoded as 16 hex digits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ClusterId(pub u64);
+
+impl ClusterId {
+    pub(crate) fn parse(field: &[u8]) -> Option<ClusterId> {
+        u64::try_from(parse_hex(field, 16)?).ok().map(ClusterId)
+    }
+}
+
+impl Encode for ClusterId {
+    fn encode(self, out: &mut impl BufMut) {
+        out.put_slice(self.to_string().as_bytes());
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+fn parse_hex(field: &[u8], digits: usize) -> Option<u128> {
+    if field.len() != digits {
+        return None;
+    }
+    field.iter().try_fold(0, |number, &digit| {
+        Some((number << 4) | u128::from(char::from(digit).to_digit(16)?))
+    })
 }

@@ -49,7 +49,7 @@ mod value;
 pub use codec::{LineTooLong, split_line, take_line};
 pub use error_code::ErrorCode;
 pub use escape::{EscapeError, EscapedText};
-pub use id::{ClientId, Tag};
+pub use id::{ClientId, ClusterId, Tag};
 pub use key::{Key, KeyRef, NameRef, Prefix, SecretRef};
 pub use member::{MemberChange, MemberHealth, MemberRole};
 pub use mode::Mode;

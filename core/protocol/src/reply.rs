@@ -3,8 +3,8 @@
 use crate::codec::{Fields, LineWriter, Named, parse_u64};
 use crate::escape::{self, EscapedText};
 use crate::{
-    ErrorCode, KeyRef, MemberHealth, MemberRole, Millis, Mode, NameRef, Opcode, ParseError, Prefix,
-    Role, Tag, Token, ValueRef, limits,
+    ClusterId, ErrorCode, KeyRef, MemberHealth, MemberRole, Millis, Mode, NameRef, Opcode,
+    ParseError, Prefix, Role, Tag, Token, ValueRef, limits,
 };
 use bytes::BufMut;
 
@@ -168,7 +168,7 @@ pub enum Reply<'a> {
         /// The request's tag.
         tag: Option<Tag>,
     },
-    /// `H`: the handshake succeeded.
+    /// `H`: the handshake succeeded. The node repeats it if its cluster ID changes.
     Hello(HelloReply<'a>),
     /// `P`: the reply to a ping.
     Pong {
@@ -293,6 +293,11 @@ pub struct HelloReply<'a> {
     pub server: &'a str,
     /// The supported features.
     pub features: Features,
+    /// The ID of the node's cluster, or `None` until it has formed or joined one.
+    pub cluster: Option<ClusterId>,
+    /// A hash of the `peers` setting, in priority mode if that has several entries. Unlike `peers`,
+    /// it does not depend on which advertised addresses the node has learned.
+    pub peers_hash: Option<u64>,
 }
 
 /// A summary of a node's state.
@@ -314,6 +319,8 @@ pub struct StatusReply<'a> {
     pub connections: u64,
     /// The standbys that have a replica of the state.
     pub standbys: AddressList<'a>,
+    /// The ID of the node's cluster, or `None` until it has formed or joined one.
+    pub cluster: Option<ClusterId>,
     /// The number of voting members in Raft mode, or `None` in priority mode.
     pub voters: Option<u64>,
     /// The misconfiguration that keeps the node from serving.
@@ -601,7 +608,9 @@ impl<'a> Reply<'a> {
                 .field(Named("active", hello.active.map_or("-", or_dash)))
                 .field(Named("peers", or_dash(hello.peers.0)))
                 .field(Named("server", or_dash(hello.server)))
-                .optional(hello.features.field()),
+                .optional(hello.features.field())
+                .optional(hello.cluster.map(|id| Named("cluster", id)))
+                .optional(hello.peers_hash.map(|hash| Named("peers_hash", hash))),
             Reply::Pong { tag } => LineWriter::new(out, b'P').optional(tag),
             Reply::Status(status) => LineWriter::new(out, b'S')
                 .field(Named("role", status.role.as_str()))
@@ -612,6 +621,7 @@ impl<'a> Reply<'a> {
                 .field(Named("waiting", status.waiting))
                 .field(Named("connections", status.connections))
                 .field(Named("standbys", or_dash(status.standbys.0)))
+                .optional(status.cluster.map(|id| Named("cluster", id)))
                 .optional(status.voters.map(|_| Named("mode", "raft")))
                 .optional(status.voters.map(|voters| Named("voters", voters)))
                 .optional(
@@ -733,6 +743,11 @@ fn named<'a>(fields: &mut Fields<'a>, name: &str) -> Option<&'a str> {
     text(fields.next()?.strip_prefix(name.as_bytes())?)
 }
 
+/// Returns the value of an optional field anywhere in the rest of an `H` or `S` reply.
+fn trailing<'a>(fields: &Fields<'a>, name: &str) -> Option<&'a [u8]> {
+    Fields::new(fields.rest()?).find_map(|field| field.strip_prefix(name.as_bytes()))
+}
+
 fn parse_identity<'a>(fields: &mut Fields<'a>) -> Option<(Role, &'a str, Option<&'a str>)> {
     let role = Role::parse(named(fields, "role=")?)?;
     let node = named(fields, "node=")?;
@@ -748,7 +763,13 @@ fn parse_hello<'a>(fields: &mut Fields<'a>) -> Option<HelloReply<'a>> {
         active,
         peers: AddressList(named(fields, "peers=")?),
         server: named(fields, "server=")?,
-        features: Features::parse(named(fields, "features=").unwrap_or_default()),
+        features: Features::parse(
+            trailing(fields, "features=")
+                .and_then(text)
+                .unwrap_or_default(),
+        ),
+        cluster: trailing(fields, "cluster=").and_then(ClusterId::parse),
+        peers_hash: trailing(fields, "peers_hash=").and_then(parse_u64),
     })
 }
 
@@ -764,10 +785,9 @@ fn parse_status<'a>(fields: &mut Fields<'a>) -> Option<StatusReply<'a>> {
         waiting: count("waiting=")?,
         connections: count("connections=")?,
         standbys: AddressList(named(fields, "standbys=")?),
-        voters: Fields::new(fields.rest().unwrap_or_default())
-            .find_map(|field| parse_u64(field.strip_prefix(b"voters=")?)),
-        config_error: fields
-            .find_map(|field| field.strip_prefix(b"config_error="))
+        cluster: trailing(fields, "cluster=").and_then(ClusterId::parse),
+        voters: trailing(fields, "voters=").and_then(parse_u64),
+        config_error: trailing(fields, "config_error=")
             .filter(|text| escape::validate(text, limits::LINE_BYTES).is_ok())
             .map(EscapedText),
     })

@@ -284,6 +284,8 @@ fn replies_round_trip() {
         "O k 5 - #7",
         "O k 5 value=n value=a%20b #7",
         "H 1 role=active node=a:1 active=- peers=a:1 server=1 features=modes,observe",
+        "H 1 role=active node=a:1 active=- peers=a:1,b:1 server=1 cluster=00c0ffee00c0ffee peers_hash=7",
+        "S role=active node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- cluster=00c0ffee00c0ffee",
         "W k 100000 #7",
         "g a:1 17 learner lagging 5 #7",
         "G 1 #7",

@@ -143,6 +143,8 @@ pub enum ChangeError {
 /// The cluster as seen from this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Status {
+    /// The random ID of the cluster, once this node has formed or joined one.
+    pub cluster_id: Option<u64>,
     /// The Raft term.
     pub term: u64,
     /// The index of the last entry known to be committed.

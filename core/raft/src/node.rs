@@ -263,6 +263,7 @@ impl RaftNode {
             (has_quorum && !connected).then_some("cannot connect to a majority of the voters")
         };
         Status {
+            cluster_id: self.network.cluster.get().copied(),
             term: metrics.current_term,
             commit_index: metrics.last_applied.map_or(0, |id| id.index),
             snapshot_index: metrics.snapshot.map_or(0, |id| id.index),

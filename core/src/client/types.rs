@@ -137,6 +137,8 @@ pub struct LockPage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Status {
+    /// The ID of the node's cluster as 16 hex digits, or `None` until it has formed or joined one.
+    pub cluster_id: Option<String>,
     /// The node's role in its cluster.
     pub role: Role,
     /// The node's address.

@@ -8,7 +8,7 @@ use crate::log::Log;
 use crate::raft::Raft;
 use crate::replication::Replication;
 use crate::time::Now;
-use fairlock_protocol::Role;
+use fairlock_protocol::{ClusterId, Role};
 
 /// A Raft batch exceeds this size by at most the records of one step.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -82,6 +82,14 @@ impl Store {
     /// Returns whether requests and expirations must wait until the next Raft batch is proposed.
     pub(crate) fn is_batch_full(&self) -> bool {
         self.engine.record_bytes() >= MAX_BATCH_BYTES && self.cluster.raft().is_some()
+    }
+
+    /// Returns the ID of this node's cluster, or `None` until it has formed or joined one.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        match &self.cluster {
+            Replication::Priority(cluster) => cluster.cluster_id(&self.engine),
+            Replication::Raft(raft) => raft.status().cluster_id,
+        }
     }
 
     /// Returns whether this node executes lock requests.

@@ -82,7 +82,7 @@ impl Cluster {
         loop {
             let status = peer.request("S");
             let standbys = status.rsplit_once("standbys=").expect("a status").1;
-            if standbys.split(',').filter(|name| *name != "-").count() == others {
+            if standbys.matches(':').count() == others {
                 return;
             }
             assert!(started.elapsed() < TIMEOUT, "{status}");

@@ -173,10 +173,11 @@ fn hello_describes_node() {
     let mut client = RawClient::connect(server.address());
     let address = server.address();
     let version = env!("CARGO_PKG_VERSION");
+    let id = RawClient::connect(address).cluster_id();
     assert_eq!(
         client.request("H 1 id=00112233445566778899aabbccddeeff name=x seen=1 auth=ignored"),
         format!(
-            "H 1 role=active node={address} active={address} peers={address} server={version} features=modes,observe"
+            "H 1 role=active node={address} active={address} peers={address} server={version} features=modes,observe cluster={id}"
         )
     );
 }
@@ -214,11 +215,11 @@ fn status_counts() {
     client.acquire("A l 30 5");
     client.send_line("A k 30 0");
     let reply = client.request("S");
-    let term = token >> 32;
+    let (term, id) = (token >> 32, client.cluster_id());
     assert_eq!(
         reply,
         format!(
-            "S role=active node={address} active={address} term={term} held=2 waiting=1 connections=1 standbys=-"
+            "S role=active node={address} active={address} term={term} held=2 waiting=1 connections=1 standbys=- cluster={id}"
         )
     );
 }

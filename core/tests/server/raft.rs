@@ -126,6 +126,22 @@ fn failover_keeps_locks_and_queue() {
 }
 
 #[test]
+fn members_share_a_persistent_cluster_id() {
+    let mut cluster = Cluster::running();
+    let id = cluster.connect(0).cluster_id();
+    let field = format!(" cluster={id}");
+    for index in 0..3 {
+        until(&mut cluster.connect(index), "S", |s| s.contains(&field));
+    }
+    (0..3).for_each(|index| cluster.kill(index));
+    cluster.start(2);
+    until(&mut cluster.connect(2), "S", |s| s.contains(&field));
+    // Clients must not treat Raft clusters with the same `peers` as one.
+    assert!(cluster.connect(2).request("H 1").ends_with(&field));
+    assert_ne!(Cluster::running().connect(0).cluster_id(), id);
+}
+
+#[test]
 fn graceful_stop_redirects_waiters() {
     let mut cluster = Cluster::running();
     let mut client = cluster.connect(0);

@@ -96,6 +96,15 @@ impl RawClient {
         assert_eq!(self.request("P #999999"), "P #999999");
     }
 
+    /// Returns the cluster ID in the node's status.
+    pub fn cluster_id(&mut self) -> String {
+        let status = self.request("S");
+        let id = status
+            .split(' ')
+            .find_map(|field| field.strip_prefix("cluster="));
+        id.unwrap_or_else(|| panic!("{status}")).to_owned()
+    }
+
     /// Half-closes the connection.
     pub fn shutdown_write(&self) {
         self.socket()

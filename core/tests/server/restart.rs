@@ -47,6 +47,21 @@ fn tokens_increase_across_restarts() {
 }
 
 #[test]
+fn cluster_id_lasts_as_long_as_the_data_directory() {
+    let dir = TempDir::new("cluster-id");
+    let id = || {
+        let server = dir.start().expect("start server");
+        let id = RawClient::connect(server.address()).cluster_id();
+        server.stop_blocking().expect("stop server");
+        id
+    };
+    let first = id();
+    assert_eq!(id(), first);
+    fs::remove_dir_all(&dir.0).expect("remove data directory");
+    assert_ne!(id(), first);
+}
+
+#[test]
 fn ephemeral_tokens_increase_within_a_second() {
     let mut last = 0;
     for _ in 0..5 {

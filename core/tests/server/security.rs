@@ -51,7 +51,7 @@ fn start_with_users(cluster: &mut Cluster, index: usize, users: &UsersFile, data
 
 fn wait_active(address: SocketAddr, with_standby: bool) {
     until(&mut login(address, "root", '0'), "S", |status| {
-        status.contains("role=active") && !(with_standby && status.ends_with("standbys=-"))
+        status.contains("role=active") && !(with_standby && status.contains("standbys=-"))
     });
 }
 

@@ -151,6 +151,7 @@ pub(super) enum NodeState {
         connections: u64,
         standbys: Vec<String>,
         peers: Vec<String>,
+        cluster_id: Option<String>,
         cluster_mode: &'static str,
         #[serde(skip_serializing_if = "Option::is_none")]
         voters: Option<u64>,
@@ -174,6 +175,7 @@ impl From<Status> for NodeState {
             connections: status.connections,
             standbys: status.standbys,
             peers: status.peers,
+            cluster_id: status.cluster_id,
             cluster_mode: cluster_mode(status.voters.is_some()),
             voters: status.voters,
             config_error: status.config_error,

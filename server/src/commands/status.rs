@@ -7,6 +7,7 @@ use crate::sys::terminal;
 use crate::text::{self, Table};
 use fairlock::{CancelHandle, Client, Error, Role};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -64,7 +65,7 @@ pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
             nodes.retain(|node| given.contains(&node.server) || peers.contains(&node.server));
         }
         let mut warnings: Vec<_> = responses.iter().filter_map(config_warning).collect();
-        warnings.extend(split_brain_warning(&responses));
+        warnings.extend(clusters_warning(&responses).or_else(|| split_brain_warning(&responses)));
         warnings.extend(quorum_warning(&responses));
         let code = if warnings.is_empty() {
             exit::OK
@@ -222,6 +223,29 @@ fn config_warning(response: &Response) -> Option<String> {
     Some(format!("{} is not serving: {error}", response.server))
 }
 
+/// Returns each cluster ID with the servers that report it.
+fn clusters(responses: &[Response]) -> BTreeMap<&str, Vec<&str>> {
+    let mut clusters = BTreeMap::<_, Vec<_>>::new();
+    for Response { server, result } in responses {
+        if let Some(id) = result.as_ref().ok().and_then(|s| s.cluster_id.as_deref()) {
+            clusters.entry(id).or_default().push(server.as_str());
+        }
+    }
+    clusters
+}
+
+fn clusters_warning(responses: &[Response]) -> Option<String> {
+    let describe = |(id, servers): (_, Vec<_>)| format!("{id} ({})", servers.join(", "));
+    let clusters: Vec<_> = clusters(responses).into_iter().map(describe).collect();
+    (clusters.len() > 1).then(|| {
+        format!(
+            "the servers belong to different clusters, which may grant the same lock: {}; \
+             check the addresses, each node's `peers`, and that the nodes can reach each other",
+            clusters.join(", ")
+        )
+    })
+}
+
 fn split_brain_warning(responses: &[Response]) -> Option<String> {
     let (mut active, leaders): (Vec<_>, Vec<_>) = statuses(responses)
         .filter(|status| status.role == Role::Active)
@@ -330,6 +354,9 @@ fn table_lines(responses: &[Response]) -> io::Result<Vec<u8>> {
     }
     let mut lines = Vec::new();
     table.write(&mut lines)?;
+    for id in clusters(responses).keys() {
+        writeln!(lines, "cluster ID: {id}")?;
+    }
     if let Some(summary) = quorum_summary(responses) {
         writeln!(lines, "{summary}")?;
     }

@@ -78,6 +78,21 @@ impl Cluster {
 }
 
 #[test]
+fn status_fails_on_two_active_nodes() {
+    let mut cluster = Cluster::start("two-active");
+    // Without `peers`, a former standby keeps its cluster ID and becomes active.
+    cluster.node(2).signal(Signal::TERM);
+    cluster.nodes[2].take().expect("running node").wait();
+    let (address, data) = (&cluster.addresses[2], cluster.dir.file("2"));
+    let mut stray = Process::start(fairlock(["--listen", address, "--data-dir", &data]));
+    assert_eq!(stray.line(), format!("listening on {address}"));
+    eventually("status reports a split brain", || {
+        let status = outcome(fairlock(["status", "--servers", &cluster.list()]));
+        status.code == 1 && status.err.contains("split brain: multiple active nodes")
+    });
+}
+
+#[test]
 fn rejects_invalid_peer_lists() {
     let many: Vec<String> = (1..=17).map(|port| format!("a:{port}")).collect();
     for (args, expected) in [

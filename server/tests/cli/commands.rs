@@ -316,15 +316,22 @@ fn status_lists_all_errors() {
 }
 
 #[test]
-fn status_warns_about_split_brain() {
+fn status_fails_on_two_clusters() {
     let (one, other) = (Server::start(), Server::start());
     let both = format!("{},{}", one.address, other.address);
     for more in [&[][..], &["--json"]] {
         let output = outcome(fairlock([&["status", "--servers", &both], more].concat()));
         assert_eq!(output.code, 1, "{output:?}");
         assert!(output.out.contains(&one.address), "{output:?}");
-        let begin = "fairlock: split brain: multiple active nodes";
+        let begin = "fairlock: the servers belong to different clusters";
         assert!(output.err.starts_with(begin), "{output:?}");
+        for server in [&one, &other] {
+            let status = json(&outcome(server.fairlock(["status", "--json"])).out);
+            let id = status["nodes"][0]["cluster_id"].as_str().unwrap();
+            assert!(output.out.contains(id), "{output:?}");
+            let named = format!("{id} ({})", server.address);
+            assert!(output.err.contains(&named), "{output:?}");
+        }
     }
     let alone = outcome(fairlock(["status", "--servers", &one.address]));
     assert_eq!((alone.code, alone.err.as_str()), (0, ""), "{alone:?}");

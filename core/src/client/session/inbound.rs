@@ -104,6 +104,7 @@ impl Inbound<'_> {
     /// Handles everything except the results of requests for a single key.
     fn handle_other(&self, cx: &mut Context) -> Result<(), Failure> {
         match self.reply {
+            Reply::Hello(_) => {}
             Reply::Pong { tag } => cx.router.pool.handle_pong(self.slot, tag),
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
             Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),

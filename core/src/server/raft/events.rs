@@ -1,7 +1,7 @@
 //! Converts the log's events into the node's.
 
 use super::host::{local_time, restore};
-use fairlock_protocol::{ErrorCode, MemberHealth, MemberRole};
+use fairlock_protocol::{ClusterId, ErrorCode, MemberHealth, MemberRole};
 use fairlock_raft::{self as log, ChangeError, Progress};
 use fairlock_state::raft::{Event, MemberStatus, RaftStatus};
 use std::io;
@@ -21,6 +21,7 @@ pub(super) async fn convert(event: log::Event) -> io::Result<Event> {
         log::Event::Freeze => Event::Freeze,
         log::Event::SteppedDown => Event::SteppedDown,
         log::Event::Status(status) => Event::Status(RaftStatus {
+            cluster_id: status.cluster_id.map(ClusterId),
             term: status.term,
             commit_index: status.commit_index,
             snapshot_index: status.snapshot_index,

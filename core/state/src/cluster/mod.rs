@@ -40,13 +40,14 @@ use crate::record;
 use crate::time::Time;
 use admission::Admission;
 use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason};
-use fairlock_protocol::{Millis, Role};
+use fairlock_protocol::{ClusterId, Millis, Role};
 use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
 use handshake::HandshakeError;
 use link::{Incoming, Link};
 use message::{Message, NodeState, ReplicaStatus};
 use progress::Progress;
 use replica::{Applied, Replica};
+use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use terms::{ClientTerms, Reservation, node_of, term_of};
@@ -358,6 +359,20 @@ impl Cluster {
     /// Returns whether the cluster has more than one node.
     pub fn has_peers(&self) -> bool {
         !self.links.is_empty()
+    }
+
+    /// Returns the cluster's ID, or `None` until this node has been active or has replicated.
+    pub fn cluster_id(&self, engine: &Engine) -> Option<ClusterId> {
+        // A single node accepts clients before its promotion, and they must not take it for an
+        // empty member of their cluster.
+        let initial = || (!self.has_peers()).then(|| engine.initial_cluster_id());
+        self.replica.cluster_id(engine).or_else(initial)
+    }
+
+    /// Returns a hash of the `peers` setting, unless that has a single entry.
+    pub fn peers_hash(&self) -> Option<u64> {
+        let members = &self.config.membership;
+        (members.id_count() > 1).then(|| SipHasher13::new().hash(members.to_string().as_bytes()))
     }
 
     /// Returns this node's id.

@@ -12,11 +12,11 @@ use super::frame::{Append, Frame, SyncRequest, SyncStart};
 use super::io::{Context, Output};
 use super::membership::NodeId;
 use super::outbox::Outbox;
-use crate::engine::SnapshotLoader;
+use crate::engine::{Engine, SnapshotLoader};
 use crate::log::Position;
 use crate::record::{Record, RecordError};
 use crate::time::Time;
-use fairlock_protocol::Millis;
+use fairlock_protocol::{ClusterId, Millis};
 
 /// How often an unanswered request is repeated. The active node ignores duplicates.
 const RETRY_INTERVAL: Millis = Millis(250);
@@ -107,6 +107,16 @@ impl Replica {
 
     pub(super) fn is_synced(&self) -> bool {
         self.condition == Condition::Synced
+    }
+
+    /// Returns the table's cluster ID. While a snapshot loads, clients are already redirected to
+    /// its source, so the snapshot's ID applies.
+    pub(super) fn cluster_id(&self, engine: &Engine) -> Option<ClusterId> {
+        let incoming = match &self.state {
+            State::Loading { loader, .. } => loader.cluster_id(),
+            _ => None,
+        };
+        incoming.or_else(|| engine.table().cluster_id())
     }
 
     /// Returns whether the source is expected to confirm shortly that it has this node's grants.

@@ -54,7 +54,9 @@ use crate::time::Time;
 use bytes::Bytes;
 use collections::{KeyQueue, Slot};
 use connections::Connections;
-use fairlock_protocol::{ClientId, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait};
+use fairlock_protocol::{
+    ClientId, ClusterId, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use table::State;
@@ -1008,6 +1010,11 @@ impl Engine {
             }
         }
         Ok(())
+    }
+
+    /// Returns the cluster ID that an empty table gets when this engine is promoted.
+    pub(crate) fn initial_cluster_id(&self) -> ClusterId {
+        table::SeededHasher(self.seed).cluster_id()
     }
 
     /// Makes the engine inactive, and redirects its waiters and the grants not yet polled. The

@@ -8,6 +8,7 @@ use super::table::{LockTable, Metadata};
 use crate::record::{self, RecordError};
 use crate::time::Time;
 use bytes::Bytes;
+use fairlock_protocol::ClusterId;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -122,6 +123,11 @@ impl SnapshotLoader {
         }
         self.applied = index;
         Ok(())
+    }
+
+    /// Returns the cluster ID of the snapshot, which its first chunk determines.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.table.cluster_id()
     }
 
     /// Returns whether all shards are loaded and reflect the same log index.

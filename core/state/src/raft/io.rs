@@ -6,7 +6,7 @@ use crate::engine::{Histogram, LockTable};
 use crate::socket::SocketId;
 use crate::time::Time;
 use bytes::Bytes;
-use fairlock_protocol::{ErrorCode, MemberChange, MemberHealth, MemberRole};
+use fairlock_protocol::{ClusterId, ErrorCode, MemberChange, MemberHealth, MemberRole};
 
 /// A message from the log.
 #[derive(Debug)]
@@ -58,6 +58,8 @@ pub enum Request {
 /// A Raft cluster as seen from this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RaftStatus {
+    /// The ID of the cluster, once this node has formed or joined one.
+    pub cluster_id: Option<ClusterId>,
     /// The Raft term, which is unrelated to the term of fencing tokens.
     pub term: u64,
     /// The index of the last entry known to be committed.

@@ -13,8 +13,8 @@ use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
 use fairlock_protocol::{
-    AddressList, ErrorCode, EscapedText, Features, Hello, HelloReply, KeyRef, Millis, NameRef,
-    Opcode, Reply, Request, StatusReply, Tag, Token, ValueRef, Wait,
+    AddressList, ClusterId, ErrorCode, EscapedText, Features, Hello, HelloReply, KeyRef, Millis,
+    NameRef, Opcode, Reply, Request, StatusReply, Tag, Token, ValueRef, Wait,
 };
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -45,6 +45,8 @@ pub(super) struct Handler {
     user: Option<Arc<User>>,
     sent_hello: bool,
     has_client_id: bool,
+    /// The cluster ID in the last hello reply.
+    reported_cluster: Option<ClusterId>,
     /// There is more than one only if they were deferred.
     listings: VecDeque<Listing>,
 }
@@ -63,6 +65,7 @@ impl Handler {
             user,
             sent_hello: false,
             has_client_id: false,
+            reported_cluster: None,
             listings: VecDeque::new(),
         }
     }
@@ -96,6 +99,19 @@ impl Handler {
             cx.store
                 .notify_cluster(cx.now, cluster::Input::TokenSeen(seen));
         }
+        self.send_hello(cx);
+    }
+
+    /// Repeats the hello if the cluster ID has changed, so that a client never receives a result
+    /// or a redirect from a cluster that it has not seen.
+    fn report_cluster(&mut self, cx: &mut Context<'_>) {
+        if self.sent_hello && self.reported_cluster != cx.store.cluster_id() {
+            self.send_hello(cx);
+        }
+    }
+
+    fn send_hello(&mut self, cx: &mut Context<'_>) {
+        self.reported_cluster = cx.store.cluster_id();
         let node = self.node_address(cx);
         let cluster = &cx.store.cluster;
         let peers = cluster.has_peers().then(|| cluster.node_list());
@@ -106,6 +122,8 @@ impl Handler {
             peers: AddressList(peers.as_ref().unwrap_or(&node)),
             server: env!("CARGO_PKG_VERSION"),
             features: Features::ALL,
+            cluster: self.reported_cluster,
+            peers_hash: cluster.priority().and_then(cluster::Cluster::peers_hash),
         });
         cx.gate
             .push(cx.store, cx.counters, self.endpoint.socket, &reply);
@@ -113,6 +131,7 @@ impl Handler {
 
     /// Handles `request`, which was parsed from `line`.
     pub(super) fn handle(&mut self, cx: &mut Context<'_>, request: &Request<'_>, line: &[u8]) {
+        self.report_cluster(cx);
         if matches!(
             request,
             Request::Hello(_) | Request::Ping { .. } | Request::Status
@@ -163,6 +182,7 @@ impl Handler {
 
     /// Handles a deferred request, because it has expired or the node has stopped deferring.
     pub(super) fn resume(&mut self, cx: &mut Context<'_>, deferred: &DeferredRequest) {
+        self.report_cluster(cx);
         let Ok(mut request) = Request::parse(&deferred.line) else {
             return;
         };
@@ -445,6 +465,7 @@ impl Handler {
             waiting: stats.waiting,
             connections: cx.connection_count,
             standbys: AddressList(&standbys),
+            cluster: cx.store.cluster_id(),
             voters: cx.store.cluster.raft().map(|raft| raft.status().voters()),
             config_error: config_error.as_deref().map(EscapedText),
         });

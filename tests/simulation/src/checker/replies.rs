@@ -209,6 +209,10 @@ impl Replies {
         let index = pending
             .iter()
             .position(|request| (request.opcode, request.tag) == subject);
+        // A node repeats its hello when its cluster ID changes.
+        if index.is_none() && matches!(reply, Reply::Hello(_)) {
+            return Ok(None);
+        }
         let request = pending.remove(index.ok_or_else(|| format!("unsolicited {reply:?}"))?);
         if matches!(reply, Reply::TimedOut { .. })
             && self.is_only_attempt(&request)

@@ -1,12 +1,12 @@
 //! Seeded hashing, so that clients cannot choose values that collide.
 
 use crate::record::RequestId;
-use fairlock_protocol::KeyRef;
+use fairlock_protocol::{ClusterId, KeyRef};
 use siphasher::sip::SipHasher13;
 use std::hash::{Hash, Hasher};
 
 #[derive(Clone, Copy)]
-pub(super) struct SeededHasher(pub(super) u64);
+pub(in crate::engine) struct SeededHasher(pub(in crate::engine) u64);
 
 impl SeededHasher {
     /// Hashes a key identically on every platform.
@@ -27,6 +27,13 @@ impl SeededHasher {
         let mut hasher = self.build();
         value.hash(&mut hasher);
         hasher.finish()
+    }
+
+    /// Derives the cluster ID of priority mode. The seed already has the right lifetime: the first
+    /// active node chooses it, the log carries it, and a merge keeps the winner's. It must stay
+    /// secret, so the ID is the hash of the empty string, which is not a valid key.
+    pub(in crate::engine) fn cluster_id(self) -> ClusterId {
+        ClusterId(self.build().hash(b""))
     }
 
     fn build(self) -> SipHasher13 {

@@ -21,8 +21,8 @@ use crate::record::{Grant, Owner, Record, RequestId, Waiter, WaiterId};
 use crate::time::Time;
 use clock::LogClock;
 use dedup::{DedupCache, DedupEntry};
-use fairlock_protocol::{Key, KeyRef, Leader, Millis, Mode, Token, Value};
-use hasher::SeededHasher;
+use fairlock_protocol::{ClusterId, Key, KeyRef, Leader, Millis, Mode, Token, Value};
+pub(super) use hasher::SeededHasher;
 use holders::{HolderKey, Holders};
 use min_hold::MinHolds;
 use owners::Owners;
@@ -620,6 +620,11 @@ impl LockTable {
     /// Returns the time that durations in records refer to: the log's clock, or else `now`.
     fn time(&self, now: Time) -> Time {
         self.clock.map_or(now, |clock| clock.time)
+    }
+
+    /// Returns the ID of the priority cluster that this table belongs to.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        Some(SeededHasher(self.metadata.seed?).cluster_id())
     }
 
     pub(super) fn needs_seed(&self) -> bool {

@@ -163,3 +163,59 @@ fn failover_during_handoff_merges() {
     assert_eq!(held(&pair.nodes[1]), [token]);
     assert_eq!(pair.nodes[0].exit, Some(Ok(())));
 }
+
+fn cluster_id(server: &mut Harness) -> Option<String> {
+    let status = request(server, "S");
+    Some(status.split_once(" cluster=")?.1.to_owned())
+}
+
+#[test]
+fn winner_keeps_its_cluster_id() {
+    let mut group = Group::<3>::new(|config| config.cluster.snapshot_chunk_bytes = 1);
+    assert_eq!(group.nodes.each_mut().map(cluster_id), [None, None, None]);
+    group.isolate(0);
+    group.run(2 * SETTLE);
+    let [winner, loser, standby] = group.nodes.each_mut().map(|node| cluster_id(node).unwrap());
+    assert_ne!(winner, loser);
+    assert_eq!(loser, standby);
+    let client = group.nodes[1].connect();
+    let hello = group.nodes[1].request(client, "H 1");
+    let (_, hash) = hello.split_once(&format!(" cluster={loser} ")).unwrap();
+    assert!(request(&mut group.nodes[0], "H 1").ends_with(hash));
+
+    group.blocked.clear();
+    group.run(SETTLE);
+    for node in &mut group.nodes {
+        assert_eq!(cluster_id(node).unwrap(), winner);
+    }
+    group.nodes[1].read(client);
+    let replies = group.nodes[1].request(client, "I k\nP");
+    assert_prefix(&replies, "H 1 role=standby");
+    assert!(replies.ends_with(&format!(" cluster={winner} {hash}\nM I k a:1\nP")));
+}
+
+#[test]
+fn new_cluster_id_precedes_deferred_grant() {
+    let mut pair = Pair::new(|_| {});
+    let client = pair.nodes[0].connect();
+    let hello = pair.nodes[0].request(client, "H 1\nA k 30 0");
+    assert!(!hello.contains("cluster="), "{hello}");
+    pair.run(500);
+    let id = cluster_id(&mut pair.nodes[0]).unwrap();
+    let replies = pair.nodes[0].read(client);
+    let (_, rest) = replies.split_once(&format!(" cluster={id} ")).unwrap();
+    assert!(rest.contains("\nA k "), "{replies}");
+}
+
+#[test]
+fn single_node_has_cluster_id_before_promotion() {
+    let mut server = Harness::new(crate::Config::default(), Durability::Write);
+    server.stalled = Some(crate::journal::Queue::Term);
+    let id = cluster_id(&mut server);
+    assert_eq!((server.node.role(), id.is_some()), (Role::Starting, true));
+    server.resume_disk();
+    assert_eq!(
+        (server.node.role(), cluster_id(&mut server)),
+        (Role::Active, id)
+    );
+}
