@@ -1,10 +1,11 @@
 //! One connection of the pool: its state, its buffers and what is known about the server.
 
 use super::liveness::Liveness;
+use super::selector::{Cluster, Contact, Server};
 use super::time::{Micros, SECOND};
 use super::types::{ConnectionId, Slot};
 use crate::net::{Address, ConnectionError};
-use crate::protocol::{HelloReply, Request, Role, Tag};
+use crate::protocol::{Request, Role, Tag};
 use bytes::BytesMut;
 use std::collections::VecDeque;
 
@@ -24,6 +25,9 @@ pub(super) enum Failure {
     /// The server replied that no node is active.
     #[error("unavailable: {0}")]
     Unavailable(String),
+    /// The client does not use the server's cluster.
+    #[error("{0}")]
+    WrongCluster(String),
     #[error("protocol error: {0}")]
     Protocol(String),
     #[error("{0}")]
@@ -42,7 +46,21 @@ pub(super) enum State {
     Connecting,
     /// Waiting for the reply to the hello.
     Handshaking,
+    /// Waiting for the selector's verdict on that reply.
+    Answered,
     Established,
+}
+
+/// The contents of a server's hello.
+#[derive(Clone)]
+pub(super) struct Greeting {
+    /// When the first hello on the socket arrived.
+    pub(super) received_at: Micros,
+    pub(super) role: Role,
+    pub(super) node: Option<Address>,
+    pub(super) knows_active: bool,
+    pub(super) peers: Vec<Address>,
+    pub(super) cluster: Option<Cluster>,
 }
 
 /// A request line that was written to a connection.
@@ -85,6 +103,8 @@ pub(super) struct Connection {
     pub(super) state: State,
     pub(super) stream: Stream,
 
+    /// The last hello. That of a refused server still counts until the next attempt ends.
+    pub(super) greeting: Option<Greeting>,
     /// The address that the server advertised in its last hello.
     pub(super) node: Option<Address>,
     pub(super) role: Option<Role>,
@@ -110,6 +130,7 @@ impl Connection {
             is_seed,
             state: State::Unused,
             stream: Stream::default(),
+            greeting: None,
             node: None,
             role: None,
             failure: None,
@@ -135,7 +156,10 @@ impl Connection {
     }
 
     pub(super) fn is_connecting(&self) -> bool {
-        matches!(self.state, State::Connecting | State::Handshaking)
+        matches!(
+            self.state,
+            State::Connecting | State::Handshaking | State::Answered
+        )
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -154,6 +178,26 @@ impl Connection {
     /// Returns whether `address` is the dialed or the advertised address of the server.
     pub(super) fn leads_to(&self, address: &Address) -> bool {
         self.address == *address || self.node.as_ref() == Some(address)
+    }
+
+    /// Describes the connection to the selector.
+    pub(super) fn server(&self) -> Server<'_> {
+        let greeting = self.greeting.as_ref();
+        let greeting = greeting.filter(|_| self.state != State::Unused);
+        Server {
+            address: &self.address,
+            is_seed: self.is_seed,
+            contact: match greeting {
+                Some(greeting) => Contact::Answered {
+                    at: greeting.received_at,
+                },
+                None if self.is_down() => Contact::Down,
+                None => Contact::Dialing {
+                    since: self.attempt_started_at,
+                },
+            },
+            cluster: greeting.and_then(|greeting| greeting.cluster.as_ref()),
+        }
     }
 
     pub(super) fn failure(&self) -> Option<&Failure> {
@@ -184,7 +228,8 @@ impl Connection {
 
     pub(super) fn deadline(&self, connect_timeout: Micros) -> Option<Micros> {
         match self.state {
-            State::Unused => None,
+            // The wait for a verdict ends with the attempts of the other connections.
+            State::Unused | State::Answered => None,
             State::Backoff { until } => Some(until),
             State::Connecting | State::Handshaking => {
                 Some(self.attempt_started_at + connect_timeout)
@@ -204,8 +249,8 @@ impl Connection {
         self.write(hello, now);
     }
 
-    pub(super) fn finish_handshake(&mut self, hello: &HelloReply<'_>, now: Micros) {
-        self.node = Address::parse(hello.node).ok();
+    pub(super) fn finish_handshake(&mut self, hello: &Greeting, now: Micros) {
+        self.node.clone_from(&hello.node);
         self.role = Some(hello.role);
         self.state = State::Established;
         self.stream.established_at = now;

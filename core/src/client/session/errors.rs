@@ -62,8 +62,13 @@ pub(super) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
     });
     let mut message = format!("cannot reach an active server: {details}");
     let cause = |connection| transport_error(failure_of(connection));
-    // A connection or a TLS error shows that a server is listening.
-    if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
+    if pool
+        .iter()
+        .any(|c| matches!(failure_of(c), Some(Failure::WrongCluster(_))))
+    {
+        message += " (check the addresses with `fairlock status`)";
+    } else if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
+        // A connection or a TLS error would show that a server is listening.
         message += " (check that the server is running and the address is correct)";
     }
     with_last_cause(

@@ -1,6 +1,6 @@
 //! Decodes replies and delivers each to the pool or to the operation that it answers.
 
-use super::connection::{Failure, Transmission};
+use super::connection::{Failure, State, Transmission};
 use super::errors;
 use super::exchange::{Exchange, Trigger};
 use super::identity::Identity;
@@ -35,7 +35,10 @@ pub(super) fn receive(
             line: &line,
             reply,
         };
-        if connection.is_up() {
+        if let Reply::Hello(hello) = &inbound.reply {
+            cx.router.pool.handle_hello(id.slot, hello, cx.now);
+            recovery::select_cluster(cx);
+        } else if connection.is_up() {
             inbound.handle(identity, cx)?;
         } else {
             inbound.handle_during_handshake(cx)?;
@@ -54,10 +57,8 @@ struct Inbound<'a> {
 impl Inbound<'_> {
     fn handle_during_handshake(&self, cx: &mut Context) -> Result<(), Failure> {
         match &self.reply {
-            Reply::Hello(hello) => {
-                let transition = cx.router.pool.handle_hello(self.slot, hello, cx.now);
-                recovery::handle_transition(transition, cx);
-            }
+            // The sender may turn out to be in another cluster. If not, it will redirect.
+            Reply::ActiveChanged { .. } if cx.router.pool[self.slot].state == State::Answered => {}
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
             Reply::Error { code, text, .. } => {
                 return Err(rejected(code, tls_hint(text, cfg!(feature = "tls"))));
@@ -84,6 +85,9 @@ impl Inbound<'_> {
             _ => return self.handle_other(cx),
         };
         self.check_key(key, tag, cx)?;
+        if matches!(self.reply, Reply::Granted { .. } | Reply::Attached { .. }) {
+            cx.router.pool.selector.record_grant();
+        }
         let delivered = self.deliver(opcode, tag, cx);
         match self.reply {
             Reply::Granted { token, .. } => {
@@ -104,7 +108,6 @@ impl Inbound<'_> {
     /// Handles everything except the results of requests for a single key.
     fn handle_other(&self, cx: &mut Context) -> Result<(), Failure> {
         match self.reply {
-            Reply::Hello(_) => {}
             Reply::Pong { tag } => cx.router.pool.handle_pong(self.slot, tag),
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
             Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),

@@ -12,6 +12,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `time`, `types`, `identity` | Plain data and timers |
+//! | `selector` | The choice of one cluster |
 //! | `liveness`, `connection`, `pool` | Pings, reconnects, discovery of the active node |
 //! | `router`, `errors` | Choice of connection, tag lookup, error messages |
 //! | `exchange` | The transmissions and redirects of one request |
@@ -39,6 +40,7 @@ mod retransmit;
 mod retry;
 mod router;
 mod scheduler;
+mod selector;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -224,6 +226,15 @@ impl Session {
                 recovery::handle_transition(transition, cx);
             }
         }
+        if cx
+            .router
+            .pool
+            .selector
+            .deadline()
+            .is_some_and(|at| at <= now)
+        {
+            recovery::select_cluster(cx);
+        }
         if let Some(transition) = cx.router.pool.redial(now) {
             recovery::handle_transition(transition, cx);
         }
@@ -247,6 +258,7 @@ impl Session {
         earliest([
             self.cx.router.pool.next_deadline().map(|(at, _)| at),
             self.cx.router.pool.redial_deadline(),
+            self.cx.router.pool.selector.deadline(),
             self.cx.scheduler.next_deadline(),
             self.cx.locks.next_deadline(),
             close_deadline,

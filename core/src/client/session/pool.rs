@@ -3,7 +3,8 @@
 //! *Seed* connections go to the configured addresses and are always maintained. *Discovered*
 //! connections go to addresses learned from servers and are closed when no longer needed.
 
-use super::connection::{Connection, Failure, State, Stream, Transmission};
+use super::connection::{Connection, Failure, Greeting, State, Stream, Transmission};
+use super::selector::{Cluster, Selector, Server, Verdict};
 use super::time::{MILLISECOND, Micros, SECOND, from_duration, seconds};
 use super::types::{Config, ConnectionId, Event, Slot};
 use crate::client::log::{LogLevel, LogRecord};
@@ -60,6 +61,7 @@ pub(super) struct Pool {
     /// Seed connections first.
     connections: Vec<Connection>,
     seed_count: usize,
+    pub(super) selector: Selector,
     multiple_seeds: bool,
     discovery: bool,
     connect_timeout: Micros,
@@ -94,6 +96,7 @@ impl Pool {
         let mut pool = Pool {
             seed_count: connections.len(),
             connections,
+            selector: Selector::default(),
             multiple_seeds: config.servers.len() > 1,
             discovery: config.follow_redirects != FollowRedirects::Listed,
             connect_timeout: from_duration(config.connect_timeout),
@@ -235,7 +238,7 @@ impl Pool {
         let timeout = seconds(self.connect_timeout);
         let message = match self[slot].state {
             State::Connecting => format!("connect timed out after {timeout}s"),
-            State::Handshaking => format!("handshake timed out after {timeout}s"),
+            State::Handshaking | State::Answered => format!("handshake timed out after {timeout}s"),
             State::Established if liveness.has_failed(now) => {
                 format!("no response for {:.1}s", seconds(liveness.silent_for(now)))
             }
@@ -261,12 +264,100 @@ impl Pool {
         None
     }
 
-    pub(super) fn handle_hello(
-        &mut self,
-        slot: Slot,
-        hello: &HelloReply<'_>,
-        now: Micros,
-    ) -> Transition {
+    /// Records a hello, which a server repeats if its cluster ID changes. The caller must then
+    /// [apply the verdicts](Self::apply_verdict).
+    pub(super) fn handle_hello(&mut self, slot: Slot, hello: &HelloReply<'_>, now: Micros) {
+        // Servers that were down a while ago may have started too, and should have their vote.
+        if hello.cluster.is_some()
+            && self.selector.current().is_none()
+            && self.iter().all(|c| c.greeting.is_none())
+        {
+            self.reconnect_seeds(MIN_RECONNECT_DELAY, now);
+        }
+        let peers = hello.peers.iter().take(MAX_DISCOVERED);
+        let peers: Vec<_> = peers.filter_map(|peer| Address::parse(peer).ok()).collect();
+        let connection = &mut self[slot];
+        if connection.state == State::Handshaking {
+            connection.state = State::Answered;
+            connection.greeting = None;
+        }
+        connection.greeting = Some(Greeting {
+            received_at: connection
+                .greeting
+                .as_ref()
+                .map_or(now, |first| first.received_at),
+            role: hello.role,
+            node: Address::parse(hello.node).ok(),
+            knows_active: hello.active.is_some(),
+            cluster: hello.cluster.map(|id| Cluster {
+                id,
+                peers: peers.clone(),
+                peers_hash: hello.peers_hash,
+            }),
+            peers,
+        });
+    }
+
+    /// Updates the choice of cluster, and refuses or establishes one connection accordingly.
+    pub(super) fn apply_verdict(&mut self, now: Micros) -> Option<Transition> {
+        let servers: Vec<_> = self.connections.iter().map(Connection::server).collect();
+        let previous = self.selector.current();
+        self.selector.update(&servers, now);
+        let verdict = |server: &Server<'_>| self.selector.verdict(server.cluster, &servers);
+        let verdicts: Vec<_> = servers.iter().map(verdict).collect();
+        if let Some((old, new)) = previous.zip(self.selector.current())
+            && old != new
+        {
+            let message = format!("cluster ID changed from {old} to {new}; locks may be lost");
+            self.warn("cluster_changed", message);
+            self.needs_verification = true;
+        }
+        // Refuse first, so that two clusters are never connected at once. An established connection
+        // cannot wait for a verdict, because a grant may follow the hello.
+        let refused = self
+            .iter()
+            .zip(&verdicts)
+            .position(|(c, verdict)| match verdict {
+                Verdict::Use => false,
+                Verdict::Wait => c.is_up(),
+                Verdict::Foreign | Verdict::Tie => c.is_up() || c.state == State::Answered,
+            });
+        if let Some(slot) = refused {
+            return Some(self.refuse(slot, verdicts[slot], now));
+        }
+        let is_accepted =
+            |(c, v): (&Connection, _)| c.state == State::Answered && v == Verdict::Use;
+        let slot = self.iter().zip(verdicts).position(is_accepted)?;
+        Some(self.establish(slot, now))
+    }
+
+    fn refuse(&mut self, slot: Slot, verdict: Verdict, now: Micros) -> Transition {
+        let greeting = self[slot].greeting.take();
+        let cluster = greeting.as_ref().and_then(|hello| hello.cluster.as_ref());
+        let id = cluster.expect("a server without an ID is not refused").id;
+        let reason = match verdict {
+            Verdict::Tie => {
+                format!("the servers are not one cluster, and this one has the ID {id}")
+            }
+            Verdict::Wait => format!("the server has joined cluster {id}"),
+            _ => format!("the server belongs to another cluster, with the ID {id}"),
+        };
+        let is_repeated =
+            matches!(self[slot].failure(), Some(Failure::WrongCluster(last)) if *last == reason);
+        if !is_repeated && verdict != Verdict::Wait {
+            let address = self[slot].address.clone();
+            self.log(LogLevel::Warn, "cluster_mismatch", &address, &reason);
+        }
+        let transition = self.fail(slot, Failure::WrongCluster(reason), now);
+        self[slot].greeting = greeting;
+        transition
+    }
+
+    fn establish(&mut self, slot: Slot, now: Micros) -> Transition {
+        let hello = self[slot]
+            .greeting
+            .clone()
+            .expect("the server has answered");
         let address = self[slot].address.clone();
         if self[slot].failure().is_some() {
             self.log(
@@ -284,14 +375,12 @@ impl Pool {
                 "connection established",
             );
         }
-        self[slot].finish_handshake(hello, now);
-        let peers = hello.peers.iter().take(MAX_DISCOVERED);
-        let peers: Vec<_> = peers.filter_map(|peer| Address::parse(peer).ok()).collect();
-        if !peers.is_empty() {
-            self.peers = peers;
+        self[slot].finish_handshake(&hello, now);
+        if !hello.peers.is_empty() {
+            self.peers = hello.peers;
         }
         if hello.role != Role::Active {
-            self[slot].stream.suspect = hello.active.is_none() && self.peers.len() > 1;
+            self[slot].stream.suspect = !hello.knows_active && self.peers.len() > 1;
         } else if let Some(address) = self[slot].node.clone()
             && self.observe_active(&address)
         {
@@ -523,7 +612,9 @@ impl Pool {
             .filter(|c| Some(c.id.slot) != except)
             .any(|c| match c.state {
                 State::Unused | State::Backoff { .. } => false,
-                State::Connecting | State::Handshaking => !c.is_seed || c.finished_attempts == 0,
+                State::Connecting | State::Handshaking | State::Answered => {
+                    !c.is_seed || c.finished_attempts == 0
+                }
                 State::Established => !self.is_active(c.id.slot),
             })
     }
@@ -578,12 +669,16 @@ impl Pool {
 
     /// Logs why a call that never gives up is not making progress.
     pub(super) fn log_outage(&mut self, error: &Error) {
+        self.warn("outage", format!("{error}; still retrying"));
+    }
+
+    fn warn(&mut self, event: &'static str, message: String) {
         self.events.push_back(Event::Log(LogRecord {
             level: LogLevel::Warn,
-            event: "outage",
+            event,
             key: None,
             server: None,
-            message: format!("{error}; still retrying"),
+            message,
         }));
     }
 
@@ -641,6 +736,7 @@ impl Pool {
     fn close(&mut self, slot: Slot, reset: bool) -> Transition {
         let connection = self[slot].id;
         self.events.push_back(Event::Close { connection, reset });
+        self[slot].greeting = None;
         let Stream {
             served_sequence, ..
         } = std::mem::take(&mut self[slot].stream);
@@ -656,6 +752,7 @@ impl Pool {
     /// Closes all connections permanently.
     pub(super) fn shut_down(&mut self) {
         self.closed = true;
+        self.selector = Selector::default();
         self.redial = None;
         for slot in 0..self.connections.len() {
             if !self[slot].is_down() {

@@ -9,8 +9,21 @@ use super::pool::{Reachability, Transition};
 use super::replay::Replay;
 use super::types::OperationId;
 
-/// Notifies the operations that a connection's change of state affects.
+/// Handles the loss of a connection or the failure of an attempt.
 pub(super) fn handle_transition(transition: Transition, cx: &mut Context) {
+    notify(transition, cx);
+    select_cluster(cx);
+}
+
+/// Establishes the connections that lead to the client's cluster, and closes the others.
+pub(super) fn select_cluster(cx: &mut Context) {
+    while let Some(transition) = cx.router.pool.apply_verdict(cx.now) {
+        notify(transition, cx);
+    }
+}
+
+/// Notifies the operations that a connection's change of state affects.
+fn notify(transition: Transition, cx: &mut Context) {
     if let Transition::Established(slot) = transition {
         if cx.router.pool.is_failover_target(slot) {
             resend(cx.scheduler.ids(), cx);

@@ -52,8 +52,10 @@ impl Executor<'_> {
         };
         let own_address = format!("{{{}}}", node.name);
         let role = setting("role", "active");
+        let cluster = node.settings.get("cluster");
+        let cluster = cluster.map_or_else(String::new, |id| format!(" cluster={id:0>16}"));
         let hello = format!(
-            "H 1 role={role} node={} active={} peers={} server=test",
+            "H 1 role={role} node={} active={} peers={} server=test{cluster}",
             self.expand_addresses(&own_address),
             setting("active", if role == "active" { &own_address } else { "-" }),
             setting("peers", &own_address),

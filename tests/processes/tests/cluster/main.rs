@@ -4,6 +4,7 @@ mod discovery;
 mod disks;
 mod failover;
 mod handoff;
+mod identity;
 mod journals;
 mod membership;
 mod modes;

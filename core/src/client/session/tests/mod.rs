@@ -2,6 +2,7 @@
 
 mod acquire;
 mod close;
+mod clusters;
 mod connection;
 mod failover;
 mod lease;

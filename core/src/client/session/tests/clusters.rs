@@ -1,0 +1,153 @@
+//! How the session carries out the choice of a cluster. The selector's tests cover the choice.
+
+use super::*;
+
+const ABC: [&str; 3] = ["a:1", "b:1", "c:1"];
+const PEERS: &str = "a:1,b:1,c:1";
+
+impl Harness {
+    fn hello(&mut self, slot: Slot, role: &str, peers: &str, id: u64) {
+        if !self.sockets[&slot].connected {
+            self.connect(slot);
+        }
+        let node = &self.sockets[&slot].address;
+        let fields = format!("peers={peers} server=0 cluster={id:016x}");
+        self.reply(
+            slot,
+            &format!("H 1 role={role} node={node} active={node} {fields}"),
+        );
+    }
+
+    fn count_logs(&self, event: &str) -> usize {
+        self.logs.iter().filter(|log| log.event == event).count()
+    }
+}
+
+#[test]
+fn independent_servers_receive_no_request() {
+    let mut h = Harness::new(&ABC);
+    let call = h.acquire("k", Wait::Forever);
+    for _ in 0..40 {
+        for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
+            h.hello(slot, "active", ABC[slot], slot as u64);
+            assert_eq!(h.all_lines(), []);
+        }
+        h.advance(100 * MS);
+    }
+    let error = h.result(call).unwrap().unwrap_err();
+    assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
+    for (id, address) in ABC.iter().enumerate() {
+        let reason = "the servers are not one cluster, and this one has the ID";
+        let expected = format!("{address}: {reason} {id:016x}");
+        assert!(error.to_string().contains(&expected), "{error}");
+    }
+    assert_eq!(h.count_logs("cluster_mismatch"), 3);
+}
+
+#[test]
+fn dead_address_delays_first_call_by_200_ms() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.acquire("k", Wait::Forever);
+    h.hello(0, "active", "a:1,b:1", 1);
+    h.advance(199 * MS);
+    assert_eq!(h.all_lines(), []);
+    h.advance(MS);
+    assert!(h.line(0).starts_with("A k "));
+}
+
+#[test]
+fn single_node_waits_for_the_connect_timeout_of_others() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.acquire("k", Wait::Forever);
+    h.hello(0, "active", "a:1", 1);
+    h.reply(0, "N x:1");
+    h.advance(2999 * MS);
+    assert_eq!((h.all_lines(), h.sockets.len()), (vec![], 2));
+    h.advance(MS);
+    assert!(h.line(0).starts_with("A k "));
+}
+
+#[test]
+fn first_answer_redials_the_other_addresses() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.refuse(1);
+    h.advance(SECOND);
+    h.hello(0, "active", "a:1", 1);
+    h.acquire("k", Wait::Forever);
+    h.hello(1, "active", "b:1", 2);
+    assert_eq!((h.all_lines(), h.count_logs("connected")), (vec![], 0));
+}
+
+#[test]
+fn refused_server_does_not_change_routing() {
+    let mut h = Harness::new(&ABC);
+    h.hello(2, "active", "c:1,x:1,y:1", 2);
+    h.hello(0, "standby", PEERS, 1);
+    h.hello(1, "active", PEERS, 1);
+    for key in ["k", "l", "m"] {
+        h.acquire(key, Wait::Forever);
+    }
+    assert_eq!(h.lines(1).len(), 3);
+    assert_eq!(Vec::from_iter(h.sockets.keys()), [&0, &1]);
+}
+
+#[test]
+fn grant_after_a_foreign_id_is_discarded() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.hello(0, "standby", "a:1,b:1", 1);
+    h.accept(1);
+    let call = h.acquire("k", Wait::Forever);
+    let request = h.line(1);
+    let hello = "H 1 role=active node=b:1 active=b:1 peers=b:1 server=0 cluster=0000000000000002";
+    h.reply(1, &format!("{hello}\nA k 100 {}", tag(&request)));
+    assert!(h.result(call).is_none());
+    assert!(h.lines(0)[0].starts_with("A k "));
+}
+
+#[test]
+fn new_id_on_an_open_connection_verifies_locks() {
+    let mut h = Harness::new(&["a:1"]);
+    h.hello(0, "active", "a:1", 1);
+    let held = h.hold("k", 30_000, false);
+    h.hello(0, "active", "a:1", 2);
+    assert_eq!(h.count_logs("cluster_changed"), 1);
+    let verification = h.line(0);
+    assert!(verification.starts_with("K k 100 0.001 "));
+    h.reply(0, &format!("K k stale {}", tag(&verification)));
+    assert_eq!(h.lost, [(held.lock, LostReason::Taken)]);
+}
+
+#[test]
+fn grant_commits_the_client_to_a_single_node() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.refuse(1);
+    h.hello(0, "active", "a:1", 1);
+    h.hold("k", 30_000, false);
+    h.advance(4 * SECOND);
+    h.hello(1, "active", "b:1", 2);
+    h.acquire("l", Wait::Forever);
+    assert!(h.line(0).starts_with("A l "));
+}
+
+#[test]
+fn outvoted_client_moves_its_requests() {
+    let mut h = Harness::new(&ABC);
+    h.refuse(1);
+    h.refuse(2);
+    h.hello(0, "active", "a:1", 2);
+    h.hold("k", 30_000, false);
+    h.acquire("l", Wait::Forever);
+    h.advance(4 * SECOND);
+    h.hello(1, "standby", PEERS, 1);
+    h.hello(2, "active", PEERS, 1);
+    let lines = h.lines(2);
+    assert!(
+        lines.iter().any(|line| line.starts_with("A l ")),
+        "{lines:?}"
+    );
+    assert!(
+        lines.iter().any(|line| line.starts_with("K k 100 0.001 ")),
+        "{lines:?}"
+    );
+    assert!(!h.sockets[&0].connected);
+}

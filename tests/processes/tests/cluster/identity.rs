@@ -1,0 +1,57 @@
+//! Clients whose addresses lead to more than one cluster, or to one whose ID changes.
+
+use fairlock::__internal::Block;
+use fairlock::{Client, ErrorKind};
+use fairlock_processes::Node;
+use fairlock_processes::cluster::{Cluster, field};
+
+#[test]
+fn independent_servers_grant_nothing() {
+    let nodes = [(); 3].map(|()| Node::ephemeral(&[]));
+    let addresses = Vec::from_iter(nodes.iter().map(|node| node.address().to_string()));
+    let clients = [(); 2].map(|()| Client::new(addresses.clone()).expect("addresses"));
+    let (sender, results) = std::sync::mpsc::channel();
+    let mut calls = Vec::new();
+    for (client, key) in clients
+        .iter()
+        .flat_map(|c| (0..20).map(move |key| (c, key)))
+    {
+        let sender = sender.clone();
+        let report = move |result| drop(sender.send(result));
+        calls.push(client.acquire(format!("job{key}")).submit(report));
+    }
+    for result in results.iter().take(calls.len()) {
+        let error = result.expect_err("no cluster to use");
+        assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
+        let message = error.to_string();
+        assert!(addresses.iter().all(|a| message.contains(a)), "{message}");
+        assert!(message.contains("not one cluster"), "{message}");
+    }
+}
+
+#[test]
+fn survivor_without_its_disk_serves_old_and_new_clients() {
+    let mut cluster = Cluster::start(3);
+    let id = field(&cluster.status(2), "cluster").to_owned();
+    let old = Client::new(cluster.servers()).expect("addresses");
+    old.acquire("k")
+        .block()
+        .expect("free")
+        .release()
+        .block()
+        .expect("release");
+    (0..3).for_each(|index| cluster.kill(index));
+    std::fs::remove_dir_all(cluster.data_dir(2)).expect("remove data directory");
+    cluster.start_node(2);
+    let status = cluster.until(2, |status| field(status, "role") == "active");
+    assert_ne!(field(&status, "cluster"), id);
+
+    let _held = old.acquire("l").block().expect("the survivor serves");
+    let new = Client::new(cluster.servers()).expect("addresses");
+    assert!(
+        new.try_acquire("l")
+            .block()
+            .expect("the survivor serves")
+            .is_none()
+    );
+}
