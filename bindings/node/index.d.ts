@@ -437,6 +437,8 @@ export interface LogRecord {
     | 'disconnected'
     | 'reconnected'
     | 'failover'
+    | 'cluster_mismatch'
+    | 'cluster_changed'
     | 'outage'
     | 'lock_lost'
     | 'lock_discarded'
@@ -539,6 +541,8 @@ export interface Status {
   voters: number | null
   /** The misconfiguration that keeps this node from serving, if any. */
   configError: string | null
+  /** The ID of the node's cluster as 16 hex digits, or `null` until it has formed or joined one. */
+  clusterId: string | null
 }
 
 /**

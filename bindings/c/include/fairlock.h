@@ -305,7 +305,8 @@ typedef struct fairlock_server fairlock_server;
  * Receives a log message. The strings are valid until it returns.
  *
  * `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "lock_lost",
- * "release_failed", or "log_dropped" if this callback was too slow for 1,024 queued messages.
+ * "release_failed", "cluster_mismatch", "cluster_changed", or "log_dropped" if this callback was
+ * too slow for 1,024 queued messages.
  */
 typedef void (*fairlock_log_callback)(void *data,
                                       enum fairlock_log_level level,
@@ -621,6 +622,10 @@ typedef struct fairlock_node_status {
    * The misconfiguration that keeps the node from serving, or NULL.
    */
   const char *config_error;
+  /**
+   * The ID of the node's cluster as 16 hex digits, or NULL until it has formed or joined one.
+   */
+  const char *cluster_id;
 } fairlock_node_status;
 
 #ifdef __cplusplus

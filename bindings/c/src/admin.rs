@@ -98,6 +98,8 @@ pub struct fairlock_node_status {
     pub voters: u64,
     /// The misconfiguration that keeps the node from serving, or NULL.
     pub config_error: *const c_char,
+    /// The ID of the node's cluster as 16 hex digits, or NULL until it has formed or joined one.
+    pub cluster_id: *const c_char,
 }
 
 /// The immutable result of a query. It owns all structs and strings that are obtained from it.
@@ -174,6 +176,7 @@ impl fairlock_result {
             config_error: status
                 .config_error
                 .map_or(ptr::null(), |error| self.store(error)),
+            cluster_id: status.cluster_id.map_or(ptr::null(), |id| self.store(id)),
         });
     }
 }

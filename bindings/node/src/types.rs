@@ -85,6 +85,7 @@ pub(crate) struct Status {
     pub peers: Vec<String>,
     pub voters: Option<f64>,
     pub config_error: Option<String>,
+    pub cluster_id: Option<String>,
 }
 
 #[napi(object, object_from_js = false)]
@@ -205,6 +206,7 @@ impl From<fairlock::Status> for Status {
             peers: status.peers,
             voters: status.voters.map(|voters| voters as f64),
             config_error: status.config_error,
+            cluster_id: status.cluster_id,
         }
     }
 }

@@ -273,6 +273,7 @@ test('Client.connect waits for a connection', async (t) => {
   assert.deepEqual(status.standbys, [])
   assert.deepEqual(status.peers, [status.node])
   assert.deepEqual([status.voters, status.configError], [null, null])
+  assert.match(status.clusterId, /^[0-9a-f]{16}$/)
 })
 
 test('list, renew and release by token', async (t) => {

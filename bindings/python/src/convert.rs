@@ -85,6 +85,7 @@ pub(crate) fn status(status: Status) -> impl Value {
         status.peers,
         status.voters,
         status.config_error,
+        status.cluster_id,
     )
 }
 

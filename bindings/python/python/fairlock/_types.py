@@ -146,3 +146,5 @@ class Status:
     """Number of voting members in Raft mode, or `None` in priority mode."""
     config_error: str | None
     """The misconfiguration that keeps this node from serving, if any."""
+    cluster_id: str | None
+    """ID of the node's cluster as 16 hex digits, or `None` until it has formed or joined one."""
