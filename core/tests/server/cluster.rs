@@ -283,6 +283,7 @@ fn requests_are_deferred_during_discovery() {
     assert!(client.read_line().starts_with("E A k unavailable #2 "));
     let refused = client.read_line();
     assert!(refused.starts_with("E A k unavailable #5 "), "{refused}");
+    assert!(client.read_line().starts_with("H 1 role=active"));
     let rest: Vec<String> = (0..4).map(|_| client.read_line()).collect();
     token(&rest[0]);
     let own = cluster.addresses[1];

@@ -33,7 +33,7 @@ fn login(address: SocketAddr, name: &str, digit: char) -> RawClient {
 fn request(address: SocketAddr, name: &str, digit: char, line: &str) -> String {
     let mut peer = login(address, name, digit);
     let mut reply = peer.request(line);
-    while reply.starts_with("N ") {
+    while reply.starts_with("N ") || reply.starts_with("H ") {
         reply = peer.read_line();
     }
     reply

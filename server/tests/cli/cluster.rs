@@ -80,11 +80,12 @@ impl Cluster {
 #[test]
 fn status_fails_on_two_active_nodes() {
     let mut cluster = Cluster::start("two-active");
-    // Without `peers`, a former standby keeps its cluster ID and becomes active.
+    // With only itself in `peers`, a former standby keeps its cluster ID and becomes active.
     cluster.node(2).signal(Signal::TERM);
     cluster.nodes[2].take().expect("running node").wait();
     let (address, data) = (&cluster.addresses[2], cluster.dir.file("2"));
-    let mut stray = Process::start(fairlock(["--listen", address, "--data-dir", &data]));
+    let args = ["--peers", address, "--node", address, "--data-dir", &data];
+    let mut stray = Process::start(fairlock(args));
     assert_eq!(stray.line(), format!("listening on {address}"));
     eventually("status reports a split brain", || {
         let status = outcome(fairlock(["status", "--servers", &cluster.list()]));

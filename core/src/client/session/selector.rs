@@ -22,7 +22,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// A member that is started without its `peers` keeps the ID, but serves on its own.
+    /// A member that is restarted with only itself in `peers` keeps the ID, but serves on its own.
     fn is(&self, other: &Cluster) -> bool {
         self.id == other.id && self.peers_hash.is_some() == other.peers_hash.is_some()
     }
@@ -290,7 +290,7 @@ mod tests {
         most_servers_win: "a=2:a b=1:abc c=1:abc => Foreign Use Use",
         dead_and_empty_servers_do_not_count:
             "a=1:abcdef b=1:abcdef c=2:c d=down e=empty f=empty => Use Use Foreign Use Use",
-        member_started_without_peers_is_foreign: "a=1:abc/7 b=1:abc/7 c=1:c => Use Use Foreign",
+        member_that_lists_only_itself_is_foreign: "a=1:abc/7 b=1:abc/7 c=1:c => Use Use Foreign",
         one_surviving_node_serves_new_clients: "a=down b=down c=1:abc/7 => Use",
         split_brain_is_one_cluster: "a=1:axy/7 b=2:wby/7 c=3:c => Use Use Foreign",
         priority_clusters_with_other_peers_tie: "a=1:ax/7 b=2:by/8 => Tie Tie",
