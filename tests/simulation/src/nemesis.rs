@@ -246,6 +246,16 @@ impl<'a> Nemesis<'a> {
                 self.wait_round_trips()?;
                 self.depose()
             }
+            // A handoff that ends with the election of a node that has just restarted.
+            6 if self.raft => {
+                self.world.inject(Fault::Stop(node));
+                self.wait_round_trips()?;
+                let next = self.rng.usize(..self.nodes);
+                self.world.inject(Fault::Crash(next, Crash::Kill));
+                self.world.inject(Fault::Start(next));
+                self.world.inject(Fault::Elect(next));
+                Ok(())
+            }
             // A crash during a handoff.
             2 => {
                 self.world.inject(Fault::Stop(node));

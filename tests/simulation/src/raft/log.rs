@@ -1,6 +1,7 @@
 //! The committed log, and each node's copy of it.
 
 use crate::coverage::{Case, Coverage};
+use crate::time::Micros;
 use bytes::Bytes;
 use fairlock_state::engine::{LockTable, SnapshotCursor, SnapshotLoader};
 use fairlock_state::raft::Event;
@@ -100,8 +101,12 @@ impl LogCopy {
         self.snapshot_index
     }
 
-    /// The commit index is not stored, so a new process starts from the snapshot.
-    pub(super) fn restart(&mut self) {
+    /// The commit index is not stored, so a new process starts from the snapshot. Stored times are
+    /// wall clock readings, which appear too old by `clock_step` if that clock has jumped ahead.
+    pub(super) fn restart(&mut self, clock_step: Micros) {
+        for time in self.times.iter_mut().chain([&mut self.snapshot_time]) {
+            time.0 = time.0.saturating_sub(clock_step);
+        }
         (self.applied, self.delivered) = (self.snapshot_index, None);
     }
 

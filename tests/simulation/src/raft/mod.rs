@@ -13,7 +13,7 @@ use crate::fault::Crash;
 use crate::history::FaultEvent;
 use crate::network::{Host, Network};
 use crate::plan::{Plan, one_in};
-use crate::time::{Clock, MS, Micros, NEVER};
+use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock_state::engine::LockTable;
 use fairlock_state::raft::{Event, Request};
 use fastrand::Rng;
@@ -83,7 +83,8 @@ impl RaftModel {
         self.now = now;
         match event {
             FaultEvent::Started { node, .. } => {
-                self.replicas[node].copy.restart();
+                let clock_step = self.rng.u64(..2 * SECOND) * u64::from(self.rng.bool());
+                self.replicas[node].copy.restart(clock_step);
                 self.follow(node, None);
                 if now == 0 {
                     self.replicas[node].thread.timer = self.rng.u64(..300 * MS);
