@@ -2,7 +2,7 @@
 
 use crate::checker::Checker;
 use crate::coverage::Coverage;
-use crate::history::FaultEvent;
+use crate::history::{FaultEvent, Hold};
 use crate::network::Network;
 use crate::plan::Plan;
 use crate::raft::RaftModel;
@@ -17,6 +17,8 @@ pub(crate) struct Context {
     pub(crate) raft: RaftModel,
     pub(crate) checker: Checker,
     pub(crate) coverage: Coverage,
+    /// The detached locks that any client may attach, as in a task queue.
+    pub(crate) detached: Vec<Hold>,
     /// Set far from any fault, where requests cost time and find few bugs.
     pub(crate) light_load: bool,
 }
@@ -33,6 +35,7 @@ impl Context {
             plan,
             rng,
             coverage,
+            detached: Vec::new(),
             light_load: false,
         }
     }

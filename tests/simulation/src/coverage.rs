@@ -26,7 +26,7 @@ cases! {
         // Requests
         Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
         SharedTogether PermitsTogether SetGranted Elected LeaderObserved VacancyObserved
-        ObserverRedirected
+        ObserverRedirected Attached AttachRetried SecondAttachRefused
         // Nodes
         WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
         Promotion Demotion SnapshotResync Compaction
@@ -52,6 +52,7 @@ cases! {
         OrphanCommitted OrphanDiscarded RequestAfterEpoch
         // Nodes
         LeadershipLost Handoff HandoffFailed HandoffInterrupted BatchesApplied TableReloaded
+        NodeBlocked
         // Checks that applied
         SurvivedPartition TokenOrderAcrossTerms
     }

@@ -18,7 +18,7 @@ pub enum Fault {
     Crash(usize, Crash),
     /// Crashes a node in the middle of a step, after this many more outputs.
     CrashAfter(usize, Crash, u32),
-    /// SIGSTOP, and SIGCONT after this long.
+    /// SIGSTOP, and SIGCONT after this long. The Raft thread sometimes keeps running.
     Pause(usize, Micros),
     /// Breaks or repairs a disk.
     Disk(usize, DiskState),

@@ -8,7 +8,7 @@ use crate::nemesis::Nemesis;
 use crate::network::node_address;
 use crate::plan::{ClusterMode, Plan, one_in};
 use crate::time::{MS, Micros, SECOND};
-use crate::workload::LONG_PREFIX;
+use crate::workload::is_long;
 use crate::world::World;
 use fairlock_state::Node;
 use fairlock_state::cluster::ServingMode;
@@ -183,7 +183,7 @@ fn release_orphans(world: &mut World, active: usize) -> Result<(), Violation> {
     world.checker().release_all();
     let grants = nodes(world).flat_map(|node| node.engine().table().grants(Time(0)));
     let releases: BTreeSet<_> = grants
-        .filter(|grant| grant.key.encoded().starts_with(LONG_PREFIX.as_bytes()))
+        .filter(|grant| is_long(&grant.key))
         .map(|grant| format!("R {} {}", grant.key.encoded().escape_ascii(), grant.token))
         .collect();
     releases

@@ -1,8 +1,8 @@
 //! The application that uses a client session.
 //!
 //! It competes for a few contended keys with short leases, and holds other keys through many
-//! faults. It also campaigns in one election and observes it. It reports what it holds to the
-//! checker, and checks the session's own deadlines.
+//! faults. It also campaigns in one election, observes it, and attaches locks that clients have
+//! detached. It reports what it holds to the checker, and checks the session's own deadlines.
 
 use crate::checker::Property;
 use crate::context::Context;
@@ -21,15 +21,16 @@ const PERMIT: Mode = Mode::Permit(NonZeroU32::new(2).expect("nonzero"));
 /// How long after its wait an acquire may complete (Clients 7).
 const WAIT_SLACK: Micros = 1060 * MS;
 
-pub(crate) const LONG_PREFIX: &str = "long";
+const LONG_PREFIX: &str = "long";
 pub(crate) const ELECTION: &[u8] = b"election";
 
 enum Call {
     Acquire {
-        long: bool,
         mode: Mode,
         deadline: Micros,
     },
+    Campaign,
+    Attach(Hold),
     Release(LockId),
     /// Looks up the leader or, given the known one, waits for a change.
     Observe(Option<Option<Token>>),
@@ -144,7 +145,6 @@ impl Workload {
             Key::encode(format!("{prefix}{}", rng.usize(..count)).as_bytes()).expect("a valid key")
         };
         let key = random_key(rng);
-        let election = || Key::encode(ELECTION).expect("a valid key");
         let observing = (self.calls.values()).any(|call| matches!(call, Call::Observe(_)));
         let (command, call) = match (rng.u8(..12), rng.choice(self.locks.keys())) {
             (0, _) => {
@@ -156,33 +156,9 @@ impl Workload {
             _ if self.calls.len() >= MAX_CALLS => return,
             (1, Some(&lock)) => (Command::RenewLock { lock, lease: None }, Call::Other),
             (1..=3, _) => (Command::Inspect { key }, Call::Other),
-            (4, _) if !observing => {
-                let (key, leader) = (election(), self.leader.filter(|_| !one_in(rng, 4)));
-                let command = match leader {
-                    Some(known) => Command::Observe { key, known },
-                    None => Command::Leader { key },
-                };
-                (command, Call::Observe(leader))
-            }
-            (5, _) => {
-                let name = format!("c{}", self.client);
-                let options = AcquireOptions {
-                    mode: Mode::Exclusive,
-                    value: Some(Value::encode(name.as_bytes()).expect("a valid value")),
-                    lease: Millis(rng.u64(plan.lease_ms.clone())),
-                    wait: Wait::Forever,
-                    keep_alive: true,
-                    min_hold: None,
-                    max_hold: None,
-                };
-                let key = election();
-                let call = Call::Acquire {
-                    long: false,
-                    mode: Mode::Exclusive,
-                    deadline: NEVER,
-                };
-                (Command::Acquire { key, options }, call)
-            }
+            (4, _) if !observing => self.observe(cx),
+            (5, _) => self.campaign(cx),
+            (6, _) if !cx.detached.is_empty() => attach(cx),
             _ => {
                 let wait = match rng.u8(..6) {
                     _ if long => Wait::No,
@@ -195,39 +171,81 @@ impl Workload {
                     Wait::For(wait) => self.clock.time_of(now + wait.0 * MS),
                     _ => NEVER,
                 };
-                let lease = if long {
-                    LONG_LEASE
-                } else {
-                    Millis(rng.u64(plan.lease_ms.clone()))
-                };
+                let min_hold = (!long && one_in(rng, 10)).then(|| Millis(rng.u64(1..2000)));
+                let second = random_key(rng);
                 let options = AcquireOptions {
                     mode,
-                    value: None,
-                    lease,
                     wait,
-                    keep_alive: rng.bool(),
-                    min_hold: (!long && one_in(rng, 10)).then(|| Millis(rng.u64(1..2000))),
-                    max_hold: None,
+                    min_hold,
+                    ..random_options(cx, long)
                 };
-                let second = random_key(rng);
-                let command = if !long && second != key && one_in(rng, 4) {
+                let command = if !long && second != key && one_in(&mut cx.rng, 4) {
                     let mut keys = vec![key, second];
                     keys.sort();
                     Command::AcquireAll { keys, options }
                 } else {
                     Command::Acquire { key, options }
                 };
-                (
-                    command,
-                    Call::Acquire {
-                        long,
-                        mode,
-                        deadline,
-                    },
-                )
+                (command, Call::Acquire { mode, deadline })
             }
         };
         self.calls.insert(session.submit(command, now), call);
+    }
+
+    fn observe(&self, cx: &mut Context) -> (Command, Call) {
+        let key = Key::encode(ELECTION).expect("a valid key");
+        let leader = self.leader.filter(|_| !one_in(&mut cx.rng, 4));
+        let command = match leader {
+            Some(known) => Command::Observe { key, known },
+            None => Command::Leader { key },
+        };
+        (command, Call::Observe(leader))
+    }
+
+    fn campaign(&self, cx: &mut Context) -> (Command, Call) {
+        let key = Key::encode(ELECTION).expect("a valid key");
+        let name = format!("c{}", self.client);
+        let options = AcquireOptions {
+            value: Some(Value::encode(name.as_bytes()).expect("a valid value")),
+            keep_alive: true,
+            ..random_options(cx, false)
+        };
+        (Command::Campaign { key, options }, Call::Campaign)
+    }
+
+    /// Starts to hold the lock in `result`, if there is one.
+    fn acquired(&mut self, cx: &mut Context, mode: Mode, result: &Result<Outcome, Error>) {
+        let Ok(Outcome::Acquired {
+            lock,
+            key,
+            token,
+            others,
+        }) = result.clone()
+        else {
+            return;
+        };
+        let long = is_long(&key);
+        let max_hold = match long {
+            true => pick(&mut cx.rng, &[6 * SECOND, 60 * SECOND]),
+            false if one_in(&mut cx.rng, 12) => 15 * SECOND,
+            false => pick(&mut cx.rng, &[10 * MS, 500 * MS]),
+        };
+        cx.coverage.add(Case::SetGranted, !others.is_empty());
+        let client = self.client;
+        let grants = [(key, token)].into_iter().chain(others);
+        let holds = grants.map(|(key, token)| Hold {
+            key,
+            token,
+            mode,
+            client,
+        });
+        let detach = one_in(&mut cx.rng, if long { 4 } else { 32 });
+        let held = Lock {
+            holds: holds.collect(),
+            valid_until: cx.now,
+            release_at: (!detach).then(|| cx.now + cx.rng.u64(..max_hold)),
+        };
+        self.locks.insert(lock, held);
     }
 
     fn release(&mut self, cx: &mut Context, session: &mut Session, lock: LockId) {
@@ -236,6 +254,7 @@ impl Workload {
             holds, release_at, ..
         } = self.locks.remove(&lock).expect("a held lock");
         if release_at.is_none() {
+            cx.detached.extend(holds);
             return session.detach_lock(lock, now);
         }
         for hold in &holds {
@@ -265,11 +284,7 @@ impl Workload {
             .remove(&call)
             .expect("a call completes only once")
         {
-            Call::Acquire {
-                long,
-                mode,
-                deadline,
-            } => {
+            Call::Acquire { mode, deadline } => {
                 may_fail |= cx.now >= deadline;
                 if cx.now.saturating_sub(WAIT_SLACK) > deadline.max(self.paused_until) {
                     self.fail(
@@ -278,41 +293,22 @@ impl Workload {
                         format!("an acquire exceeded its wait: {result:?}"),
                     );
                 }
-                if let Ok(Outcome::Acquired {
-                    lock,
-                    key,
-                    token,
-                    others,
-                }) = result
+                self.acquired(cx, mode, &result);
+            }
+            Call::Campaign => {
+                // A campaign outlasts any outage.
+                may_fail = false;
+                cx.coverage.add(Case::Elected, result.is_ok());
+                self.acquired(cx, Mode::Exclusive, &result);
+            }
+            Call::Attach(detached) => {
+                if result
+                    .as_ref()
+                    .is_err_and(|error| matches!(error.kind(), ErrorKind::LockLost { .. }))
                 {
-                    let max_hold = match long {
-                        true => pick(&mut cx.rng, &[6 * SECOND, 60 * SECOND]),
-                        false if one_in(&mut cx.rng, 12) => 15 * SECOND,
-                        false => pick(&mut cx.rng, &[10 * MS, 500 * MS]),
-                    };
-                    cx.coverage.add(Case::Elected, key.encoded() == ELECTION);
-                    cx.coverage.add(Case::SetGranted, !others.is_empty());
-                    let grants = [(key, token)].into_iter().chain(others);
-                    let holds = grants
-                        .map(|(key, token)| Hold {
-                            key,
-                            token,
-                            mode,
-                            client: self.client,
-                        })
-                        .collect();
-                    let detach = long && one_in(&mut cx.rng, 5);
-                    let release_at = (!detach).then(|| cx.now + cx.rng.u64(..max_hold));
-                    self.locks.insert(
-                        lock,
-                        Lock {
-                            holds,
-                            valid_until: cx.now,
-                            release_at,
-                        },
-                    );
-                    return;
+                    return cx.checker.attach_refused(cx.now, detached.token);
                 }
+                self.acquired(cx, detached.mode, &result);
             }
             Call::Release(lock) => session.drop_lock(lock, self.clock.read(cx.now)),
             Call::Observe(known) => {
@@ -370,5 +366,44 @@ impl Workload {
             property,
             format!("client {}: {message}", self.client),
         );
+    }
+}
+
+/// Returns whether the leases of `key` outlast the run.
+pub(crate) fn is_long(key: &Key) -> bool {
+    key.encoded().starts_with(LONG_PREFIX.as_bytes())
+}
+
+/// Takes a detached lock from the queue, which often delivers it again.
+fn attach(cx: &mut Context) -> (Command, Call) {
+    let hold = cx.detached.swap_remove(cx.rng.usize(..cx.detached.len()));
+    if cx.rng.bool() {
+        cx.detached.push(hold.clone());
+    }
+    let (key, token) = (hold.key.clone(), hold.token);
+    let options = random_options(cx, is_long(&key));
+    cx.checker.attaching(cx.now, &hold, options.lease);
+    (
+        Command::Attach {
+            key,
+            token,
+            options,
+        },
+        Call::Attach(hold),
+    )
+}
+
+fn random_options(cx: &mut Context, long: bool) -> AcquireOptions {
+    AcquireOptions {
+        mode: Mode::Exclusive,
+        value: None,
+        lease: match long {
+            true => LONG_LEASE,
+            false => Millis(cx.rng.u64(cx.plan.lease_ms.clone())),
+        },
+        wait: Wait::Forever,
+        keep_alive: cx.rng.bool(),
+        min_hold: None,
+        max_hold: None,
     }
 }

@@ -3,6 +3,7 @@
 //! Only the fault schedule can excuse an anomaly. The checkers read the nodes' tables and log
 //! positions only to find more anomalies.
 
+mod attaches;
 mod counter;
 mod durability;
 mod endings;
@@ -17,7 +18,8 @@ use crate::coverage::{Case, Coverage};
 use crate::history::{Connection, FaultEvent, Hold, Traffic};
 use crate::plan::Plan;
 use crate::time::{MS, Micros, NEVER, seconds};
-use crate::workload::{ELECTION, LONG_PREFIX};
+use crate::workload::{ELECTION, is_long};
+use attaches::Attaches;
 use counter::Counters;
 use durability::Durability;
 use endings::Endings;
@@ -67,6 +69,8 @@ pub enum Property {
     TokenOrder,
     /// Each request gets one reply, on time.
     Replies,
+    /// Exactly one attach of a held token succeeds, and gets a higher token.
+    Attach,
     /// An observer receives only changes, each with the value that the leader published.
     Observers,
     /// Clients end waits and report lost locks on time.
@@ -115,6 +119,7 @@ pub(crate) struct Checker {
     holders: Holders,
     survivors: Survivors,
     endings: Endings,
+    attaches: Attaches,
     counters: Counters,
     ever_settled: bool,
     coverage: Coverage,
@@ -134,6 +139,7 @@ impl Checker {
             holders: Holders::default(),
             survivors: Survivors::new(ephemeral),
             endings: Endings::default(),
+            attaches: Attaches::default(),
             counters: Counters::default(),
             ever_settled: false,
             coverage: Coverage::default(),
@@ -284,11 +290,10 @@ impl Checker {
         }
         self.coverage.hit(Case::RedirectAfterMerge);
         // A short lease may have expired on both nodes and been renewed on a third.
-        let missing = self.holders.valid(now).find(|hold| {
-            hold.key.encoded().starts_with(LONG_PREFIX.as_bytes())
-                && has(from, hold)
-                && !has(to, hold)
-        });
+        let missing = self
+            .holders
+            .valid(now)
+            .find(|hold| is_long(&hold.key) && has(from, hold) && !has(to, hold));
         if let Some(hold) = missing {
             let message = format!("node {source} redirects to node {target}, which lacks {hold:?}");
             self.fail(now, Property::MergeBeforeRedirect, message);
@@ -315,6 +320,25 @@ impl Checker {
         }
         self.holders.release(hold);
         self.grants.forget(hold.token);
+    }
+
+    /// Records that an application asks to replace a detached lock with one that has `lease`.
+    pub(crate) fn attaching(&mut self, now: Micros, hold: &Hold, lease: Millis) {
+        let valid_until = self.holders.valid_until(hold);
+        let until = valid_until.filter(|_| self.grants.is_guaranteed_since(hold.token, now));
+        // A retry also fails once the grant of an earlier attempt has expired.
+        let until = until.unwrap_or(0).min(now + lease.0 * MS * 7 / 8);
+        self.attaches.started(now, hold.token, until);
+        if valid_until.is_some() {
+            self.release(now, hold);
+        }
+    }
+
+    pub(crate) fn attach_refused(&mut self, now: Micros, token: Token) {
+        let result = self
+            .attaches
+            .refused(now, token, &self.model, &mut self.coverage);
+        self.check(now, Property::Attach, result);
     }
 
     pub(crate) fn release_all(&mut self) {
@@ -348,7 +372,9 @@ impl Checker {
                 for request in self.replies.read(now, connection, data, deferred, blocker) {
                     if let Some(acquire) = request.acquire {
                         self.tokens.requested(now, acquire.id);
-                        self.fifo.requested(connection, request, acquire);
+                        if request.opcode == Opcode::Acquire {
+                            self.fifo.requested(connection, request, acquire);
+                        }
                     }
                 }
             }
@@ -378,11 +404,10 @@ impl Checker {
         let position = node.log().last();
         match reply {
             Reply::Granted { key, token, .. } => self.granted(now, request, key, token, node),
-            Reply::Released { .. } => {
-                let token = request.token.expect("a release");
-                self.survivors.released(token, position);
-                self.endings.record(now, token);
-            }
+            Reply::Attached {
+                token: Some(token), ..
+            } => self.attached(now, request, token, position),
+            Reply::Released { .. } => self.ended(now, request.token.expect("a release"), position),
             Reply::Observed { key, leader, .. } => self.observed(now, request, key, leader),
             Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
             Reply::Renewed { ok: false, key, .. } => {
@@ -434,9 +459,6 @@ impl Checker {
         let Some(acquire) = request.acquire else {
             return;
         };
-        self.check_not_ended(now, token, request.read_at);
-        self.survivors
-            .extended(token, request.read_at, node.log().last());
         let holder = |token| {
             self.holders
                 .valid(now)
@@ -454,6 +476,40 @@ impl Checker {
             let message = format!("node {} sent {token} despite {other:?}", request.node);
             self.fail(now, Property::GrantsOnlyFreeKeys, message);
         }
+        let new = self.issued(now, request, token, node.log().last());
+        let Self {
+            model,
+            fifo,
+            coverage,
+            ..
+        } = self;
+        coverage.hit(if new {
+            Case::Grant
+        } else {
+            Case::RepeatedGrant
+        });
+        let fair = fifo.granted((key.to_key(), token), acquire.id, request, model, coverage);
+        self.check(now, Property::Fifo, fair);
+    }
+
+    fn attached(&mut self, now: Micros, request: Pending, token: Token, position: Position) {
+        let (acquire, old) = request.acquire.zip(request.token).expect("an attach");
+        let new = self.issued(now, request, token, position);
+        self.coverage.hit(if new {
+            Case::Attached
+        } else {
+            Case::AttachRetried
+        });
+        self.ended(now, old, position);
+        let result = self
+            .attaches
+            .succeeded(acquire.id, (old, token), &self.model);
+        self.check(now, Property::Attach, result);
+    }
+
+    /// Checks and records the token in a reply. Returns false if it had been sent before.
+    fn issued(&mut self, now: Micros, request: Pending, token: Token, position: Position) -> bool {
+        let acquire = request.acquire.expect("an acquire or attach");
         let Self {
             model,
             tokens,
@@ -462,20 +518,17 @@ impl Checker {
         } = self;
         let unique = tokens.check_unique(acquire.id, token, coverage);
         let ordered = tokens.check_order(now, acquire.id, token, model, coverage);
-        let fair = self
-            .fifo
-            .granted((key.to_key(), token), acquire.id, request, model, coverage);
-        let new = self
-            .grants
-            .granted(now, request.node, token, acquire, model);
-        coverage.hit(if new {
-            Case::Grant
-        } else {
-            Case::RepeatedGrant
-        });
         self.check(now, Property::TokenUniqueness, unique);
         self.check(now, Property::TokenOrder, ordered);
-        self.check(now, Property::Fifo, fair);
+        self.check_not_ended(now, token, request.read_at);
+        self.survivors.extended(token, request.read_at, position);
+        self.grants
+            .granted(now, request.node, token, acquire, &self.model)
+    }
+
+    fn ended(&mut self, now: Micros, token: Token, position: Position) {
+        self.survivors.released(token, position);
+        self.endings.record(now, token);
     }
 
     fn observed(

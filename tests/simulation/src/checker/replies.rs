@@ -15,7 +15,7 @@ pub(super) type AcquireId = (ClientId, u64);
 /// A request that a node has read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pending {
-    opcode: Opcode,
+    pub(super) opcode: Opcode,
     tag: Option<Tag>,
     pub(super) node: usize,
     pub(super) read_at: Micros,
@@ -25,8 +25,9 @@ pub(super) struct Pending {
     pub(super) deferred: bool,
     /// Orders all reads of the run.
     pub(super) sequence: u64,
+    /// Set for an acquire or an attach.
     pub(super) acquire: Option<Acquire>,
-    /// The token of a renewal or release.
+    /// The token of a renewal, release or attach.
     pub(super) token: Option<Token>,
     /// The duration of a renewal.
     pub(super) renewal: Option<Millis>,
@@ -119,7 +120,23 @@ impl Replies {
                     });
                     (Opcode::Acquire, tag)
                 }
-                Request::Attach { tag, .. } => (Opcode::Attach, tag),
+                Request::Attach {
+                    token: detached,
+                    lease,
+                    tag,
+                    ..
+                } => {
+                    let id = stream.client.zip(tag.map(|tag| tag.number));
+                    let (wait, blocker) = (Wait::No, None);
+                    acquire = id.map(|id| Acquire {
+                        id,
+                        lease,
+                        wait,
+                        blocker,
+                    });
+                    token = Some(detached);
+                    (Opcode::Attach, tag)
+                }
                 Request::Renew {
                     token: renewed,
                     lease,

@@ -93,6 +93,10 @@ impl RaftModel {
             }
             FaultEvent::Stopped(node) => self.exit(node, Crash::Kill),
             FaultEvent::Crashed(node, crash) => self.exit(node, crash),
+            // Only the node's own thread hangs, so its events pile up.
+            FaultEvent::Paused(_) if one_in(&mut self.rng, 3) => {
+                self.coverage.hit(Case::NodeBlocked)
+            }
             FaultEvent::Paused(node) => self.replicas[node].thread.awake = false,
             FaultEvent::Resumed(node) => self.wake(node),
             FaultEvent::DiskFailed(node) => self.replicas[node].disk_failed = true,

@@ -1,0 +1,74 @@
+//! Exactly one attach of a held token succeeds (Detach and attach 2).
+
+use super::model::Model;
+use super::replies::AcquireId;
+use crate::coverage::{Case, Coverage};
+use crate::time::Micros;
+use fairlock_protocol::Token;
+use std::collections::BTreeMap;
+
+struct Detached {
+    /// When the first attach started.
+    since: Micros,
+    /// Until when no attach may fail, or 0 if there are several.
+    attachable_until: Micros,
+    winner: Option<AcquireId>,
+}
+
+impl Detached {
+    /// In priority mode, a fault can lose the grant or the attach that replaced it.
+    fn is_guaranteed(&self, model: &Model) -> bool {
+        model.is_raft() || model.is_settled_since(self.since)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Attaches(BTreeMap<Token, Detached>);
+
+impl Attaches {
+    pub(super) fn started(&mut self, now: Micros, token: Token, attachable_until: Micros) {
+        let first = Detached {
+            since: now,
+            attachable_until,
+            winner: None,
+        };
+        let entry = self.0.entry(token);
+        entry
+            .and_modify(|detached| detached.attachable_until = 0)
+            .or_insert(first);
+    }
+
+    /// Checks a reply that replaces `old` with `new`.
+    pub(super) fn succeeded(
+        &mut self,
+        id: AcquireId,
+        (old, new): (Token, Token),
+        model: &Model,
+    ) -> Result<(), String> {
+        let detached = self.0.get_mut(&old).expect("the attach has started");
+        let winner = *detached.winner.get_or_insert(id);
+        if winner != id && detached.is_guaranteed(model) {
+            Err(format!("{old} was attached by {winner:?} and by {id:?}"))
+        } else if new <= old && detached.is_guaranteed(model) {
+            Err(format!("{old} was replaced by the lower token {new}"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks an attach that failed with `LockLost`.
+    pub(super) fn refused(
+        &self,
+        now: Micros,
+        token: Token,
+        model: &Model,
+        coverage: &mut Coverage,
+    ) -> Result<(), String> {
+        let detached = &self.0[&token];
+        coverage.add(Case::SecondAttachRefused, detached.winner.is_some());
+        match now < detached.attachable_until && detached.is_guaranteed(model) {
+            true => Err(format!("the only attach of {token} was refused")),
+            false => Ok(()),
+        }
+    }
+}
