@@ -55,6 +55,7 @@ pub(crate) struct Batches {
 /// This node's part in a Raft cluster.
 pub struct Raft {
     config: ClusterConfig,
+    started_at: Time,
     state: State,
     status: RaftStatus,
     /// The last batch that was proposed or abandoned.
@@ -81,6 +82,7 @@ impl Raft {
     pub(crate) fn new(config: ClusterConfig, now: Time) -> Self {
         Self {
             config,
+            started_at: now,
             state: State::Following,
             status: RaftStatus::default(),
             proposed: 0,
@@ -204,11 +206,12 @@ impl Raft {
             false => self.config.restart_grace,
         };
         let limit = Millis(self.config.timing.failure_timeout.0 * HANDOFF_TIMEOUT_FACTOR);
-        // Every acknowledged renewal is committed, so keeping the deadlines is always safe.
+        // An arrival from before this process started was timed by the wall clock, so it may be
+        // too early, and would shorten the leases.
+        let recent = |arrived| arrived >= self.started_at && cx.now.time.since(arrived) <= limit;
+        // Every acknowledged renewal is committed, so keeping the deadlines is safe.
         let leases = match cx.engine.table().clock() {
-            Some(clock) if clock.handing_off && cx.now.time.since(clock.arrived) <= limit => {
-                Leases::Exact
-            }
+            Some(clock) if clock.handing_off && recent(clock.arrived) => Leases::Exact,
             _ => Leases::Restart,
         };
         self.state = State::Leading(epoch);

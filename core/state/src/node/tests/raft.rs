@@ -4,6 +4,7 @@ use super::harness::Harness;
 use crate::engine::{SnapshotCursor, SnapshotLoader};
 use crate::journal::Durability;
 use crate::raft::{Event, MemberStatus, RaftStatus, Request};
+use crate::time::Time;
 use crate::{Config, Input};
 use bytes::Bytes;
 use fairlock_protocol::{MemberHealth, MemberRole};
@@ -215,6 +216,19 @@ fn prompt_handoff_keeps_deadlines() {
         new.advance(expected[0] - expected[1] + 20);
         assert_eq!(new.node.status().stats.held, 0);
     }
+}
+
+#[test]
+fn handoff_recovered_from_disk_restarts_leases() {
+    let (mut old, mut log) = leader_with_deadlines();
+    old.input(Input::Raft(Event::Freeze));
+    log.push(commit(&mut old));
+    let mut new = follower();
+    let written = Time(new.now.time.0 - 1);
+    let payloads = log.into_iter().map(|payload| (written, payload));
+    new.input(Input::Raft(Event::Apply(payloads.collect())));
+    new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
+    assert_eq!(remaining(&new)[0], 60_000);
 }
 
 #[test]
