@@ -35,6 +35,7 @@ impl Client {
             // The client has to discover the other nodes.
             servers.truncate(1);
         }
+        let retry_seconds = pick(rng, &[0, 3]);
         let config = Config {
             id: ClientId(rng.u128(..).to_be_bytes()),
             name: format!("c{index}").into_bytes(),
@@ -42,7 +43,7 @@ impl Client {
             servers,
             follow_redirects: FollowRedirects::Any,
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
-            retry_for: Duration::from_secs(pick(rng, &[0, 5])),
+            retry_for: Duration::from_secs(retry_seconds),
             seed: rng.u64(..),
         };
         let clock = Clock::random(rng, cx.plan.drift_ppm);
@@ -50,7 +51,7 @@ impl Client {
             index,
             clock,
             session: Session::new(config, clock.read(cx.now)),
-            workload: Workload::new(index, clock),
+            workload: Workload::new(index, clock, retry_seconds > 0),
             connections: BTreeMap::new(),
             paused_until: 0,
             next_step: cx.now,

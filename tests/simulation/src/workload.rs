@@ -23,6 +23,8 @@ const WAIT_SLACK: Micros = 1060 * MS;
 
 const LONG_PREFIX: &str = "long";
 pub(crate) const ELECTION: &[u8] = b"election";
+/// The value that every campaign publishes.
+pub(crate) const CANDIDATE: &[u8] = b"candidate";
 
 enum Call {
     Acquire {
@@ -48,6 +50,8 @@ struct Lock {
 pub(crate) struct Workload {
     client: usize,
     clock: Clock,
+    /// Whether `retry_for` is above zero.
+    retries: bool,
     calls: BTreeMap<CallId, Call>,
     locks: BTreeMap<LockId, Lock>,
     /// The last leader that it observed, once it has observed.
@@ -58,10 +62,11 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    pub(crate) fn new(client: usize, clock: Clock) -> Self {
+    pub(crate) fn new(client: usize, clock: Clock, retries: bool) -> Self {
         Self {
             client,
             clock,
+            retries,
             calls: BTreeMap::new(),
             locks: BTreeMap::new(),
             leader: None,
@@ -157,7 +162,7 @@ impl Workload {
             (1, Some(&lock)) => (Command::RenewLock { lock, lease: None }, Call::Other),
             (1..=3, _) => (Command::Inspect { key }, Call::Other),
             (4, _) if !observing => self.observe(cx),
-            (5, _) => self.campaign(cx),
+            (5, _) => campaign(cx),
             (6, _) if !cx.detached.is_empty() => attach(cx),
             _ => {
                 let wait = match rng.u8(..6) {
@@ -200,17 +205,6 @@ impl Workload {
             None => Command::Leader { key },
         };
         (command, Call::Observe(leader))
-    }
-
-    fn campaign(&self, cx: &mut Context) -> (Command, Call) {
-        let key = Key::encode(ELECTION).expect("a valid key");
-        let name = format!("c{}", self.client);
-        let options = AcquireOptions {
-            value: Some(Value::encode(name.as_bytes()).expect("a valid value")),
-            keep_alive: true,
-            ..random_options(cx, false)
-        };
-        (Command::Campaign { key, options }, Call::Campaign)
     }
 
     /// Starts to hold the lock in `result`, if there is one.
@@ -279,6 +273,8 @@ impl Workload {
     ) {
         let mut may_fail =
             cx.plan.profile != Profile::RollingRestarts || !cx.checker.has_ever_settled();
+        // A Raft leader can exit before its successor serves, so one attempt each is not enough.
+        may_fail |= cx.plan.config.raft && !self.retries;
         match self
             .calls
             .remove(&call)
@@ -372,6 +368,16 @@ impl Workload {
 /// Returns whether the leases of `key` outlast the run.
 pub(crate) fn is_long(key: &Key) -> bool {
     key.encoded().starts_with(LONG_PREFIX.as_bytes())
+}
+
+fn campaign(cx: &mut Context) -> (Command, Call) {
+    let key = Key::encode(ELECTION).expect("a valid key");
+    let options = AcquireOptions {
+        value: Some(Value::encode(CANDIDATE).expect("a valid value")),
+        keep_alive: true,
+        ..random_options(cx, false)
+    };
+    (Command::Campaign { key, options }, Call::Campaign)
 }
 
 /// Takes a detached lock from the queue, which often delivers it again.

@@ -18,7 +18,7 @@ use crate::coverage::{Case, Coverage};
 use crate::history::{Connection, FaultEvent, Hold, Traffic};
 use crate::plan::Plan;
 use crate::time::{MS, Micros, NEVER, seconds};
-use crate::workload::{ELECTION, is_long};
+use crate::workload::{CANDIDATE, ELECTION, is_long};
 use attaches::Attaches;
 use counter::Counters;
 use durability::Durability;
@@ -555,8 +555,7 @@ impl Checker {
         };
         self.coverage.hit(Case::LeaderObserved);
         self.check_not_ended(now, leader.token, request.read_at);
-        // Each candidate publishes its name.
-        if leader.value.map(ValueRef::decode) != leader.name.decode() {
+        if leader.value.map(ValueRef::encoded) != Some(CANDIDATE) {
             self.fail(
                 now,
                 Property::Observers,

@@ -50,6 +50,7 @@ pub(super) struct Model {
     durability: Durability,
     replication_lag: Micros,
     partitioned: bool,
+    may_have_merged: bool,
     allowed: Allowed,
     settles_at: Micros,
     settled_since: Micros,
@@ -69,6 +70,7 @@ impl Model {
             durability: plan.journal.durability,
             replication_lag: 200 * MS + 20 * (plan.latency.end + plan.disk_latency.end),
             partitioned: false,
+            may_have_merged: false,
             allowed: Allowed::default(),
             settles_at: 0,
             settled_since: NEVER,
@@ -92,6 +94,11 @@ impl Model {
 
     pub(super) fn allowed(&self) -> Allowed {
         self.allowed
+    }
+
+    /// Returns whether two active nodes may have merged their tables at any time in the run.
+    pub(super) fn may_have_merged(&self) -> bool {
+        self.may_have_merged
     }
 
     pub(super) fn last_exit(&self) -> Micros {
@@ -144,6 +151,7 @@ impl Model {
         } else {
             self.allowed.split_brain |= self.may_split(event);
             self.allowed.divergence |= self.allowed.split_brain || self.may_diverge(event);
+            self.may_have_merged |= self.allowed.divergence || matches!(event, Paused(_));
             self.allowed.lost_terms |= matches!(event, Stopped(_) | Crashed(..));
             if self.allowed.divergence || self.breaks_continuity(now, event) {
                 self.continuous_since = NEVER;
