@@ -35,7 +35,9 @@ struct State {
     entry_times: BTreeMap<LogId, Instant>,
     /// The size of the entries since the last compaction started.
     log_bytes: usize,
-    /// When the last payload that was not empty was applied, unless a compaction has started since.
+    /// The size of their payloads.
+    changed_bytes: usize,
+    /// When the last payload that was not empty was applied.
     changed_at: Option<Instant>,
     /// The payloads that the application lacks, or `None` if it needs the whole history.
     undelivered: Option<BTreeMap<u64, Payload>>,
@@ -58,6 +60,7 @@ impl State {
                     return false;
                 }
                 if !data.is_empty() {
+                    self.changed_bytes += data.len();
                     self.changed_at = Some(Instant::now());
                 }
                 let payload = Payload {
@@ -158,15 +161,11 @@ impl Machine {
             .into_iter()
             .flat_map(|stored| &stored.snapshot.chunks);
         let snapshot_bytes: usize = chunks.map(|chunk| chunk.len()).sum();
-        let log_bytes = state.log_bytes / factor;
         let is_idle = (state.changed_at).is_some_and(|time| time.elapsed() >= IDLE_TIME);
-        match is_idle && factor == 1 {
-            true => {
-                log_bytes + snapshot_bytes > min_bytes
-                    && log_bytes > snapshot_bytes / MAX_SHRINK_FACTOR
-            }
-            false => log_bytes > min_bytes.max(snapshot_bytes),
-        }
+        let may_shrink = state.changed_bytes > snapshot_bytes / MAX_SHRINK_FACTOR
+            && state.log_bytes + snapshot_bytes > min_bytes;
+        state.log_bytes / factor > min_bytes.max(snapshot_bytes)
+            || (is_idle && may_shrink && factor == 1)
     }
 
     /// Stores a snapshot, unless there is a later one.
@@ -208,7 +207,7 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Compaction {
         let mut state = lock(&self.state);
-        (state.log_bytes, state.changed_at) = (0, None);
+        (state.log_bytes, state.changed_bytes) = (0, 0);
         Compaction {
             machine: self.clone(),
             meta: state.applied.clone(),

@@ -55,9 +55,12 @@ pub(crate) struct SnapshotData {
 
 /// Returns the approximate memory that an entry takes.
 pub(crate) fn entry_size(entry: &Entry) -> usize {
+    /// Its slots in the maps of the log and the state machine, whose nodes are half full, and the
+    /// headers of its allocations.
+    const OVERHEAD: usize = 512;
     match &entry.payload {
-        EntryPayload::Normal(Command::Append { data, .. }) => size_of::<Entry>() + data.len(),
-        _ => size_of::<Entry>(),
+        EntryPayload::Normal(Command::Append { data, .. }) => OVERHEAD + data.len(),
+        _ => OVERHEAD,
     }
 }
 

@@ -186,8 +186,8 @@ impl World {
             heartbeat_interval: Duration::from_millis(250),
             failure_timeout: Duration::from_secs(1),
             preempt_delay: Some(Duration::from_secs(2)),
-            compaction_bytes: 1000,
-            retained_bytes: 250,
+            compaction_bytes: 5000,
+            retained_bytes: 1200,
         };
         let node = &mut self.nodes[index];
         if node.process.is_some() {
