@@ -377,7 +377,7 @@ impl Checker<'_> {
             match &attempt.outcome {
                 Outcome::Granted(_) => self.report.grants += 1,
                 Outcome::NotAcquired => self.report.not_acquired += 1,
-                // A short wait can end before the client reaches a new active node (Clients 7).
+                // A short wait can end before the client reaches a new active node (Clients 6).
                 Outcome::Failed(text)
                     if text.contains("ConnectionFailed")
                         && matches!(attempt.wait_ms, Some(wait @ 1..=20) if took >= wait * MILLISECOND) =>

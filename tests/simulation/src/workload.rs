@@ -18,7 +18,7 @@ use std::num::NonZeroU32;
 
 const MAX_CALLS: usize = 4;
 const PERMIT: Mode = Mode::Permit(NonZeroU32::new(2).expect("nonzero"));
-/// How long after its wait an acquire may complete (Clients 7).
+/// How long after its wait an acquire may complete (Clients 6).
 const WAIT_SLACK: Micros = 1060 * MS;
 
 const LONG_PREFIX: &str = "long";

@@ -212,6 +212,13 @@ impl Connection {
         self.failed_at().is_some_and(|at| now < at + period)
     }
 
+    /// Returns whether closing the connection would interrupt no request that its node can serve.
+    pub(super) fn is_replaceable(&self) -> bool {
+        let error = self.last_error(self.stream.established_at);
+        let declined = self.stream.suspect && matches!(error, Some(Failure::Unavailable(_)));
+        declined || self.stream.liveness.is_idle()
+    }
+
     pub(super) fn is_rejected(&self) -> bool {
         matches!(self.failure(), Some(Failure::Rejected { .. }))
     }

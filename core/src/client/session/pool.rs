@@ -381,11 +381,12 @@ impl Pool {
         }
         if hello.role != Role::Active {
             self[slot].stream.suspect = !hello.knows_active && self.peers.len() > 1;
-        } else if let Some(address) = self[slot].node.clone()
-            && self.observe_active(&address)
-        {
-            self.log(LogLevel::Info, "failover", &address, "active node changed");
-            self.failovers += 1;
+        } else if let Some(address) = self[slot].node.clone() {
+            self.forget_unreachable_active();
+            if self.observe_active(&address) {
+                self.log(LogLevel::Info, "failover", &address, "active node changed");
+                self.failovers += 1;
+            }
         }
         Transition::Established(slot)
     }
@@ -442,7 +443,7 @@ impl Pool {
         self.redial = Some(Redial { next_at, until });
         let seeds = self.seeds().iter().filter(|c| c.is_up() && c.is_indirect());
         let (busy, _, slot) = seeds
-            .map(|c| (!c.stream.liveness.is_idle(), c.id.generation, c.id.slot))
+            .map(|c| (!c.is_replaceable(), c.id.generation, c.id.slot))
             .min()?;
         if busy {
             // Drain the connection first.
@@ -700,12 +701,8 @@ impl Pool {
         let transition = self.close(slot, true);
         let needed = self.is_needed(slot);
 
-        // Forget the active node if this was the only connection to it.
-        if let Some(active) = self.active()
-            && self[slot].leads_to(active)
-            && !self.iter().any(|c| c.leads_to(active) && !c.is_down())
-        {
-            self.active = None;
+        if self.is_active(slot) {
+            self.forget_unreachable_active();
         }
 
         // A server that is shutting down would accept the connection only to close it again.
@@ -717,6 +714,23 @@ impl Pool {
             };
         }
         transition
+    }
+
+    /// Forgets which node is active if no connection leads to it, or soon may.
+    fn forget_unreachable_active(&mut self) {
+        let connections = &self.connections;
+        let is_reachable = |address| {
+            connections
+                .iter()
+                .any(|c| c.leads_to(address) && !c.is_down())
+        };
+        if self
+            .active
+            .as_ref()
+            .is_some_and(|active| !is_reachable(&active.address))
+        {
+            self.active = None;
+        }
     }
 
     fn backoff(&self, slot: Slot) -> Micros {

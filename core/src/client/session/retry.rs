@@ -1,7 +1,8 @@
-//! The delivery policy for acquires and queries: resend only after an attempt fails.
+//! The delivery policy for acquires, attaches and queries: resend only after an attempt fails.
 //!
 //! There is one rule. A call fails once it has made one attempt per connection, *and* `retry_for`
-//! has passed, without reaching an active node. Every kind of failure counts alike.
+//! has passed, without reaching an active node. While no connection is established, the failed
+//! dials are the attempts.
 
 use super::errors;
 use super::exchange::{Action, Exchange, RouteState, Trigger};

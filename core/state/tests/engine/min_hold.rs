@@ -102,7 +102,7 @@ fn reply_delayed_past_expiry_frees_key() {
     f.expect_grant(b);
 }
 
-/// After a failover, a client repeats its release and then cancels its request (Clients 12).
+/// After a failover, a client repeats its release and then cancels its request (Clients 10).
 #[test]
 fn released_grant_ignores_late_attempts() {
     for delay in [0, SHORT_LEASE] {

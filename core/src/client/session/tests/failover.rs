@@ -557,3 +557,22 @@ impl Harness {
         grant
     }
 }
+
+#[test]
+fn busy_connection_to_unavailable_node_is_replaced() {
+    let mut h = load_balanced();
+    let lock = h.hold("held", 30_000, false).lock;
+    h.acquire("a", Wait::Forever);
+    h.acquire("b", Wait::Forever);
+    h.all_lines();
+    let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
+    let before = sockets(&h);
+    h.submit(Command::RenewLock { lock, lease: None });
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(
+        slot,
+        &format!("E K held unavailable {} no quorum", tag(&line)),
+    );
+    h.advance(100 * MS);
+    assert_ne!(sockets(&h)[slot], before[slot]);
+}

@@ -137,7 +137,7 @@ impl Worker {
         Some(())
     }
 
-    /// Queues a writer and then a reader behind a reader, in a known order (Clients 16). Either the
+    /// Queues a writer and then a reader behind a reader, in a known order (Clients 14). Either the
     /// holder releases and the writer must be next, or the writer cancels and the reader must join.
     fn queue(&mut self) -> Option<()> {
         let key = format!("queue-{}", self.id);
