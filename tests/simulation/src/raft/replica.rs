@@ -4,7 +4,7 @@ use super::log::LogCopy;
 use crate::network::node_address;
 use crate::plan::{MAX_NODES, one_in};
 use crate::time::{Clock, MS, Micros, NEVER};
-use fairlock_protocol::{MemberHealth, MemberRole};
+use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
 use fairlock_state::raft::{Event, MemberStatus, RaftStatus};
 use fairlock_state::time::Time;
 use fastrand::Rng;
@@ -124,6 +124,7 @@ impl Thread {
         };
         let other_leader = view.leader.filter(|leader| *leader != node);
         Some(Event::Status(RaftStatus {
+            cluster_id: Some(ClusterId(1)),
             term: view.term,
             has_quorum: view.leader.is_some(),
             synced: view.leader.is_some(),
