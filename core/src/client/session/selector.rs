@@ -34,8 +34,12 @@ impl Cluster {
     }
 
     /// Returns whether this is `old` after it lost its state, or gained or lost its `peers`.
-    fn succeeds(&self, old: &Cluster) -> bool {
-        self.id == old.id || self.peers == old.peers || self.is_or_will_merge_with(old)
+    ///
+    /// A single node lists the local address of its socket, which servers in different containers
+    /// can share, so it must also be at the `same_address` as seen from the client.
+    fn succeeds(&self, old: &Cluster, same_address: bool) -> bool {
+        let same_peers = self.peers == old.peers && (self.peers.len() > 1 || same_address);
+        self.id == old.id || same_peers || self.is_or_will_merge_with(old)
     }
 }
 
@@ -72,6 +76,8 @@ pub(super) enum Verdict {
 #[derive(Default)]
 pub(super) struct Selector {
     current: Option<Cluster>,
+    /// An address that has reported the current cluster.
+    address: Option<Address>,
     /// Whether the client has received a grant.
     has_granted: bool,
     /// Set while the first choice waits, to the end of the wait if it has one.
@@ -100,40 +106,47 @@ impl Selector {
             // A cluster that is too small for the configured addresses may be one of several
             // independent servers that has started first. Only a grant commits the client to it.
             Some(current) if self.has_granted || current.peers.len() >= addresses => {
-                if let Some(next) = revise(current, servers, addresses) {
+                if let Some(next) = revise(current, self.address.as_ref(), servers, addresses) {
                     self.current = Some(next.clone());
                 }
             }
             _ => self.choose(servers, addresses, now),
+        }
+        let current = self.current.as_ref();
+        if let Some(server) = servers
+            .iter()
+            .find(|s| current.is_some() && s.cluster == current)
+        {
+            self.address = Some(server.address.clone());
         }
     }
 
     /// Makes the first choice: the cluster that most configured servers report.
     fn choose(&mut self, servers: &[Server<'_>], addresses: usize, now: Micros) {
         // Configured nodes without an ID can still lead the client to their peers.
-        let seeds_vote = servers.iter().any(|s| s.is_seed && s.cluster.is_some());
-        let voters = servers.iter().filter(|s| s.is_seed || !seeds_vote);
-        let voters: Vec<_> = voters.copied().collect();
-        let Some(leader) = leader(&voters) else {
+        let seeds_report = servers.iter().any(|s| s.is_seed && s.cluster.is_some());
+        let reporters = servers.iter().filter(|s| s.is_seed || !seeds_report);
+        let reporters: Vec<_> = reporters.copied().collect();
+        let Some(favourite) = most_reported(&reporters) else {
             self.current = None;
             return;
         };
-        let rivals = clusters(&voters).filter(|other| !other.is_or_will_merge_with(leader));
-        let runner_up = rivals.map(|rival| votes(rival, &voters)).max();
-        let lead = votes(leader, &voters) - runner_up.unwrap_or(0);
+        let rivals = clusters(&reporters).filter(|other| !other.is_or_will_merge_with(favourite));
+        let runner_up = rivals.map(|rival| reports_of(rival, &reporters)).max();
+        let lead = reports_of(favourite, &reporters) - runner_up.unwrap_or(0);
 
         // Later dials do not count, or dead addresses could take turns to extend the wait.
         let first_answer = servers.iter().filter_map(answered_at).min().unwrap_or(now);
-        let pending = count_addresses(&voters, |server| {
+        let pending = count_addresses(&reporters, |server| {
             let has_answered = |s: &Server| s.address == server.address && answered_at(s).is_some();
             matches!(server.contact, Contact::Dialing { since } if since <= first_answer)
-                && !voters.iter().any(has_answered)
+                && !reporters.iter().any(has_answered)
         });
-        let deadline = (leader.peers.len() >= addresses).then_some(first_answer + BRIEF_WAIT);
+        let deadline = (favourite.peers.len() >= addresses).then_some(first_answer + BRIEF_WAIT);
         if pending > 0 && pending >= lead && deadline.is_none_or(|deadline| now < deadline) {
             self.waiting = Some(deadline);
         } else {
-            self.current = (lead > 0).then(|| leader.clone());
+            self.current = (lead > 0).then(|| favourite.clone());
         }
     }
 
@@ -160,24 +173,36 @@ impl Selector {
 }
 
 /// Returns the cluster to use after `current`, or `None` if there is no news of either.
-fn revise<'a>(current: &Cluster, servers: &[Server<'a>], addresses: usize) -> Option<&'a Cluster> {
+fn revise<'a>(
+    current: &Cluster,
+    address: Option<&Address>,
+    servers: &[Server<'a>],
+    addresses: usize,
+) -> Option<&'a Cluster> {
     let seeds: Vec<_> = servers.iter().filter(|s| s.is_seed).copied().collect();
-    let majority = leader(&seeds).filter(|leader| votes(leader, &seeds) * 2 > addresses);
+    let majority =
+        most_reported(&seeds).filter(|favourite| reports_of(favourite, &seeds) * 2 > addresses);
     let reports = servers
         .iter()
         .filter_map(|s| Some((answered_at(s), s.cluster?)));
     // The latest report has the current `peers`.
     let reports = reports.filter(|(_, cluster)| cluster.is(current));
     let Some((_, latest)) = reports.max_by_key(|(at, _)| *at) else {
-        return majority.or_else(|| clusters(servers).find(|cluster| cluster.succeeds(current)));
+        let successor = servers.iter().find_map(|server| {
+            let same_address = Some(server.address) == address;
+            server
+                .cluster
+                .filter(|cluster| cluster.succeeds(current, same_address))
+        });
+        return majority.or(successor);
     };
     // A client that started while only a stray server was up must join the other clients. One
     // that finds its cluster only at discovered addresses knows better than its configuration.
-    let own = votes(current, &seeds);
-    let outvotes = |other: &&Cluster| {
-        own > 0 && votes(other, &seeds) > own && !other.is_or_will_merge_with(current)
+    let own = reports_of(current, &seeds);
+    let outnumbers = |other: &&Cluster| {
+        own > 0 && reports_of(other, &seeds) > own && !other.is_or_will_merge_with(current)
     };
-    majority.filter(outvotes).or(Some(latest))
+    majority.filter(outnumbers).or(Some(latest))
 }
 
 fn clusters<'s, 'a: 's>(
@@ -193,14 +218,14 @@ fn answered_at(server: &Server<'_>) -> Option<Micros> {
     }
 }
 
-/// Returns a cluster with the most votes.
-fn leader<'a>(voters: &[Server<'a>]) -> Option<&'a Cluster> {
-    clusters(voters).max_by_key(|cluster| votes(cluster, voters))
+/// Returns a cluster that the most addresses report.
+fn most_reported<'a>(reporters: &[Server<'a>]) -> Option<&'a Cluster> {
+    clusters(reporters).max_by_key(|cluster| reports_of(cluster, reporters))
 }
 
-fn votes(cluster: &Cluster, voters: &[Server<'_>]) -> usize {
-    count_addresses(voters, |voter| {
-        voter
+fn reports_of(cluster: &Cluster, reporters: &[Server<'_>]) -> usize {
+    count_addresses(reporters, |reporter| {
+        reporter
             .cluster
             .is_some_and(|own| own.is_or_will_merge_with(cluster))
     })
@@ -328,6 +353,9 @@ mod tests {
             "a=1:abcde b=1:abcde c=1:abcde d=2:de e=2:de => Use Use Use Foreign Foreign;
              a=1:abcde b=down c=down d=2:de e=2:de => Use Foreign Foreign",
         ephemeral_restart_of_a_single_node: "a=1:a b=down => Use; grant; a=2:a b=down => Use",
+        single_node_at_another_address_is_no_successor:
+            "a=1:x b=down => Use; grant; a=1:x b=2:x => Use Foreign; a=dialing b=2:x => Foreign;
+             a=3:x b=2:x => Use Foreign",
         ephemeral_survivor_has_not_learned_advertised_addresses:
             "a=1:abc/7 b=1:abc/7 c=down => Use Use; a=down b=down c=2:xyc/7 => Use",
         lost_disk_does_not_count:
