@@ -154,6 +154,14 @@ impl Job {
     fn members(&self) -> Vec<Member> {
         let pids = processes::all().into_iter();
         let mut members = Vec::from_iter(pids.filter_map(|pid| self.member(pid)));
+        if self.exit_code.is_none() && members.iter().all(|member| member.pid != self.command) {
+            // The `hidepid` option of /proc can hide a process from its own user.
+            members.push(Member {
+                pid: self.command,
+                depth: 0,
+                is_nested: false,
+            });
+        }
         members.sort_by_key(|member| member.depth);
         members
     }
@@ -199,8 +207,10 @@ impl Job {
 pub(super) fn kill_orphans(command: Option<u32>) {
     let Ok(session) = getsid(None) else { return };
     let mut job = Job {
-        command: Pid::from_raw(command.map_or(-1, u32::cast_signed)),
-        exit_code: None,
+        // If the watchdog did not report the pid, use one that no process has.
+        command: Pid::from_raw(command.map_or(i32::MAX, u32::cast_signed)),
+        // The watchdog may have reaped the command.
+        exit_code: Some(exit::FAILED),
         session,
         group: getpgrp(),
         signalled: HashSet::new(),
