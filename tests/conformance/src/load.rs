@@ -1,4 +1,4 @@
-//! Detects CPU starvation, which makes a failure inconclusive.
+//! Detects CPU starvation, which can explain a failure.
 
 use std::sync::Mutex;
 use std::thread;
@@ -33,15 +33,15 @@ impl LoadMonitor {
         monitor
     }
 
-    /// Returns whether this process stalled after `start`, or the whole system is overloaded.
-    pub(crate) fn was_busy_since(&self, start: Instant) -> bool {
+    /// Returns whether this process stalled after `start`.
+    pub(crate) fn stalled_since(&self, start: Instant) -> bool {
         let stalls = self.stalls.lock().expect("mutex poisoned");
-        stalls.last().is_some_and(|last| *last >= start) || cpu_pressure_is_high()
+        stalls.last().is_some_and(|last| *last >= start)
     }
 }
 
 /// Returns whether tasks waited for a CPU during more than half of the last 10 s (Linux PSI).
-fn cpu_pressure_is_high() -> bool {
+pub(crate) fn cpu_pressure_is_high() -> bool {
     let pressure = std::fs::read_to_string("/proc/pressure/cpu").unwrap_or_default();
     let share = pressure
         .split_whitespace()

@@ -67,19 +67,19 @@ struct Run<'a> {
     scenario: &'a Scenario,
     language: &'a str,
     outcome: Option<Outcome>,
-    /// Whether the run failed in a way that CPU load could explain.
+    /// Whether the run failed, and a measured delay could explain that.
     inconclusive: bool,
+    reruns: usize,
 }
 
 impl Run<'_> {
     fn execute(&mut self, pool: &DriverPool) {
         let start = Instant::now();
         let outcome = pool.execute(self.scenario, self.language);
-        // The driver may have been starved even if this process was not.
-        self.inconclusive = outcome
-            .failure
-            .as_ref()
-            .is_some_and(|failure| failure.late || pool.load.was_busy_since(start));
+        // A lagging step is the only sign that the driver was starved and this process was not.
+        let starved =
+            pool.load.stalled_since(start) || (outcome.lagged && load::cpu_pressure_is_high());
+        self.inconclusive = outcome.is_inconclusive(starved);
         self.outcome = Some(outcome);
     }
 }
@@ -125,6 +125,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
                     language,
                     outcome: None,
                     inconclusive: false,
+                    reruns: 0,
                 })
         })
         .collect();
@@ -148,10 +149,8 @@ fn rerun_inconclusive(runs: &mut [Run<'_>], pool: &DriverPool) {
         let name = run.scenario.name.as_str();
         for _ in 0..MAX_RERUNS {
             if run.inconclusive && !confirmed_failures.contains(&name) {
-                println!(
-                    "{name} in {}: inconclusive under load, rerunning serially",
-                    run.language
-                );
+                report::rerun(run);
+                run.reruns += 1;
                 run.execute(pool);
             }
         }
@@ -234,13 +233,13 @@ impl DriverPool {
         match self.driver(scenario, language) {
             Ok(driver) => execute(scenario, &*driver, run_id, self.slack),
             Err(reason) => Outcome {
-                trace: Vec::new(),
                 failure: Some(executor::Failure {
                     step: 0,
                     reason,
                     late: false,
                 }),
-                log: Vec::new(),
+                driver_exited: true,
+                ..Outcome::default()
             },
         }
     }

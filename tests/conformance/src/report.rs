@@ -13,6 +13,17 @@ pub(crate) fn list(scenarios: &[Scenario]) {
     println!("{} scenarios", scenarios.len());
 }
 
+/// Prints the failure that a rerun is about to replace.
+pub(crate) fn rerun(run: &Run<'_>) {
+    if let Some(failure) = run.outcome.as_ref().and_then(|one| one.failure.as_ref()) {
+        let (name, language) = (&run.scenario.name, run.language);
+        println!(
+            "rerunning {name} in {language} after a delay: {}",
+            failure.reason
+        );
+    }
+}
+
 /// Prints the results. Returns true if at least one run passed and none failed.
 pub(crate) fn all(
     scenarios: &[Scenario],
@@ -67,6 +78,10 @@ pub(crate) fn all(
         scenarios.len(),
         languages.len(),
         elapsed.as_secs_f64()
+    );
+    println!(
+        "reruns: {}",
+        runs.iter().map(|run| run.reruns).sum::<usize>()
     );
     println!("conformance: {passed} passed, {failed} failed");
     failed == 0 && passed > 0

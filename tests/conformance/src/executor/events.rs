@@ -24,6 +24,7 @@ impl Executor<'_> {
                 return Err(Failed("event channel closed".to_owned()));
             }
         };
+        self.first_event.get_or_insert_with(Instant::now);
         match event.kind {
             EventKind::Connected { node, connection } => {
                 self.nodes[node].accepted += 1;

@@ -33,13 +33,27 @@ const HANDSHAKE_DELAY: Duration = Duration::from_millis(60);
 const FINAL_QUIET_PERIOD: Duration = Duration::from_millis(60);
 
 /// The result of a run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Outcome {
     /// The expectations that were met, in order.
     pub(crate) trace: Vec<String>,
     pub(crate) failure: Option<Failure>,
     /// The timestamped log of all steps and traffic.
     pub(crate) log: Vec<String>,
+    /// Whether a step finished so long after it was due that the client's timers or a race could
+    /// have changed what followed.
+    pub(crate) lagged: bool,
+    /// Whether the driver process exited.
+    pub(crate) driver_exited: bool,
+}
+
+impl Outcome {
+    /// Returns whether the run failed and timing can explain that. Starvation can cause any
+    /// difference in behaviour, such as a retransmission, but it cannot crash the driver.
+    pub(crate) fn is_inconclusive(&self, starved: bool) -> bool {
+        let failure = self.failure.as_ref();
+        !self.driver_exited && failure.is_some_and(|failure| failure.late || starved)
+    }
 }
 
 /// A failed step.
@@ -75,6 +89,8 @@ struct Executor<'a> {
     last: Instant,
     marks: HashMap<String, Instant>,
     driver_exit: Option<String>,
+    /// When the current step received its first event.
+    first_event: Option<Instant>,
     trace: Vec<String>,
 }
 
@@ -123,15 +139,25 @@ pub(crate) fn execute(
         last: Instant::now(),
         marks: HashMap::new(),
         driver_exit: None,
+        first_event: None,
         trace: Vec::new(),
     };
     if !driver.attach(run_id, sender) {
         executor.driver_exit = Some("before the run started".to_owned());
     }
-    let mut failure = None;
+    let (mut failure, mut lagged) = (None, false);
     for (index, step) in scenario.steps.iter().enumerate() {
         executor.server.log_line(&format!("-- {}", step.text));
-        if let Err(error) = executor.step(step) {
+        let due = executor.due(step);
+        executor.first_event = None;
+        let result = executor.step(step);
+        // Time spent waiting for an event that never comes is no sign of a slow machine.
+        let finished = match result {
+            Ok(()) => Some(Instant::now()),
+            Err(_) => executor.first_event,
+        };
+        lagged |= finished.is_some_and(|at| at > due + EARLY_TOLERANCE);
+        if let Err(error) = result {
             failure = Some(fail(index, error));
             break;
         }
@@ -146,6 +172,8 @@ pub(crate) fn execute(
         log: executor.server.log(),
         trace: executor.trace,
         failure,
+        lagged,
+        driver_exited: executor.driver_exit.is_some(),
     }
 }
 
@@ -228,6 +256,22 @@ impl Executor<'_> {
         self.last = at;
         self.trace.push(text);
         Ok(())
+    }
+
+    /// Returns the earliest time at which a step that starts now would finish on an idle machine.
+    fn due(&self, step: &Step) -> Instant {
+        if let Some(window) = step.when {
+            let mark = step.since.as_ref().and_then(|mark| self.marks.get(mark));
+            return *mark.unwrap_or(&self.last) + window.from;
+        }
+        Instant::now()
+            + match step.action {
+                Action::Quiet { time }
+                | Action::Sleep { time }
+                | Action::NoConnect { time, .. } => time,
+                Action::Open { wait: true, .. } => HANDSHAKE_DELAY,
+                _ => Duration::ZERO,
+            }
     }
 
     /// Returns when to stop waiting for an expected event.

@@ -100,19 +100,17 @@ impl Driver for FakeDriver {
     fn detach(&self, _: u64) {}
 }
 
-/// Runs the steps and returns the failure, if any, as `(step, reason, late)`.
-fn run(steps: &str) -> Option<(usize, String, bool)> {
+fn outcome(steps: &str) -> Outcome {
     let text = format!("== it\ncovers Clients\n{steps}");
     let scenarios = scenario::parse("test", &text).expect("valid scenario");
-    let outcome = execute(
-        &scenarios[0],
-        &FakeDriver::default(),
-        1,
-        Duration::from_millis(150),
-    );
-    outcome
-        .failure
-        .map(|failure| (failure.step, failure.reason, failure.late))
+    let slack = Duration::from_millis(150);
+    execute(&scenarios[0], &FakeDriver::default(), 1, slack)
+}
+
+/// Runs the steps and returns the failure, if any, as `(step, reason, late)`.
+fn run(steps: &str) -> Option<(usize, String, bool)> {
+    let failure = outcome(steps).failure;
+    failure.map(|failure| (failure.step, failure.reason, failure.late))
 }
 
 fn expect_failure(steps: &str) -> (usize, String, bool) {
@@ -168,6 +166,18 @@ fn late_differs_from_missing() {
         expect_failure("node a\nclient a nowait\ndo 1 report x\n+10ms a.x < A");
     assert_eq!((step, late), (3, false));
     assert!(reason.starts_with("no matching request"), "{reason}");
+}
+
+#[test]
+fn only_a_delay_makes_a_failure_inconclusive() {
+    let missing = outcome("+10ms expect 1 granted");
+    assert!(missing.failure.is_some() && !missing.lagged);
+    assert!(!missing.is_inconclusive(false));
+
+    let mut wrong = outcome("do 1 wait 100\ndo 2 report none\nexpect 2 granted");
+    assert!(wrong.lagged && wrong.is_inconclusive(true));
+    wrong.driver_exited = true;
+    assert!(!wrong.is_inconclusive(true));
 }
 
 #[test]
