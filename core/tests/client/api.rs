@@ -1,9 +1,9 @@
 //! The public API against an in-process server.
 
-use crate::support::TIMEOUT;
-use crate::support::{client, eventually, server};
+use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind, KeyState, Lock, LockEnd, LostReason, Server, Token};
+use fairlock_test_support::{TIMEOUT, eventually};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -526,7 +526,7 @@ fn connects_to_late_server() {
 fn failed_attempts_leave_no_state() {
     let server = server();
     let client = client(&server);
-    let held = client.acquire("k").block().unwrap();
+    let held = client.acquire("k").keep_alive().block().unwrap();
     for _ in 0..10_000 {
         assert!(client.try_acquire("k").block().unwrap().is_none());
     }
@@ -598,6 +598,7 @@ fn slow_interrupt_check_delays_no_other_call() {
 }
 
 #[test]
+#[deny(unfulfilled_lint_expectations)]
 fn locks_are_must_use() {
     #[expect(unused_must_use)]
     let _ = |lock: Lock| {

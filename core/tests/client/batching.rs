@@ -1,7 +1,7 @@
 //! Many concurrent calls on one client.
 
-use crate::support::TIMEOUT;
 use crate::support::{client, server};
+use fairlock_test_support::TIMEOUT;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};

@@ -1,9 +1,9 @@
 //! Application code that blocks. Each test forks, because the callback threads are per process.
 
-use crate::forked::forked;
-use crate::support::{TIMEOUT, client, eventually, server};
+use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, LogRecord, LostReason, Server};
+use fairlock_test_support::{TIMEOUT, eventually, forked};
 use std::io::{Read, Write};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};

@@ -1,9 +1,9 @@
 //! Callbacks that submit further calls or panic.
 
-use crate::support::TIMEOUT;
 use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind};
+use fairlock_test_support::TIMEOUT;
 use std::cell::Cell;
 use std::sync::mpsc::{Sender, channel};
 

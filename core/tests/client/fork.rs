@@ -2,11 +2,10 @@
 
 #![allow(unsafe_code)]
 
-use crate::forked::{assert_exits_cleanly, forked};
-use crate::support::{client, eventually, server};
+use crate::support::{client, server};
 use fairlock::__internal::Block;
+use fairlock_test_support::{TIMEOUT, assert_exits_cleanly, eventually, forked};
 
-use crate::support::TIMEOUT;
 use fairlock::{Client, ErrorKind, KeyState, Lock};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};

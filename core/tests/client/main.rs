@@ -9,10 +9,8 @@ mod blocked;
 mod callbacks;
 #[cfg(unix)]
 mod fork;
-#[cfg(unix)]
-#[path = "../support/forked.rs"]
-mod forked;
 mod ownership;
+mod reconnect;
 mod scripted;
 #[cfg(unix)]
 mod signals;

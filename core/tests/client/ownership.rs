@@ -1,8 +1,9 @@
 //! Scopes, detached locks, namespaces and the bindings' lock registry.
 
-use crate::support::{TIMEOUT, client, server};
+use crate::support::{client, server};
 use fairlock::__internal::{Block, LockRegistry};
 use fairlock::{Client, Error, ErrorKind, LostReason, blocking};
+use fairlock_test_support::TIMEOUT;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
 //! The client against a scripted server, which controls when bytes arrive.
 
-use crate::support::TIMEOUT;
 use fairlock::Client;
+use fairlock_test_support::TIMEOUT;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};

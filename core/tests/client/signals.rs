@@ -2,8 +2,8 @@
 
 #![allow(unsafe_code)]
 
-use crate::forked::forked;
 use crate::support::{client, server};
+use fairlock_test_support::forked;
 use std::mem::MaybeUninit;
 
 /// Kills the process if any other thread accepts `signal`.

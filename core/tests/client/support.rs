@@ -2,18 +2,6 @@
 
 use fairlock::__internal::Block;
 use fairlock::{Client, Server};
-use std::time::{Duration, Instant};
-
-/// Limits waits for events. It is reached only when a test fails.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
-
-pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
 
 pub(crate) fn server() -> Server {
     Server::builder()

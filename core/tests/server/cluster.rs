@@ -1,95 +1,15 @@
 //! In-process clusters over real sockets: roles, redirects, handoff and peer authentication.
 
-use crate::raw::{RawClient, TIMEOUT, token};
+use crate::nodes::Cluster;
 use fairlock::__internal::Block;
+use fairlock::server::ClusterMode::Priority;
 use fairlock::server::{Secret, Settings};
 use fairlock::{Client, FollowRedirects, Role, Server};
+use fairlock_test_support::{RawClient, TIMEOUT, token};
 use std::io::{self, ErrorKind, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
-
-/// Nodes that can be stopped and restarted at fixed addresses.
-pub(crate) struct Cluster {
-    pub(crate) addresses: Vec<SocketAddr>,
-    nodes: Vec<Option<Server>>,
-}
-
-impl Cluster {
-    fn start(size: usize) -> Cluster {
-        let mut cluster = Cluster::planned(size);
-        for index in 0..size {
-            cluster.start_node(index, |_| {});
-        }
-        cluster
-    }
-
-    pub(crate) fn planned(size: usize) -> Cluster {
-        let address = |_| Server::free_address().expect("a free address");
-        Cluster {
-            addresses: (0..size).map(address).collect(),
-            nodes: (0..size).map(|_| None).collect(),
-        }
-    }
-
-    pub(crate) fn start_node(&mut self, index: usize, configure: impl FnOnce(&mut Settings)) {
-        let mut settings = Settings::default();
-        settings.peers = Some(self.list());
-        settings.node = Some(self.addresses[index].to_string());
-        settings.ephemeral = true;
-        settings.preempt_delay = Duration::from_millis(200);
-        configure(&mut settings);
-        let server = Server::builder().settings(settings).start_blocking();
-        self.nodes[index] = Some(server.expect("start the server"));
-    }
-
-    fn list(&self) -> String {
-        let names: Vec<String> = self.addresses.iter().map(SocketAddr::to_string).collect();
-        names.join(",")
-    }
-
-    pub(crate) fn stop(&mut self, index: usize) {
-        let node = self.nodes[index].take().expect("node is running");
-        node.stop_blocking().expect("graceful shutdown");
-    }
-
-    /// Waits until a node's status contains `text`.
-    fn wait_for(&self, index: usize, text: &str) {
-        let started = Instant::now();
-        let mut peer = RawClient::connect(self.addresses[index]);
-        loop {
-            let status = peer.request("S");
-            if status.contains(text) {
-                return;
-            }
-            assert!(started.elapsed() < TIMEOUT, "{status}");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-
-    /// Waits until `active` is active and all other running nodes are synced.
-    fn settle(&self, active: usize) {
-        self.wait_for(active, "role=active");
-        for (index, node) in self.nodes.iter().enumerate() {
-            if index != active && node.is_some() {
-                self.wait_for(active, &self.addresses[index].to_string());
-                self.wait_for(index, "role=standby");
-            }
-        }
-        let others = self.nodes.iter().flatten().count() - 1;
-        let started = Instant::now();
-        let mut peer = RawClient::connect(self.addresses[active]);
-        loop {
-            let status = peer.request("S");
-            let standbys = status.rsplit_once("standbys=").expect("a status").1;
-            if standbys.matches(':').count() == others {
-                return;
-            }
-            assert!(started.elapsed() < TIMEOUT, "{status}");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-}
 
 /// Connects to a node in any role, with a client ID that repeats `digit`.
 fn connect_with_id(address: SocketAddr, digit: char) -> RawClient {
@@ -102,8 +22,7 @@ fn connect_with_id(address: SocketAddr, digit: char) -> RawClient {
 
 #[test]
 fn standbys_redirect_to_first_node() {
-    let cluster = Cluster::start(3);
-    cluster.settle(0);
+    let cluster = Cluster::running(Priority, 3);
     let first = cluster.addresses[0];
     for index in [1, 2] {
         let mut peer = RawClient::connect(cluster.addresses[index]);
@@ -131,8 +50,7 @@ fn standbys_redirect_to_first_node() {
 
 #[test]
 fn shutdown_hands_off_locks_and_queues() {
-    let mut cluster = Cluster::start(3);
-    cluster.settle(0);
+    let mut cluster = Cluster::running(Priority, 3);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
     let mut holder = connect_with_id(first, 'a');
     let mut waiter = connect_with_id(first, 'b');
@@ -248,8 +166,7 @@ fn free_address_is_reserved_for_its_node() {
 
 #[test]
 fn returning_node_preempts_with_all_locks() {
-    let mut cluster = Cluster::start(2);
-    cluster.settle(0);
+    let mut cluster = Cluster::running(Priority, 2);
     let held = token(&connect_with_id(cluster.addresses[0], 'a').request("A k 30 5 #1"));
     cluster.stop(0);
     cluster.wait_for(1, "role=active");
@@ -258,7 +175,7 @@ fn returning_node_preempts_with_all_locks() {
     assert!(reply.starts_with(&format!("I k held {held} ")), "{reply}");
     cluster.start_node(0, |_| {});
     assert_eq!(client.read_line(), format!("N {}", cluster.addresses[0]));
-    cluster.settle(0);
+    cluster.until_synced(0);
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     assert_eq!(client.request(&format!("K k {held} 30 #2")), "K k ok #2");
     let next = token(&client.request("A other 30 5 #3"));
@@ -267,7 +184,7 @@ fn returning_node_preempts_with_all_locks() {
 
 #[test]
 fn requests_are_deferred_during_discovery() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |settings| {
@@ -293,7 +210,7 @@ fn requests_are_deferred_during_discovery() {
 
 #[test]
 fn deferred_lists_keep_their_order() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |settings| {
@@ -318,7 +235,7 @@ fn deferred_lists_keep_their_order() {
 
 #[test]
 fn shutdown_during_discovery_rejects_requests() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |_| {});
@@ -337,8 +254,7 @@ fn shutdown_during_discovery_rejects_requests() {
 
 #[test]
 fn incompatible_peers_are_rejected() {
-    let cluster = Cluster::start(2);
-    cluster.settle(0);
+    let cluster = Cluster::running(Priority, 2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
     let list = cluster.list();
     for (line, expected) in [
@@ -382,13 +298,13 @@ fn incompatible_peers_are_rejected() {
     let single = single.expect("start the server");
     let reply = RawClient::connect(single.address()).request(&duplicate);
     assert!(reply.contains("has no peers"), "{reply}");
-    cluster.settle(0);
+    cluster.until_synced(0);
     token(&RawClient::connect(first).request("A k 30 5"));
 }
 
 #[test]
 fn name_of_running_node_fails_startup() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, |_| {});
     let mut settings = Settings::default();
     settings.ephemeral = true;
@@ -427,7 +343,7 @@ fn loopback_listener_with_remote_peer_fails() {
 
 #[test]
 fn connection_flood_does_not_block_peers() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, |settings| settings.max_connections = 2);
     let address = cluster.addresses[0];
     let mut admitted: Vec<RawClient> = (0..2).map(|_| RawClient::connect(address)).collect();
@@ -450,7 +366,7 @@ fn connection_flood_does_not_block_peers() {
 
 #[test]
 fn only_authenticated_peers_exceed_the_limit() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, |settings| {
         settings.max_connections = 2;
         settings.cluster_secret = Some(Secret::new("open sesame"));
@@ -497,7 +413,7 @@ fn only_authenticated_peers_exceed_the_limit() {
 
 #[test]
 fn peer_with_wrong_secret_never_serves() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     let with_secret = |settings: &mut Settings| {
         settings.cluster_secret = Some(Secret::new("open sesame"));
         settings.discovery_timeout = Duration::from_millis(300);
@@ -524,7 +440,7 @@ fn peer_with_wrong_secret_never_serves() {
     }
     cluster.stop(1);
     cluster.start_node(1, with_secret);
-    cluster.settle(0);
+    cluster.until_synced(0);
 }
 
 fn one_sync_standby(settings: &mut Settings) {
@@ -533,9 +449,9 @@ fn one_sync_standby(settings: &mut Settings) {
 
 #[test]
 fn grants_with_synchronous_standby() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     (0..2).for_each(|index| cluster.start_node(index, one_sync_standby));
-    cluster.settle(0);
+    cluster.until_synced(0);
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     let tokens: Vec<u64> = (0..100)
         .map(|number| token(&client.request(&format!("A k{number} 30 5 #{number}"))))
@@ -559,31 +475,31 @@ fn grants_with_synchronous_standby() {
 
 #[test]
 fn grants_without_enough_standbys() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, one_sync_standby);
     cluster.wait_for(0, "role=active");
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A k 30 5 #1"));
     assert!(client.request("I k").starts_with("I k held"));
     cluster.start_node(1, one_sync_standby);
-    cluster.settle(0);
+    cluster.until_synced(0);
     token(&client.request("A other 30 5 #2"));
 }
 
 #[test]
 fn standby_restart_does_not_block_grants() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     cluster.start_node(0, |settings| {
         one_sync_standby(settings);
         settings.failure_timeout = Duration::from_millis(800);
     });
     cluster.start_node(1, one_sync_standby);
-    cluster.settle(0);
+    cluster.until_synced(0);
     let mut client = connect_with_id(cluster.addresses[0], 'a');
     token(&client.request("A first 30 5 #1"));
     cluster.stop(1);
     token(&client.request("A second 30 5 #2"));
     cluster.start_node(1, one_sync_standby);
-    cluster.settle(0);
+    cluster.until_synced(0);
     token(&client.request("A third 30 5 #3"));
 }

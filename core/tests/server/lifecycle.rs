@@ -1,9 +1,9 @@
 //! Startup, startup errors and shutdown.
 
 use crate::nodes::{server, server_with};
-use crate::raw::{RawClient, TIMEOUT, token};
 use fairlock::Server;
 use fairlock::ServerError;
+use fairlock_test_support::{RawClient, TIMEOUT, token};
 use std::time::Instant;
 
 #[test]

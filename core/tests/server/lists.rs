@@ -1,7 +1,7 @@
 //! Multi-row replies: `L` and `W`.
 
 use crate::nodes::server;
-use crate::raw::{RawClient, token, until_waiting};
+use fairlock_test_support::{RawClient, token, until_waiting};
 use std::collections::BTreeSet;
 
 /// Sends a list request and returns the listed keys.

@@ -1,11 +1,10 @@
 //! Tests of embedded servers, using the wire protocol over real sockets.
 #![cfg(feature = "server")]
 
-mod cluster;
+#[cfg_attr(not(feature = "raft"), allow(dead_code))]
 mod nodes;
-#[allow(unreachable_pub, reason = "the process tests use the same client")]
-mod raw;
 
+mod cluster;
 mod connections;
 mod lifecycle;
 mod lists;

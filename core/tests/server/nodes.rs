@@ -1,7 +1,11 @@
 //! Helpers that start embedded servers.
 
-use fairlock::Server;
-use fairlock::server::Settings;
+use fairlock::server::{ClusterMode, Secret, Settings};
+use fairlock::{Server, ServerError};
+use fairlock_test_support::{RawClient, TempDir, field, until};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
 
 /// Starts a server on a free port, with changed settings.
 pub(crate) fn server_with(change: impl FnOnce(&mut Settings)) -> Server {
@@ -17,4 +21,122 @@ pub(crate) fn server_with(change: impl FnOnce(&mut Settings)) -> Server {
 /// Starts a server on a free port.
 pub(crate) fn server() -> Server {
     server_with(|_| {})
+}
+
+/// Embedded nodes that can be stopped and restarted at fixed addresses. They are killed on drop.
+pub(crate) struct Cluster {
+    pub(crate) addresses: Vec<SocketAddr>,
+    pub(crate) nodes: [Option<Server>; 4],
+    mode: ClusterMode,
+    dir: TempDir,
+}
+
+impl Cluster {
+    /// Reserves the addresses without starting any node.
+    pub(crate) fn planned(mode: ClusterMode, size: usize) -> Cluster {
+        let address = |_| Server::free_address().expect("a free address");
+        Cluster {
+            addresses: (0..size).map(address).collect(),
+            nodes: Default::default(),
+            mode,
+            dir: TempDir::new("cluster"),
+        }
+    }
+
+    /// Starts all nodes, and waits until node 0 is active and the others are synced.
+    pub(crate) fn running(mode: ClusterMode, size: usize) -> Cluster {
+        let mut cluster = Cluster::planned(mode, size);
+        (0..size).for_each(|index| cluster.start(index));
+        cluster.until_synced(0);
+        cluster
+    }
+
+    pub(crate) fn list(&self) -> String {
+        Vec::from_iter(self.addresses.iter().map(SocketAddr::to_string)).join(",")
+    }
+
+    /// Returns a node's data directory. Nodes in priority mode are ephemeral.
+    pub(crate) fn directory(&self, index: usize) -> PathBuf {
+        self.dir.join(&index.to_string())
+    }
+
+    pub(crate) fn try_start(
+        &self,
+        index: usize,
+        configure: impl FnOnce(&mut Settings),
+    ) -> Result<Server, ServerError> {
+        let mut settings = Settings::default();
+        settings.cluster_mode = self.mode;
+        settings.peers = Some(self.list());
+        settings.node = Some(self.addresses[index].to_string());
+        settings.preempt_delay = Duration::from_millis(200);
+        if self.mode == ClusterMode::Raft {
+            settings.data_dir = Some(self.directory(index));
+            settings.cluster_secret = Some(Secret::new("open sesame"));
+            settings.failover_grace = Duration::from_secs(60);
+            settings.reconnect_grace = Duration::from_secs(60);
+            settings.drain_timeout = Duration::from_secs(10);
+        } else {
+            settings.ephemeral = true;
+        }
+        configure(&mut settings);
+        Server::builder().settings(settings).start_blocking()
+    }
+
+    pub(crate) fn start_node(&mut self, index: usize, configure: impl FnOnce(&mut Settings)) {
+        self.nodes[index] = Some(self.try_start(index, configure).expect("start the server"));
+    }
+
+    pub(crate) fn start(&mut self, index: usize) {
+        self.start_node(index, |_| {});
+    }
+
+    pub(crate) fn stop(&mut self, index: usize) {
+        let node = self.nodes[index].take().expect("node is running");
+        node.stop_blocking().expect("graceful shutdown");
+    }
+
+    pub(crate) fn kill(&mut self, index: usize) {
+        let node = self.nodes[index].take().expect("node is running");
+        node.kill().expect("kill the server");
+    }
+
+    pub(crate) fn connect(&self, index: usize) -> RawClient {
+        RawClient::connect(self.addresses[index])
+    }
+
+    /// Waits until a node's status contains `text`.
+    pub(crate) fn wait_for(&self, index: usize, text: &str) {
+        until(&mut self.connect(index), "S", |status| {
+            status.contains(text)
+        });
+    }
+
+    /// Waits until a node is active with that many standbys, and connects to it.
+    pub(crate) fn settle(&self, index: usize, standbys: usize) -> RawClient {
+        let mut client = self.connect(index);
+        until(&mut client, "S", |status| {
+            field(status, "role") == "active"
+                && field(status, "standbys").matches(':').count() == standbys
+        });
+        client
+    }
+
+    /// Waits until `active` is active and all other running nodes are its synced standbys.
+    pub(crate) fn until_synced(&self, active: usize) {
+        self.settle(active, self.nodes.iter().flatten().count() - 1);
+        for (index, node) in self.nodes.iter().enumerate() {
+            if index != active && node.is_some() {
+                self.wait_for(index, "role=standby");
+            }
+        }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for node in self.nodes.iter_mut().filter_map(Option::take) {
+            let _ = node.kill();
+        }
+    }
 }

@@ -1,10 +1,10 @@
 //! The requests, replies and error codes of `docs/protocol.md`.
 
 use crate::nodes::{server, server_with};
-use crate::raw::{RawClient, TIMEOUT, token, until_waiting};
 use fairlock::__internal::server::view;
 use fairlock::__internal::state::metrics::Limit;
 use fairlock::server::Secret;
+use fairlock_test_support::{RawClient, TIMEOUT, token, until_waiting};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -409,7 +409,7 @@ fn limits_are_exact() {
     until_waiting(&mut other, "c", 1);
     // Releases and handovers still work at the limits.
     client.send_line(&format!("R a {token}"));
-    let next = crate::raw::token(&client.read_line());
+    let next = fairlock_test_support::token(&client.read_line());
     assert_eq!(client.read_line(), "R a ok");
     assert_eq!(client.request("A a 30 -"), "T a");
     assert!(next > token);

@@ -1,104 +1,17 @@
 //! In-process clusters in Raft mode, over real sockets and files.
 
-use crate::raw::{RawClient, token, until, until_waiting};
-use fairlock::server::{ClusterMode, Secret, ServerError, Settings};
+use crate::nodes::Cluster;
+use fairlock::server::ClusterMode::Raft;
+use fairlock::server::{ClusterMode, ServerError, Settings};
 use fairlock::{MemberRole, Server, blocking};
+use fairlock_test_support::{RawClient, token, until, until_waiting};
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
-
-struct Cluster {
-    addresses: Vec<SocketAddr>,
-    nodes: [Option<Server>; 4],
-    root: PathBuf,
-}
-
-impl Cluster {
-    fn planned(size: usize) -> Self {
-        let addresses = Vec::from_iter((0..size).map(|_| Server::free_address().expect("a port")));
-        let name = format!(
-            "fairlock-raft-{}-{}",
-            std::process::id(),
-            addresses[0].port()
-        );
-        Self {
-            addresses,
-            nodes: Default::default(),
-            root: std::env::temp_dir().join(name),
-        }
-    }
-
-    fn running() -> Self {
-        let mut cluster = Self::planned(3);
-        (0..3).for_each(|index| cluster.start(index));
-        cluster.settle(0, 2);
-        cluster
-    }
-
-    fn directory(&self, index: usize) -> PathBuf {
-        self.root.join(index.to_string())
-    }
-
-    fn try_start(
-        &self,
-        index: usize,
-        configure: impl FnOnce(&mut Settings),
-    ) -> Result<Server, ServerError> {
-        let peers = Vec::from_iter(self.addresses.iter().map(SocketAddr::to_string));
-        let mut settings = Settings::default();
-        settings.cluster_mode = ClusterMode::Raft;
-        settings.peers = Some(peers.join(","));
-        settings.node = Some(peers[index].clone());
-        settings.data_dir = Some(self.directory(index));
-        settings.cluster_secret = Some(Secret::new("open sesame"));
-        settings.preempt_delay = Duration::from_millis(200);
-        settings.failover_grace = Duration::from_secs(60);
-        settings.reconnect_grace = Duration::from_secs(60);
-        settings.drain_timeout = Duration::from_secs(10);
-        configure(&mut settings);
-        Server::builder().settings(settings).start_blocking()
-    }
-
-    fn start(&mut self, index: usize) {
-        self.nodes[index] = Some(self.try_start(index, |_| {}).expect("start"));
-    }
-
-    fn kill(&mut self, index: usize) {
-        self.nodes[index]
-            .take()
-            .expect("running")
-            .kill()
-            .expect("kill");
-    }
-
-    fn connect(&self, index: usize) -> RawClient {
-        RawClient::connect(self.addresses[index])
-    }
-
-    /// Waits until a node is active with that many standbys, and connects to it.
-    fn settle(&self, index: usize, standbys: usize) -> RawClient {
-        let mut client = self.connect(index);
-        until(&mut client, "S", |status| {
-            let (head, list) = status.split_once("standbys=").expect("a status");
-            head.contains("role=active") && list.matches(':').count() == standbys
-        });
-        client
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in self.nodes.iter_mut().filter_map(Option::take) {
-            let _ = node.kill();
-        }
-        let _ = fs::remove_dir_all(&self.root);
-    }
-}
 
 #[test]
 fn failover_keeps_locks_and_queue() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     let mut holder = cluster.connect(0);
     assert!(holder.request("S").ends_with(" mode=raft voters=3"));
     let held = holder.acquire("A k 60 0");
@@ -127,7 +40,7 @@ fn failover_keeps_locks_and_queue() {
 
 #[test]
 fn members_share_a_persistent_cluster_id() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     let id = cluster.connect(0).cluster_id();
     let field = format!(" cluster={id}");
     for index in 0..3 {
@@ -138,17 +51,17 @@ fn members_share_a_persistent_cluster_id() {
     until(&mut cluster.connect(2), "S", |s| s.contains(&field));
     // Clients must not treat Raft clusters with the same `peers` as one.
     assert!(cluster.connect(2).request("H 1").ends_with(&field));
-    assert_ne!(Cluster::running().connect(0).cluster_id(), id);
+    assert_ne!(Cluster::running(Raft, 3).connect(0).cluster_id(), id);
 }
 
 #[test]
 fn graceful_stop_redirects_waiters() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     let mut client = cluster.connect(0);
     let held = client.acquire("A k 60 0");
     client.send_line("A k 60 0");
     until_waiting(&mut client, "k", 1);
-    cluster.nodes[0].take().unwrap().stop_blocking().unwrap();
+    cluster.stop(0);
     assert_eq!(
         client.read_line(),
         format!("M A k {}", cluster.addresses[1])
@@ -162,7 +75,7 @@ fn graceful_stop_redirects_waiters() {
 
 #[test]
 fn minority_confirms_nothing() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     let mut client = cluster.connect(0);
     let held = client.acquire("A k 60 0");
     cluster.kill(1);
@@ -183,7 +96,7 @@ fn minority_confirms_nothing() {
 
 #[test]
 fn restart_recovers_compacted_log() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     cluster.kill(0);
     let mut client = cluster.settle(1, 1);
     let view = fairlock::__internal::server::view(cluster.nodes[1].as_ref().unwrap());
@@ -212,7 +125,7 @@ fn restart_recovers_compacted_log() {
 
 #[test]
 fn restart_keeps_elapsed_min_hold() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     let mut client = cluster.connect(0);
     client.acquire("A k 0.001 0 min_hold=600");
     let remaining = |reply: &str| -> f64 {
@@ -231,7 +144,7 @@ fn restart_keeps_elapsed_min_hold() {
 
 #[test]
 fn replaces_adds_and_removes_members() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     let held = cluster.connect(0).acquire("A k 60 0");
     cluster.addresses.push(Server::free_address().unwrap());
     let names = Vec::from_iter(cluster.addresses.iter().map(SocketAddr::to_string));
@@ -273,7 +186,7 @@ fn replaces_adds_and_removes_members() {
 
 #[test]
 fn priority_node_yields_to_raft_cluster() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     (0..3).rev().for_each(|index| cluster.kill(index));
     fs::remove_dir_all(cluster.directory(0)).unwrap();
     let misconfigured = cluster.try_start(0, |settings| {
@@ -291,7 +204,7 @@ fn priority_node_yields_to_raft_cluster() {
 
 #[test]
 fn wrong_mode_does_not_claim_directory() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     cluster.kill(2);
     fs::remove_dir_all(cluster.directory(2)).unwrap();
     let misconfigured = cluster.try_start(2, |settings| {
@@ -301,14 +214,14 @@ fn wrong_mode_does_not_claim_directory() {
     until(&mut cluster.connect(2), "S", |status| {
         status.contains("mixed%20cluster%20modes")
     });
-    cluster.nodes[2].take().unwrap().stop_blocking().unwrap();
+    cluster.stop(2);
     assert!(cluster.directory(2).join("journal").exists());
     cluster.start(2);
 }
 
 #[test]
 fn refuses_single_peer() {
-    let cluster = Cluster::planned(1);
+    let cluster = Cluster::planned(Raft, 1);
     for placeholder in ["", ",-"] {
         let result = cluster.try_start(0, |settings| {
             settings.peers.as_mut().unwrap().push_str(placeholder);
@@ -316,12 +229,12 @@ fn refuses_single_peer() {
         let error = result.unwrap_err().to_string();
         assert!(error.contains("list all members"), "{error}");
     }
-    assert!(!cluster.root.exists());
+    assert!(!cluster.directory(0).exists());
 }
 
 #[test]
 fn lists_changed_advertise_address() {
-    let mut cluster = Cluster::running();
+    let mut cluster = Cluster::running(Raft, 3);
     cluster.kill(2);
     let advertise = |settings: &mut Settings| settings.advertise = Some("moved:1".into());
     cluster.nodes[2] = Some(cluster.try_start(2, advertise).unwrap());
@@ -332,7 +245,7 @@ fn lists_changed_advertise_address() {
 
 #[test]
 fn refuses_other_mode() {
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Raft, 2);
     let priority = |settings: &mut Settings| settings.cluster_mode = ClusterMode::Priority;
     let error = |result: Result<Server, ServerError>| result.unwrap_err().to_string();
     for (name, value) in [
@@ -349,7 +262,7 @@ fn refuses_other_mode() {
             "{text}"
         );
     }
-    assert!(!cluster.root.exists());
+    assert!(!cluster.directory(0).exists());
 
     (0..2).for_each(|index| cluster.start(index));
     cluster.settle(0, 1).acquire("A k 60 0");
@@ -365,7 +278,7 @@ fn refuses_other_mode() {
     assert!(error(cluster.try_start(0, priority)).contains("`cluster_mode = raft`"));
     assert!(!cluster.directory(0).join("journal").exists());
 
-    fs::remove_dir_all(&cluster.root).unwrap();
+    fs::remove_dir_all(cluster.directory(0)).unwrap();
     cluster.nodes[0] = Some(cluster.try_start(0, priority).unwrap());
     assert!(
         cluster

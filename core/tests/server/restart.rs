@@ -1,35 +1,16 @@
 //! The data directory, and the order of fencing tokens across restarts.
 
 use crate::nodes::server;
-use crate::raw::{RawClient, TIMEOUT, token};
 use fairlock::{Server, ServerError};
+use fairlock_test_support::{RawClient, TIMEOUT, TempDir, token};
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Instant;
 
-pub(crate) struct TempDir(pub(crate) PathBuf);
-
-impl TempDir {
-    pub(crate) fn new(name: &str) -> TempDir {
-        let path =
-            std::env::temp_dir().join(format!("fairlock-node-{}-{name}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        TempDir(path)
-    }
-
-    fn start(&self) -> Result<Server, ServerError> {
-        Server::builder()
-            .listen("127.0.0.1:0")
-            .data_dir(&self.0)
-            .start_blocking()
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+fn start(dir: &Path) -> Result<Server, ServerError> {
+    let builder = Server::builder().listen("127.0.0.1:0");
+    builder.data_dir(dir).start_blocking()
 }
 
 #[test]
@@ -37,7 +18,7 @@ fn tokens_increase_across_restarts() {
     let dir = TempDir::new("increase");
     let mut last = 0;
     for round in 0..5 {
-        let server = dir.start().expect("start server");
+        let server = start(dir.path()).expect("start server");
         let mut client = RawClient::connect(server.address());
         let token = client.acquire(&format!("A k{round} 30 5"));
         assert!(token > last, "{token} after {last}");
@@ -50,14 +31,14 @@ fn tokens_increase_across_restarts() {
 fn cluster_id_lasts_as_long_as_the_data_directory() {
     let dir = TempDir::new("cluster-id");
     let id = || {
-        let server = dir.start().expect("start server");
+        let server = start(dir.path()).expect("start server");
         let id = RawClient::connect(server.address()).cluster_id();
         server.stop_blocking().expect("stop server");
         id
     };
     let first = id();
     assert_eq!(id(), first);
-    fs::remove_dir_all(&dir.0).expect("remove data directory");
+    fs::remove_dir_all(dir.path()).expect("remove data directory");
     assert_ne!(id(), first);
 }
 
@@ -75,13 +56,13 @@ fn ephemeral_tokens_increase_within_a_second() {
 #[test]
 fn stored_term_overrides_wall_clock() {
     let dir = TempDir::new("ahead");
-    drop(dir.start().expect("start server"));
-    let text = fs::read_to_string(dir.0.join("term")).expect("read term file");
+    drop(start(dir.path()).expect("start server"));
+    let text = fs::read_to_string(dir.join("term")).expect("read term file");
     assert!(text.starts_with("fairlock term file"), "{text}");
     // Restarts within one second move the term ahead of the wall clock.
     let terms: Vec<u64> = (0..3)
         .map(|round| {
-            let server = dir.start().expect("start server");
+            let server = start(dir.path()).expect("start server");
             RawClient::connect(server.address()).acquire(&format!("A k{round} 30 5")) >> 32
         })
         .collect();
@@ -91,15 +72,15 @@ fn stored_term_overrides_wall_clock() {
 #[test]
 fn corrupt_term_file_is_rejected() {
     let dir = TempDir::new("corrupt");
-    drop(dir.start().expect("start server"));
-    let path = dir.0.join("term");
+    drop(start(dir.path()).expect("start server"));
+    let path = dir.join("term");
     for content in [
         "",
         "fairlock term file, version 1\nterm 5\ncheck 00000000\n",
         "\0\0\0\0",
     ] {
         fs::write(&path, content).expect("write file");
-        let error = dir.start().expect_err("corrupt");
+        let error = start(dir.path()).expect_err("corrupt");
         assert!(matches!(error, ServerError::TermFile { .. }), "{error}");
         assert!(
             error
@@ -111,38 +92,35 @@ fn corrupt_term_file_is_rejected() {
     }
     fs::remove_file(&path).expect("remove file");
     fs::create_dir(&path).expect("create directory");
-    assert!(matches!(dir.start(), Err(ServerError::TermFile { .. })));
+    assert!(matches!(
+        start(dir.path()),
+        Err(ServerError::TermFile { .. })
+    ));
 }
 
 #[test]
 fn data_dir_is_exclusive() {
     let dir = TempDir::new("shared");
-    let first = dir.start().expect("start server");
-    let before = fs::read(dir.0.join("term")).expect("read term file");
-    let error = dir.start().expect_err("in use");
+    let first = start(dir.path()).expect("start server");
+    let before = fs::read(dir.join("term")).expect("read term file");
+    let error = start(dir.path()).expect_err("in use");
     assert!(matches!(error, ServerError::DataDirInUse { .. }), "{error}");
     assert!(
         error.to_string().contains(&std::process::id().to_string()),
         "{error}"
     );
-    assert_eq!(fs::read(dir.0.join("term")).expect("read file"), before);
+    assert_eq!(fs::read(dir.join("term")).expect("read file"), before);
     drop(first);
-    drop(dir.start().expect("start after unlock"));
+    drop(start(dir.path()).expect("start after unlock"));
 }
 
 #[test]
 fn unusable_data_dir_is_reported() {
     let dir = TempDir::new("file");
-    fs::write(&dir.0, "a file").expect("write file");
-    let error = dir.start().expect_err("not a directory");
+    let file = dir.write("file", "a file");
+    let error = start(file.as_ref()).expect_err("not a directory");
     assert!(matches!(error, ServerError::DataDir { .. }), "{error}");
-    assert!(
-        error
-            .to_string()
-            .contains(dir.0.to_str().expect("UTF-8 path")),
-        "{error}"
-    );
-    fs::remove_file(&dir.0).expect("remove file");
+    assert!(error.to_string().contains(&file), "{error}");
 }
 
 #[test]
@@ -166,7 +144,7 @@ fn seen_token_advances_term() {
 #[test]
 fn term_advances_are_rate_limited() {
     let dir = TempDir::new("raise");
-    let server = dir.start().expect("start server");
+    let server = start(dir.path()).expect("start server");
     let mut client = RawClient::connect(server.address());
     let first = client.acquire("A k 30 5");
     let started = Instant::now();
@@ -190,6 +168,6 @@ fn term_advances_are_rate_limited() {
         terms.len() as u64 <= started.elapsed().as_secs() + 2,
         "{terms:?}"
     );
-    let text = fs::read_to_string(dir.0.join("term")).expect("read term file");
+    let text = fs::read_to_string(dir.join("term")).expect("read term file");
     assert!(text.contains(&format!("\nterm {last}\n")), "{text}");
 }

@@ -1,11 +1,10 @@
 //! Isolation between users, and rejection of other protocols on the lock port.
 
-use crate::cluster::Cluster;
-use crate::nodes::{server, server_with};
-use crate::raw::{RawClient, token, until};
-use crate::restart::TempDir;
+use crate::nodes::{Cluster, server, server_with};
 use crate::users::{UsersFile, user};
+use fairlock::server::ClusterMode::Priority;
 use fairlock::server::Secret;
+use fairlock_test_support::{RawClient, TempDir, token, until};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -41,9 +40,9 @@ fn request(address: SocketAddr, name: &str, digit: char, line: &str) -> String {
 
 fn start_with_users(cluster: &mut Cluster, index: usize, users: &UsersFile, data: &TempDir) {
     cluster.start_node(index, |settings| {
-        settings.users_file = Some(users.0.clone());
+        settings.users_file = Some(users.path());
         settings.ephemeral = false;
-        settings.data_dir = Some(data.0.join(index.to_string()));
+        settings.data_dir = Some(data.join(&index.to_string()));
         settings.cluster_secret = Some(Secret::new("cluster"));
         settings.discovery_timeout = Duration::from_secs(1);
     });
@@ -95,8 +94,8 @@ fn ownership_survives_restart() {
     let (users, data) = (users_file("restart"), TempDir::new("ownership"));
     let start = || {
         server_with(|settings| {
-            settings.users_file = Some(users.0.clone());
-            settings.data_dir = Some(data.0.clone());
+            settings.users_file = Some(users.path());
+            settings.data_dir = Some(data.path().to_owned());
         })
     };
     let server = start();
@@ -108,7 +107,7 @@ fn ownership_survives_restart() {
 #[test]
 fn ownership_survives_handoff() {
     let (users, data) = (users_file("handoff"), TempDir::new("handoff"));
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
     start_with_users(&mut cluster, 0, &users, &data);
     start_with_users(&mut cluster, 1, &users, &data);
@@ -122,7 +121,7 @@ fn ownership_survives_handoff() {
 #[test]
 fn deferred_requests_are_authorized() {
     let (users, data) = (users_file("deferred"), TempDir::new("deferred"));
-    let mut cluster = Cluster::planned(2);
+    let mut cluster = Cluster::planned(Priority, 2);
     // A peer that never answers keeps the node in discovery.
     let _silent = std::net::TcpListener::bind(cluster.addresses[1]).expect("free port");
     start_with_users(&mut cluster, 0, &users, &data);

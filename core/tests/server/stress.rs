@@ -1,7 +1,7 @@
 //! Concurrent clients that send random requests and disconnect at random points.
 
 use crate::nodes::server_with;
-use crate::raw::{RawClient, until};
+use fairlock_test_support::{RawClient, until};
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::thread;

@@ -1,41 +1,38 @@
 //! Authentication, permissions and reloading of the users file.
 
 use crate::nodes::server_with;
-use crate::raw::{RawClient, TIMEOUT, until};
 use fairlock::__internal::protocol::ErrorCode;
 use fairlock::__internal::server::{hash_secret, view};
 use fairlock::__internal::state::metrics::Limit;
 use fairlock::Server;
+use fairlock_test_support::{RawClient, TIMEOUT, TempDir, until};
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Instant;
 
 /// A temporary users file, deleted on drop.
-pub(crate) struct UsersFile(pub(crate) PathBuf);
+pub(crate) struct UsersFile(TempDir);
 
 impl UsersFile {
     pub(crate) fn new(name: &str, text: &str) -> UsersFile {
-        let name = format!("fairlock-users-{}-{name}.toml", std::process::id());
-        let file = UsersFile(std::env::temp_dir().join(name));
+        let file = UsersFile(TempDir::new(name));
         file.write(text);
         file
     }
 
+    pub(crate) fn path(&self) -> PathBuf {
+        self.0.join("users.toml")
+    }
+
     fn write(&self, text: &str) {
-        std::fs::write(&self.0, text).expect("write users file");
+        self.0.write("users.toml", text);
     }
 
     pub(crate) fn server(&self, secret: Option<&str>) -> Server {
         server_with(|settings| {
-            settings.users_file = Some(self.0.clone());
+            settings.users_file = Some(self.path());
             settings.secret = secret.map(fairlock::server::Secret::new);
         })
-    }
-}
-
-impl Drop for UsersFile {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
     }
 }
 

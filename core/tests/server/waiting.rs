@@ -1,7 +1,7 @@
 //! Queue order, pipelining and disconnected waiters.
 
 use crate::nodes::{server, server_with};
-use crate::raw::{RawClient, token, until, until_waiting};
+use fairlock_test_support::{RawClient, token, until, until_waiting};
 use std::time::Duration;
 
 #[test]

@@ -1,10 +1,10 @@
 //! Errors for invalid certificate and key files.
 
-use crate::certificates::{Authority, CertOptions};
 use crate::support::{Fixture, start};
 use fairlock::__internal::Block;
 use fairlock::server::{ClientAuth, Settings};
 use fairlock::{Client, ErrorKind, Server, ServerError};
+use fairlock_test_support::certificates::{Authority, CertOptions};
 use std::fs;
 use std::path::Path;
 
@@ -22,7 +22,7 @@ fn startup_error(certificate: &Path, key: &Path) -> (std::path::PathBuf, String)
 fn server_rejects_invalid_identity() {
     let fixture = Fixture::new();
     let [certificate, key] = fixture.identity("server");
-    let broken = fixture.dir.file("broken.pem");
+    let broken = fixture.dir.join("broken.pem");
     let check = |certificate: &Path, key: &Path, file: &Path, expected: &str| {
         let (path, problem) = startup_error(certificate, key);
         assert_eq!(path, file, "{problem}");
@@ -54,7 +54,7 @@ fn server_rejects_invalid_identity() {
     );
     let [expired, expired_key] = fixture.identity("expired");
     check(&expired, &expired_key, &expired, "certificate: expired ");
-    let ca = fixture.dir.file("ca.pem");
+    let ca = fixture.dir.join("ca.pem");
     check(&ca, &key, &ca, "found a CA certificate");
     let [client, client_key] = fixture.identity("client");
     check(&client, &client_key, &client, "wrong extended key usage");
@@ -63,7 +63,7 @@ fn server_rejects_invalid_identity() {
 #[test]
 fn server_rejects_invalid_ca() {
     let fixture = Fixture::new();
-    let none = fixture.dir.file("none.pem");
+    let none = fixture.dir.join("none.pem");
     let builder = fixture.builder("server").tls_client_ca(&none);
     let Err(ServerError::TlsFile { path, .. }) = start(builder) else {
         panic!("it started");
@@ -85,7 +85,7 @@ fn accepts_certificate_chain() {
     let fixture = Fixture::new();
     let [certificate, key] = fixture.identity("server");
     let extra = Authority::new("between");
-    let between = fixture.dir.file("between.pem");
+    let between = fixture.dir.join("between.pem");
     extra.write(&between);
     let mut chain = fs::read(&certificate).unwrap();
     chain.extend(fs::read(&between).unwrap());
@@ -143,7 +143,7 @@ fn required_client_certs_allow_public_listen() {
 #[test]
 fn client_rejects_invalid_files() {
     let fixture = Fixture::new();
-    let file = |name: &str| fixture.dir.file(name);
+    let file = |name: &str| fixture.dir.join(name);
     let refused = |builder: fairlock::ClientBuilder, expected: &[&str]| {
         let error = builder.build().unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
@@ -182,10 +182,10 @@ fn client_rejects_invalid_files() {
 fn server_only_certificate_is_no_client_identity() {
     let fixture = Fixture::new();
     let ca = Authority::new("ca of servers");
-    let [ca_file, pem, key] = ["s-ca.pem", "s.pem", "s.key"].map(|name| fixture.dir.file(name));
+    let [ca_file, pem, key] = ["s-ca.pem", "s.pem", "s.key"].map(|name| fixture.dir.join(name));
     ca.write(&ca_file);
     let options = CertOptions {
-        purposes: vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth],
+        purposes: vec![fairlock_test_support::certificates::ExtendedKeyUsagePurpose::ServerAuth],
         ..CertOptions::default()
     };
     ca.issue(options, &pem, &key);

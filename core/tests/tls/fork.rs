@@ -1,8 +1,8 @@
 //! TLS connections across `fork`.
 
-use crate::forked::forked;
-use crate::support::{Fixture, TIMEOUT};
+use crate::support::Fixture;
 use fairlock::__internal::Block;
+use fairlock_test_support::{TIMEOUT, forked};
 
 #[test]
 fn parent_and_child_keep_working() {

@@ -1,9 +1,10 @@
 //! Successful and failing handshakes.
 
-use crate::support::{Fixture, TIMEOUT, refused, start};
+use crate::support::{Fixture, refused, start};
 use fairlock::__internal::Block;
 use fairlock::server::ClientAuth;
 use fairlock::{Client, ErrorKind, Server};
+use fairlock_test_support::TIMEOUT;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -56,7 +57,7 @@ fn rejects_unknown_ca() {
     assert_message(&error, "not signed by a trusted CA");
     let stranger = Client::builder()
         .servers(server.address().to_string())
-        .ca_file(fixture.dir.file("other-ca.pem"));
+        .ca_file(fixture.dir.join("other-ca.pem"));
     stranger.build().unwrap().connected().block().unwrap();
 }
 
@@ -78,7 +79,7 @@ fn rejects_expired_certificate() {
     let address = foreign_server(&fixture, "expired");
     let client = Client::builder()
         .servers(&address)
-        .ca_file(fixture.dir.file("ca.pem"));
+        .ca_file(fixture.dir.join("ca.pem"));
     assert_message(&refused(client), "certificate: expired ");
 }
 
@@ -112,7 +113,7 @@ fn client_auth_modes() {
     let fixture = Fixture::new();
     let with = |auth| {
         let builder = fixture.builder("server").tls_client_auth(auth);
-        start(builder.tls_client_ca(fixture.dir.file("ca.pem"))).unwrap()
+        start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap()
     };
     let [certificate, key] = fixture.identity("client");
     let [stranger, stranger_key] = fixture.identity("stranger");
@@ -148,7 +149,7 @@ fn client_auth_modes() {
     );
     let by_default = fixture
         .builder("server")
-        .tls_client_ca(fixture.dir.file("ca.pem"));
+        .tls_client_ca(fixture.dir.join("ca.pem"));
     let by_default = start(by_default).unwrap();
     connects(&by_default, None).unwrap_err();
     connects(&by_default, good).unwrap();
@@ -255,7 +256,7 @@ fn handshakes_count_as_connections() {
     let mut peer = fixture.peer(&server, "ca.pem").unwrap();
     assert_eq!(peer.read_line(), "E ? - busy max_connections reached: 3");
     drop(silent);
-    crate::support::eventually("room", || {
+    fairlock_test_support::eventually("room", || {
         let mut peer = fixture.peer(&server, "ca.pem").unwrap();
         peer.send(b"P\n");
         peer.read_line() == "P"
@@ -268,7 +269,7 @@ fn reports_handshake_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = Client::builder()
         .servers(listener.local_addr().unwrap())
-        .ca_file(fixture.dir.file("ca.pem"))
+        .ca_file(fixture.dir.join("ca.pem"))
         .connect_timeout(Duration::from_secs(1));
     assert_message(&refused(client), "TLS handshake timed out");
 }
@@ -285,7 +286,7 @@ fn reports_eof_during_handshake() {
     });
     let client = Client::builder()
         .servers(address)
-        .ca_file(fixture.dir.file("ca.pem"));
+        .ca_file(fixture.dir.join("ca.pem"));
     assert_message(
         &refused(client),
         "connection closed during the TLS handshake",

@@ -2,16 +2,11 @@
 #![cfg(feature = "server")]
 #![allow(clippy::unwrap_used)]
 
-#[allow(unreachable_pub, reason = "the tests of the bindings use it too")]
-mod certificates;
 mod support;
 
 mod files;
 #[cfg(unix)]
 mod fork;
-#[cfg(unix)]
-#[path = "../support/forked.rs"]
-mod forked;
 mod handshakes;
 mod peers;
 mod rotation;

@@ -1,17 +1,16 @@
 //! TLS between the nodes of a cluster.
 
-use crate::support::{Fixture, TIMEOUT, eventually};
+use crate::support::Fixture;
 use fairlock::__internal::Block;
 use fairlock::server::{Secret, Settings};
 use fairlock::{Client, Role, Server};
-use std::net::TcpListener;
+use fairlock_test_support::{TIMEOUT, eventually};
 use std::time::Duration;
 
 const DISCOVERY: Duration = Duration::from_millis(500);
 
 fn addresses() -> [String; 2] {
-    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().to_string())
+    [(); 2].map(|()| Server::free_address().unwrap().to_string())
 }
 
 fn node(fixture: &Fixture, addresses: &[String; 2], own: usize, identity: &str) -> Server {
@@ -35,7 +34,7 @@ fn node_with(
     Server::builder()
         .settings(settings)
         .tls(certificate, key)
-        .tls_client_ca(fixture.dir.file("ca.pem"))
+        .tls_client_ca(fixture.dir.join("ca.pem"))
         .start_blocking()
         .unwrap()
 }
@@ -44,7 +43,7 @@ fn client(fixture: &Fixture, address: &str, ca: &str) -> Client {
     let [certificate, key] = fixture.identity("client");
     let client = Client::builder()
         .servers(address)
-        .ca_file(fixture.dir.file(ca))
+        .ca_file(fixture.dir.join(ca))
         .cert_file(certificate)
         .key_file(key);
     client.build().unwrap()
@@ -101,7 +100,7 @@ fn raft_commits() {
     let _nodes = [0, 1].map(|own| {
         let mut settings = Settings::default();
         settings.cluster_mode = fairlock::server::ClusterMode::Raft;
-        settings.data_dir = Some(fixture.dir.file(&format!("node-{own}")));
+        settings.data_dir = Some(fixture.dir.join(&format!("node-{own}")));
         node_with(settings, &fixture, &addresses, own, "server")
     });
     let client = client(&fixture, &addresses.join(","), "ca.pem");

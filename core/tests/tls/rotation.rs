@@ -1,10 +1,11 @@
 //! Replacing certificates at run time.
 
-use crate::certificates::{Authority, CertOptions};
-use crate::support::{Fixture, TIMEOUT, eventually, start};
+use crate::support::{Fixture, start};
 use fairlock::__internal::Block;
 use fairlock::__internal::server::view;
 use fairlock::{Client, Server};
+use fairlock_test_support::certificates::{Authority, CertOptions};
+use fairlock_test_support::{TIMEOUT, eventually};
 use std::fs;
 use std::time::Duration;
 
@@ -139,8 +140,8 @@ fn invalid_files_keep_old_config() {
 #[test]
 fn reloads_client_ca() {
     let fixture = Fixture::new();
-    let clients = fixture.dir.file("clients.pem");
-    fs::copy(fixture.dir.file("ca.pem"), &clients).unwrap();
+    let clients = fixture.dir.join("clients.pem");
+    fs::copy(fixture.dir.join("ca.pem"), &clients).unwrap();
     let server = start(fixture.builder("server").tls_client_ca(&clients)).unwrap();
     let connects = |identity: &str| {
         let [certificate, key] = fixture.identity(identity);
@@ -151,7 +152,7 @@ fn reloads_client_ca() {
         options.build().unwrap().connected().block().is_ok()
     };
     assert!(connects("client"));
-    fs::copy(fixture.dir.file("other-ca.pem"), &clients).unwrap();
+    fs::copy(fixture.dir.join("other-ca.pem"), &clients).unwrap();
     server.reload();
     eventually("the new CA", || connects("stranger"));
     assert!(!connects("client"));
@@ -162,8 +163,8 @@ fn client_reloads_on_reconnect() {
     let fixture = Fixture::new();
     let server = fixture.server();
     let address = server.address().to_string();
-    let trusted = fixture.dir.file("trusted.pem");
-    fs::copy(fixture.dir.file("ca.pem"), &trusted).unwrap();
+    let trusted = fixture.dir.join("trusted.pem");
+    fs::copy(fixture.dir.join("ca.pem"), &trusted).unwrap();
     let client = Client::builder().servers(&address).ca_file(&trusted);
     let client = client.build().unwrap();
     client.connected().block().unwrap();
@@ -172,7 +173,7 @@ fn client_reloads_on_reconnect() {
     let again = start(fixture.builder("server").listen(&address)).unwrap();
     eventually("a connection", || client.inspect("k").block().is_ok());
     again.stop_blocking().unwrap();
-    fs::copy(fixture.dir.file("other-ca.pem"), &trusted).unwrap();
+    fs::copy(fixture.dir.join("other-ca.pem"), &trusted).unwrap();
     let _other = start(fixture.builder("stranger").listen(&address)).unwrap();
     eventually("a connection", || client.inspect("k").block().is_ok());
 }
@@ -186,7 +187,7 @@ fn hung_reload_does_not_block_client() {
     client.connected().block().unwrap();
 
     // Opening a FIFO blocks like a hung file system.
-    let ca = fixture.dir.file("ca.pem");
+    let ca = fixture.dir.join("ca.pem");
     std::fs::remove_file(&ca).unwrap();
     assert!(
         std::process::Command::new("mkfifo")

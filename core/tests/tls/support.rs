@@ -1,14 +1,13 @@
 //! Servers and clients configured for TLS.
 
-use crate::certificates::{TempDir, write_all};
 use fairlock::__internal::Block;
 use fairlock::{Client, ClientBuilder, Error, Server, ServerBuilder, ServerError};
-use std::io::{BufRead, BufReader, Write};
+use fairlock_test_support::{RawClient, TIMEOUT, TempDir, certificates};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+type TlsStream = rustls::StreamOwned<rustls::ClientConnection, TcpStream>;
 
 pub(crate) struct Fixture {
     pub(crate) dir: TempDir,
@@ -16,8 +15,8 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn new() -> Fixture {
-        let dir = TempDir::new();
-        write_all(|name| dir.file(name));
+        let dir = TempDir::new("tls");
+        certificates::write_all(dir.path());
         Fixture { dir }
     }
 
@@ -31,8 +30,8 @@ impl Fixture {
 
     pub(crate) fn identity(&self, name: &str) -> [std::path::PathBuf; 2] {
         [
-            self.dir.file(&format!("{name}.pem")),
-            self.dir.file(&format!("{name}.key")),
+            self.dir.join(&format!("{name}.pem")),
+            self.dir.join(&format!("{name}.key")),
         ]
     }
 
@@ -43,17 +42,17 @@ impl Fixture {
     pub(crate) fn options(&self, server: &Server) -> ClientBuilder {
         Client::builder()
             .servers(server.address().to_string())
-            .ca_file(self.dir.file("ca.pem"))
+            .ca_file(self.dir.join("ca.pem"))
     }
 
     pub(crate) fn client(&self, server: &Server) -> Client {
         self.options(server).build().unwrap()
     }
 
-    pub(crate) fn peer(&self, server: &Server, ca: &str) -> Result<RawClient, std::io::Error> {
+    pub(crate) fn peer(&self, server: &Server, ca: &str) -> std::io::Result<RawClient<TlsStream>> {
         use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
         let mut roots = rustls::RootCertStore::empty();
-        let ca = CertificateDer::from_pem_file(self.dir.file(ca)).unwrap();
+        let ca = CertificateDer::from_pem_file(self.dir.join(ca)).unwrap();
         roots.add(ca).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider)
@@ -69,9 +68,7 @@ impl Fixture {
         while stream.conn.is_handshaking() {
             stream.conn.complete_io(&mut stream.sock)?;
         }
-        Ok(RawClient {
-            lines: BufReader::new(stream),
-        })
+        Ok(RawClient::over(stream))
     }
 }
 
@@ -89,35 +86,4 @@ pub(crate) fn refused(client: ClientBuilder) -> Error {
         begin.elapsed()
     );
     error
-}
-
-pub(crate) struct RawClient {
-    pub(crate) lines: BufReader<rustls::StreamOwned<rustls::ClientConnection, TcpStream>>,
-}
-
-impl RawClient {
-    pub(crate) fn send(&mut self, bytes: &[u8]) {
-        let stream = self.lines.get_mut();
-        stream.write_all(bytes).unwrap();
-        stream.flush().unwrap();
-    }
-
-    pub(crate) fn read_line(&mut self) -> String {
-        let mut line = String::new();
-        self.lines.read_line(&mut line).unwrap();
-        line.trim_end_matches('\n').to_owned()
-    }
-
-    pub(crate) fn request(&mut self, line: &str) -> String {
-        self.send(format!("{line}\n").as_bytes());
-        self.read_line()
-    }
-}
-
-pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }

@@ -1,8 +1,9 @@
 //! Requests over established TLS connections.
 
-use crate::support::{Fixture, TIMEOUT, eventually};
+use crate::support::Fixture;
 use fairlock::__internal::Block;
 use fairlock::{Client, KeyState};
+use fairlock_test_support::{TIMEOUT, eventually};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -167,6 +168,6 @@ fn shutdown_sends_close_notify() {
     });
     server.stop_blocking().unwrap();
     assert!(peer.read_line().starts_with("E A k unavailable"));
-    assert_eq!(peer.read_line(), "");
+    peer.expect_eof();
     drop(lock);
 }

@@ -1,6 +1,6 @@
 //! Invalid arguments: exit code 64, an error on stderr and nothing on stdout.
 
-use crate::support::{TempDir, fairlock, outcome};
+use fairlock_test_support::{TempDir, fairlock, outcome};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 

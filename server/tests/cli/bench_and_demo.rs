@@ -1,6 +1,7 @@
 //! `fairlock bench` and `fairlock demo`.
 
-use crate::support::{Process, Server, fairlock, outcome};
+use crate::support::Server;
+use fairlock_test_support::{Process, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -124,7 +125,7 @@ fn bench_runs_custom_workload() {
 fn interrupted_bench_prints_results() {
     let server = Server::start();
     let bench = Process::start(server.fairlock(["bench", "--seconds", "1000", "--json"]));
-    crate::support::eventually("the benchmark is running", || {
+    fairlock_test_support::eventually("the benchmark is running", || {
         let status: Value =
             serde_json::from_str(&server.run(&["status", "--json"]).out).expect("JSON");
         status["nodes"][0]["held"] == 1

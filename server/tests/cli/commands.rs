@@ -1,6 +1,7 @@
 //! The output and exit codes of the client commands.
 
-use crate::support::{Process, Server, TempDir, eventually, fairlock, outcome};
+use crate::support::Server;
+use fairlock_test_support::{Process, TempDir, eventually, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::ffi::OsStr;

@@ -1,6 +1,7 @@
 //! Runs the examples in `docs/cli.md`.
 
-use crate::support::{Server, TempDir, clean_command, fairlock, outcome};
+use crate::support::Server;
+use fairlock_test_support::{TempDir, clean_command, fairlock, outcome};
 use std::path::Path;
 
 const GUIDE: &str = include_str!("../../../docs/cli.md");

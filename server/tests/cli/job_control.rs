@@ -1,6 +1,7 @@
 //! Job control of `fairlock run`, tested with an interactive bash on a pseudo-terminal.
 
-use crate::support::{Process, Server, TIMEOUT, clean_command, eventually};
+use crate::support::Server;
+use fairlock_test_support::{Process, TIMEOUT, clean_command, eventually};
 use std::process::Stdio;
 use std::time::Instant;
 

@@ -18,11 +18,3 @@ mod startup_errors;
 mod support;
 mod tls;
 mod users;
-
-#[allow(
-    dead_code,
-    unreachable_pub,
-    reason = "shared with the core crate's tests"
-)]
-#[path = "../../../core/tests/tls/certificates.rs"]
-mod certificates;

@@ -1,6 +1,7 @@
 //! Shared locks, semaphores, lock sets and elections.
 
-use crate::support::{Process, Server};
+use crate::support::Server;
+use fairlock_test_support::Process;
 use serde_json::Value;
 
 fn inspect(server: &Server, key: &str) -> Value {

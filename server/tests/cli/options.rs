@@ -1,6 +1,7 @@
 //! Hold times, flock(1) options, connection options and the short help.
 
-use crate::support::{Process, Server, TempDir, fairlock, outcome};
+use crate::support::Server;
+use fairlock_test_support::{Process, TempDir, fairlock, outcome};
 
 /// Runs a command line, checks its exit code, and returns its stdout followed by its stderr.
 #[track_caller]

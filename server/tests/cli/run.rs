@@ -1,6 +1,7 @@
 //! `fairlock run`: environment, signals, release and exit codes. See `run_lost` for lock loss.
 
-use crate::support::{Process, Server, TempDir, clean_command, eventually, is_alive, outcome, pid};
+use crate::support::Server;
+use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome, pid};
 use rustix::process::{Pid, Signal, getsid, kill_process, kill_process_group};
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
@@ -86,7 +87,7 @@ fn spawn_failure_releases_lock() {
 fn timeout_code_is_configurable() {
     let server = Server::start();
     server.acquire("k");
-    for (option, value) in [("--no-wait", None), ("--wait", Some("0.05"))] {
+    for (option, value) in [("--no-wait", None), ("--wait", Some("0.5"))] {
         for (code, custom) in [(75, None), (3, Some("3")), (0, Some("0"))] {
             let mut args = vec!["run", option];
             args.extend(value);

@@ -1,7 +1,8 @@
 //! `fairlock run` stops its command when the lock is lost, even if the server, the command or `run`
 //! itself is paused.
 
-use crate::support::{Process, Server, TempDir, eventually, is_alive, pid};
+use crate::support::Server;
+use fairlock_test_support::{Process, TempDir, eventually, is_alive, pid};
 use rustix::process::{Signal, getsid, kill_process, kill_process_group};
 use std::io::Write;
 use std::os::fd::OwnedFd;

@@ -1,6 +1,8 @@
 //! No secret, valid or not, may appear in output, logs, replies or the process list.
 
-use crate::support::{Process, TIMEOUT, TempDir, eventually, fairlock, outcome};
+use fairlock_test_support::{
+    Process, TIMEOUT, TempDir, eventually, fairlock, free_address, outcome,
+};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -111,11 +113,7 @@ fn secrets_are_never_printed() {
     let users_file = dir.write("users.toml", &users("needle-plain"));
     let peers_secret = dir.write("cluster", "needle-cluster\n");
     let config = dir.write("fairlock.toml", "secret = \"needle-server\"\n");
-    let port = || {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        listener.local_addr().expect("local address").to_string()
-    };
-    let (one, two) = (port(), port());
+    let [one, two] = [(); 2].map(|()| free_address().to_string());
     let list = format!("{one},{two}");
     let arguments = [
         "--config",

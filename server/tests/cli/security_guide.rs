@@ -1,6 +1,6 @@
 //! Runs the examples in `docs/security.md`.
 
-use crate::support::{TempDir, clean_command, outcome};
+use fairlock_test_support::{TempDir, clean_command, outcome};
 use std::net::TcpListener;
 use std::path::Path;
 

@@ -1,6 +1,7 @@
 //! Startup, configuration and shutdown of `fairlock serve`.
 
-use crate::support::{Process, Server, TIMEOUT, TempDir, fairlock, outcome};
+use crate::support::Server;
+use fairlock_test_support::{Process, TIMEOUT, TempDir, fairlock, outcome};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -24,7 +25,7 @@ fn prints_address_and_working_example() {
         .strip_prefix("try it: fairlock ")
         .expect("example command");
     let script = format!("{} {command}", env!("CARGO_BIN_EXE_fairlock"));
-    let tried = outcome(crate::support::clean_command("sh", ["-c", &script]));
+    let tried = outcome(fairlock_test_support::clean_command("sh", ["-c", &script]));
     assert_eq!(
         (tried.code, tried.out.as_str()),
         (0, "I hold the lock\n"),

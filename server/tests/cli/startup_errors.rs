@@ -1,7 +1,7 @@
 //! Invalid configuration: the server does not start, and reports the file, line and reason.
 
-use crate::certificates;
-use crate::support::{Server, TempDir, fairlock, outcome};
+use crate::support::Server;
+use fairlock_test_support::{TempDir, certificates, fairlock, outcome};
 use std::path::Path;
 
 /// Server arguments, with the expected exit code and fragments of the error message.
@@ -26,7 +26,7 @@ fn case<const A: usize, const W: usize>(
 #[test]
 fn invalid_config_fails_without_creating_data() {
     let dir = TempDir::new("bad-input");
-    certificates::write_all(|name| Path::new(&dir.file(name)).to_owned());
+    certificates::write_all(dir.path());
     let file = |name: &str| dir.file(name);
     let [server, server_key, client_key] = ["server.pem", "server.key", "client.key"].map(file);
     let [expired, expired_key] = ["expired.pem", "expired.key"].map(file);

@@ -1,13 +1,12 @@
 //! TLS options and certificate reloading.
 
-use crate::certificates;
-use crate::support::{Server, TempDir, eventually, outcome};
+use crate::support::Server;
+use fairlock_test_support::{TempDir, certificates, eventually, outcome};
 use rustix::process::Signal;
-use std::path::Path;
 
 fn certificate_dir(name: &str) -> TempDir {
     let dir = TempDir::new(name);
-    certificates::write_all(|name| Path::new(&dir.file(name)).to_owned());
+    certificates::write_all(dir.path());
     dir
 }
 

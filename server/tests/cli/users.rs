@@ -1,11 +1,12 @@
 //! Users and permissions, `hash-secret` and reloading, tested through the binary.
 
 use crate::security_guide::code_blocks;
-use crate::support::{
-    Outcome, Process, Server, TIMEOUT, TempDir, clean_command, eventually, fairlock, outcome,
-};
+use crate::support::Server;
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind};
+use fairlock_test_support::{
+    Outcome, Process, TIMEOUT, TempDir, clean_command, eventually, fairlock, outcome,
+};
 use nix::pty::openpty;
 use rustix::process::Signal;
 use std::fs::File;

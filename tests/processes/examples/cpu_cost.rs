@@ -11,8 +11,7 @@
 //!
 //! `--rounds N` sets the number of samples, and `--seconds S` the duration of each.
 
-use fairlock_processes::cluster::Cluster;
-use fairlock_processes::{Node, TempDir, binary, run, token};
+use fairlock_test_support::{Cluster, Node, TempDir, binary, clean_command, outcome, token};
 use serde::Serialize;
 use std::process::{Command, Stdio};
 
@@ -114,7 +113,7 @@ fn print_results(results: &Results) {
 fn measure(rounds: usize, seconds: usize) -> Results {
     let dir = TempDir::new("costs");
     let single = Node::ephemeral(&[]);
-    let journaling = Node::with_data_dir(&dir.0);
+    let journaling = Node::with_data_dir(dir.path());
     // Measure replication without the cost of journaling.
     let cluster = Cluster::start_with(3, &["--journal=false"]);
     let (active, standby) = (cluster.node(0), cluster.node(1));
@@ -174,13 +173,13 @@ fn sample(node: &Node, other: &Node, seconds: usize) -> ((f64, f64), (f64, f64))
 }
 
 fn load(node: &Node, seconds: usize) {
-    let mut command = Command::new("taskset");
-    command.args(["-c", OTHER_CORE]).arg(binary());
+    let mut command = clean_command("taskset", ["-c", OTHER_CORE]);
+    command.arg(binary());
     command.args(["bench", "--workload", "pipelined", "--json"]);
     command.args(["--servers", &node.address().to_string()]);
     command.args(["--seconds", &seconds.to_string()]);
-    let output = run(command);
-    assert!(output.status.success(), "{output:?}");
+    let output = outcome(command);
+    assert_eq!(output.code, 0, "{output:?}");
 }
 
 fn pin(node: &Node, core: &str) {

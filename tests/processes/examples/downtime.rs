@@ -10,9 +10,8 @@
 
 use fairlock::__internal::Block;
 use fairlock::Client;
-use fairlock_processes::RawClient;
-use fairlock_processes::cluster::Cluster;
 use fairlock_processes::history::{Timestamp, now};
+use fairlock_test_support::{Cluster, RawClient};
 use serde::Serialize;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -209,7 +208,7 @@ fn waiter_downtime() -> f64 {
         let _ = send.send(result);
     });
     let mut monitor = RawClient::connect(cluster.address(0));
-    fairlock_processes::until_waiting(&mut monitor, "k", 1);
+    fairlock_test_support::until_waiting(&mut monitor, "k", 1);
     // Let the waiter replicate.
     std::thread::sleep(Duration::from_millis(100));
     let from = now();

@@ -6,7 +6,7 @@
 //! cargo run --release -p fairlock-processes --example modes
 //! ```
 
-use fairlock_processes::{Node, RawClient, TempDir, token};
+use fairlock_test_support::{Node, RawClient, TempDir, token};
 use std::time::{Duration, Instant};
 
 const ROUNDS: usize = 5;
@@ -16,7 +16,7 @@ const STRIDE: usize = 7919;
 
 fn main() {
     let dir = TempDir::new("modes");
-    let node = Node::with_data_dir(&dir.0);
+    let node = Node::with_data_dir(dir.path());
     let client = &mut node.connect();
     client.request("H 1 id=00112233445566778899aabbccddeeff");
     for depth in [1, 64] {

@@ -109,23 +109,26 @@ async def run_task(client: fairlock.AsyncClient, own_key: str, stop: threading.E
         await asyncio.sleep(random.random() / 500)
 
 
-async def run_tasks(servers: list[str], stop: threading.Event, history: list) -> None:
-    async with fairlock.AsyncClient(servers) as client:
+async def run_tasks(
+    servers: list[str], retry_for: float, stop: threading.Event, history: list
+) -> None:
+    async with fairlock.AsyncClient(servers, retry_for=retry_for) as client:
         await client.connect()
         await asyncio.gather(*(run_task(client, f"own-task-{number}", stop, history) for number in range(TASKS)))
 
 
 def main() -> None:
-    servers = sys.argv[1].split(",")
+    servers, retry_for = sys.argv[1].split(","), float(sys.argv[2])
     stop = threading.Event()
     history: list = []
-    client = fairlock.Client(servers)
+    client = fairlock.Client(servers, retry_for=retry_for)
     # A short wait would fail if it expired before the first connection was established.
     client.connect()
     threads = [
         threading.Thread(target=run_thread, args=(client, f"own-thread-{number}", stop, history)) for number in range(THREADS)
     ]
-    threads.append(threading.Thread(target=lambda: asyncio.run(run_tasks(servers, stop, history))))
+    tasks = run_tasks(servers, retry_for, stop, history)
+    threads.append(threading.Thread(target=asyncio.run, args=(tasks,)))
     for thread in threads:
         thread.start()
     print("working", flush=True)

@@ -1,6 +1,6 @@
 //! Measures the latency of a well-behaved client while others abuse the server.
 
-use crate::{Node, RawClient, token};
+use fairlock_test_support::{Node, RawClient, token};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;

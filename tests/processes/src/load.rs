@@ -1,9 +1,10 @@
 //! Workloads that run Rust and Python clients during faults and record their history.
 
 use crate::history::{Attempt, Outcome, Release, now};
-use crate::{TIMEOUT, skip};
+use crate::skip;
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind, Lock};
+use fairlock_test_support::TIMEOUT;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
@@ -17,6 +18,8 @@ use std::time::{Duration, Instant};
 const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Outlasts every injected fault.
 const LEASE: Duration = Duration::from_secs(20);
+/// The clients' default `retry_for`.
+pub const RETRY_FOR: Duration = Duration::from_secs(3);
 
 /// A shared history of calls.
 #[derive(Clone, Default)]
@@ -103,6 +106,7 @@ pub struct Load {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
     recorder: Recorder,
+    retry_for: Duration,
     python: Option<Python>,
 }
 
@@ -110,7 +114,7 @@ impl Load {
     /// Starts `clients` Rust clients with `threads` threads each, on shared and private keys.
     #[must_use]
     pub fn start(servers: &[String], clients: usize, threads: usize) -> Load {
-        Load::start_with_retry(servers, clients, threads, Duration::ZERO)
+        Load::start_with_retry(servers, clients, threads, RETRY_FOR)
     }
 
     /// Like [`Load::start`], with clients that retry for `retry_for` if no server is reachable.
@@ -125,6 +129,7 @@ impl Load {
             stop: Arc::default(),
             threads: Vec::new(),
             recorder: Recorder::default(),
+            retry_for,
             python: None,
         };
         for number in 0..clients {
@@ -155,7 +160,7 @@ impl Load {
     /// Adds Python clients if the package is installed.
     #[must_use]
     pub fn with_python(mut self, servers: &[String]) -> Load {
-        self.python = Python::start(servers);
+        self.python = Python::start(servers, self.retry_for);
         self
     }
 
@@ -275,7 +280,7 @@ impl LockQueue {
     /// Acquires the key.
     #[must_use]
     pub fn hold(servers: &[String], key: &str, lease: Duration) -> LockQueue {
-        LockQueue::hold_with_retry(servers, key, lease, Duration::ZERO)
+        LockQueue::hold_with_retry(servers, key, lease, RETRY_FOR)
     }
 
     /// Like [`LockQueue::hold`], retrying for `retry_for` if no server is reachable.
@@ -384,7 +389,7 @@ struct Python {
 impl Python {
     /// Records a skip and returns `None` if the package is not installed. That is an error if
     /// `FAIRLOCK_TEST_PYTHON` is set, as it is by `tests/run`.
-    fn start(servers: &[String]) -> Option<Python> {
+    fn start(servers: &[String], retry_for: Duration) -> Option<Python> {
         let configured = std::env::var_os("FAIRLOCK_TEST_PYTHON").map(PathBuf::from);
         let required = configured.is_some();
         let python = configured.or_else(default_interpreter)?;
@@ -404,6 +409,7 @@ impl Python {
         let mut process = Command::new(python)
             .arg(script)
             .arg(servers.join(","))
+            .arg(retry_for.as_secs_f64().to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

@@ -1,6 +1,6 @@
 //! FIFO order of grants.
 
-use fairlock_processes::{Node, RawClient, token, until, until_waiting};
+use fairlock_test_support::{Node, RawClient, token, until, until_waiting};
 use std::thread;
 
 /// Returns a fixed pseudorandom permutation of `0..count`.

@@ -1,6 +1,6 @@
 //! Startup errors, shutdown and restarts.
 
-use fairlock_processes::{Node, TIMEOUT, TempDir, run, serve};
+use fairlock_test_support::{Node, TIMEOUT, TempDir, outcome, serve};
 use rustix::process::Signal;
 use std::fs;
 use std::net::TcpListener;
@@ -11,7 +11,7 @@ fn tokens_increase_across_restarts() {
     let dir = TempDir::new("rise");
     let mut last = 0;
     for round in 0..10 {
-        let mut node = Node::with_data_dir(&dir.0);
+        let mut node = Node::with_data_dir(dir.path());
         let mut client = node.connect();
         let token = client.acquire(&format!("A k{round} 30 5"));
         assert!(token > last, "{token} after {last}");
@@ -22,7 +22,7 @@ fn tokens_increase_across_restarts() {
             node.kill();
         } else {
             node.signal(Signal::TERM);
-            assert!(node.wait().success());
+            assert!(node.status().success());
         }
     }
 }
@@ -32,7 +32,7 @@ fn advanced_term_survives_kill() {
     let dir = TempDir::new("raise");
     let mut last = 0_u64;
     for round in 0..5 {
-        let mut node = Node::with_data_dir(&dir.0);
+        let mut node = Node::with_data_dir(dir.path());
         let mut client = node.connect();
         let reply = client.request(&format!("H 1 seen={}", last.max(1 << 32) + (1000 << 32)));
         assert!(reply.starts_with("H 1 "), "{reply}");
@@ -47,7 +47,7 @@ fn advanced_term_survives_kill() {
 fn shutdown_notifies_waiters() {
     for signal in [Signal::TERM, Signal::INT] {
         let dir = TempDir::new("signal");
-        let mut node = Node::with_data_dir(&dir.0);
+        let mut node = Node::with_data_dir(dir.path());
         let mut client = node.connect();
         client.acquire("A k 30 5");
         client.send_line("A k 30 0 #1");
@@ -58,7 +58,7 @@ fn shutdown_notifies_waiters() {
         assert!(reply.starts_with("E A k unavailable #1 "), "{reply}");
         client.expect_eof();
         drop(client);
-        assert!(node.wait().success());
+        assert!(node.status().success());
         assert!(started.elapsed() < TIMEOUT);
     }
 }
@@ -67,11 +67,10 @@ fn shutdown_notifies_waiters() {
 fn assert_start_fails(arguments: &[&str], expected: &[&str]) {
     let mut command = serve();
     command.args(arguments);
-    let output = run(command);
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "{text}");
-    assert!(output.status.code().is_some(), "killed by a signal: {text}");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "");
+    let output = outcome(command);
+    let text = output.err;
+    assert!(output.code > 0, "exit code {}: {text}", output.code);
+    assert_eq!(output.out, "");
     assert!(!text.contains("panicked"), "{text}");
     for name in expected {
         assert!(text.contains(name), "{name} is missing from: {text}");
@@ -83,13 +82,13 @@ fn reports_address_in_use() {
     let other = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = other.local_addr().expect("local address").to_string();
     let dir = TempDir::new("address");
-    let path = dir.0.to_str().expect("UTF-8 path");
+    let path = dir.path().to_str().expect("UTF-8 path");
     assert_start_fails(
         &["--data-dir", path, "--listen", &address],
         &[&address, "in use"],
     );
     assert!(
-        !dir.0.join("term").exists(),
+        !dir.join("term").exists(),
         "a failed start must not write a term"
     );
 }
@@ -97,26 +96,23 @@ fn reports_address_in_use() {
 #[test]
 fn reports_locked_data_dir() {
     let dir = TempDir::new("held");
-    let path = dir.0.to_str().expect("UTF-8 path").to_owned();
-    let node = Node::with_data_dir(&dir.0);
-    let before = fs::read(dir.0.join("term")).expect("read term file");
+    let path = dir.path().to_str().expect("UTF-8 path").to_owned();
+    let node = Node::with_data_dir(dir.path());
+    let before = fs::read(dir.join("term")).expect("read term file");
     assert_start_fails(
         &["--data-dir", &path, "--listen", "127.0.0.1:0"],
         &[&path, "in use by process "],
     );
-    assert_eq!(
-        fs::read(dir.0.join("term")).expect("read term file"),
-        before
-    );
+    assert_eq!(fs::read(dir.join("term")).expect("read term file"), before);
     node.connect().expect_no_reply();
 }
 
 #[test]
 fn reports_and_preserves_corrupt_term_file() {
     let dir = TempDir::new("broken");
-    let path = dir.0.to_str().expect("UTF-8 path").to_owned();
-    Node::with_data_dir(&dir.0).kill();
-    let file = dir.0.join("term");
+    let path = dir.path().to_str().expect("UTF-8 path").to_owned();
+    Node::with_data_dir(dir.path()).kill();
+    let file = dir.join("term");
     let good = fs::read(&file).expect("read term file");
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 1;
@@ -132,17 +128,15 @@ fn reports_and_preserves_corrupt_term_file() {
         assert_eq!(fs::read(&file).expect("read term file"), content);
     }
     fs::write(&file, &good).expect("modify test file");
-    Node::with_data_dir(&dir.0).connect().expect_no_reply();
+    Node::with_data_dir(dir.path()).connect().expect_no_reply();
 }
 
 #[test]
 fn reports_uncreatable_data_dir() {
     let dir = TempDir::new("file");
-    fs::write(&dir.0, "a file").expect("modify test file");
-    let below = dir.0.join("below");
-    let path = below.to_str().expect("UTF-8 path");
+    dir.write("file", "a file");
+    let path = &dir.file("file/below");
     assert_start_fails(&["--data-dir", path, "--listen", "127.0.0.1:0"], &[path]);
-    fs::remove_file(&dir.0).expect("modify test file");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Behaviour at scale and at resource limits.
 
-use fairlock_processes::{Node, RawClient, TIMEOUT, binary, drain, token, until};
+use fairlock_processes::drain;
+use fairlock_test_support::{Node, RawClient, TIMEOUT, binary, token, until};
 use std::process::Command;
 use std::time::{Duration, Instant};
 

@@ -2,13 +2,14 @@
 
 use fairlock_processes::history::{FaultWindow, Outcome, check, now};
 use fairlock_processes::load::{Load, LockQueue};
-use fairlock_processes::{
-    Node, RawClient, TIMEOUT, TempDir, run, serve, token, until, until_waiting,
+use fairlock_test_support::{
+    Node, RawClient, TIMEOUT, TempDir, free_address, outcome, serve, token, until, until_waiting,
+    wait_for,
 };
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -22,10 +23,9 @@ struct Setup {
 
 impl Setup {
     fn new(name: &str, arguments: &[&'static str]) -> Setup {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
         Setup {
             dir: TempDir::new(name),
-            address: listener.local_addr().expect("local address").to_string(),
+            address: free_address().to_string(),
             arguments: arguments.to_vec(),
         }
     }
@@ -34,7 +34,7 @@ impl Setup {
         let mut command = serve();
         command
             .args(["--listen", &self.address, "--data-dir"])
-            .arg(&self.dir.0)
+            .arg(self.dir.path())
             .args(&self.arguments);
         command
     }
@@ -44,7 +44,7 @@ impl Setup {
     }
 
     fn journal(&self) -> PathBuf {
-        self.dir.0.join("journal")
+        self.dir.join("journal")
     }
 
     /// Waits until the journal consists of one segment and its snapshot, and returns the segment.
@@ -59,12 +59,11 @@ impl Setup {
 
     /// Starts the node with SIGXFSZ ignored, so that a file size limit acts like a full disk.
     fn start_logged(&self, arguments: &[&str]) -> Node {
-        fs::create_dir_all(&self.dir.0).expect("create directory");
         let server = self.command();
         let mut command = Command::new("sh");
         // The log goes through a pipe, to which the limit does not apply.
         let (mut reader, writer) = std::io::pipe().expect("create pipe");
-        let mut log = fs::File::create(self.dir.0.join("log")).expect("create log");
+        let mut log = fs::File::create(self.dir.join("log")).expect("create log");
         std::thread::spawn(move || std::io::copy(&mut reader, &mut log));
         command
             .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""])
@@ -78,7 +77,7 @@ impl Setup {
     /// Waits for a log message and returns how often it occurs.
     fn wait_logged(&self, message: &str) -> usize {
         wait_for(message, || {
-            let log = fs::read_to_string(self.dir.0.join("log")).expect("read log");
+            let log = fs::read_to_string(self.dir.join("log")).expect("read log");
             Some(log.matches(message).count()).filter(|count| *count > 0)
         })
     }
@@ -86,15 +85,15 @@ impl Setup {
     /// Checks that the node refuses to start and changes no file, and returns its error message.
     fn start_error(&self) -> String {
         let contents = || -> Vec<_> {
-            let paths = [list(&self.dir.0), list(&self.journal())].concat();
+            let paths = [list(self.dir.path()), list(&self.journal())].concat();
             let paths = paths.into_iter().filter(|path| !path.ends_with("lock"));
             paths.map(|path| (fs::read(&path).ok(), path)).collect()
         };
         let before = contents();
-        let output = run(self.command());
-        assert!(!output.status.success());
+        let output = outcome(self.command());
+        assert_ne!(output.code, 0);
         assert_eq!(contents(), before);
-        let error = String::from_utf8_lossy(&output.stderr).into_owned();
+        let error = output.err;
         assert!(
             error.contains(&*self.journal().to_string_lossy()),
             "{error}"
@@ -109,17 +108,6 @@ fn list(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
     paths.sort();
     paths
-}
-
-fn wait_for<T>(event: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(value) = poll() {
-            return value;
-        }
-        assert!(started.elapsed() < TIMEOUT, "timed out waiting for {event}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 fn limit_file_size(node: &Node, bytes: Option<u64>) {
@@ -235,7 +223,7 @@ fn waiters_keep_positions_within_grace() {
         std::mem::forget(waiter);
     }
     node.signal(Signal::KILL);
-    node.wait();
+    node.status();
     node = setup.start();
     // The waiters retry in reverse order, and the first one never does.
     let mut third = RawClient::with_id(node.address(), '3');
@@ -271,7 +259,7 @@ fn graceful_stop_keeps_locks_and_queues() {
     node.signal(Signal::INT);
     assert!(waiter.read_line().starts_with("E A k unavailable #1"));
     drop((holder, waiter));
-    assert!(node.wait().success());
+    assert!(node.status().success());
     let node = setup.start();
     let mut late = RawClient::with_id(node.address(), '3');
     late.send_line("A k 600 0 #1");
@@ -300,9 +288,7 @@ fn http_get(admin: &str, path: &str) -> String {
 #[test]
 fn full_disk_discards_journal_until_repaired() {
     let setup = Setup::new("restart-full", &[]);
-    let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
-    let admin = listener.local_addr().expect("local address").to_string();
-    drop(listener);
+    let admin = free_address().to_string();
     let mut node = setup.start_logged(&["--admin", &admin]);
     let mut client = node.connect();
     let before = client.acquire("A before 600 5");
@@ -454,23 +440,21 @@ fn corrupt_journal_is_rejected() {
 #[test]
 fn old_data_directory_is_rejected() {
     let setup = Setup::new("restart-old", &[]);
-    fs::create_dir_all(&setup.dir.0).expect("create directory");
     fs::write(setup.journal(), "fairlock journal, version 2\n").expect("write journal");
     let error = setup.start_error();
     assert!(
         error.contains("unsupported format version 2, expected 4"),
         "{error}"
     );
-    assert_eq!(list(&setup.dir.0), [setup.journal()]);
+    assert_eq!(list(setup.dir.path()), [setup.journal()]);
 }
 
 #[test]
 fn other_nodes_journal_is_rejected() {
     let setup = Setup::new("restart-other", &[]);
-    let mut cluster = fairlock_processes::cluster::Cluster::start(1);
+    let mut cluster = fairlock_test_support::Cluster::start(1);
     RawClient::connect(cluster.address(0)).acquire("A k 600 5");
     cluster.kill(0);
-    fs::create_dir_all(&setup.dir.0).expect("create directory");
     fs::rename(cluster.data_dir(0).join("journal"), setup.journal()).expect("move journal");
     let error = setup.start_error();
     assert!(error.contains(&cluster.address(0).to_string()), "{error}");

@@ -1,7 +1,7 @@
 //! Timer accuracy. Firing early is always a bug. Delays depend on the machine's load, so they are
 //! printed and only loosely bounded.
 
-use fairlock_processes::{Node, RawClient, TIMEOUT, token, until};
+use fairlock_test_support::{Node, RawClient, TIMEOUT, token, until};
 use std::time::{Duration, Instant};
 
 const MAX_DELAY: Duration = Duration::from_secs(2);

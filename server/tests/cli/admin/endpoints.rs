@@ -1,7 +1,7 @@
 //! The contents of `/metrics` and the JSON endpoints.
 
-use super::{AdminServer, Client};
-use crate::support::eventually;
+use super::{AdminServer, hold, send_acquire};
+use fairlock_test_support::eventually;
 use serde_json::{Value, json};
 
 #[test]
@@ -13,15 +13,15 @@ fn counters_match_requests() {
         one.request("H 1 id=00000000000000000000000000000001 name=worker")
             .starts_with("H 1 ")
     );
-    let token = one.acquire(b"k");
+    let token = hold(&mut one, b"k");
     assert_eq!(two.request("A k 30 -"), "T k");
     assert_eq!(two.request("A k 30 0.05"), "T k");
-    two.send("A k 30 60");
+    two.send_line("A k 30 60");
     eventually("the request is queued", || {
         server.json("/status.json")["waiting"] == 1
     });
     assert_eq!(one.request(&format!("R k {token}")), "R k ok");
-    let next = two.receive();
+    let next = two.read_line();
     let next = next.strip_prefix("A k ").expect("grant").to_owned();
     assert_eq!(one.request(&format!("R k {token}")), "R k stale");
     assert_eq!(two.request(&format!("K k {next} 60")), "K k ok");
@@ -29,8 +29,8 @@ fn counters_match_requests() {
     assert_eq!(one.request("C k #77"), "C k none #77");
     assert!(one.request("I k").starts_with("I k held"));
     assert!(one.request("W k 5").starts_with("W k 0"));
-    one.send("L - 5");
-    assert!(one.receive().starts_with("l ") && one.receive().starts_with("L "));
+    one.send_line("L - 5");
+    assert!(one.read_line().starts_with("l ") && one.read_line().starts_with("L "));
     assert_eq!(one.request("P"), "P");
     assert!(one.request("S").starts_with("S "));
     assert!(one.request("X").starts_with("E ? - syntax"));
@@ -121,7 +121,7 @@ fn counters_match_requests() {
 #[test]
 fn classic_format_matches_openmetrics() {
     let server = AdminServer::single();
-    server.client().acquire(b"k");
+    hold(&mut server.client(), b"k");
     let classic = server.get("/metrics");
     assert_eq!(
         classic.header("content-type"),
@@ -163,11 +163,11 @@ fn longest_queues_and_oldest_locks() {
     holder.request("H 1 name=holder%20one");
     let tokens: Vec<String> = [&b"old"[..], b"middle", b"young"]
         .iter()
-        .map(|key| holder.acquire(key))
+        .map(|key| hold(&mut holder, key))
         .collect();
     let mut waiter = server.client();
     for key in ["middle", "young", "middle"] {
-        waiter.send(&format!("A {key} 30 60"));
+        waiter.send_line(&format!("A {key} 30 60"));
     }
     let keys = |list: &Value| -> Vec<String> {
         list.as_array()
@@ -237,8 +237,8 @@ fn pagination_lists_each_key_once() {
     let server = AdminServer::single();
     let mut client = server.client();
     for number in 0..250 {
-        client.acquire(format!("a:{number}").as_bytes());
-        client.acquire(format!("b:{number}").as_bytes());
+        hold(&mut client, format!("a:{number}").as_bytes());
+        hold(&mut client, format!("b:{number}").as_bytes());
     }
     let mut seen: Vec<String> = Vec::new();
     let mut path = "/locks.json?prefix=a:&limit=100".to_owned();
@@ -310,7 +310,7 @@ fn binary_keys_round_trip() {
     );
     let mut tokens: Vec<(Vec<u8>, String)> = hostile()
         .into_iter()
-        .map(|key| (key.clone(), client.acquire(&key)))
+        .map(|key| (key.clone(), hold(&mut client, &key)))
         .collect();
     let page = server.json("/locks.json?limit=1000");
     let rows = page["locks"].as_array().expect("rows");
@@ -327,13 +327,9 @@ fn binary_keys_round_trip() {
     listed.sort();
     assert_eq!(listed, tokens);
     assert!(rows.iter().all(|row| row["name"] == "</script>\"'<b>\n"));
-    let mut waiter = Client::new(&server.address);
+    let mut waiter = server.client();
     for (key, _) in &tokens {
-        let encoded = fairlock::__internal::protocol::Key::encode(key).expect("a key");
-        let mut line = b"A ".to_vec();
-        line.extend_from_slice(encoded.encoded());
-        line.extend_from_slice(b" 30 0");
-        waiter.send_bytes(&line);
+        send_acquire(&mut waiter, key, "30 0");
     }
     eventually("all requests are queued", || {
         server.json("/status.json")["waiting"] == tokens.len()

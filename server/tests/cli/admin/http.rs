@@ -1,6 +1,6 @@
 //! A minimal HTTP client that can send malformed requests. One request per connection.
 
-use crate::support::TIMEOUT;
+use fairlock_test_support::TIMEOUT;
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::TcpStream;

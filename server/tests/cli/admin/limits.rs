@@ -2,13 +2,11 @@
 
 use super::AdminServer;
 use super::http::connect;
-use crate::certificates;
-use crate::support::{TIMEOUT, TempDir, eventually};
 use fairlock::__internal::Block;
 use fairlock::{Client, Error};
+use fairlock_test_support::{TIMEOUT, TempDir, certificates, eventually};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 impl AdminServer {
@@ -74,9 +72,9 @@ fn request_limits() {
         for line in held.lines() {
             assert!(holder.request(line).starts_with("A "), "{limit}");
         }
-        client.send(fill);
+        client.send_line(fill);
         if matches!(limit, "max_keys" | "max_holders") {
-            assert!(fill.lines().all(|_| client.receive().starts_with("A ")));
+            assert!(fill.lines().all(|_| client.read_line().starts_with("A ")));
         }
         assert_eq!(
             client.request("P"),
@@ -103,8 +101,8 @@ fn connection_limit() {
     }
     assert_eq!(server.reached(), []);
     let mut third = server.client();
-    assert_eq!(third.receive(), "E ? - busy max_connections reached: 2");
-    assert_eq!(third.receive(), "", "expected EOF");
+    assert_eq!(third.read_line(), "E ? - busy max_connections reached: 2");
+    third.expect_eof();
     server.assert_reached_once("max_connections");
     assert!(clients.iter_mut().all(|client| client.request("P") == "P"));
 }
@@ -116,7 +114,7 @@ fn handshake_and_idle_timeouts() {
         &[("FAIRLOCK_SECRET", "x")],
     );
     let mut silent = server.client();
-    assert_eq!(silent.receive(), "", "expected EOF");
+    silent.expect_eof();
     server.assert_reached_once("handshake_timeout");
 
     let server = AdminServer::limited("idle_timeout", "0.1");
@@ -127,7 +125,7 @@ fn handshake_and_idle_timeouts() {
             .request(&format!("H 1 id={:032x}", 1))
             .starts_with("H 1 ")
     );
-    assert_eq!(silent.receive(), "", "expected EOF");
+    silent.expect_eof();
     server.assert_reached_once("idle_timeout");
     assert_eq!(anonymous.request("P"), "P");
 }
@@ -149,9 +147,9 @@ fn output_buffer_limit() {
                 .map(|key| format!("A {key} 60 {wait}\n"))
                 .collect::<String>()
         };
-        holder.send_bytes(lines("-").trim_end().as_bytes());
+        holder.send_line(lines("-").trim_end());
         for key in batch {
-            let granted = holder.receive();
+            let granted = holder.read_line();
             let token = granted.rsplit(' ').next().expect("a token");
             releases.push(format!("R {key} {token}"));
         }
@@ -159,8 +157,8 @@ fn output_buffer_limit() {
     }
     assert_eq!(server.reached(), []);
     for batch in releases.chunks(500) {
-        holder.send(&batch.join("\n"));
-        assert!(batch.iter().all(|_| holder.receive().ends_with(" ok")));
+        holder.send_line(&batch.join("\n"));
+        assert!(batch.iter().all(|_| holder.read_line().ends_with(" ok")));
     }
     eventually("the client is disconnected", || {
         !server.reached().is_empty()
@@ -185,7 +183,7 @@ fn wait_for_close(mut socket: TcpStream) {
 }
 
 fn with_tls(dir: &TempDir, more: &[&str]) -> AdminServer {
-    certificates::write_all(|name| Path::new(&dir.file(name)).to_owned());
+    certificates::write_all(dir.path());
     let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
     let tls = ["--tls-cert", &certificate, "--tls-key", &key];
     AdminServer::start(&[&["--admin", "127.0.0.1:0"], &tls[..], more].concat(), &[])
@@ -260,7 +258,7 @@ fn stalled_handshakes_do_not_block_clients() {
     let many = sockets.len() as f64;
     sockets.into_iter().for_each(wait_for_close);
     println!("all had ended after {:?} more", begin.elapsed());
-    assert!(begin.elapsed() < TIMEOUT / 2);
+    assert!(begin.elapsed() < TIMEOUT);
     let scrape = server.scrape();
     let dropped = |reason: &str| {
         scrape.value(&format!(

@@ -7,13 +7,16 @@ mod limits;
 mod raft;
 mod rules;
 
-use crate::support::{Process, Server, TempDir, eventually, fairlock, outcome};
+use crate::support::Server;
 use exposition::Scrape;
 use fairlock::__internal::protocol::Key;
+use fairlock_test_support::{
+    Process, RawClient, TempDir, eventually, fairlock, free_address, outcome, token,
+};
 use http::{Response, connect, exchange, get, read_response, request};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 /// A server with an admin page.
@@ -31,13 +34,8 @@ impl AdminServer {
     }
 
     fn from_process(mut process: Process) -> AdminServer {
-        let mut line = |begin: &str| {
-            let line = process.line();
-            let rest = line.strip_prefix(begin);
-            rest.unwrap_or_else(|| panic!("{line:?} does not begin with {begin:?}"))
-                .to_owned()
-        };
-        let (address, admin) = (line("listening on "), line("admin on "));
+        let address = process.line_after("listening on ");
+        let admin = process.line_after("admin on ");
         AdminServer {
             process,
             address,
@@ -70,50 +68,21 @@ impl AdminServer {
         Scrape::read(response.text())
     }
 
-    fn client(&self) -> Client {
-        Client::new(&self.address)
+    fn client(&self) -> RawClient {
+        RawClient::connect(&self.address)
     }
 }
 
-/// A raw protocol client.
-struct Client(BufReader<TcpStream>);
+/// Sends an acquire of any key, with the given lease and wait.
+fn send_acquire(client: &mut RawClient, key: &[u8], arguments: &str) {
+    let key = Key::encode(key).expect("a key");
+    client.send(&[b"A ", key.encoded(), b" ", arguments.as_bytes(), b"\n"].concat());
+}
 
-impl Client {
-    fn new(address: &str) -> Client {
-        Client(BufReader::new(connect(address)))
-    }
-
-    fn send(&mut self, line: &str) {
-        self.send_bytes(line.as_bytes());
-    }
-
-    fn send_bytes(&mut self, line: &[u8]) {
-        let line = [line, b"\n"].concat();
-        self.0.get_mut().write_all(&line).expect("write");
-    }
-
-    fn receive(&mut self) -> String {
-        let mut line = Vec::new();
-        self.0.read_until(b'\n', &mut line).expect("read reply");
-        String::from_utf8_lossy(&line).trim_end().to_owned()
-    }
-
-    fn request(&mut self, line: &str) -> String {
-        self.send(line);
-        self.receive()
-    }
-
-    /// Acquires a lock and returns its token.
-    fn acquire(&mut self, key: &[u8]) -> String {
-        let key = Key::encode(key).expect("a key");
-        let mut line = b"A ".to_vec();
-        line.extend_from_slice(key.encoded());
-        line.extend_from_slice(b" 600 -");
-        self.send_bytes(&line);
-        let response = self.receive();
-        assert!(response.starts_with("A "), "{response}");
-        response.rsplit(' ').next().expect("a token").to_owned()
-    }
+/// Acquires a lock and returns its token.
+fn hold(client: &mut RawClient, key: &[u8]) -> String {
+    send_acquire(client, key, "600 -");
+    token(&client.read_line()).to_string()
 }
 
 #[test]
@@ -143,10 +112,7 @@ fn port_in_use_fails_startup() {
 
 #[test]
 fn rejects_port_shared_with_listen() {
-    let free = {
-        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        free.local_addr().expect("bound").port()
-    };
+    let free = free_address().port();
     let (address, other) = (format!("127.0.0.1:{free}"), format!("127.0.0.2:{free}"));
     let wildcard = format!("0.0.0.0:{free}");
     let peers = format!("{address},127.0.0.1:1");
@@ -449,12 +415,7 @@ fn probes_during_shutdown() {
 #[test]
 fn probes_in_cluster() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let free = || {
-        TcpListener::bind("127.0.0.1:0")
-            .and_then(|one| one.local_addr())
-            .expect("a free port")
-            .to_string()
-    };
+    let free = || free_address().to_string();
     let first = silent.local_addr().expect("bound").to_string();
     let node = |list: &str, own: &str, more: &[&str]| {
         let mut command = fairlock([
@@ -494,7 +455,7 @@ fn probes_in_cluster() {
     });
     assert_eq!(active.get("/readyz").text(), "ready: active\n");
     assert_eq!(standby.get("/readyz").text(), "ready: standby\n");
-    Client::new(&first).acquire(b"k");
+    hold(&mut RawClient::connect(&first), b"k");
     eventually("the standby has caught up", || {
         let status = active.json("/status.json");
         let seen = status["nodes"].as_array().expect("nodes");

@@ -1,7 +1,7 @@
 //! Raft mode through `member`, `status` and the admin endpoint.
 
 use super::AdminServer;
-use crate::support::{Process, TempDir, eventually, fairlock, outcome};
+use fairlock_test_support::{Process, TempDir, eventually, fairlock, free_address, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ pub(super) fn start(dir: &TempDir, peers: &[String], index: usize) -> AdminServe
 #[test]
 fn shows_members_and_quorum() {
     let dir = TempDir::new("raft");
-    let names = [(); 3].map(|()| fairlock::Server::free_address().unwrap().to_string());
+    let names = [(); 3].map(|()| free_address().to_string());
     let [first, second, third] = [0, 1, 2].map(|index| start(&dir, &names[..=index.max(1)], index));
     let run = |line: &str| outcome(fairlock(line.split(' ').chain(["--servers", &names[0]])));
     let gauge = |name: &str| first.scrape().samples[&format!("fairlock_raft_{name}")];

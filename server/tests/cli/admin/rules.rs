@@ -1,7 +1,8 @@
 //! Checks that the series in `docs/operations.md` and the alert rules exist in a real scrape.
 
+use super::hold;
 use super::{AdminServer, Scrape};
-use crate::support::TempDir;
+use fairlock_test_support::{TempDir, free_address};
 
 /// A series selector, as `(name, [(label, operator, value)])`.
 type Selector<'a> = (&'a str, Vec<(&'a str, &'a str, &'a str)>);
@@ -76,10 +77,10 @@ fn has(scrape: &Scrape, (name, labels): &Selector<'_>) -> bool {
 fn documented_metrics_exist() {
     let server = AdminServer::single();
     // Request counters appear only after the first request.
-    server.client().acquire(b"k");
+    hold(&mut server.client(), b"k");
     let scrape = server.scrape();
     let dir = TempDir::new("rules");
-    let peers = [(); 2].map(|()| fairlock::Server::free_address().unwrap().to_string());
+    let peers = [(); 2].map(|()| free_address().to_string());
     let raft = super::raft::start(&dir, &peers, 0).scrape();
     let rules = include_str!("../../../../packaging/prometheus-rules.yaml");
     let operations = include_str!("../../../../docs/operations.md");

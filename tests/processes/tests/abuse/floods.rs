@@ -2,7 +2,7 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released};
 use fairlock_processes::bystander::Bystander;
-use fairlock_processes::{Node, RawClient, until};
+use fairlock_test_support::{Node, RawClient, until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Logging under abuse.
 
-use fairlock_processes::{Node, RawClient, TIMEOUT, TempDir, serve, until};
+use fairlock_test_support::{Node, RawClient, TIMEOUT, TempDir, serve, until};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,8 +19,7 @@ struct LoggedNode {
 impl LoggedNode {
     fn start(name: &str, arguments: &[&str]) -> LoggedNode {
         let dir = TempDir::new(name);
-        std::fs::create_dir_all(&dir.0).expect("create directory");
-        let log = File::create(dir.0.join("log")).expect("create log file");
+        let log = File::create(dir.join("log")).expect("create log file");
         let mut command: Command = serve();
         command
             .args(["--ephemeral", "--listen", "127.0.0.1:0"])
@@ -35,7 +34,7 @@ impl LoggedNode {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.0.join("log")).expect("read log")
+        std::fs::read_to_string(self.dir.join("log")).expect("read log")
     }
 }
 

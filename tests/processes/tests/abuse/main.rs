@@ -8,7 +8,7 @@ mod queues;
 mod readers;
 mod writers;
 
-use fairlock_processes::{Node, RawClient, TIMEOUT};
+use fairlock_test_support::{Node, RawClient, TIMEOUT};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,7 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_processes::{Node, RawClient};
+use fairlock_test_support::{Node, RawClient};
 use std::time::{Duration, Instant};
 
 const DEPTH: usize = 100_000;
@@ -36,7 +36,7 @@ fn deep_queue(label: &str, hello: &str, grace: Duration) {
     let handovers = || node.metric("fairlock_handovers_total");
     let handovers_before = handovers();
     assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
-    let next = fairlock_processes::token(&last.read_line());
+    let next = fairlock_test_support::token(&last.read_line());
     let took = started.elapsed();
     println!("{label}: next waiter granted after {took:?}");
     assert!(next > held);

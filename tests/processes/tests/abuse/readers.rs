@@ -2,7 +2,7 @@
 
 use crate::{MAX_P99, MIB, assert_memory_released, connect_small_buffer, status};
 use fairlock_processes::bystander::Bystander;
-use fairlock_processes::{Node, TIMEOUT};
+use fairlock_test_support::{Node, TIMEOUT};
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -101,7 +101,7 @@ fn unread_grants_are_bounded() {
         holder.send(lines.as_bytes());
         let mut release = String::new();
         for number in 0..keys {
-            let held = fairlock_processes::token(&holder.read_line());
+            let held = fairlock_test_support::token(&holder.read_line());
             release.push_str(&format!("R {} {held}\n", key(client, number)));
         }
         releases.push(release);
@@ -140,7 +140,7 @@ fn large_listings_do_not_block() {
             .collect();
         holder.send(lines.as_bytes());
         for _ in 0..1000 {
-            fairlock_processes::token(&holder.read_line());
+            fairlock_test_support::token(&holder.read_line());
         }
     }
     let before = node.rss();

@@ -2,11 +2,11 @@
 
 use fairlock::__internal::Block;
 use fairlock::Client;
-use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::{TIMEOUT, TempDir, binary, run, skip};
-use std::fs;
-use std::net::{SocketAddr, TcpListener};
-use std::process::Command;
+use fairlock_processes::skip;
+use fairlock_test_support::{
+    Cluster, TIMEOUT, TempDir, binary, clean_command, field, free_address, outcome,
+};
+use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -40,16 +40,11 @@ fn waiter_fails_over_to_discovered_node() {
 #[test]
 fn new_client_skips_paused_address() {
     let dir = TempDir::new("names");
-    fs::create_dir_all(&dir.0).expect("create directory");
-    let hosts = dir.0.join("hosts");
     let names = "127.0.0.1 cluster\n127.0.0.2 cluster\n127.0.0.3 cluster\n";
-    fs::write(&hosts, names).expect("write file");
+    let hosts = dir.write("hosts", names);
     let with_hosts_file = |program: &str| {
-        let mut command = Command::new("unshare");
         let script = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
-        command.args(["--mount", "sh", "-c", script]).arg(&hosts);
-        command.arg(program);
-        command
+        clean_command("unshare", ["--mount", "sh", "-c", script, &hosts, program])
     };
     if !with_hosts_file("true")
         .status()
@@ -57,29 +52,15 @@ fn new_client_skips_paused_address() {
     {
         return skip("multi-address host name: replacing /etc/hosts needs root");
     }
-    let mut cluster = Cluster::at(addresses_with_one_port(), &[], |_| Vec::new());
+    let port = free_address().port();
+    let addresses = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], port)));
+    let mut cluster = Cluster::at(addresses.to_vec(), &[], |_| Vec::new());
     (0..3).for_each(|index| cluster.start_node(index));
     cluster.until_synced(0);
     cluster.node(0).pause();
-    let server = format!("cluster:{}", cluster.address(0).port());
+    let server = format!("cluster:{port}");
     let mut command = with_hosts_file(binary().to_str().expect("UTF-8 path"));
     command.args(["acquire", "--servers", &server, "k"]);
-    let output = run(command);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{}: {stderr}", output.status);
-}
-
-/// Returns three loopback addresses with the same free port.
-fn addresses_with_one_port() -> Vec<SocketAddr> {
-    loop {
-        let first = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = first.local_addr().expect("local address").port();
-        let hosts = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], port)));
-        if hosts[1..]
-            .iter()
-            .all(|address| TcpListener::bind(address).is_ok())
-        {
-            return hosts.to_vec();
-        }
-    }
+    let output = outcome(command);
+    assert_eq!(output.code, 0, "{output:?}");
 }

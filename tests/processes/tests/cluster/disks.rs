@@ -1,9 +1,9 @@
 //! Failover when a standby cannot write its term file.
 
-use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::Load;
 use fairlock_processes::skip;
+use fairlock_test_support::{Cluster, field};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

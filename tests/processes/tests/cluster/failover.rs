@@ -1,39 +1,46 @@
 //! Crashes and pauses.
 
+use crate::Mode;
 use fairlock::__internal::Block;
-use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::history::{FaultWindow, check, now};
-use fairlock_processes::load::{Load, LockQueue};
-use fairlock_processes::{RawClient, TIMEOUT, token};
+use fairlock_test_support::{RawClient, TIMEOUT, field, token};
 use std::time::{Duration, Instant};
 
 const LEASE: Duration = Duration::from_secs(20);
 
-#[test]
-fn clients_survive_active_crash() {
-    let mut cluster = Cluster::start(3);
+in_both_modes!(
+    clients_survive_active_crash,
+    standby_crashes_do_not_affect_clients,
+    paused_active_is_replaced,
+    short_pause_causes_no_failover,
+    recovers_from_full_outage,
+    paused_standby_uses_bounded_memory,
+    flapping_standby_catches_up,
+);
+
+fn clients_survive_active_crash(mode: Mode) {
+    let mut cluster = mode.start(mode.size_to_survive(2), &[]);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 3, 4).with_python(&servers);
-    let queue = LockQueue::hold(&servers, "queue", LEASE);
+    let load = mode.load(&servers, 3, 4).with_python(&servers);
+    let queue = mode.hold(&servers, "queue", LEASE);
     queue.enqueue(20);
     load.recorder().wait_for_grants(300);
     let mut crashes = Vec::new();
     for index in [0, 1] {
         crashes.push(FaultWindow::crash(now()));
         cluster.kill(index);
+        cluster.until(index + 1, |status| field(status, "role") == "active");
         load.recorder().wait_for_grants(300);
     }
-    cluster.until(2, |status| field(status, "role") == "active");
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, &crashes).assert_valid(500);
+    check(&history, mode.excuses(&crashes)).assert_valid(500);
 }
 
-#[test]
-fn standby_crashes_do_not_affect_clients() {
-    let mut cluster = Cluster::start(3);
+fn standby_crashes_do_not_affect_clients(mode: Mode) {
+    let mut cluster = mode.start(mode.size_to_survive(2), &[]);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 3, 4);
+    let load = mode.load(&servers, 3, 4);
     load.recorder().wait_for_grants(100);
     for index in [1, 2] {
         cluster.kill(index);
@@ -47,12 +54,11 @@ fn standby_crashes_do_not_affect_clients() {
     check(&load.finish(), &[]).assert_valid(500);
 }
 
-#[test]
-fn paused_active_is_replaced() {
-    let cluster = Cluster::start_with(3, &["--preempt-delay", "0.5"]);
+fn paused_active_is_replaced(mode: Mode) {
+    let cluster = mode.start(3, &["--preempt-delay", "0.5"]);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 3, 4).with_python(&servers);
-    let queue = LockQueue::hold(&servers, "queue", LEASE);
+    let load = mode.load(&servers, 3, 4).with_python(&servers);
+    let queue = mode.hold(&servers, "queue", LEASE);
     queue.enqueue(20);
     load.recorder().wait_for_grants(300);
     let paused_at = now();
@@ -62,41 +68,41 @@ fn paused_active_is_replaced() {
     println!("failover took {} ms", (promoted_at - paused_at) / 1_000_000);
     load.recorder().wait_for_grants(300);
     cluster.node(0).resume();
-    cluster.until_logged(0, "process was paused");
-    cluster.until_logged(0, "WARN split brain detected, stepping down");
+    if mode == Mode::Priority {
+        cluster.until_logged(0, "process was paused");
+        cluster.until_logged(0, "WARN split brain detected, stepping down");
+    }
     load.recorder().wait_for_grants(100);
     // Node 0 preempts its replacement.
     cluster.until_synced(0);
     load.recorder().wait_for_grants(100);
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, &[FaultWindow::crash(paused_at)]).assert_valid(500);
+    check(&history, mode.excuses(&[FaultWindow::crash(paused_at)])).assert_valid(500);
 }
 
-#[test]
-fn short_pause_causes_no_failover() {
-    let cluster = Cluster::start(3);
+fn short_pause_causes_no_failover(mode: Mode) {
+    // With the default timeout, a loaded machine could stretch the pause beyond it.
+    let cluster = mode.start(3, &["--failure-timeout", "3"]);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 2, 4);
+    let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
     let term = field(&cluster.status(0), "term").to_owned();
     for _ in 0..3 {
+        let started = Instant::now();
         cluster.node(0).pause();
-        std::thread::sleep(Duration::from_millis(300));
+        std::thread::sleep(Duration::from_millis(900));
         cluster.node(0).resume();
+        println!("paused for {:?}", started.elapsed());
         load.recorder().wait_for_grants(100);
     }
-    // On a loaded machine, the pause may have lasted long enough for a failover.
-    if field(&cluster.status(1), "role") == "standby" && field(&cluster.status(0), "term") == term {
-        check(&load.finish(), &[]).assert_valid(400);
-    } else {
-        println!("inconclusive: the pause exceeded the failure timeout");
-    }
+    assert_eq!(field(&cluster.status(1), "role"), "standby");
+    assert_eq!(field(&cluster.status(0), "term"), term);
+    check(&load.finish(), &[]).assert_valid(400);
 }
 
-#[test]
-fn recovers_from_full_outage() {
-    let mut cluster = Cluster::start(3);
+fn recovers_from_full_outage(mode: Mode) {
+    let mut cluster = mode.start(3, &[]);
     let servers = cluster.servers();
     let before = token(&RawClient::connect(cluster.address(0)).request("A k 0.05 5"));
     let client = fairlock::Client::builder()
@@ -125,9 +131,8 @@ fn recovers_from_full_outage() {
     assert!(lock.release().block().expect("release succeeds"));
 }
 
-#[test]
-fn paused_standby_uses_bounded_memory() {
-    let cluster = Cluster::start(3);
+fn paused_standby_uses_bounded_memory(mode: Mode) {
+    let cluster = mode.start(3, &[]);
     let mut client = cluster.node(0).connect();
     cluster.node(2).pause();
     let before = cluster.node(0).rss();
@@ -162,11 +167,10 @@ fn paused_standby_uses_bounded_memory() {
     cluster.until(2, |status| field(status, "held") == held);
 }
 
-#[test]
-fn flapping_standby_catches_up() {
-    let cluster = Cluster::start(3);
+fn flapping_standby_catches_up(mode: Mode) {
+    let cluster = mode.start(3, &[]);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 2, 8);
+    let load = mode.load(&servers, 2, 8);
     for _ in 0..10 {
         cluster.node(1).pause();
         std::thread::sleep(Duration::from_millis(250));

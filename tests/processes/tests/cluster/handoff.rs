@@ -1,15 +1,22 @@
 //! Graceful shutdown and preemption, which must cause no client errors or anomalies.
 
-use fairlock_processes::cluster::{Cluster, field};
+use crate::Mode;
 use fairlock_processes::history::check;
 use fairlock_processes::load::{Load, LockQueue};
+use fairlock_test_support::field;
 use std::time::Duration;
 
 const LEASE: Duration = Duration::from_secs(20);
 
-#[test]
-fn shutdown_preserves_locks_and_queues() {
-    let mut cluster = Cluster::start(3);
+in_both_modes!(
+    shutdown_preserves_locks_and_queues,
+    rolling_restart_does_not_affect_clients,
+    higher_priority_node_preempts,
+    preemption_can_be_disabled,
+);
+
+fn shutdown_preserves_locks_and_queues(mode: Mode) {
+    let mut cluster = mode.start(mode.size_to_survive(2), &[]);
     let servers = cluster.servers();
     let load = Load::start(&servers, 3, 4).with_python(&servers);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
@@ -20,16 +27,15 @@ fn shutdown_preserves_locks_and_queues() {
         println!("node {index} stopped in {took:?}");
         queue.enqueue(10);
         load.recorder().wait_for_grants(300);
+        cluster.until(index + 1, |status| field(status, "role") == "active");
     }
-    cluster.until(2, |status| field(status, "role") == "active");
     let mut history = queue.finish();
     history.extend(load.finish());
     check(&history, &[]).assert_valid(500);
 }
 
-#[test]
-fn rolling_restart_does_not_affect_clients() {
-    let mut cluster = Cluster::start_with(3, &["--preempt-delay", "0.5"]);
+fn rolling_restart_does_not_affect_clients(mode: Mode) {
+    let mut cluster = mode.start(3, &["--preempt-delay", "0.5"]);
     let servers = cluster.servers();
     let load = Load::start(&servers, 3, 4).with_python(&servers);
     let queue = LockQueue::hold(&servers, "queue", LEASE);
@@ -49,9 +55,8 @@ fn rolling_restart_does_not_affect_clients() {
     check(&history, &[]).assert_valid(800);
 }
 
-#[test]
-fn higher_priority_node_preempts() {
-    let mut cluster = Cluster::start_with(3, &["--preempt-delay", "0.5"]);
+fn higher_priority_node_preempts(mode: Mode) {
+    let mut cluster = mode.start(3, &["--preempt-delay", "0.5"]);
     let servers = cluster.servers();
     cluster.stop(0);
     cluster.until_synced(1);
@@ -67,9 +72,11 @@ fn higher_priority_node_preempts() {
     check(&history, &[]).assert_valid(400);
 }
 
-#[test]
-fn preemption_can_be_disabled() {
-    let mut cluster = Cluster::start_with(2, &["--preempt=false", "--preempt-delay", "0.2"]);
+fn preemption_can_be_disabled(mode: Mode) {
+    let mut cluster = mode.start(
+        mode.size_to_survive(1),
+        &["--preempt=false", "--preempt-delay", "0.2"],
+    );
     cluster.stop(0);
     cluster.until_synced(1);
     cluster.start_node(0);

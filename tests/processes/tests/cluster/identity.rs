@@ -2,8 +2,7 @@
 
 use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind};
-use fairlock_processes::Node;
-use fairlock_processes::cluster::{Cluster, field};
+use fairlock_test_support::{Cluster, Node, field};
 
 #[test]
 fn independent_servers_grant_nothing() {

@@ -1,7 +1,7 @@
 //! Recovery from the journals after all nodes have stopped.
 
-use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::{RawClient, TIMEOUT, skip, until};
+use fairlock_processes::skip;
+use fairlock_test_support::{Cluster, RawClient, TIMEOUT, field, until};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};

@@ -1,5 +1,22 @@
 //! Clusters of server processes under faults, checked against the history of their clients.
 
+/// Defines the tests `NAME::priority` and `NAME::raft` for each function `NAME(Mode)`.
+macro_rules! in_both_modes {
+    ($($name:ident),* $(,)?) => {$(
+        mod $name {
+            #[test]
+            fn priority() {
+                super::$name(crate::Mode::Priority);
+            }
+
+            #[test]
+            fn raft() {
+                super::$name(crate::Mode::Raft);
+            }
+        }
+    )*};
+}
+
 mod discovery;
 mod disks;
 mod failover;
@@ -10,3 +27,59 @@ mod membership;
 mod modes;
 mod partitions;
 mod resync;
+
+use fairlock_processes::history::FaultWindow;
+use fairlock_processes::load::{Load, LockQueue, RETRY_FOR};
+use fairlock_test_support::{Cluster, TIMEOUT};
+use std::time::Duration;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Priority,
+    Raft,
+}
+
+impl Mode {
+    fn argument(self) -> &'static str {
+        match self {
+            Mode::Priority => "--cluster-mode=priority",
+            Mode::Raft => "--cluster-mode=raft",
+        }
+    }
+
+    fn start(self, size: usize, arguments: &[&str]) -> Cluster {
+        Cluster::start_with(size, &[&[self.argument()], arguments].concat())
+    }
+
+    /// A Raft election has no time bound, because votes can split, so those clients retry longer.
+    fn retry_for(self) -> Duration {
+        match self {
+            Mode::Priority => RETRY_FOR,
+            Mode::Raft => TIMEOUT,
+        }
+    }
+
+    fn load(self, servers: &[String], clients: usize, threads: usize) -> Load {
+        Load::start_with_retry(servers, clients, threads, self.retry_for())
+    }
+
+    fn hold(self, servers: &[String], key: &str, lease: Duration) -> LockQueue {
+        LockQueue::hold_with_retry(servers, key, lease, self.retry_for())
+    }
+
+    /// Returns the size of the smallest cluster that still serves after losing that many nodes.
+    fn size_to_survive(self, failures: usize) -> usize {
+        match self {
+            Mode::Priority => failures + 1,
+            Mode::Raft => 2 * failures + 1,
+        }
+    }
+
+    /// Returns the windows that excuse anomalies. No fault does in Raft mode.
+    fn excuses(self, windows: &[FaultWindow]) -> &[FaultWindow] {
+        match self {
+            Mode::Priority => windows,
+            Mode::Raft => &[],
+        }
+    }
+}

@@ -1,7 +1,6 @@
 //! Peer authentication and validation of peer lists.
 
-use fairlock_processes::cluster::{Cluster, field};
-use fairlock_processes::{RawClient, TempDir, run, serve, token};
+use fairlock_test_support::{Cluster, RawClient, TempDir, fairlock, field, outcome, serve, token};
 use std::fs;
 use std::io::{Read, Write};
 use std::process::Command;
@@ -34,8 +33,7 @@ fn assert_stays_starting(cluster: &Cluster, index: usize) {
 #[test]
 fn rejects_wrong_cluster_secret() {
     let dir = TempDir::new("secrets");
-    fs::create_dir_all(&dir.0).expect("create directory");
-    let (right, wrong) = (dir.0.join("right"), dir.0.join("wrong"));
+    let (right, wrong) = (dir.join("right"), dir.join("wrong"));
     fs::write(&right, "open sesame\n").expect("a file");
     fs::write(&wrong, "open says me\n").expect("a file");
     let right = right.to_str().expect("UTF-8 path");
@@ -82,11 +80,10 @@ fn rejects_conflicting_peer_lists() {
     cluster.until_logged(2, "peer rejected this node");
     cluster.until_logged(0, "rejected peer connection");
     cluster.until_logged(2, "configuration conflict, not serving");
-    let mut status = Command::new(serve().get_program());
-    status.args(["status", "--servers", &cluster.list()]);
-    let output = run(status);
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{text}");
+    let status = fairlock(["status", "--servers", &cluster.list()]);
+    let output = outcome(status);
+    let text = output.err;
+    assert_eq!(output.code, 1, "{text}");
     assert!(text.contains("is not serving: rejected by peer"), "{text}");
     assert_stays_starting(&cluster, 2);
     cluster.until_synced_among(0, |index| index != 2);
@@ -112,9 +109,9 @@ fn invalid_peer_list_fails_startup() {
     ] {
         let mut command = serve();
         command.args(["--ephemeral", "--peers", peers, "--node", node]);
-        let output = run(command);
-        let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(64), "{peers}: {text}");
+        let output = outcome(command);
+        let text = output.err;
+        assert_eq!(output.code, 64, "{peers}: {text}");
         assert!(text.contains(expected), "{peers}: {text}");
     }
 }

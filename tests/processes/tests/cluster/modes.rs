@@ -2,8 +2,7 @@
 
 use fairlock::__internal::Block;
 use fairlock::{Client, Leader};
-use fairlock_processes::TIMEOUT;
-use fairlock_processes::cluster::Cluster;
+use fairlock_test_support::{Cluster, TIMEOUT};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 

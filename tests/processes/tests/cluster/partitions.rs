@@ -1,19 +1,29 @@
 //! Network partitions and packet loss.
 
-use fairlock_processes::cluster::{Cluster, field};
+use crate::Mode;
 use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::{Load, LockQueue};
 use fairlock_processes::network::Host::{Clients, Node};
 use fairlock_processes::network::Network;
+use fairlock_test_support::{Cluster, RawClient, field, until};
+use std::io::Read;
 use std::time::{Duration, Instant};
 
 const LEASE: Duration = Duration::from_secs(30);
 /// How long TCP may take to retransmit after a partition heals, in nanoseconds.
 const RETRANSMIT_DELAY: u64 = 5_000_000_000;
 
+in_both_modes!(
+    isolated_active_is_replaced,
+    partial_partition_causes_no_failover,
+    recovers_from_asymmetric_partitions,
+    clients_recover_from_partition,
+    tolerates_packet_loss,
+);
+
 /// Starts three nodes, each in its own namespace.
-fn start_cluster(network: &Network) -> Cluster {
-    let arguments = ["--insecure", "--preempt-delay", "0.5"];
+fn start_cluster(mode: Mode, network: &Network) -> Cluster {
+    let arguments = [mode.argument(), "--insecure", "--preempt-delay", "0.5"];
     let mut cluster = Cluster::at(network.addresses(), &arguments, network.prefix());
     for index in 0..3 {
         cluster.start_node(index);
@@ -22,15 +32,14 @@ fn start_cluster(network: &Network) -> Cluster {
     cluster
 }
 
-#[test]
-fn isolated_active_is_replaced() {
+fn isolated_active_is_replaced(mode: Mode) {
     let Some(network) = Network::create(3) else {
         return;
     };
-    let cluster = start_cluster(&network);
+    let cluster = start_cluster(mode, &network);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 2, 4).with_python(&servers);
-    let queue = LockQueue::hold(&servers, "queue", LEASE);
+    let load = mode.load(&servers, 2, 4).with_python(&servers);
+    let queue = mode.hold(&servers, "queue", LEASE);
     queue.enqueue(10);
     load.recorder().wait_for_grants(200);
     let from = now();
@@ -45,7 +54,7 @@ fn isolated_active_is_replaced() {
     load.recorder().wait_for_grants(200);
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, &[window]).assert_valid(500);
+    check(&history, mode.excuses(&[window])).assert_valid(500);
 }
 
 #[test]
@@ -53,7 +62,7 @@ fn split_brain_merges_locks() {
     let Some(network) = Network::create(3) else {
         return;
     };
-    let cluster = start_cluster(&network);
+    let cluster = start_cluster(Mode::Priority, &network);
     let servers = cluster.servers();
     let load = Load::start(&servers, 2, 4);
     let before = LockQueue::hold(&servers, "before", LEASE);
@@ -82,13 +91,52 @@ fn split_brain_merges_locks() {
 }
 
 #[test]
-fn partial_partition_causes_no_failover() {
+fn raft_minority_grants_nothing() {
     let Some(network) = Network::create(3) else {
         return;
     };
-    let cluster = start_cluster(&network);
+    let cluster = start_cluster(Mode::Raft, &network);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 2, 4);
+    let load = Mode::Raft.load(&servers, 2, 4);
+    let before = Mode::Raft.hold(&servers, "before", LEASE);
+    before.enqueue(5);
+    load.recorder().wait_for_grants(200);
+    let mut minority = RawClient::connect(cluster.address(0));
+    network.partition(Node(0), Node(1));
+    network.partition(Node(0), Node(2));
+    minority.send_line("A contested 600 -");
+    cluster.until(1, |status| field(status, "role") == "active");
+    let held = RawClient::connect(cluster.address(1)).acquire("A contested 600 5");
+    until(
+        &mut RawClient::connect(cluster.address(0)),
+        "I k",
+        |reply| reply.contains("unavailable no quorum"),
+    );
+    // The former leader has refused the request, deferred it or closed the connection.
+    minority.socket().set_nonblocking(true).expect("set mode");
+    let mut reply = String::new();
+    let _ = minority.socket().read_to_string(&mut reply);
+    assert!(!reply.lines().any(|line| line.starts_with("A ")), "{reply}");
+    before.enqueue(5);
+    load.recorder().wait_for_grants(200);
+    network.heal();
+    cluster.until_synced(0);
+    let release = format!("R contested {held}");
+    let reply = RawClient::connect(cluster.address(0)).request(&release);
+    assert_eq!(reply, "R contested ok");
+    load.recorder().wait_for_grants(200);
+    let mut history = before.finish();
+    history.extend(load.finish());
+    check(&history, &[]).assert_valid(500);
+}
+
+fn partial_partition_causes_no_failover(mode: Mode) {
+    let Some(network) = Network::create(3) else {
+        return;
+    };
+    let cluster = start_cluster(mode, &network);
+    let servers = cluster.servers();
+    let load = mode.load(&servers, 2, 4);
     let term = field(&cluster.status(0), "term").to_owned();
     for symmetric in [false, true] {
         load.recorder().wait_for_grants(100);
@@ -110,14 +158,13 @@ fn partial_partition_causes_no_failover() {
     check(&load.finish(), &[]).assert_valid(300);
 }
 
-#[test]
-fn recovers_from_asymmetric_partitions() {
+fn recovers_from_asymmetric_partitions(mode: Mode) {
     let Some(network) = Network::create(3) else {
         return;
     };
-    let cluster = start_cluster(&network);
+    let cluster = start_cluster(mode, &network);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 2, 4);
+    let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
     let mut windows = Vec::new();
     for inbound in [true, false] {
@@ -136,17 +183,16 @@ fn recovers_from_asymmetric_partitions() {
         windows.push(FaultWindow::partition(from, now() + RETRANSMIT_DELAY));
         load.recorder().wait_for_grants(50);
     }
-    check(&load.finish(), &windows).assert_valid(300);
+    check(&load.finish(), mode.excuses(&windows)).assert_valid(300);
 }
 
-#[test]
-fn clients_recover_from_partition() {
+fn clients_recover_from_partition(mode: Mode) {
     let Some(network) = Network::create(3) else {
         return;
     };
-    let cluster = start_cluster(&network);
+    let cluster = start_cluster(mode, &network);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 2, 4);
+    let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
     let term = field(&cluster.status(0), "term").to_owned();
     network.partition(Node(0), Clients);
@@ -158,14 +204,13 @@ fn clients_recover_from_partition() {
     check(&load.finish(), &[]).assert_valid(300);
 }
 
-#[test]
-fn tolerates_packet_loss() {
+fn tolerates_packet_loss(mode: Mode) {
     let Some(network) = Network::create(3) else {
         return;
     };
-    let cluster = start_cluster(&network);
+    let cluster = start_cluster(mode, &network);
     let servers = cluster.servers();
-    let load = Load::start(&servers, 2, 4);
+    let load = mode.load(&servers, 2, 4);
     load.recorder().wait_for_grants(50);
     let from = now();
     for index in 0..3 {
@@ -176,5 +221,5 @@ fn tolerates_packet_loss() {
     cluster.until_synced(0);
     let window = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
     load.recorder().wait_for_grants(50);
-    check(&load.finish(), &[window]).assert_valid(100);
+    check(&load.finish(), mode.excuses(&[window])).assert_valid(100);
 }

@@ -1,9 +1,8 @@
 //! Replicas and journals across changes of the active node.
 
-use fairlock_processes::RawClient;
-use fairlock_processes::cluster::{Cluster, field};
 use fairlock_processes::network::Host::Node;
 use fairlock_processes::network::Network;
+use fairlock_test_support::{Cluster, RawClient, field};
 use rustix::process::Signal;
 
 #[test]

@@ -1,12 +1,13 @@
 //! A cluster of server processes whose addresses, data and logs persist across restarts.
 
-use crate::{Node, RawClient, TIMEOUT, TempDir, serve};
+use crate::{
+    Node, RawClient, TempDir, binary, clean_command, field, free_address, serve, wait_for,
+};
 use rustix::process::Signal;
 use std::fs::{self, File, OpenOptions};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The nodes, in priority order. On drop they are killed, and a failed test prints their logs.
@@ -40,13 +41,7 @@ impl Cluster {
     /// Chooses free loopback ports without starting any node.
     #[must_use]
     pub fn stopped(size: usize, arguments: &[&str]) -> Cluster {
-        let listeners: Vec<TcpListener> = (0..size)
-            .map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"))
-            .collect();
-        let addresses = listeners
-            .iter()
-            .map(|listener| listener.local_addr().expect("local address"))
-            .collect();
+        let addresses = (0..size).map(|_| free_address()).collect();
         Cluster::at(addresses, arguments, |_| Vec::new())
     }
 
@@ -57,15 +52,11 @@ impl Cluster {
         arguments: &[&str],
         prefix: impl Fn(usize) -> Vec<String> + Send + Sync + 'static,
     ) -> Cluster {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let dir = TempDir::new(&format!("cluster-{number}"));
-        fs::create_dir_all(&dir.0).expect("create directory");
         Cluster {
             nodes: addresses.iter().map(|_| None).collect(),
             addresses,
             arguments: arguments.iter().map(|text| (*text).to_owned()).collect(),
-            dir,
+            dir: TempDir::new("cluster"),
             prefix: Box::new(prefix),
         }
     }
@@ -91,7 +82,7 @@ impl Cluster {
     /// Returns a node's data directory.
     #[must_use]
     pub fn data_dir(&self, index: usize) -> PathBuf {
-        self.dir.0.join(format!("data-{index}"))
+        self.dir.join(&format!("data-{index}"))
     }
 
     /// Returns a running node.
@@ -109,16 +100,11 @@ impl Cluster {
     /// Returns the command that starts a node.
     #[must_use]
     pub fn command(&self, index: usize) -> Command {
-        let server = serve();
-        let prefix = (self.prefix)(index);
-        let mut command = match prefix.split_first() {
-            None => server,
-            Some((program, rest)) => {
-                let mut command = Command::new(program);
-                command
-                    .args(rest)
-                    .arg(server.get_program())
-                    .args(server.get_args());
+        let mut command = match (self.prefix)(index).split_first() {
+            None => serve(),
+            Some((program, arguments)) => {
+                let mut command = clean_command(program, arguments);
+                command.arg(binary()).arg("serve");
                 command
             }
         };
@@ -157,8 +143,8 @@ impl Cluster {
     pub fn stop(&mut self, index: usize) -> Duration {
         let mut node = self.nodes[index].take().expect("process is running");
         let started = Instant::now();
-        node.signal(Signal::INT);
-        let status = node.wait();
+        node.signal(Signal::TERM);
+        let status = node.status();
         assert!(status.success(), "{status}");
         started.elapsed()
     }
@@ -170,19 +156,17 @@ impl Cluster {
     }
 
     fn log_file(&self, index: usize) -> PathBuf {
-        self.dir.0.join(format!("log-{index}"))
+        self.dir.join(&format!("log-{index}"))
     }
 
-    /// Waits until a node's log contains `text`.
-    pub fn until_logged(&self, index: usize, text: &str) {
-        let started = Instant::now();
-        while !self.log(index).contains(text) {
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "node {index} did not log: {text}"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+    /// Waits until a node's log contains `text`, and returns the first such line.
+    pub fn until_logged(&self, index: usize, text: &str) -> String {
+        wait_for(&format!("node {index} to log {text:?}"), || {
+            let log = self.log(index);
+            let mut lines = log.split_inclusive('\n');
+            let line = lines.find(|line| line.contains(text))?;
+            line.strip_suffix('\n').map(str::to_owned)
+        })
     }
 
     /// Returns a node's status line.
@@ -235,13 +219,4 @@ impl Drop for Cluster {
             }
         }
     }
-}
-
-/// Extracts a field from a status line.
-#[must_use]
-pub fn field<'a>(status: &'a str, name: &str) -> &'a str {
-    status
-        .split(' ')
-        .find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
-        .unwrap_or_else(|| panic!("no {name} in {status}"))
 }

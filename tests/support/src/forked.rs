@@ -1,11 +1,9 @@
 //! Runs test code in a forked child.
 #![allow(unsafe_code)]
-#![allow(unreachable_pub, reason = "several test programs use it")]
 
-use std::time::{Duration, Instant};
+use crate::{TIMEOUT, retry};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
-
+/// Runs `child` in a forked child, and asserts that it does not panic.
 pub fn forked(child: impl FnOnce()) {
     // SAFETY: glibc's allocator works in a forked child, and the rest is the code under test.
     let process = unsafe { libc::fork() };
@@ -18,21 +16,17 @@ pub fn forked(child: impl FnOnce()) {
     assert_exits_cleanly(process);
 }
 
+/// Waits for a child process, and asserts that its exit code is 0.
 pub fn assert_exits_cleanly(process: libc::pid_t) {
-    let start = Instant::now();
-    loop {
+    let status = retry(TIMEOUT, || {
         let mut status = 0;
         // SAFETY: a system call with valid arguments.
         let done = unsafe { libc::waitpid(process, &raw mut status, libc::WNOHANG) };
-        if done == process {
-            assert_eq!(status, 0, "child failed");
-            return;
-        }
-        if start.elapsed() > TIMEOUT {
-            // SAFETY: a system call with valid arguments.
-            unsafe { libc::kill(process, libc::SIGKILL) };
-            panic!("the child hangs");
-        }
-        std::thread::sleep(Duration::from_millis(2));
+        (done == process).then_some(status).ok_or("the child hangs")
+    });
+    if status.is_err() {
+        // SAFETY: a system call with valid arguments.
+        unsafe { libc::kill(process, libc::SIGKILL) };
     }
+    assert_eq!(status, Ok(0), "child failed");
 }

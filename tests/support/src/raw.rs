@@ -1,21 +1,18 @@
 //! A blocking client that sends and receives raw protocol lines. Errors and timeouts panic.
 
+use crate::{TIMEOUT, retry};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
-
-/// The timeout for every wait, generous enough for a loaded machine.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+use std::net::{Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
 
 /// A connection to a server.
-pub struct RawClient {
-    lines: BufReader<TcpStream>,
+pub struct RawClient<S = TcpStream> {
+    lines: BufReader<S>,
 }
 
 impl RawClient {
     /// Connects without a hello.
     #[must_use]
-    pub fn connect(address: SocketAddr) -> RawClient {
+    pub fn connect(address: impl ToSocketAddrs) -> RawClient {
         let socket = TcpStream::connect(address).expect("connect");
         socket.set_nodelay(true).expect("set socket option");
         socket
@@ -24,9 +21,7 @@ impl RawClient {
         socket
             .set_write_timeout(Some(TIMEOUT))
             .expect("set socket option");
-        RawClient {
-            lines: BufReader::new(socket),
-        }
+        RawClient::over(socket)
     }
 
     /// Connects and sends a hello whose client ID repeats `digit`.
@@ -53,9 +48,26 @@ impl RawClient {
         self.socket().local_addr().expect("connected socket")
     }
 
+    /// Half-closes the connection.
+    pub fn shutdown_write(&self) {
+        self.socket()
+            .shutdown(Shutdown::Write)
+            .expect("connected socket");
+    }
+}
+
+impl<S: Read + Write> RawClient<S> {
+    /// Uses an established stream, such as a TLS connection.
+    pub fn over(stream: S) -> RawClient<S> {
+        let lines = BufReader::new(stream);
+        RawClient { lines }
+    }
+
     /// Sends raw bytes.
     pub fn send(&mut self, bytes: &[u8]) {
-        self.socket().write_all(bytes).expect("write");
+        let stream = self.lines.get_mut();
+        stream.write_all(bytes).expect("write");
+        stream.flush().expect("write");
     }
 
     /// Sends `line` and a newline.
@@ -63,17 +75,13 @@ impl RawClient {
         self.send(format!("{line}\n").as_bytes());
     }
 
-    /// Reads a line, without its newline.
+    /// Reads a line, without its newline. Invalid UTF-8 becomes U+FFFD.
     pub fn read_line(&mut self) -> String {
-        let mut line = String::new();
-        match self.lines.read_line(&mut line) {
-            Ok(_) if line.ends_with('\n') => {
-                line.pop();
-                line
-            }
-            Ok(_) => panic!("connection closed after {line:?}"),
-            Err(error) => panic!("read failed: {error}"),
-        }
+        let mut line = Vec::new();
+        self.lines.read_until(b'\n', &mut line).expect("read");
+        let line = String::from_utf8_lossy(&line);
+        let complete = line.strip_suffix('\n').map(str::to_owned);
+        complete.unwrap_or_else(|| panic!("connection closed after {line:?}"))
     }
 
     /// Sends a line and returns the next reply.
@@ -98,18 +106,7 @@ impl RawClient {
 
     /// Returns the cluster ID in the node's status.
     pub fn cluster_id(&mut self) -> String {
-        let status = self.request("S");
-        let id = status
-            .split(' ')
-            .find_map(|field| field.strip_prefix("cluster="));
-        id.unwrap_or_else(|| panic!("{status}")).to_owned()
-    }
-
-    /// Half-closes the connection.
-    pub fn shutdown_write(&self) {
-        self.socket()
-            .shutdown(Shutdown::Write)
-            .expect("connected socket");
+        field(&self.request("S"), "cluster").to_owned()
     }
 
     /// Sends an acquire and returns the granted token.
@@ -128,20 +125,22 @@ pub fn token(reply: &str) -> u64 {
         .unwrap_or_else(|| panic!("{reply}"))
 }
 
+/// Extracts a field from a status line.
+#[must_use]
+pub fn field<'a>(status: &'a str, name: &str) -> &'a str {
+    status
+        .split(' ')
+        .find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+        .unwrap_or_else(|| panic!("no {name} in {status}"))
+}
+
 /// Repeats a request until its reply satisfies `predicate`.
 pub fn until(client: &mut RawClient, line: &str, predicate: impl Fn(&str) -> bool) -> String {
-    let started = Instant::now();
-    loop {
-        let reply = client.request(line);
-        if predicate(&reply) {
-            return reply;
-        }
-        assert!(
-            started.elapsed() < TIMEOUT,
-            "timed out, last reply: {reply}"
-        );
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    let reply = retry(TIMEOUT, || match client.request(line) {
+        reply if predicate(&reply) => Ok(reply),
+        reply => Err(reply),
+    });
+    reply.unwrap_or_else(|reply| panic!("timed out, last reply: {reply}"))
 }
 
 /// Waits until `key` has `count` waiters.

@@ -1,46 +1,27 @@
 //! Generates test certificates.
 #![allow(clippy::unwrap_used)]
 
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    date_time_ymd,
-};
+pub use rcgen::ExtendedKeyUsagePurpose;
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::path::Path;
 
-pub struct TempDir(PathBuf);
-
-impl TempDir {
-    pub fn new() -> TempDir {
-        static LAST: AtomicU32 = AtomicU32::new(0);
-        let number = LAST.fetch_add(1, Ordering::Relaxed);
-        let name = format!("fairlock-tls-{}-{number}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir_all(&path).unwrap();
-        TempDir(path)
-    }
-
-    pub fn file(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
+/// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
+/// The contents of a certificate.
 pub struct CertOptions {
+    /// The host names and IP addresses.
     pub names: Vec<String>,
+    /// Whether it expired long ago. This overrides `expiry_year`.
     pub expired: bool,
+    /// The year at whose start it expires.
     pub expiry_year: i32,
+    /// The allowed uses, or any if empty.
     pub purposes: Vec<ExtendedKeyUsagePurpose>,
 }
 
@@ -56,6 +37,7 @@ impl Default for CertOptions {
 }
 
 impl Authority {
+    /// Generates a self-signed authority.
     pub fn new(name: &str) -> Authority {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -68,10 +50,12 @@ impl Authority {
         }
     }
 
+    /// Writes the authority's certificate.
     pub fn write(&self, path: &Path) {
         fs::write(path, &self.pem).unwrap();
     }
 
+    /// Writes a new key and its certificate.
     pub fn issue(&self, options: CertOptions, certificate: &Path, key: &Path) {
         let own = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(options.names).unwrap();
@@ -90,7 +74,8 @@ impl Authority {
 
 /// Writes a `.pem` and a `.key` for `server`, `client`, `expired` and `elsewhere` (another host
 /// name), all signed by `ca.pem`, and for `stranger`, signed by `other-ca.pem`.
-pub fn write_all(file: impl Fn(&str) -> PathBuf) {
+pub fn write_all(dir: &Path) {
+    let file = |name: &str| dir.join(name);
     let [ca, other] = [Authority::new("test ca"), Authority::new("other ca")];
     ca.write(&file("ca.pem"));
     other.write(&file("other-ca.pem"));

@@ -1,0 +1,37 @@
+//! Broken connections to a server that keeps running.
+
+use crate::support::{client, server};
+use fairlock::__internal::Block;
+use fairlock::{Client, FollowRedirects};
+use fairlock_test_support::{Proxy, TIMEOUT, eventually};
+use std::time::Duration;
+
+#[test]
+fn long_wait_survives_repeated_disconnects() {
+    const RETRY_FOR: Duration = Duration::from_secs(3);
+    let server = server();
+    let holder = client(&server);
+    let held = holder.acquire("k").keep_alive().block().unwrap();
+    let proxy = Proxy::start(server.address());
+    let waiter = Client::builder()
+        .servers(proxy.address().to_string())
+        .follow_redirects(FollowRedirects::Listed)
+        .retry_for(RETRY_FOR)
+        .build()
+        .unwrap();
+    let (sender, result) = std::sync::mpsc::channel();
+    let _call = waiter
+        .acquire("k")
+        .submit(move |lock| drop(sender.send(lock)));
+    eventually("the waiter", || {
+        holder.waiters("k", 1).block().unwrap().count == 1
+    });
+
+    assert!(proxy.disconnect() > 0);
+    // If both failures counted as one outage, the second would exhaust `retry_for`.
+    result.recv_timeout(RETRY_FOR + RETRY_FOR / 10).unwrap_err();
+    assert!(proxy.disconnect() > 0);
+    assert!(held.release().block().unwrap());
+    let lock = result.recv_timeout(TIMEOUT).unwrap().unwrap();
+    assert!(lock.token() > held.token());
+}

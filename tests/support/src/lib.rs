@@ -1,0 +1,93 @@
+//! Helpers that the Rust tests share. They panic on errors, and every wait has a timeout.
+//!
+//! This crate does not depend on `fairlock`, so that the tests of that crate can use it.
+
+pub mod certificates;
+#[cfg(unix)]
+mod cluster;
+#[cfg(unix)]
+mod forked;
+mod net;
+#[cfg(unix)]
+mod node;
+#[cfg(unix)]
+mod process;
+mod raw;
+
+pub use net::{Proxy, free_address};
+pub use raw::{RawClient, field, token, until, until_waiting};
+#[cfg(unix)]
+pub use {
+    cluster::Cluster,
+    forked::{assert_exits_cleanly, forked},
+    node::{Node, binary, fairlock, serve},
+    process::{Outcome, Process, clean_command, is_alive, outcome, pid},
+};
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Limits waits for events. It suits a loaded machine, yet is shorter than the default lease.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Polls until `condition` holds.
+#[track_caller]
+pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, || condition().then_some(()));
+}
+
+/// Polls until `poll` returns a value.
+#[track_caller]
+pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let Ok(value) = retry(TIMEOUT, || poll().ok_or(())) else {
+        panic!("timed out waiting for: {what}");
+    };
+    value
+}
+
+/// Returns the first success, or the last error once `timeout` has passed.
+fn retry<T, E>(timeout: Duration, mut poll: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+    let started = Instant::now();
+    loop {
+        match poll() {
+            Err(_) if started.elapsed() < timeout => std::thread::sleep(Duration::from_millis(2)),
+            result => return result,
+        }
+    }
+}
+
+/// A temporary directory, removed on drop.
+pub struct TempDir(tempfile::TempDir);
+
+impl TempDir {
+    /// Creates a directory whose name contains `name`.
+    #[must_use]
+    pub fn new(name: &str) -> TempDir {
+        let dir = tempfile::TempDir::with_prefix(format!("fairlock-{name}-"));
+        TempDir(dir.expect("create directory"))
+    }
+
+    /// Returns the directory's path.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// Returns the path of an entry.
+    #[must_use]
+    pub fn join(&self, name: &str) -> PathBuf {
+        self.path().join(name)
+    }
+
+    /// Like [`TempDir::join`], as text for a command line.
+    #[must_use]
+    pub fn file(&self, name: &str) -> String {
+        self.join(name).to_str().expect("UTF-8 path").to_owned()
+    }
+
+    /// Writes a file and returns its path.
+    pub fn write(&self, name: &str, text: &str) -> String {
+        std::fs::write(self.join(name), text).expect("write file");
+        self.file(name)
+    }
+}

@@ -1,0 +1,69 @@
+//! Free ports and a TCP proxy.
+
+use socket2::{Domain, Socket, Type};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, channel};
+
+/// Reserves a loopback port until this process exits. It refuses connections while no server runs.
+///
+/// Linux assigns the port to no other socket, but lets a server bind it with `SO_REUSEADDR`.
+#[must_use]
+pub fn free_address() -> SocketAddr {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("create socket");
+    socket.set_reuse_address(true).expect("set socket option");
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    socket.bind(&any_port.into()).expect("a free port");
+    let address = socket.local_addr().expect("local address");
+    std::mem::forget(socket);
+    address.as_socket().expect("an IP address")
+}
+
+/// Forwards connections to a server, and breaks them on demand. It needs no privileges.
+pub struct Proxy {
+    address: SocketAddr,
+    clients: Receiver<TcpStream>,
+}
+
+impl Proxy {
+    /// Listens on a free port.
+    #[must_use]
+    pub fn start(target: SocketAddr) -> Proxy {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("local address");
+        let (accepted, clients) = channel();
+        let clone = |socket: &TcpStream| socket.try_clone().expect("clone socket");
+        std::thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                if accepted.send(clone(&client)).is_err() {
+                    return;
+                }
+                if let Ok(server) = TcpStream::connect(target) {
+                    forward(clone(&client), clone(&server));
+                    forward(server, client);
+                } else {
+                    let _ = client.shutdown(Shutdown::Both);
+                }
+            }
+        });
+        Proxy { address, clients }
+    }
+
+    /// Returns the address for clients.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Closes the current connections, and returns how many there were.
+    pub fn disconnect(&self) -> usize {
+        let close = |client: &TcpStream| client.shutdown(Shutdown::Both).is_ok();
+        self.clients.try_iter().filter(close).count()
+    }
+}
+
+fn forward(mut from: TcpStream, mut to: TcpStream) {
+    std::thread::spawn(move || {
+        let _ = std::io::copy(&mut from, &mut to);
+        let _ = to.shutdown(Shutdown::Both);
+    });
+}

@@ -1,0 +1,275 @@
+//! Child processes.
+
+use crate::{eventually, retry};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use std::ffi::OsStr;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::{Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+/// Limits waits for output and exit. Some commands run a whole benchmark.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A command with piped output and no `FAIRLOCK_*` variables.
+pub fn clean_command<S: AsRef<OsStr>>(
+    program: impl AsRef<OsStr>,
+    arguments: impl IntoIterator<Item = S>,
+) -> Command {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("FAIRLOCK_") {
+            command.env_remove(name);
+        }
+    }
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command
+}
+
+/// The result of a process.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The exit code, or the negated signal number.
+    pub code: i32,
+    /// Standard output.
+    pub out: String,
+    /// Standard error.
+    pub err: String,
+}
+
+/// Runs a command to completion.
+pub fn outcome(command: Command) -> Outcome {
+    Process::start(command).wait()
+}
+
+/// A child process that is killed on drop. A failed test prints its unread standard error.
+pub struct Process {
+    child: Child,
+    lines: Option<Lines>,
+    errors: Option<Lines>,
+}
+
+impl Process {
+    /// Spawns `command`, and collects the output that it pipes.
+    pub fn start(mut command: Command) -> Process {
+        let mut child = command.spawn().expect("spawn");
+        let lines = child.stdout.take().map(lines_of);
+        let errors = child.stderr.take().map(lines_of);
+        Process {
+            child,
+            lines,
+            errors,
+        }
+    }
+
+    /// Returns the process ID.
+    pub fn pid(&self) -> Pid {
+        pid(self.child.id())
+    }
+
+    /// Sends a signal.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(self.pid(), signal).expect("send signal");
+    }
+
+    /// Sends SIGSTOP and waits until every thread has stopped.
+    pub fn pause(&self) {
+        self.signal(Signal::STOP);
+        eventually("the process to stop", || {
+            let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id()));
+            threads.expect("process is running").all(|thread| {
+                let stat = thread.and_then(|one| std::fs::read_to_string(one.path().join("stat")));
+                stat.is_ok_and(|stat| stat.contains(") T "))
+            })
+        });
+    }
+
+    /// Sends SIGCONT.
+    pub fn resume(&self) {
+        self.signal(Signal::CONT);
+    }
+
+    /// Sends SIGKILL and waits for the process to exit.
+    pub fn kill(&mut self) {
+        self.child.kill().expect("child process");
+        self.status();
+    }
+
+    /// Returns the rest of the next line of standard output, which must start with `prefix`.
+    pub fn line_after(&mut self, prefix: &str) -> String {
+        let line = self.line();
+        let rest = line.strip_prefix(prefix).map(str::to_owned);
+        rest.unwrap_or_else(|| panic!("{line:?} does not start with {prefix:?}"))
+    }
+
+    /// The next line of standard output.
+    pub fn line(&mut self) -> String {
+        let lines = self.lines.as_ref().expect("piped stdout");
+        lines
+            .next(Instant::now() + TIMEOUT)
+            .expect("a line of output")
+    }
+
+    /// Returns the next line of stderr that contains `needle`.
+    pub fn wait_for_stderr(&mut self, needle: &str) -> String {
+        let errors = self.errors.as_ref().expect("piped stderr");
+        let end = Instant::now() + TIMEOUT;
+        let mut seen = String::new();
+        loop {
+            match errors.next(end) {
+                Some(line) if line.contains(needle) => return line,
+                Some(line) => seen = seen + &line + "\n",
+                None => panic!("{needle:?} not found in stderr: {seen}"),
+            }
+        }
+    }
+
+    /// Writes to standard input.
+    pub fn input(&mut self, text: &str) {
+        let input = self.child.stdin.as_mut().expect("piped stdin");
+        input.write_all(text.as_bytes()).expect("write");
+        input.flush().expect("write");
+    }
+
+    /// Closes standard input.
+    pub fn close_input(&mut self) {
+        drop(self.child.stdin.take());
+    }
+
+    /// Waits for the process to exit and returns its unread output.
+    pub fn wait(mut self) -> Outcome {
+        let status = self.status();
+        let rest = |lines: Option<Lines>| lines.map_or_else(String::new, |one| one.rest(TIMEOUT));
+        Outcome {
+            code: code(status),
+            out: rest(self.lines.take()),
+            err: rest(self.errors.take()),
+        }
+    }
+
+    /// Waits for the process to exit.
+    pub fn status(&mut self) -> ExitStatus {
+        let mut poll = || self.child.try_wait().expect("poll child");
+        retry(TIMEOUT, || poll().ok_or("still running")).expect("process exits")
+    }
+
+    /// Returns whether the process has exited.
+    pub fn has_exited(&mut self) -> bool {
+        self.child.try_wait().expect("poll child").is_some()
+    }
+
+    /// Returns the resident set size in bytes.
+    #[must_use]
+    pub fn rss(&self) -> u64 {
+        let status = self.proc("status");
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmRSS:"))
+            .expect("VmRSS field");
+        let kib: u64 = line
+            .trim()
+            .trim_end_matches(" kB")
+            .parse()
+            .expect("a number");
+        kib * 1024
+    }
+
+    /// Returns the total CPU time used.
+    #[must_use]
+    pub fn cpu_time(&self) -> Duration {
+        self.cpu_times().iter().sum()
+    }
+
+    /// Returns the user and system CPU time used.
+    #[must_use]
+    pub fn cpu_times(&self) -> [Duration; 2] {
+        let stat = self.proc("stat");
+        let (_, fields) = stat.rsplit_once(')').expect("command name in parentheses");
+        let fields: Vec<&str> = fields.split_whitespace().collect();
+        [11, 12].map(|index| {
+            let ticks: u64 = fields[index].parse().expect("a number");
+            Duration::from_millis(ticks * 10)
+        })
+    }
+
+    fn proc(&self, file: &str) -> String {
+        std::fs::read_to_string(format!("/proc/{}/{file}", self.child.id()))
+            .expect("process is running")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if let Some(errors) = self.errors.as_ref().filter(|_| std::thread::panicking()) {
+            // A descendant may keep the pipe open, so do not wait for its end.
+            eprint!("{}", errors.rest(Duration::from_millis(100)));
+        }
+    }
+}
+
+/// The unread lines of a stream. The mutex lets threads share a `Process`.
+struct Lines(Mutex<mpsc::Receiver<String>>);
+
+impl Lines {
+    fn next(&self, deadline: Instant) -> Option<String> {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        self.0.lock().ok()?.recv_timeout(timeout).ok()
+    }
+
+    /// Returns the text up to the end of the stream, or as much as arrives within `timeout`.
+    fn rest(&self, timeout: Duration) -> String {
+        let deadline = Instant::now() + timeout;
+        std::iter::from_fn(|| Some(self.next(deadline)? + "\n")).collect()
+    }
+}
+
+fn lines_of(stream: impl Read + Send + 'static) -> Lines {
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut reader = BufReader::new(stream);
+        let mut line = Vec::new();
+        while reader
+            .read_until(b'\n', &mut line)
+            .is_ok_and(|count| count > 0)
+        {
+            let text =
+                String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(&line)).into_owned();
+            line.clear();
+            if sender.send(text).is_err() {
+                break;
+            }
+        }
+    });
+    Lines(Mutex::new(receiver))
+}
+
+fn code(status: ExitStatus) -> i32 {
+    use std::os::unix::process::ExitStatusExt;
+    status
+        .code()
+        .unwrap_or_else(|| -status.signal().expect("exit code or signal"))
+}
+
+/// Converts a process ID.
+pub fn pid(number: u32) -> Pid {
+    i32::try_from(number)
+        .ok()
+        .and_then(Pid::from_raw)
+        .expect("pid")
+}
+
+/// Whether the process exists and is not a zombie.
+pub fn is_alive(process: Pid) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero()));
+    let state = stat.ok().and_then(|stat| {
+        stat.rsplit_once(") ")
+            .map(|(_, rest)| rest.starts_with(['Z', 'X']))
+    });
+    test_kill_process(process).is_ok() && state == Some(false)
+}
