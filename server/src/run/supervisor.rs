@@ -31,6 +31,7 @@ pub(super) struct Supervisor {
     wait_notice_at: Option<Time>,
     lock: Option<Lock>,
     watchdog: Option<Watchdog>,
+    command_started: bool,
     /// A write to stderr can block, so this thread makes none while it holds the lock.
     reporter: Reporter,
     loss_reported: bool,
@@ -54,6 +55,7 @@ impl Supervisor {
             wait_notice_at: None,
             lock: None,
             watchdog: None,
+            command_started: false,
             reporter: Reporter::default(),
             loss_reported: false,
             interrupt: None,
@@ -128,10 +130,12 @@ impl Supervisor {
 
     fn event(&mut self, received: Received<Message>) -> Option<Event> {
         Some(match received {
-            Received::Signal(signal) => {
+            Received::Signal(mut signal) => {
                 if signal.number == SIGINT {
                     self.interrupt = Some(signal);
                 }
+                // A command that did not exist yet has missed the terminal's signal.
+                signal.sent_to_group &= self.command_started;
                 Event::Signal(signal)
             }
             Received::Message(Message::Acquired(result)) => self.acquired(result),
@@ -143,7 +147,16 @@ impl Supervisor {
 
     fn watchdog_event(&mut self, report: Report) -> Option<Event> {
         match report {
-            Report::Started(_) => None,
+            Report::Started(_) => {
+                self.command_started = true;
+                None
+            }
+            Report::Refused(pid) => {
+                self.reporter.report(format_args!(
+                    "not permitted to signal process {pid}; it can keep running without the lock"
+                ));
+                None
+            }
             Report::Draining => {
                 self.reporter.report(
                     "command exited; holding the lock until its background processes exit \
@@ -153,7 +166,7 @@ impl Supervisor {
             }
             // This counts as a loss even if the client has renewed the lease since.
             Report::Stopping => {
-                self.report_loss("this process was paused for too long to renew the lease");
+                self.report_loss("the lease was about to expire");
                 Some(Event::Lost(Lost::Expiring))
             }
             Report::Ended(End::Finished(code)) => Some(Event::Finished { code }),

@@ -43,6 +43,8 @@ pub(super) enum Report {
     Stopping,
     /// The command has exited, and background processes are delaying the release.
     Draining,
+    /// The process with this pid could not be signalled.
+    Refused(u32),
     Ended(End),
 }
 
@@ -76,6 +78,7 @@ pub(super) fn watch(
     report(Report::Started(job.id()));
     let mut stopping = false;
     let mut notice_at = None;
+    let mut refusal_reported = false;
     loop {
         let mut timeout = MAX_POLL_TIMEOUT;
         if let Some(code) = job.exit_code() {
@@ -98,6 +101,10 @@ pub(super) fn watch(
         if deadlines.term <= time && !stopping {
             stopping = true;
             report(Report::Stopping);
+        }
+        if !refusal_reported && let Some(pid) = job.refused() {
+            refusal_reported = true;
+            report(Report::Refused(pid));
         }
         let next = [deadlines.term, deadlines.kill];
         if let Some(next) = next.into_iter().find(|deadline| *deadline > time) {

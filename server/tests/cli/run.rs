@@ -314,6 +314,43 @@ fn killing_watchdog_kills_whole_job() {
 }
 
 #[test]
+fn killing_watchdog_spares_inherited_children() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let text =
+        format!("sleep 600 & echo $!; exec {binary} run k -- sh -c 'echo $PPID; exec sleep 600'");
+    let mut command = clean_command("sh", ["-c", &text]);
+    command.env("FAIRLOCK_SERVERS", &server.address);
+    let mut process = Process::start(command);
+    let [inherited, watchdog] = [(); 2].map(|()| pid_of(&process.line()));
+    kill_process(watchdog, Signal::KILL).expect("send signal");
+    assert_eq!(process.status().code(), Some(137));
+    assert!(is_alive(inherited));
+    kill_process(inherited, Signal::KILL).expect("send signal");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn keeps_lock_while_processes_cannot_be_listed() {
+    use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
+    let server = Server::start();
+    let mut process =
+        Process::start(server.fairlock(script("echo $PPID; echo $$; sleep 600 & echo $!; wait")));
+    let [watchdog, command, child] = [(); 3].map(|()| pid_of(&process.line()));
+    let no_files = Rlimit {
+        current: Some(0),
+        ..getrlimit(Resource::Nofile)
+    };
+    let limit = prlimit(Some(watchdog), Resource::Nofile, no_files).expect("set limit");
+    kill_process(command, Signal::KILL).expect("send signal");
+    process.wait_for_stderr("holding the lock");
+    assert_eq!(server.state("k"), (true, 0));
+    prlimit(Some(watchdog), Resource::Nofile, limit).expect("set limit");
+    kill_process(child, Signal::KILL).expect("send signal");
+    assert_eq!(process.status().code(), Some(137));
+}
+
+#[test]
 fn command_dies_with_run_and_watchdog() {
     let server = Server::start();
     let mut process =

@@ -89,6 +89,11 @@ impl Job {
         self.id
     }
 
+    /// A job object ends its processes whichever user they belong to.
+    pub(crate) fn refused(&self) -> Option<u32> {
+        None
+    }
+
     pub(crate) fn exit_code(&mut self) -> Option<u8> {
         self.exit_code.get().copied()
     }

@@ -3,6 +3,7 @@
 use super::processes;
 use crate::exit;
 use crate::sys::signal;
+use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, getpgid, getpgrp, getpid, getppid, getsid, setsid};
 use rustix::process::{WaitOptions, wait};
@@ -27,6 +28,10 @@ pub(crate) struct Job {
     group: Pid,
     /// On macOS, the processes that have been signalled. They remain members as orphans.
     signalled: HashSet<Pid>,
+    /// The first member that this process was not permitted to signal.
+    refused: Option<Pid>,
+    /// Children of this process that are not part of the job.
+    unrelated: HashSet<Pid>,
 }
 
 struct Member {
@@ -70,6 +75,8 @@ impl Job {
             session,
             group,
             signalled: HashSet::new(),
+            refused: None,
+            unrelated: HashSet::new(),
         })
     }
 
@@ -90,8 +97,15 @@ impl Job {
 
     /// A scan is not atomic, but processes that fork and exit cannot hide the job from it. Their
     /// oldest ancestor is a child of this process, and stays visible until it is reaped here.
+    /// A scan that fails proves nothing, so the job then counts as running.
     pub(crate) fn is_empty(&self) -> bool {
-        self.members().is_empty()
+        let is_outside = |pid| matches!(self.member(pid), Ok(None));
+        processes::all().is_ok_and(|pids| pids.into_iter().all(is_outside))
+    }
+
+    /// Returns the pid of a member that could not be signalled, such as one of another user.
+    pub(crate) fn refused(&self) -> Option<u32> {
+        self.refused.map(|pid| pid.as_raw().cast_unsigned())
     }
 
     /// Passes a signal that `run` received to the members that have not received it too.
@@ -130,8 +144,10 @@ impl Job {
         for _ in 0..MAX_SCANS {
             let known = paused.len();
             for member in self.members().iter().filter(|member| select(member)) {
-                if kill(member.pid, Signal::SIGSTOP).is_ok() {
-                    paused.insert(member.pid, member.depth);
+                match kill(member.pid, Signal::SIGSTOP) {
+                    Ok(()) => _ = paused.insert(member.pid, member.depth),
+                    Err(Errno::EPERM) => _ = self.refused.get_or_insert(member.pid),
+                    Err(_) => {}
                 }
             }
             if paused.len() == known {
@@ -150,10 +166,10 @@ impl Job {
         }
     }
 
-    /// Lists the members, parents first.
+    /// Lists the members that can be found, parents first.
     fn members(&self) -> Vec<Member> {
-        let pids = processes::all().into_iter();
-        let mut members = Vec::from_iter(pids.filter_map(|pid| self.member(pid)));
+        let pids = processes::all().unwrap_or_default().into_iter();
+        let mut members = Vec::from_iter(pids.filter_map(|pid| self.member(pid).ok()?));
         if self.exit_code.is_none() && members.iter().all(|member| member.pid != self.command) {
             // The `hidepid` option of /proc can hide a process from its own user.
             members.push(Member {
@@ -166,32 +182,37 @@ impl Job {
         members
     }
 
-    fn member(&self, pid: Pid) -> Option<Member> {
+    fn member(&self, pid: Pid) -> io::Result<Option<Member>> {
         // The command itself cannot leave the job, so a session that it creates counts too.
         let in_session =
             |pid| getsid(Some(pid)).is_ok_and(|id| [self.session, self.command].contains(&id));
         if !in_session(pid) {
-            return None;
+            return Ok(None);
         }
         let (mut ancestor, mut is_nested) = (pid, false);
         for depth in 0..MAX_DEPTH {
-            let (parent, is_zombie) = processes::parent(ancestor)?;
+            let Some((parent, is_zombie)) = processes::parent(ancestor)? else {
+                break;
+            };
+            if self.unrelated.contains(&ancestor) {
+                break;
+            }
             let is_top = parent.as_raw() <= 1;
             if parent == getpid() || is_top && self.owns_orphan(ancestor) {
-                return Some(Member {
+                return Ok(Some(Member {
                     pid,
                     depth,
                     is_nested,
-                });
+                }));
             }
             is_nested |= !in_session(parent);
             // A parent outside the job may never reap its zombies.
             if is_top || is_zombie && is_nested {
-                return None;
+                break;
             }
             ancestor = parent;
         }
-        None
+        Ok(None)
     }
 
     /// On macOS, orphans become children of PID 1, which hides their origin.
@@ -203,8 +224,21 @@ impl Job {
     }
 }
 
+/// Lists the children that `run` inherited through `exec`, as after `exec > >(tee log)`.
+pub(super) fn inherited_children() -> io::Result<HashSet<Pid>> {
+    let (session, mut children) = (getsid(None)?, HashSet::new());
+    for pid in processes::all()? {
+        if getsid(Some(pid)) == Ok(session)
+            && processes::parent(pid)?.is_some_and(|(parent, _)| parent == getpid())
+        {
+            children.insert(pid);
+        }
+    }
+    Ok(children)
+}
+
 /// Kills the job from `run`, which has adopted it from a dead watchdog, and waits until it is gone.
-pub(super) fn kill_orphans(command: Option<u32>) {
+pub(super) fn kill_orphans(command: Option<u32>, unrelated: HashSet<Pid>) {
     let Ok(session) = getsid(None) else { return };
     let mut job = Job {
         // If the watchdog did not report the pid, use one that no process has.
@@ -214,6 +248,8 @@ pub(super) fn kill_orphans(command: Option<u32>) {
         session,
         group: getpgrp(),
         signalled: HashSet::new(),
+        refused: None,
+        unrelated,
     };
     while !job.is_empty() {
         job.kill();

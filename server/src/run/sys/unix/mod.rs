@@ -25,6 +25,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Serialize, de::DeserializeOwned};
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
+use std::net::Shutdown;
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -53,8 +54,8 @@ impl Watchdog {
         // If the parent left SIGCHLD ignored, the kernel would discard exit statuses.
         signal::set_default(SIGCHLD);
         processes::adopt_orphans()?;
+        let unrelated = job::inherited_children()?;
         let (socket, inherited) = UnixStream::pair()?;
-        send(&socket, &options)?;
         let mut reports = BufReader::new(socket.try_clone()?);
         fcntl_setfd(&inherited, FdFlags::empty())?;
         let program = if cfg!(target_os = "linux") {
@@ -73,18 +74,25 @@ impl Watchdog {
         thread::Builder::new().spawn(move || {
             let (mut command, mut end) = (None, None);
             while let Some(received) = receive(&mut reports) {
+                if let Report::Started(pid) = received {
+                    command = Some(pid);
+                }
                 match received {
-                    Report::Started(pid) => command = Some(pid),
                     Report::Ended(received) => end = Some(received),
                     other => report(other),
                 }
             }
             let code = process.wait().map_or(exit::FAILED, job::exit_code);
             report(Report::Ended(end.unwrap_or_else(|| {
-                job::kill_orphans(command);
+                job::kill_orphans(command, unrelated);
                 End::Finished(code.max(exit::FAILED))
             })));
         })?;
+        // This starts the command, so nothing may fail afterwards: an error releases the lock.
+        if send(&socket, &options).is_err() {
+            // The watchdog exits, and the thread reports that.
+            let _ = socket.shutdown(Shutdown::Write);
+        }
         Ok(Watchdog { socket, pid })
     }
 

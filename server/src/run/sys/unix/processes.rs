@@ -20,16 +20,30 @@ mod imp {
         Ok(())
     }
 
-    pub(crate) fn all() -> Vec<Pid> {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.map(Pid::from_raw).collect()
+    pub(crate) fn all() -> io::Result<Vec<Pid>> {
+        let mut pids = Vec::new();
+        for entry in fs::read_dir("/proc")? {
+            let name = entry?.file_name();
+            let pid = name.to_str().and_then(|name| name.parse().ok());
+            pids.extend(pid.map(Pid::from_raw));
+        }
+        Ok(pids)
     }
 
-    /// Returns the parent of a process, and whether the process is a zombie.
-    pub(crate) fn parent(pid: Pid) -> Option<(Pid, bool)> {
+    /// Returns the parent of a process and whether the process is a zombie, or `None` if the
+    /// process is gone or the `hidepid` option of /proc hides it.
+    pub(crate) fn parent(pid: Pid) -> io::Result<Option<(Pid, bool)>> {
+        match fs::read(format!("/proc/{pid}/stat")) {
+            Ok(stat) => Ok(parse_stat(&stat)),
+            Err(error) => match error.raw_os_error() {
+                Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM) => Ok(None),
+                _ => Err(error),
+            },
+        }
+    }
+
+    fn parse_stat(stat: &[u8]) -> Option<(Pid, bool)> {
         // The format is `pid (name) state parent ...`, and the name can contain any byte.
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
         let fields = stat.rsplit(|byte| *byte == b')').next()?;
         let mut fields = str::from_utf8(fields).ok()?.split_whitespace();
         let is_zombie = fields.next()? == "Z";
@@ -50,24 +64,27 @@ mod imp {
         Ok(())
     }
 
-    pub(crate) fn all() -> Vec<Pid> {
+    pub(crate) fn all() -> io::Result<Vec<Pid>> {
         let mut pids = vec![0_i32; MAX_PROCESSES];
         let size = size_of_val(pids.as_slice()) as i32;
         // SAFETY: the buffer has `size` bytes.
         let count = unsafe { libc::proc_listallpids(pids.as_mut_ptr().cast(), size) };
-        pids.truncate(usize::try_from(count).unwrap_or(0));
+        if count <= 0 {
+            return Err(io::Error::last_os_error());
+        }
+        pids.truncate(count as usize);
         pids.retain(|pid| *pid > 0);
-        pids.into_iter().map(Pid::from_raw).collect()
+        Ok(pids.into_iter().map(Pid::from_raw).collect())
     }
 
-    /// Fails for a zombie.
-    pub(crate) fn parent(pid: Pid) -> Option<(Pid, bool)> {
+    /// Returns `None` for a zombie too.
+    pub(crate) fn parent(pid: Pid) -> io::Result<Option<(Pid, bool)>> {
         // SAFETY: all zeros is a valid value of this structure.
         let mut info: libc::proc_bsdshortinfo = unsafe { mem::zeroed() };
         let (flavor, size) = (libc::PROC_PIDT_SHORTBSDINFO, size_of_val(&info) as i32);
         // SAFETY: the buffer has `size` bytes.
         let written =
             unsafe { libc::proc_pidinfo(pid.as_raw(), flavor, 0, (&raw mut info).cast(), size) };
-        (written == size).then(|| (Pid::from_raw(info.pbsi_ppid.cast_signed()), false))
+        Ok((written == size).then(|| (Pid::from_raw(info.pbsi_ppid.cast_signed()), false)))
     }
 }
