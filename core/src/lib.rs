@@ -35,7 +35,7 @@ pub mod __internal {
     pub use crate::error::InvalidDuration;
     pub use crate::sys::clock::now as lease_clock;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
-    pub use crate::sys::thread::{SignalMask, at_exit, without_cancellation};
+    pub use crate::sys::thread::{at_exit, without_cancellation};
     pub use fairlock_protocol as protocol;
     #[cfg(feature = "server")]
     pub use fairlock_state as state;

@@ -34,21 +34,19 @@ pub(crate) fn run(action: Action) {
     let _ = catch_unwind(AssertUnwindSafe(action));
 }
 
-/// Runs `emit` on the log thread, or drops it if too many records are waiting.
+/// Runs `emit` on the log thread, or drops it if too many records are waiting or the thread cannot
+/// start.
 pub(crate) fn log(emit: impl FnOnce() + Send + 'static) {
     extern "C" fn flush_at_exit() {
-        wait_until_idle(&[&LOGS]);
+        wait_until_idle(&[&LOGS], Instant::now() + FLUSH_TIMEOUT);
     }
     static REGISTERED: AtomicBool = AtomicBool::new(false);
     if !REGISTERED.swap(true, Ordering::Relaxed) {
         thread::at_exit(flush_at_exit);
     }
-    let mut queue = LOGS.lock();
-    if queue.actions.len() < MAX_QUEUED_LOGS {
-        drop(queue);
-        LOGS.push(emit);
-    } else {
-        queue.dropped += 1;
+    let is_full = LOGS.lock().actions.len() >= MAX_QUEUED_LOGS;
+    if is_full || LOGS.try_push(Box::new(emit)).is_err() {
+        LOGS.lock().dropped += 1;
     }
 }
 
@@ -62,14 +60,15 @@ pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
     if LOSSES.is_idle() && LOGS.is_idle() {
         return action();
     }
-    FLUSHES.push(|| {
-        wait_until_idle(&[&LOSSES, &LOGS]);
+    // The time spent behind other flushes counts, so that their timeouts do not add up.
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
+    FLUSHES.push(move || {
+        wait_until_idle(&[&LOSSES, &LOGS], deadline);
         action();
     });
 }
 
-fn wait_until_idle(workers: &[&Worker]) {
-    let deadline = Instant::now() + FLUSH_TIMEOUT;
+fn wait_until_idle(workers: &[&Worker], deadline: Instant) {
     while !workers.iter().all(|worker| worker.is_idle()) && Instant::now() < deadline {
         std::thread::sleep(Duration::from_micros(200));
     }
@@ -116,21 +115,24 @@ impl Worker {
     }
 
     pub(crate) fn push(&'static self, action: impl FnOnce() + Send + 'static) {
+        // If the process is out of threads, a late renewal is better than an unreported loss.
+        self.try_push(Box::new(action)).unwrap_or_else(run);
+    }
+
+    /// Gives `action` back if the thread cannot be started.
+    fn try_push(&'static self, action: Action) -> Result<(), Action> {
         let mut queue = self.lock();
         match queue.state {
             ThreadState::Busy => {}
             ThreadState::Idle | ThreadState::Stopping => self.condvar().notify_one(),
             ThreadState::Stopped => match thread::spawn(self.name, || self.work()) {
                 Ok(thread) => queue.thread = Some(thread),
-                // The process is out of threads. A late renewal is better than an unreported loss.
-                Err(_) => {
-                    drop(queue);
-                    return run(Box::new(action));
-                }
+                Err(_) => return Err(action),
             },
         }
         queue.state = ThreadState::Busy;
-        queue.actions.push_back(Box::new(action));
+        queue.actions.push_back(action);
+        Ok(())
     }
 
     fn work(&self) {
@@ -189,4 +191,19 @@ impl Worker {
     fn condvar(&self) -> &Condvar {
         &self.shared.get_or_init(Default::default).1
     }
+}
+
+#[test]
+fn flush_timeouts_do_not_add_up() {
+    use std::sync::mpsc::channel;
+    const FLUSH_COUNT: u32 = 100;
+    let (_unblock, blocked) = channel::<()>();
+    log(move || _ = blocked.recv());
+    let (done, flushed) = channel();
+    let start = Instant::now();
+    for done in (0..FLUSH_COUNT).map(|_| done.clone()) {
+        after_flush(move || _ = done.send(()));
+    }
+    flushed.iter().take(FLUSH_COUNT as usize).for_each(drop);
+    assert!(start.elapsed() < FLUSH_TIMEOUT * FLUSH_COUNT / 2);
 }

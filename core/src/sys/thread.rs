@@ -3,29 +3,19 @@
 //! The kernel delivers a process's signals to any thread that does not block them. If that were a
 //! library thread, an application that uses `sigwait` would miss the signal or be killed by it.
 
-use std::cell::Cell;
 use std::ffi::c_int;
 use std::io;
 use std::thread::{Builder, JoinHandle};
-
-thread_local! {
-    /// On a library thread: the mask of the application thread that started it.
-    static APPLICATION_MASK: Cell<Option<SignalMask>> = const { Cell::new(None) };
-}
 
 /// Spawns a thread with signals blocked.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
-    let application_mask = SignalMask::of_application();
     // The new thread inherits the mask, so it never runs with signals unblocked.
-    let previous = imp::swap_mask(Some(&imp::asynchronous_signals()));
-    let thread = Builder::new().name(name.to_owned()).spawn(move || {
-        APPLICATION_MASK.set(Some(application_mask));
-        body()
-    });
-    SignalMask(previous).apply();
+    let previous = imp::swap_mask(&imp::asynchronous_signals());
+    let thread = Builder::new().name(name.to_owned()).spawn(body);
+    imp::swap_mask(&previous);
     thread
 }
 
@@ -66,27 +56,10 @@ pub fn at_exit(handler: extern "C" fn()) {
     unsafe { atexit(handler) };
 }
 
-/// The set of signals that a thread blocks.
-#[derive(Clone, Copy)]
-pub struct SignalMask(imp::SignalSet);
-
-impl SignalMask {
-    /// Returns the mask for a new thread that will run application code.
-    pub fn of_application() -> Self {
-        let inherited = APPLICATION_MASK.get();
-        inherited.unwrap_or_else(|| Self(imp::swap_mask(None)))
-    }
-
-    /// Sets the current thread's mask.
-    pub fn apply(self) {
-        imp::swap_mask(Some(&self.0));
-    }
-}
-
 #[cfg(unix)]
 mod imp {
     use libc::{SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGSEGV, SIGSYS, SIGTRAP};
-    use std::{mem, ptr};
+    use std::mem;
 
     pub(super) type SignalSet = libc::sigset_t;
 
@@ -103,10 +76,9 @@ mod imp {
         }
     }
 
-    /// Returns the current thread's mask, and replaces it if `new` is given.
-    pub(super) fn swap_mask(new: Option<&SignalSet>) -> SignalSet {
-        let new = new.map_or(ptr::null(), ptr::from_ref);
-        // SAFETY: a signal set is plain data, and `new` is valid or null.
+    /// Replaces the current thread's mask, and returns the previous one.
+    pub(super) fn swap_mask(new: &SignalSet) -> SignalSet {
+        // SAFETY: a signal set is plain data.
         unsafe {
             let mut old = mem::zeroed();
             libc::pthread_sigmask(libc::SIG_SETMASK, new, &mut old);
@@ -124,7 +96,7 @@ mod imp {
         SignalSet
     }
 
-    pub(super) fn swap_mask(_: Option<&SignalSet>) -> SignalSet {
+    pub(super) fn swap_mask(_: &SignalSet) -> SignalSet {
         SignalSet
     }
 }
