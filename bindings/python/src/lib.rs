@@ -42,8 +42,8 @@ mod _native {
     #[pymodule_export]
     use crate::{
         call::Call, client::Client, fence::Fence, lock::Lock, lock::release_all_except,
-        log::drain_log, log::notify_log, queue::CompletionQueue, scope::Block, scope::Scope,
-        server::Server,
+        log::drain_log, log::notify_log, queue::CompletionQueue, scope::Scope, scope::ScopeEntry,
+        scope::current_task, server::Server,
     };
 
     #[pymodule_export]

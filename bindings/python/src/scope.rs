@@ -10,15 +10,33 @@ use fairlock::ErrorKind;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::intern;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyTuple};
 use std::convert::identity;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// Returns an id for the running asyncio task, or 0 if this thread is not running a loop.
+#[pyfunction]
+pub(crate) fn current_task(py: Python<'_>) -> PyResult<usize> {
+    static MODULES: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
+    let modules = MODULES.import(py, "sys", "modules")?;
+    // asyncio is slow to import, and another thread may have only begun to import it.
+    if let Some(asyncio) = modules.get_item(intern!(py, "asyncio"))?
+        && let Some(current_task) = asyncio.getattr_opt(intern!(py, "current_task"))?
+    {
+        let event_loop = asyncio.call_method0(intern!(py, "_get_running_loop"))?;
+        if !event_loop.is_none() {
+            return Ok(current_task.call1((event_loop,))?.as_ptr().addr());
+        }
+    }
+    Ok(0)
+}
+
 /// One execution of a `with` block. It refers to nothing once the block has ended.
 #[pyclass(frozen, module = "fairlock._native")]
-pub(crate) struct Block(Mutex<Option<ActiveBlock>>);
+pub(crate) struct ScopeEntry(Mutex<Option<ActiveEntry>>);
 
-struct ActiveBlock {
+struct ActiveEntry {
     /// The `fairlock.Lock` or `fairlock.AsyncLock` that wraps `handle`.
     lock: Py<PyAny>,
     handle: Py<Lock>,
@@ -27,25 +45,29 @@ struct ActiveBlock {
     run: Option<Py<PyAny>>,
     /// The open blocks of the thread or greenlet that began this one.
     open: Py<PyDict>,
+    /// The [`current_task`] that began this block.
+    task: usize,
 }
 
 #[pymethods]
-impl Block {
+impl ScopeEntry {
     #[new]
     fn new(
+        py: Python<'_>,
         lock: Py<PyAny>,
         handle: Py<Lock>,
         raise_on_lost: bool,
         run: Option<Py<PyAny>>,
         open: Py<PyDict>,
-    ) -> Self {
-        Self(Mutex::new(Some(ActiveBlock {
+    ) -> PyResult<Self> {
+        Ok(Self(Mutex::new(Some(ActiveEntry {
             lock,
             handle,
             raise_on_lost,
             run,
             open,
-        })))
+            task: current_task(py)?,
+        }))))
     }
 
     /// The block's lock, or `None` if the block has ended.
@@ -55,9 +77,15 @@ impl Block {
     }
 }
 
-impl Block {
+impl ScopeEntry {
+    fn is_open_in(&self, task: usize) -> bool {
+        guard(&self.0)
+            .as_ref()
+            .is_some_and(|active| active.task == task)
+    }
+
     /// Marks the block as ended.
-    fn end(slf: &Bound<'_, Self>) -> Option<ActiveBlock> {
+    fn end(slf: &Bound<'_, Self>) -> Option<ActiveEntry> {
         let active = guard(&slf.get().0).take()?;
         // The block is missing if `__enter__` was interrupted.
         let _ = active.open.bind(slf.py()).del_item(slf);
@@ -65,7 +93,7 @@ impl Block {
     }
 }
 
-impl ActiveBlock {
+impl ActiveEntry {
     /// Returns the release to run, unless another block still uses the lock.
     fn leave(&self, py: Python<'_>, body_failed: bool) -> PyResult<Option<Call>> {
         let handle = self.handle.get();
@@ -96,18 +124,25 @@ fn ignore_unless_lost(error: fairlock::Error) -> Result<(), fairlock::Error> {
 #[pyclass(frozen, subclass, module = "fairlock._native")]
 #[derive(Default)]
 pub(crate) struct Scope {
-    blocks: Mutex<Vec<Py<Block>>>,
+    blocks: Mutex<Vec<Py<ScopeEntry>>>,
 }
 
 impl Scope {
-    /// Ends the innermost block that began in the current context, or else the only open block.
-    fn pop(slf: &Bound<'_, Self>) -> PyResult<Option<ActiveBlock>> {
+    /// Ends the innermost block that began in this context and task, or else the only open block.
+    fn pop(slf: &Bound<'_, Self>) -> PyResult<Option<ActiveEntry>> {
         let py = slf.py();
         // Read first: an allocation can run the garbage collector, which can end another block.
-        let enclosing: Vec<Py<Block>> = slf
+        let mut enclosing: Vec<Py<ScopeEntry>> = slf
             .getattr(intern!(py, "_enclosing"))?
             .call_method0(intern!(py, "get"))?
             .extract()?;
+        // A task inherits the blocks of whichever task created it, and asyncio creates one to close
+        // an abandoned generator. Before Python 3.12, a signal can interrupt the search for the
+        // task, so it is skipped if there is no choice.
+        if guard(&slf.get().blocks).len() > 1 {
+            let task = current_task(py)?;
+            enclosing.retain(|block| block.get().is_open_in(task));
+        }
         let mut blocks = guard(&slf.get().blocks);
         let position = |block| blocks.iter().position(|open| open.is(block));
         let index = match (enclosing.iter().rev().find_map(position), blocks.len()) {
@@ -117,13 +152,13 @@ impl Scope {
             (None, count) => {
                 return Err(PyRuntimeError::new_err(format!(
                     "cannot tell which of the scope's {count} open blocks to end, because none \
-                     was entered in this context; call client.lock() for each block"
+                     was entered in this context and task; call client.lock() for each block"
                 )));
             }
         };
         let block = blocks.remove(index);
         drop(blocks);
-        Ok(Block::end(block.bind(py)))
+        Ok(ScopeEntry::end(block.bind(py)))
     }
 }
 
@@ -137,7 +172,7 @@ impl Scope {
     }
 
     /// Begins a block in the thread or greenlet `owner`.
-    fn _push(&self, block: Py<Block>, owner: u64) {
+    fn _push(&self, block: Py<ScopeEntry>, owner: u64) {
         if let Some(active) = &*guard(&block.get().0) {
             active.handle.get().enter_scope(owner);
         }
@@ -145,12 +180,12 @@ impl Scope {
     }
 
     /// Undoes a failed `__enter__`, whether or not it reached `_push`.
-    fn _abort(&self, block: &Bound<'_, Block>) -> PyResult<()> {
+    fn _abort(&self, block: &Bound<'_, ScopeEntry>) -> PyResult<()> {
         let mut blocks = guard(&self.blocks);
         let index = blocks.iter().position(|open| open.is(block));
         let pushed = index.map(|index| blocks.remove(index));
         drop(blocks);
-        if let (Some(active), Some(_)) = (Block::end(block), pushed)
+        if let (Some(active), Some(_)) = (ScopeEntry::end(block), pushed)
             && let Some(release) = active.leave(block.py(), true)?
         {
             release.spawn();

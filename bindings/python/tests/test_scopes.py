@@ -5,7 +5,7 @@ import contextlib
 import contextvars
 import functools
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -335,6 +335,27 @@ def test_ambiguous_exit_raises(client: fairlock.Client) -> None:
     assert not client.locked("key")
 
 
+def test_exit_spares_inherited_block(address: str) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as client:
+            scope = client.semaphore("key", 2)
+
+            async def generator() -> AsyncGenerator[fairlock.AsyncLock, None]:
+                async with scope as lock:
+                    yield lock
+
+            abandoned = generator()
+            await asyncio.ensure_future(anext(abandoned))
+            async with scope as own:
+                # This is how asyncio finalizes a generator, in whichever task collects it.
+                with pytest.raises(RuntimeError, match="2 open blocks"):
+                    await asyncio.ensure_future(abandoned.aclose())
+                assert own.held
+            await scope.__aexit__(None, None, None)
+
+    asyncio.run(main())
+
+
 def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
     def generator() -> Iterator[None]:
         yield
@@ -348,6 +369,15 @@ def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
         for result in (generator(), async_generator(), task):
             with pytest.raises(TypeError, match="without the lock"):
                 decorated(result)
+
+        @client.lock("key")
+        async def identity(result: Any) -> Any:
+            return result
+
+        for deferred in (generator(), async_generator(), asyncio.sleep(0)):
+            with pytest.raises(TypeError, match="without the lock"):
+                await identity(deferred)
+        assert await identity(task) is task
         await asyncio.wait([task])
         assert task.cancelled() and not client.locked("key")
         assert list(decorated(iter([1]))) == [1]

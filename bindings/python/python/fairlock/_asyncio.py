@@ -46,9 +46,9 @@ class _AsyncScope(Scope):
 
     def _begin(self, lock: AsyncLock, raise_on_lost: bool, on_lost: OnLost | None) -> AsyncLock:
         owner = _owner.current()
-        block = _native.Block(lock, lock._handle, raise_on_lost, None, owner.blocks)
+        block = _native.ScopeEntry(lock, lock._handle, raise_on_lost, None, owner.blocks)
         try:
-            self._enter(block, owner, _owner.current_task())
+            self._enter(block, owner, _native.current_task())
             lock._listen(on_lost)
             lock.check()  # The loop may have been blocked since the grant.
             return lock
@@ -113,7 +113,7 @@ class AsyncLockScope(BaseLockScope, _AsyncScope):
 
     async def __aenter__(self) -> AsyncLock:
         options = self._options
-        if (outer := self._outer_lock(_owner.current(), _owner.current_task())) is not None:
+        if (outer := self._outer_lock(_owner.current(), _native.current_task())) is not None:
             return self._begin(outer, options.raise_on_lost, None)
         lock = AsyncLock(self._client, await run(self._acquire()), options)
         return self._begin(lock, options.raise_on_lost, options.on_lost)

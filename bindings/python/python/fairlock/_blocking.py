@@ -87,16 +87,16 @@ class Lock(BaseLock):
         owner = _owner.current()
         block = self._new_block(True, owner)
         try:
-            self._enter(block, owner, _owner.current_task())
+            self._enter(block, owner, _native.current_task())
             self.check()
             return self
         except BaseException:  # A signal handler can raise after any step.
             self._abort(block)
             raise
 
-    def _new_block(self, raise_on_lost: bool, owner: _owner.Owner) -> _native.Block:
+    def _new_block(self, raise_on_lost: bool, owner: _owner.Owner) -> _native.ScopeEntry:
         run_release = run if _green.current_dispatcher() else None
-        return _native.Block(self, self._handle, raise_on_lost, run_release, owner.blocks)
+        return _native.ScopeEntry(self, self._handle, raise_on_lost, run_release, owner.blocks)
 
     def _get_dispatcher(self) -> Dispatcher:
         return _callbacks.get_dispatcher()
@@ -108,7 +108,7 @@ class LockScope(BaseLockScope):
     _usage = "`with client.lock(...) as lock:` or `client.acquire(...)`"
 
     def __enter__(self) -> Lock:
-        owner, task, options = _owner.current(), _owner.current_task(), self._options
+        owner, task, options = _owner.current(), _native.current_task(), self._options
         lock: Lock | None = self._outer_lock(owner, task)
         handle = block = None
         try:
@@ -211,9 +211,9 @@ class Client(BaseClient):
         docs/semantics.md.
 
         Threads, greenlets and tasks can share the scope, and each gets its own grant. Exit ends the
-        innermost block that was entered in the current `contextvars` context, or else the only open
-        block. Code that exits elsewhere, such as a generator that moves between threads, must
-        therefore call `lock` itself instead of sharing a scope.
+        innermost block that the current task entered in the current `contextvars` context, or else
+        the only open block. Code that exits elsewhere, such as a generator that is abandoned or
+        moves between threads, must therefore call `lock` itself instead of sharing a scope.
 
         Args:
             key: In a decorator, this can be a function of the call's arguments.

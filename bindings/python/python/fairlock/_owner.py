@@ -2,7 +2,6 @@
 
 import atexit
 import itertools
-import sys
 import threading
 from typing import Any
 from weakref import WeakValueDictionary
@@ -28,7 +27,7 @@ class Owner:
     def __init__(self) -> None:
         self.id = next(_ids)
         # The open `with` blocks that began here, each with its `current_task()`.
-        self.blocks: dict[_native.Block, int] = {}
+        self.blocks: dict[_native.ScopeEntry, int] = {}
 
 
 _local = _Local()
@@ -45,15 +44,6 @@ def current() -> Owner:
         owner = thread._fairlock_owner = Owner()
         _threads[owner.id] = thread
     return owner
-
-
-def current_task() -> int:
-    """Return an id for the running asyncio task, or 0 if this thread is not running a loop."""
-    # asyncio is slow to import, and another thread may have only begun to import it.
-    asyncio: Any = sys.modules.get("asyncio")
-    if hasattr(asyncio, "current_task") and (loop := asyncio._get_running_loop()) is not None:
-        return id(asyncio.current_task(loop))
-    return 0
 
 
 @atexit.register

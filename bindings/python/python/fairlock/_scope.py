@@ -22,7 +22,9 @@ F = TypeVar("F", bound=Callable[..., Any])
 _LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
 
 # The blocks that enclose the caller, outermost first. Tasks and threads can inherit them.
-_enclosing: ContextVar[tuple[_native.Block, ...]] = ContextVar("fairlock.enclosing", default=())
+_enclosing: ContextVar[tuple[_native.ScopeEntry, ...]] = ContextVar(
+    "fairlock.enclosing", default=()
+)
 
 # redis-py's names.
 _REPLACEMENTS = {"extend": "renew(lease)", "reacquire": "renew()", "owned": "held"}
@@ -53,7 +55,7 @@ class Scope(_native.Scope):
     _is_async = False
     _usage = ""
 
-    def _enter(self, block: _native.Block, owner: _owner.Owner, task: int) -> None:
+    def _enter(self, block: _native.ScopeEntry, owner: _owner.Owner, task: int) -> None:
         # Exit may run in another context, so ended blocks are removed here.
         enclosing = [outer for outer in _enclosing.get() if outer.lock is not None]
         _enclosing.set((*enclosing, block))
@@ -144,13 +146,26 @@ class BaseLockScope(Scope):
         def keys(*args: Any, **kwargs: Any) -> _convert.Keys:
             return self._keys(*args, **kwargs) if callable(self._keys) else self._keys
 
+        def checked(result: Any, awaitable: Any) -> Any:
+            # A wrapper may consume its generator or turn it into a context manager.
+            if isinstance(result, (Generator, AsyncGenerator, awaitable)) or (
+                wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
+            ):
+                _cancel(result)
+                raise TypeError(
+                    f"{function!r} returned {result!r}, which would run without the lock; "
+                    "use `with` inside the generator or coroutine"
+                )
+            return result
+
         if inspect.iscoroutinefunction(function):
             from ._asyncio import AsyncLockScope
 
             @functools.wraps(function)
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
                 async with AsyncLockScope(self._client, keys(*args, **kwargs), self._options):
-                    return await function(*args, **kwargs)
+                    # Other awaitables, such as connection pools, are ordinary results here.
+                    return checked(await function(*args, **kwargs), Coroutine)
 
             return cast(F, async_wrapper)
 
@@ -159,17 +174,7 @@ class BaseLockScope(Scope):
         @functools.wraps(function)
         def wrapper(*args: Any, **kwargs: Any) -> Any:
             with LockScope(self._client, keys(*args, **kwargs), self._options):
-                result = function(*args, **kwargs)
-                # A wrapper may consume its generator or turn it into a context manager.
-                if isinstance(result, Generator | AsyncGenerator | Awaitable) or (
-                    wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
-                ):
-                    _cancel(result)
-                    raise TypeError(
-                        f"{function!r} returned {result!r}, which would run without the lock; "
-                        "use `with` inside the generator or coroutine"
-                    )
-                return result
+                return checked(function(*args, **kwargs), Awaitable)
 
         return cast(F, wrapper)
 
