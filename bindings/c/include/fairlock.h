@@ -304,9 +304,9 @@ typedef struct fairlock_server fairlock_server;
 /**
  * Receives a log message. The strings are valid until it returns.
  *
- * `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "lock_lost",
- * "release_failed", "cluster_mismatch", "cluster_changed", or "log_dropped" if this callback was
- * too slow for 1,024 queued messages.
+ * `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
+ * "lock_lost", "release_failed", "cluster_mismatch", "cluster_changed", or "log_dropped" if this
+ * callback was too slow for 1,024 queued messages.
  */
 typedef void (*fairlock_log_callback)(void *data,
                                       enum fairlock_log_level level,
