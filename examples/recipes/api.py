@@ -1,5 +1,6 @@
 """Run with: uvicorn api:app"""
 
+import logging
 import time
 from collections.abc import AsyncIterator
 from typing import Annotated
@@ -29,4 +30,5 @@ def deposit(lock: AccountLock):
 @app.exception_handler(fairlock.WaitTimeout)
 @app.exception_handler(fairlock.ConnectionFailed)
 async def not_acquired(request, error):
-    return fastapi.Response("the account is busy", 503, {"Retry-After": "1"})
+    logging.warning("%s", error)
+    return fastapi.Response("try again later", 503, {"Retry-After": "1"})

@@ -22,7 +22,9 @@ def request_export(customer):
     return result
 
 
-@app.task(bind=True, default_retry_delay=5, max_retries=200)
+@app.task(
+    bind=True, autoretry_for=[fairlock.ConnectionFailed], default_retry_delay=5, max_retries=200
+)
 def export(task, customer, token):
     key = f"export:{customer}"
     try:

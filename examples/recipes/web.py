@@ -24,4 +24,5 @@ def deposit(account):
 @app.errorhandler(fairlock.ConnectionFailed)
 def not_acquired(error):
     # The handler's body did not run, so the request is safe to repeat.
-    return {"error": "the account is busy"}, 503, {"Retry-After": "1"}
+    app.logger.warning("%s", error)
+    return {"error": "try again later"}, 503, {"Retry-After": "1"}

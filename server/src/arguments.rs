@@ -612,7 +612,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Par
     match parsed {
         Ok(cli) => Ok(Parsed::Command(Box::new(cli.command))),
         Err(error) if error.use_stderr() => {
-            let hint = flock_hint(&argv[1], &error);
+            let hint = flock_hint(&argv[1..], &error);
             Err(Failure::usage(hint.unwrap_or_else(|| render_error(error))))
         }
         Err(help) => Ok(Parsed::Text(help)),
@@ -620,8 +620,8 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Par
 }
 
 /// Names the replacement for an option of flock(1) that `run` lacks.
-fn flock_hint(subcommand: &OsString, error: &clap::Error) -> Option<String> {
-    if subcommand != "run" || error.kind() != ErrorKind::UnknownArgument {
+fn flock_hint(arguments: &[OsString], error: &clap::Error) -> Option<String> {
+    if arguments[0] != "run" || error.kind() != ErrorKind::UnknownArgument {
         return None;
     }
     let option = error.get(ContextKind::InvalidArg)?.to_string();
@@ -630,6 +630,10 @@ fn flock_hint(subcommand: &OsString, error: &clap::Error) -> Option<String> {
         "-u" | "--unlock" => "use `fairlock release KEY TOKEN`",
         "-F" | "--no-fork" => "omit it, because `run` must keep running to renew the lease",
         "--verbose" => "use `fairlock inspect KEY` to see the holder",
+        // Clap would suggest `-- -l` for `run KEY ls -l`, which locks `ls`.
+        _ if option.len() == 2 && !arguments.contains(&"--".into()) => {
+            "put `--` before the command: `fairlock run KEY -- COMMAND`"
+        }
         _ => return None,
     };
     Some(format!("unexpected argument '{option}'; {advice}"))
@@ -796,6 +800,7 @@ mod tests {
             ("--servers a:1 stauts", "'status'"),
             ("run -w 0 k -- true", "-n to fail immediately, or --wait 0"),
             ("run --timeout 0 k -- true", "-n to fail immediately"),
+            ("run k ls -q", "put `--` before the command"),
             ("run k -c true", "-- sh -c"),
             ("run k --command=true", "-- sh -c"),
             ("run --unlock k", "fairlock release"),

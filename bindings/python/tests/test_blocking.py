@@ -212,6 +212,7 @@ def test_pickling(address: str, other: fairlock.Client) -> None:
         with pytest.raises(TypeError, match="detach"):
             pickle.dumps(lock)
     assert type(pickle.loads(pickle.dumps(fairlock.AsyncClient(address)))) is fairlock.AsyncClient
+    assert type(pickle.loads(pickle.dumps(client.lock(str)))) is fairlock.LockScope
     for private in fairlock.Client(address, secret="s"), fairlock.Client(f"fairlock://s@{address}"):
         with private, pytest.raises(TypeError, match="secret_file"):
             pickle.dumps(private)

@@ -28,7 +28,10 @@ pub(super) fn wait(value: Duration) -> Result<Wait, Error> {
 pub(super) fn deadline(deadline: Instant) -> Result<Wait, Error> {
     match deadline.saturating_duration_since(Instant::now()) {
         Duration::ZERO => Ok(Wait::No),
-        remaining => duration("deadline", remaining).map(Wait::For),
+        remaining => duration("deadline", remaining).map(Wait::For).map_err(|_| {
+            let expected = "at most 1 year ahead on the monotonic clock";
+            Error::invalid_duration("deadline", remaining, expected)
+        }),
     }
 }
 

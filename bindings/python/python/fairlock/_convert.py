@@ -3,6 +3,7 @@
 The Rust client enforces limits such as the key length and the minimum lease.
 """
 
+import functools
 import inspect
 import math
 import operator
@@ -53,8 +54,15 @@ def key_set(keys: Iterable[Key]) -> list[bytes]:
 
 def scope_keys(keys: Any, convert: Callable[[Any], Keys]) -> Keys | Callable[..., Keys]:
     if callable(keys):
-        return lambda *args, **kwargs: convert(keys(*args, **kwargs))
+        # Unlike a closure, this can be pickled.
+        return functools.partial(_call_for_keys, keys, convert)
     return convert(keys)
+
+
+def _call_for_keys(
+    function: Callable[..., Any], convert: Callable[[Any], Keys], /, *args: Any, **kwargs: Any
+) -> Keys:
+    return convert(function(*args, **kwargs))
 
 
 def seconds(value: Duration, name: str) -> float:
