@@ -140,6 +140,7 @@ pub(super) struct Node {
 
 #[derive(Serialize)]
 #[serde(untagged)]
+#[allow(clippy::large_enum_variant, reason = "there is one value per node")]
 pub(super) enum NodeState {
     Reached {
         role: String,

@@ -75,6 +75,8 @@ pub(crate) struct Behaviour {
     pub(crate) pings: bool,
     /// Whether verifications of held locks are confirmed automatically.
     pub(crate) verifications: bool,
+    /// Whether to hide it from the scenario when the client resets a connection.
+    pub(crate) ignore_resets: bool,
     /// Automatic replies by opcode. Matching requests are hidden from the scenario.
     pub(crate) auto_replies: Vec<(char, AutoReply)>,
 }
@@ -132,6 +134,7 @@ impl MockServer {
                 hello: None,
                 pings: true,
                 verifications: true,
+                ignore_resets: false,
                 auto_replies: Vec::new(),
             })),
         });
@@ -299,6 +302,9 @@ fn read(connection: usize, mut stream: &TcpStream, behaviour: &Mutex<Behaviour>,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(_) => {
                 shared.log_traffic(connection, "reset by client", "");
+                if behaviour.lock().expect("mutex poisoned").ignore_resets {
+                    return;
+                }
                 return shared.emit(EventKind::Disconnected {
                     connection,
                     reset: true,

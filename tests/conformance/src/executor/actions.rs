@@ -81,6 +81,7 @@ impl Executor<'_> {
             hello,
             pings: !is_manual("pings"),
             verifications: !is_manual("verifications"),
+            ignore_resets: setting("resets", "") == "ignore",
             auto_replies: self.auto_replies(&setting("auto", ""))?,
         })
     }
