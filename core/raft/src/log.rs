@@ -51,6 +51,12 @@ impl Log {
         lock(&self.writing_since).map_or(Duration::ZERO, |time| time.elapsed())
     }
 
+    /// Returns once a write has failed.
+    pub(crate) async fn failure(&self) -> io::Error {
+        self.jobs.closed().await;
+        io::Error::other("a write to the log failed")
+    }
+
     async fn submit(&self, mut writes: Vec<Write>, done: Callback) -> io::Result<()> {
         let permit = self.jobs.reserve().await;
         let permit = permit.map_err(|_| io::Error::other("an earlier write to the log failed"))?;
@@ -185,7 +191,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     /// Does not wait for the new file, which would delay heartbeats. After a crash, the entries
-    /// are purged again.
+    /// are purged again. An error is reported by [`Log::failure`].
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
         let writes = vec![Write::Purge(last.into())];
         self.submit(writes, Box::new(drop)).await

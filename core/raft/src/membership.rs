@@ -3,10 +3,10 @@
 use crate::api::{Change, ChangeError, MemberStatus, Status};
 use crate::network::Identity;
 use crate::node::RaftNode;
-use crate::types::Member;
+use crate::types::{Member, lock};
 use openraft::ChangeMembers;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::{io, mem};
 use tokio::time::{sleep, timeout};
 
 const MAX_MEMBERS: usize = 16;
@@ -192,8 +192,18 @@ pub(crate) fn next_step(node: &RaftNode, status: &Status) -> Option<Changes> {
 
 pub(crate) async fn commit(node: &RaftNode, changes: Changes) -> Result<(), ChangeError> {
     let commit = node.raft.change_membership(changes, false);
-    match timeout(node.config().failure_timeout * 4, commit).await {
-        Ok(Ok(_)) => Ok(()),
-        _ => Err(ChangeError::Interrupted),
+    let error = match timeout(node.config().failure_timeout * 4, commit).await {
+        Ok(Ok(_)) => None,
+        Ok(Err(error)) => Some(error.to_string()),
+        Err(_) => Some("timed out waiting for the commit".to_owned()),
+    };
+    let previous = mem::replace(&mut *lock(&node.change_error), error.clone());
+    // An automatic step is retried on every tick, so a repeated error is logged only once.
+    if error.is_some() && error != previous {
+        tracing::warn!(
+            error = error.as_deref(),
+            "membership change was interrupted"
+        );
     }
+    error.map_or(Ok(()), |_| Err(ChangeError::Interrupted))
 }

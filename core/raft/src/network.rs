@@ -3,13 +3,15 @@
 //! A connection carries one call at a time. Requests and responses are postcard values in the
 //! journal's checksummed frames. A damaged frame closes the connection, and openraft repeats the
 //! call on a new one. Heartbeats, entries and snapshots use separate connections.
+//! Votes and transfers share the connection of the probes, if it works: openraft allows them half
+//! of `failure_timeout`, which a distant peer's TCP, TLS and peer handshakes can exceed.
 //!
 //! While a request is incomplete, the server acknowledges each read with a zero byte. A call times
 //! out only if it makes no progress, so a large one can cross a slow link.
 
 use crate::api::{Config, Host, Stream};
 use crate::probe::Probe;
-use crate::types::{Member, Snapshot, SnapshotData, Types, Vote, decode, encode};
+use crate::types::{Member, Snapshot, SnapshotData, Types, Vote, decode, encode, lock};
 use crate::wire;
 use bytes::Bytes;
 use fairlock_state::journal::format::{FrameError, decode_frame, encode_frame};
@@ -22,8 +24,9 @@ use openraft::raft::{
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OnceCell, mpsc, oneshot};
@@ -172,9 +175,38 @@ pub(crate) struct Network {
     pub(crate) cluster: Arc<OnceCell<u64>>,
     pub(crate) config: Arc<Config>,
     pub(crate) host: Arc<dyn Host>,
+    /// The queue of each member's probe connection. It is closed when that connection fails.
+    pub(crate) probe_queues: Arc<Mutex<BTreeMap<u64, mpsc::Sender<SharedCall>>>>,
 }
 
+/// A request for a probe connection, and the channel for its response.
+pub(crate) type SharedCall = (Vec<u8>, oneshot::Sender<Vec<u8>>);
+
 impl Network {
+    pub(crate) fn has_probe_connection(&self, id: u64) -> bool {
+        (lock(&self.probe_queues).get(&id)).is_some_and(|queue| !queue.is_closed())
+    }
+
+    /// Sends a request on a member's probe connection. Returns `None` if there is none, or it fails.
+    async fn call_shared<T: DeserializeOwned>(&self, id: u64, request: Vec<u8>) -> Option<T> {
+        let queue = lock(&self.probe_queues).get(&id)?.clone();
+        let (sender, response) = oneshot::channel();
+        queue.send((request, sender)).await.ok()?;
+        decode(&response.await.ok()?).ok()
+    }
+
+    /// Identifies a member by the same route, and within the same time, as a transfer to it.
+    pub(crate) async fn identify_member(&self, id: u64, address: &str) -> io::Result<Identity> {
+        let timeout = self.config.failure_timeout / 2;
+        let call = async {
+            match self.call_shared(id, encode(&Message::Identify)).await {
+                Some(identity) => Ok(identity),
+                None => self.identify(address, timeout).await,
+            }
+        };
+        time::timeout(timeout, call).await?
+    }
+
     pub(crate) async fn identify(&self, address: &str, timeout: Duration) -> io::Result<Identity> {
         let call = async {
             let mut connection = Connection::new(self.host.connect(address).await?);
@@ -242,14 +274,22 @@ pub(crate) struct Client {
 
 impl Client {
     async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<T, Unreachable<Types>> {
-        self.call_with_extra_time(call, Duration::ZERO).await
+        self.send(self.encode(call), Duration::ZERO).await
     }
 
-    async fn call_with_extra_time<T: DeserializeOwned>(
+    /// Avoids a dial if possible. The call must be idempotent, because it may be sent twice.
+    async fn call_urgently<T: DeserializeOwned>(
         &self,
         call: Call,
-        extra_time: Duration,
     ) -> Result<T, Unreachable<Types>> {
+        let request = self.encode(call);
+        if let Some(response) = self.network.call_shared(self.target, request.clone()).await {
+            return Ok(response);
+        }
+        self.send(request, Duration::ZERO).await
+    }
+
+    fn encode(&self, call: Call) -> Vec<u8> {
         let Network {
             id,
             cluster,
@@ -264,9 +304,16 @@ impl Client {
             to: self.target,
             advertise: config.advertise.clone(),
         };
-        let request = encode(&Message::Call(header, Box::new(call)));
+        encode(&Message::Call(header, Box::new(call)))
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        request: Vec<u8>,
+        extra_time: Duration,
+    ) -> Result<T, Unreachable<Types>> {
         let write_time = Duration::from_secs_f64(request.len() as f64 / MIN_DISK_RATE);
-        let timeout = config.failure_timeout * 2 + write_time + extra_time;
+        let timeout = self.network.config.failure_timeout * 2 + write_time + extra_time;
         let (response, result) = oneshot::channel();
         let _ = self
             .jobs
@@ -302,7 +349,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        let response: wire::VoteResponse = self.call(Call::PreVote(request.into())).await?;
+        let response: wire::VoteResponse =
+            self.call_urgently(Call::PreVote(request.into())).await?;
         Ok(response.into())
     }
 
@@ -311,7 +359,7 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        let response: wire::VoteResponse = self.call(Call::Vote(request.into())).await?;
+        let response: wire::VoteResponse = self.call_urgently(Call::Vote(request.into())).await?;
         Ok(response.into())
     }
 
@@ -321,7 +369,7 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
         let response: Result<(), wire::TransferError> =
-            self.call(Call::Transfer(request.into())).await?;
+            self.call_urgently(Call::Transfer(request.into())).await?;
         Ok(response.map_err(Into::into))
     }
 
@@ -345,8 +393,7 @@ impl RaftNetworkV2<Types> for Client {
                 epoch,
                 count,
             };
-            self.call_with_extra_time::<wire::Vote>(end, write_time)
-                .await
+            self.send::<wire::Vote>(self.encode(end), write_time).await
         };
         tokio::select! {
             vote = send => Ok(SnapshotResponse::new(vote?.into())),

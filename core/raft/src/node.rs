@@ -53,9 +53,11 @@ pub(crate) struct RaftNode {
     pub(crate) leader_changed: Notify,
     pub(crate) probes: Mutex<Probes>,
     pub(crate) backoff: Mutex<Backoff>,
+    /// The error of the last membership change, if it failed.
+    pub(crate) change_error: Mutex<Option<String>>,
     /// Set if this node started without a log.
     started_empty: bool,
-    log: Log,
+    pub(crate) log: Log,
     files: Arc<Files>,
     contact: Mutex<Option<Contact>>,
     commits: Mutex<CommitSamples>,
@@ -83,6 +85,7 @@ impl RaftNode {
             cluster: Arc::new(OnceCell::new_with(storage.cluster)),
             config: Arc::new(config),
             host,
+            probe_queues: Arc::default(),
         };
         let raft = Raft::new(
             network.id,
@@ -96,6 +99,7 @@ impl RaftNode {
             machine,
             probes: Mutex::new(Probes::new(network.id, network.config.failure_timeout)),
             backoff: Mutex::new(Backoff::new(network.config.failure_timeout)),
+            change_error: Mutex::default(),
             network,
             leader_changed: Notify::new(),
             started_empty,

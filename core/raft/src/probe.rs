@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Exceeds the usual MTU, so that a probe fails on a path that drops full-sized packets.
 const PADDING_BYTES: usize = 1500;
@@ -136,6 +137,7 @@ pub(crate) async fn run(node: &Arc<RaftNode>) {
             if !is_member {
                 task.abort();
                 lock(&node.probes).peers.remove(id);
+                lock(&node.network.probe_queues).remove(id);
             }
             is_member
         });
@@ -163,6 +165,7 @@ async fn probe_until_error(node: &RaftNode, id: u64, address: &str) -> io::Resul
     let config = node.config();
     let connecting = node.network.host.connect(address);
     let mut connection = Connection::new(timeout(config.failure_timeout * 2, connecting).await??);
+    let (queue, mut calls) = mpsc::channel(1);
     loop {
         let request = encode(&Message::Probe(Probe {
             report: report_to(node, id),
@@ -182,6 +185,16 @@ async fn probe_until_error(node: &RaftNode, id: u64, address: &str) -> io::Resul
                 peer.reached_at = Some(Instant::now());
             }
         }
-        sleep(config.heartbeat_interval).await;
+        // Other calls may use the connection only once a probe has shown that it works.
+        lock(&node.network.probe_queues).insert(id, queue.clone());
+        let next_probe = Instant::now() + config.heartbeat_interval;
+        while Instant::now() < next_probe
+            && let Ok(Some((request, caller))) = timeout_at(next_probe, calls.recv()).await
+        {
+            if !caller.is_closed() {
+                let response = connection.exchange(&request, config.failure_timeout);
+                let _ = caller.send(response.await?);
+            }
+        }
     }
 }

@@ -77,6 +77,8 @@ pub fn spawn(
             () = node.clone().listen(channels.inbound) => Ok(()),
             Err(error) = membership::bootstrap(&node) => Err(error),
             () = probe::run(&node) => Ok(()),
+            // Openraft would notice a failed purge only at its next write.
+            error = node.log.failure() => Err(error),
             result = replica.run() => result,
         };
         let _ = node.raft.shutdown().await;
@@ -226,7 +228,7 @@ impl Replica {
     /// Returns the highest-priority voter that is ready to lead. Unless this node must leave, only
     /// voters that may preempt it qualify.
     async fn choose_successor(&mut self, must_leave: bool) -> Option<MemberStatus> {
-        let config = self.node.config();
+        let (config, network) = (self.node.config(), &self.node.network);
         let delay = match must_leave {
             true => Duration::ZERO,
             false => config.preempt_delay?,
@@ -235,18 +237,17 @@ impl Replica {
             if member.is_self && !must_leave {
                 break;
             }
+            // A dial delays commits, which preemption does not justify.
+            if !must_leave && !network.has_probe_connection(member.id) {
+                continue;
+            }
             if self
                 .synced_since
                 .get(&member.id)
                 .is_some_and(|since| since.elapsed() >= delay)
             {
                 // Openraft cannot cancel a transfer, so check that the target is still running.
-                match self
-                    .node
-                    .network
-                    .identify(&member.address, config.failure_timeout / 2)
-                    .await
-                {
+                match network.identify_member(member.id, &member.address).await {
                     Ok(identity) if identity.id == member.id && !identity.leaving => {
                         return Some(member.clone());
                     }

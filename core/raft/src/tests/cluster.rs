@@ -196,6 +196,45 @@ async fn handoff_skips_leaving_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn handoff_skips_node_that_has_just_stopped() {
+    let mut world = World::running(3, 0).await;
+    world.kill(1).await;
+    world.request(0, Request::Leave);
+    let start = Instant::now();
+    world.until(|world| world.nodes[0].app.freezing).await;
+    assert!(start.elapsed().as_millis() < 500, "{:?}", start.elapsed());
+    world.until(|world| world.leader() != Some(0)).await;
+    assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_dials_allow_failover_preemption_and_handoff() {
+    let mut world = World::running(3, 0).await;
+    // Longer than the timeout of a vote or a transfer.
+    let dial_times = (0..3).map(|index| (index, Duration::from_millis(520)));
+    lock(&world.network).dial_times.extend(dial_times);
+    world.kill(0).await;
+    world.settle(1, 2).await;
+    world.start(0);
+    world.settle(0, 3).await;
+    world.request(0, Request::Leave);
+    world.settle(1, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_whose_dials_hang_hands_off() {
+    let mut world = World::running(3, 0).await;
+    world.run_for(1000).await;
+    let forever = Duration::from_secs(3600);
+    lock(&world.network).dial_times.insert(0, forever);
+    world.request(0, Request::Leave);
+    let start = Instant::now();
+    world.until(|world| world.leader() == Some(1)).await;
+    // Sooner than a failover.
+    assert!(start.elapsed().as_millis() < 1250, "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn leaving_successor_hands_off_again() {
     let mut world = World::running(3, 0).await;
     world.request(0, Request::Leave);
@@ -309,6 +348,18 @@ async fn failed_fsync_stops_node() {
         assert_eq!(error, format!("cannot write `{file}`: disk is full"));
         world.settle(1 - node, 2).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_purge_stops_idle_follower() {
+    let mut world = World::running(3, 0).await;
+    world.nodes[0].app.idle = true;
+    world.run_for(1000).await;
+    world.nodes[1].files.fail_create("log.tmp");
+    // This entry triggers a compaction, and no write follows it.
+    world.nodes[0].app.padding = 10_000;
+    let error = world.failure(1).await.to_string();
+    assert_eq!(error, "cannot write `log`: disk is full");
 }
 
 /// `FAIRLOCK_RAFT_SEEDS` sets the number of runs.

@@ -42,6 +42,7 @@ struct State {
     /// The number of operations after which all others fail.
     remaining: Option<usize>,
     failing_file: Option<&'static str>,
+    uncreatable_file: Option<&'static str>,
     hanging: bool,
 }
 
@@ -71,6 +72,11 @@ impl MemoryDisk {
     /// Makes the fsyncs of a file and its replacements fail.
     pub(super) fn fail_fsync(&self, name: &'static str) {
         lock(&self.0).failing_file = Some(name);
+    }
+
+    /// Makes the creation of a file fail.
+    pub(super) fn fail_create(&self, name: &'static str) {
+        lock(&self.0).uncreatable_file = Some(name);
     }
 
     /// Makes fsyncs block, or lets them continue.
@@ -114,6 +120,9 @@ impl Disk for MemoryDisk {
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
         let inode = self.execute(|state| {
+            if state.uncreatable_file == Some(name) {
+                return Err(io::Error::other("disk is full"));
+            }
             state.names.insert(name.to_owned(), state.inodes.len());
             state.inodes.push(Inode {
                 name: name.to_owned(),

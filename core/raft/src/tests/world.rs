@@ -49,6 +49,8 @@ pub(super) struct Network {
     /// Selects the packets of node 0 that are held back, with the rest of their connection.
     pub(super) filter: Option<fn(Packet) -> bool>,
     pub(super) chunks_sent: usize,
+    /// How long it takes each node to open a connection.
+    pub(super) dial_times: std::collections::BTreeMap<usize, Duration>,
 }
 
 #[derive(Clone, Copy)]
@@ -97,6 +99,10 @@ impl Host for TestHost {
     fn connect(&self, address: &str) -> Connecting {
         let (host, target) = (self.clone(), address.parse().unwrap());
         Box::pin(async move {
+            let dial_time = lock(&host.network).dial_times.get(&host.index).copied();
+            if let Some(time) = dial_time {
+                sleep(time).await;
+            }
             let ((client, near), (far, server)) = (duplex(4096), duplex(4096));
             let accepted: Connecting = Box::pin(async { Ok(Box::pin(server) as Stream) });
             let listener = lock(&host.network).listeners.get(&target).cloned();
@@ -125,6 +131,8 @@ pub(super) struct Application {
     pub(super) freezing: bool,
     /// The number of bytes to append to the next proposal.
     pub(super) padding: usize,
+    /// Suppresses proposals without padding.
+    pub(super) idle: bool,
     proposing: bool,
     changed: Option<Result<(), ChangeError>>,
 }
@@ -334,7 +342,8 @@ impl Node {
                 committed.extend(&app.list[common..]);
             }
         }
-        if let Some(epoch) = app.epoch.filter(|_| !app.proposing) {
+        let has_work = !app.idle || app.padding > 0 || app.freezing;
+        if let Some(epoch) = app.epoch.filter(|_| has_work && !app.proposing) {
             app.proposing = true;
             let request = if app.freezing {
                 Request::Frozen { epoch }

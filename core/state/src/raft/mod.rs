@@ -44,6 +44,11 @@ enum State {
 }
 
 /// Commit progress. Batches are numbered from 1, across epochs.
+///
+/// A reply that waits for batch `n` is held while `n > settled`. After that it is dropped if
+/// `abandoned` contains `n`, and sent otherwise. So `abandoned` must contain every uncommitted batch
+/// up to `settled` for which a reply is still queued, and no committed one. One range is enough:
+/// a commit between two ranges needs a flush, which also drops the replies of the earlier range.
 #[derive(Clone, Default)]
 pub(crate) struct Batches {
     /// The last batch that was committed or abandoned.
@@ -226,6 +231,9 @@ impl Raft {
         debug_assert!(self.state != State::Frozen || unproposed.is_none());
         engine.demote();
         self.state = State::Following;
+        // At most one batch is in flight, and only settled batches have been abandoned.
+        debug_assert!((self.batches.settled..=self.batches.settled + 1).contains(&self.proposed));
+        debug_assert!(self.batches.abandoned.end <= self.batches.settled + 1);
         // Replies may be waiting for the next batch, too.
         self.proposed += 1;
         let Batches { settled, abandoned } = &mut self.batches;
