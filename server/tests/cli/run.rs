@@ -385,6 +385,17 @@ fn command_cannot_leave_job() {
 }
 
 #[test]
+fn killing_run_kills_child_in_another_session() {
+    let server = Server::start();
+    // This is how `su -c` runs its command.
+    let text = "setsid sh -c 'echo $$; exec sleep 600' & wait";
+    let mut process = Process::start(server.fairlock(["run", "k", "--", "sh", "-c", text]));
+    let child = pid_of(&process.line());
+    process.signal(Signal::KILL);
+    eventually("the child is killed", || !is_alive(child));
+}
+
+#[test]
 fn nested_run_forwards_signal_once() {
     let server = Server::start();
     let text = "trap 'n=x$n' TERM; echo $PPID; until [ $n ]; do :; done; sleep 0.5; echo $n";

@@ -42,6 +42,16 @@ struct Member {
     is_nested: bool,
 }
 
+/// Which descendants a scan finds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// Those that have not called `setsid`.
+    Session,
+    /// Also those that have, while their parent is found. `su -c` runs its command in that way, and
+    /// forwards every signal but SIGKILL. A daemon's parent exits.
+    Children,
+}
+
 impl Job {
     /// Spawns the command with the signal mask `mask`, and moves this process to a new session.
     ///
@@ -99,7 +109,7 @@ impl Job {
     /// oldest ancestor is a child of this process, and stays visible until it is reaped here.
     /// A scan that fails proves nothing, so the job then counts as running.
     pub(crate) fn is_empty(&self) -> bool {
-        let is_outside = |pid| matches!(self.member(pid), Ok(None));
+        let is_outside = |pid| matches!(self.member(pid, Reach::Session), Ok(None));
         processes::all().is_ok_and(|pids| pids.into_iter().all(is_outside))
     }
 
@@ -112,7 +122,7 @@ impl Job {
     pub(crate) fn forward(&mut self, signal: signal::Signal) {
         let is_sender = |member: &Member| member.pid.as_raw() == signal.sender;
         if let Ok(number) = Signal::try_from(signal.number)
-            && !self.members().iter().any(is_sender)
+            && !self.members(Reach::Session).iter().any(is_sender)
         {
             let group = self.group;
             let in_group = |pid| getpgid(Some(pid)) == Ok(group);
@@ -140,10 +150,14 @@ impl Job {
     /// and another scan could not tell it from one that a signal handler has started to clean up.
     /// Pausing also keeps their pids from being reused.
     fn signal(&mut self, signal: Signal, select: impl Fn(&Member) -> bool) {
+        let reach = match signal {
+            Signal::SIGKILL => Reach::Children,
+            _ => Reach::Session,
+        };
         let mut paused = HashMap::new();
         for _ in 0..MAX_SCANS {
             let known = paused.len();
-            for member in self.members().iter().filter(|member| select(member)) {
+            for member in self.members(reach).iter().filter(|member| select(member)) {
                 match kill(member.pid, Signal::SIGSTOP) {
                     Ok(()) => _ = paused.insert(member.pid, member.depth),
                     Err(Errno::EPERM) => _ = self.refused.get_or_insert(member.pid),
@@ -167,9 +181,9 @@ impl Job {
     }
 
     /// Lists the members that can be found, parents first.
-    fn members(&self) -> Vec<Member> {
+    fn members(&self, reach: Reach) -> Vec<Member> {
         let pids = processes::all().unwrap_or_default().into_iter();
-        let mut members = Vec::from_iter(pids.filter_map(|pid| self.member(pid).ok()?));
+        let mut members = Vec::from_iter(pids.filter_map(|pid| self.member(pid, reach).ok()?));
         if self.exit_code.is_none() && members.iter().all(|member| member.pid != self.command) {
             // The `hidepid` option of /proc can hide a process from its own user.
             members.push(Member {
@@ -182,11 +196,12 @@ impl Job {
         members
     }
 
-    fn member(&self, pid: Pid) -> io::Result<Option<Member>> {
+    fn member(&self, pid: Pid, reach: Reach) -> io::Result<Option<Member>> {
         // The command itself cannot leave the job, so a session that it creates counts too.
         let in_session =
             |pid| getsid(Some(pid)).is_ok_and(|id| [self.session, self.command].contains(&id));
-        if !in_session(pid) {
+        let mut belongs = in_session(pid);
+        if !belongs && reach == Reach::Session {
             return Ok(None);
         }
         let (mut ancestor, mut is_nested) = (pid, false);
@@ -199,12 +214,13 @@ impl Job {
             }
             let is_top = parent.as_raw() <= 1;
             if parent == getpid() || is_top && self.owns_orphan(ancestor) {
-                return Ok(Some(Member {
+                return Ok(belongs.then_some(Member {
                     pid,
                     depth,
                     is_nested,
                 }));
             }
+            belongs |= in_session(parent);
             is_nested |= !in_session(parent);
             // A parent outside the job may never reap its zombies.
             if is_top || is_zombie && is_nested {
