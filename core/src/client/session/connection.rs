@@ -5,7 +5,7 @@ use super::selector::{Cluster, Contact, Server};
 use super::time::{Micros, SECOND};
 use super::types::{ConnectionId, Slot};
 use crate::net::{Address, ConnectionError};
-use crate::protocol::{Request, Role, Tag};
+use crate::protocol::{ErrorCode, Request, Role, Tag};
 use bytes::BytesMut;
 use std::collections::VecDeque;
 
@@ -219,8 +219,10 @@ impl Connection {
         declined || self.stream.liveness.is_idle()
     }
 
+    /// Returns whether the server has rejected the client for a reason that will not pass by itself.
     pub(super) fn is_rejected(&self) -> bool {
-        matches!(self.failure(), Some(Failure::Rejected { .. }))
+        let busy = ErrorCode::Busy.as_str();
+        matches!(self.failure(), Some(Failure::Rejected { code, .. }) if code != busy)
     }
 
     /// Returns why the connection is down, or else why a request has failed on it since `since`.

@@ -41,7 +41,7 @@ pub(super) enum Trigger {
     /// The connection broke before the reply to the transmission that was sent at `sent_at`.
     Disconnected { sent_at: Micros },
     /// The server replied that no node is active, or redirected the request once too often.
-    Declined(Slot),
+    Declined,
     /// Another node became active, or a better route opened, before the reply.
     Superseded,
     /// The target of a redirect cannot be reached.
@@ -311,7 +311,7 @@ impl Exchange {
         if count > MAX_REDIRECTS {
             let message = format!("too many redirects ({count}), the last to {address}");
             pool[slot].record_error(Failure::Other(message), now);
-            return Some(Trigger::Declined(slot));
+            return Some(Trigger::Declined);
         }
         match reachability {
             Reachability::Connected if count <= IMMEDIATE_REDIRECTS => Some(Trigger::Ready),

@@ -227,7 +227,7 @@ impl Inbound<'_> {
             {
                 pool.suspect(slot, now);
                 pool[slot].record_error(Failure::Unavailable(text.to_owned()), now);
-                Some(Input::Trigger(Trigger::Declined(slot)))
+                Some(Input::Trigger(Trigger::Declined))
             }
             Reply::Error { code, text, .. } => {
                 Some(Input::Refused(errors::refused(exchange.key(), code, text)))

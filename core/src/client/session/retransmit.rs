@@ -98,7 +98,7 @@ impl Retransmit {
                 exchange.back_off(self.unreachable_count, now);
                 Action::Wait
             }
-            Trigger::Declined(_) => Action::Wait,
+            Trigger::Declined => Action::Wait,
         }
     }
 

@@ -4,6 +4,7 @@
 //! has passed, without reaching an active node. While no connection is established, the failed
 //! dials are the attempts.
 
+use super::connection::Connection;
 use super::errors;
 use super::exchange::{Action, Exchange, RouteState, Trigger};
 use super::pool::{MIN_RECONNECT_DELAY, Pool};
@@ -91,7 +92,7 @@ impl Retry {
             (Trigger::Disconnected { sent_at }, _) => {
                 self.fail_attempt(sent_at, exchange, router, now)
             }
-            (Trigger::Declined(_) | Trigger::ActiveUnreachable, _) => {
+            (Trigger::Declined | Trigger::ActiveUnreachable, _) => {
                 self.fail_attempt(now, exchange, router, now)
             }
         }
@@ -165,7 +166,9 @@ impl Retry {
     fn await_connection(&mut self, pool: &mut Pool, now: Micros) -> Action {
         let since = self.outage(now).since;
         if pool.all_failed_since(since) {
-            if let Some(error) = errors::rejected_by_all(pool) {
+            if pool.seeds().iter().all(Connection::is_rejected)
+                && let Some(error) = errors::rejected_by_all(pool)
+            {
                 return Action::Fail(error);
             }
             if now >= since + self.config.retry_for

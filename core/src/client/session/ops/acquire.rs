@@ -116,8 +116,8 @@ impl Acquire {
         if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
             self.tag.attempt = self.tag.attempt.saturating_add(1);
         }
-        // The presumed active node replied `unavailable`, so it has not queued the request.
-        if matches!(trigger, Trigger::Declined(slot) if cx.router.pool.is_active(slot)) {
+        // Without an active node, a timeout would wrongly suggest that the key is held.
+        if matches!(trigger, Trigger::Declined) {
             self.reached_active = false;
         }
         let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);

@@ -500,3 +500,32 @@ fn timeout_message_names_key_and_wait() {
         r#"timed out after 0.3s waiting for lock "my job""#
     );
 }
+
+#[test]
+fn full_server_is_retried() {
+    let mut h = Harness::new(&["a:1"]);
+    let (call, began) = (h.acquire("k", Wait::Forever), h.now);
+    while !h.results.contains_key(&call) {
+        for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
+            h.connect(slot);
+            h.reply(slot, "E ? - busy max_connections reached");
+        }
+        h.advance(10 * MS);
+    }
+    let code = ErrorCode::Busy;
+    assert_eq!(h.error(call), ErrorKind::Refused { code });
+    assert!(h.now >= began + 3 * SECOND);
+}
+
+#[test]
+fn wait_that_ends_without_active_node_is_no_timeout() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    let call = h.acquire("k", wait_ms(2000));
+    h.disconnect(0);
+    h.advance(2 * SECOND);
+    h.reply(1, "E A k unavailable #1.1 no quorum");
+    h.advance(0);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+}
