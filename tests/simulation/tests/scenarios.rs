@@ -169,6 +169,22 @@ fn unreplicated_grant_survives_pause() -> Result {
 }
 
 #[test]
+fn grant_that_only_another_standby_has_survives_pause() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
+    acquire(world, 0)?;
+    world.run_for(100 * MS)?;
+    world.inject(Fault::Pause(2, 20 * SECOND));
+    world.inject(Fault::Pause(0, 5 * SECOND));
+    world.run_for(4 * SECOND)?;
+    assert_eq!(held(world), [1, 0]);
+    world.inject(Fault::Heal);
+    world.run_for(3 * SECOND)?;
+    assert_eq!(held(world), [1, 1]);
+    Ok(())
+}
+
+#[test]
 fn handoff_keeps_deadline_of_delayed_grant() -> Result {
     let world = &mut with_journal_sync(2)?;
     world.inject(Fault::Disk(0, DiskState::Stalled));
