@@ -31,7 +31,6 @@ pub(super) struct Supervisor {
     wait_notice_at: Option<Time>,
     lock: Option<Lock>,
     watchdog: Option<Watchdog>,
-    command_started: bool,
     /// A write to stderr can block, so this thread makes none while it holds the lock.
     reporter: Reporter,
     loss_reported: bool,
@@ -55,7 +54,6 @@ impl Supervisor {
             wait_notice_at: None,
             lock: None,
             watchdog: None,
-            command_started: false,
             reporter: Reporter::default(),
             loss_reported: false,
             interrupt: None,
@@ -130,12 +128,10 @@ impl Supervisor {
 
     fn event(&mut self, received: Received<Message>) -> Option<Event> {
         Some(match received {
-            Received::Signal(mut signal) => {
+            Received::Signal(signal) => {
                 if signal.number == SIGINT {
                     self.interrupt = Some(signal);
                 }
-                // A command that did not exist yet has missed the terminal's signal.
-                signal.sent_to_group &= self.command_started;
                 Event::Signal(signal)
             }
             Received::Message(Message::Acquired(result)) => self.acquired(result),
@@ -147,10 +143,7 @@ impl Supervisor {
 
     fn watchdog_event(&mut self, report: Report) -> Option<Event> {
         match report {
-            Report::Started(_) => {
-                self.command_started = true;
-                None
-            }
+            Report::Started(_) => None,
             Report::Refused(pid) => {
                 self.reporter.report(format_args!(
                     "not permitted to signal process {pid}; it can keep running without the lock"
