@@ -1053,8 +1053,8 @@ enum fairlock_status fairlock_inspect(const struct fairlock_client *client,
                                       struct fairlock_result **result);
 
 /**
- * Lists the first `limit` holders (at most 100,000; 0 selects 1,000) of a key. fairlock_result_lock() returns them in
- * token order.
+ * Lists the first `limit` holders (at most 100,000; 0 selects 1,000) of a key.
+ * fairlock_result_lock() returns them in token order.
  *
  * Errors: the "Request errors" at the top of this header.
  */
@@ -1065,8 +1065,9 @@ enum fairlock_status fairlock_holders(const struct fairlock_client *client,
                                       struct fairlock_result **result);
 
 /**
- * Lists the first `limit` waiters (at most 100,000; 0 selects 1,000) for a key. fairlock_result_waiter() returns them
- * in queue order, and fairlock_result_count() returns the length of the whole queue.
+ * Lists the first `limit` waiters (at most 100,000; 0 selects 1,000) for a key.
+ * fairlock_result_waiter() returns them in queue order, and fairlock_result_count() returns the
+ * length of the whole queue.
  *
  * Errors: the "Request errors" at the top of this header.
  */

@@ -233,8 +233,8 @@ pub unsafe extern "C" fn fairlock_inspect(
     })
 }
 
-/// Lists the first `limit` holders (at most 100,000; 0 selects 1,000) of a key. fairlock_result_lock() returns them in
-/// token order.
+/// Lists the first `limit` holders (at most 100,000; 0 selects 1,000) of a key.
+/// fairlock_result_lock() returns them in token order.
 ///
 /// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
@@ -257,8 +257,9 @@ pub unsafe extern "C" fn fairlock_holders(
     })
 }
 
-/// Lists the first `limit` waiters (at most 100,000; 0 selects 1,000) for a key. fairlock_result_waiter() returns them
-/// in queue order, and fairlock_result_count() returns the length of the whole queue.
+/// Lists the first `limit` waiters (at most 100,000; 0 selects 1,000) for a key.
+/// fairlock_result_waiter() returns them in queue order, and fairlock_result_count() returns the
+/// length of the whole queue.
 ///
 /// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]

@@ -96,7 +96,8 @@ impl Client {
     /// # Errors
     ///
     /// [`ConnectionFailed`](ErrorKind::ConnectionFailed) after
-    /// [`retry_for`](ClientBuilder::retry_for), or [`Refused`](ErrorKind::Refused) if authentication fails.
+    /// [`retry_for`](ClientBuilder::retry_for), or [`Refused`](ErrorKind::Refused) if
+    /// authentication fails.
     ///
     /// # Examples
     ///

@@ -22,7 +22,8 @@ pub struct LogRecord {
     /// The severity.
     pub level: LogLevel,
     /// The kind of event: `connected`, `connect_failed`, `disconnected`, `reconnected`, `failover`,
-    /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `release_failed` or `log_dropped`.
+    /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `release_failed` or
+    /// `log_dropped`.
     pub event: &'static str,
     /// The key concerned, without the client's namespace.
     pub key: Option<Vec<u8>>,
