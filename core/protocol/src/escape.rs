@@ -3,6 +3,10 @@
 //! Bytes 0x00 to 0x20, 0x7F and `%` are written as `%XX` with upper-case hex digits. No other byte
 //! may be escaped, so every value has exactly one encoding.
 
+use crate::codec::Encode;
+use bytes::BufMut;
+use std::borrow::Cow;
+
 /// The reason why a key, prefix, name, value or secret is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EscapeError {
@@ -43,6 +47,67 @@ impl EscapedText<'_> {
     }
 }
 
+/// A key or value that is borrowed from a line or from storage, and converted only on demand.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FieldBytes<'a> {
+    /// From a line, without escape sequences. Both forms are the same.
+    Plain(&'a [u8]),
+    /// From a line, with escape sequences.
+    Escaped(&'a [u8]),
+    /// From storage. It may contain bytes that need escaping.
+    Unescaped(&'a [u8]),
+}
+
+impl<'a> FieldBytes<'a> {
+    /// Checks that `field` is the canonical encoding of 1 to `max` bytes.
+    pub(crate) fn parse(field: &'a [u8], max: usize) -> Result<Self, EscapeError> {
+        Ok(if validate(field, max)? == field.len() {
+            Self::Plain(field)
+        } else {
+            Self::Escaped(field)
+        })
+    }
+
+    #[inline]
+    pub(crate) fn unescaped(self) -> Cow<'a, [u8]> {
+        match self {
+            Self::Plain(bytes) | Self::Unescaped(bytes) => Cow::Borrowed(bytes),
+            Self::Escaped(field) => Cow::Owned(decode(field)),
+        }
+    }
+
+    pub(crate) fn escaped(self) -> Cow<'a, [u8]> {
+        match self {
+            Self::Unescaped(bytes) if bytes.iter().copied().any(needs_escape) => {
+                let mut field = Vec::new();
+                self.encode(&mut field);
+                Cow::Owned(field)
+            }
+            Self::Plain(field) | Self::Escaped(field) | Self::Unescaped(field) => {
+                Cow::Borrowed(field)
+            }
+        }
+    }
+}
+
+impl PartialEq for FieldBytes<'_> {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.unescaped() == other.unescaped()
+    }
+}
+
+impl Eq for FieldBytes<'_> {}
+
+impl Encode for FieldBytes<'_> {
+    fn encode(self, out: &mut impl BufMut) {
+        match self {
+            Self::Plain(field) | Self::Escaped(field) => out.put_slice(field),
+            Self::Unescaped(bytes) => encode(bytes, |chunk| out.put_slice(chunk)),
+        }
+    }
+}
+
 const fn needs_escape(byte: u8) -> bool {
     byte <= 0x20 || byte == 0x7F || byte == b'%'
 }
@@ -55,8 +120,8 @@ pub(crate) fn validate_len(len: usize, max: usize) -> Result<(), EscapeError> {
     }
 }
 
-/// Checks that `field` is the canonical encoding of 1 to `max` bytes.
-pub(crate) fn validate(field: &[u8], max: usize) -> Result<(), EscapeError> {
+/// Checks that `field` is the canonical encoding of 1 to `max` bytes, and returns their number.
+pub(crate) fn validate(field: &[u8], max: usize) -> Result<usize, EscapeError> {
     let mut decoded_len = field.len();
     let mut rest = field;
     while let Some(at) = rest.iter().position(|&byte| needs_escape(byte)) {
@@ -70,7 +135,7 @@ pub(crate) fn validate(field: &[u8], max: usize) -> Result<(), EscapeError> {
         decoded_len -= 2;
         rest = tail;
     }
-    validate_len(decoded_len, max)
+    validate_len(decoded_len, max).map(|()| decoded_len)
 }
 
 /// Passes the encoding of `value` to `write`, in chunks.

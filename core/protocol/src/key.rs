@@ -1,21 +1,21 @@
 //! Percent-encoded fields: keys, key prefixes, client names and secrets.
 //!
-//! The encoding is canonical, so keys are stored, hashed and compared in their encoded form.
+//! Escaping can triple the size of a key, so keys are stored, hashed and compared unescaped.
 
 use crate::codec::Encode;
-use crate::escape::{self, EscapeError};
+use crate::escape::{self, EscapeError, FieldBytes};
 use crate::limits;
 use bytes::BufMut;
 use smallvec::SmallVec;
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::fmt;
 
 /// A name or prefix that is literally `-`. A bare `-` means that there is none.
 const ESCAPED_DASH: &[u8] = b"%2D";
 
-/// A borrowed, encoded key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct KeyRef<'a>(&'a [u8]);
+/// A key that is borrowed from a line or from a [`Key`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct KeyRef<'a>(FieldBytes<'a>);
 
 impl<'a> KeyRef<'a> {
     /// Validates an encoded key.
@@ -24,90 +24,100 @@ impl<'a> KeyRef<'a> {
     ///
     /// Fails unless `field` is the canonical encoding of 1 to [`limits::KEY_BYTES`] bytes.
     pub fn parse(field: &'a [u8]) -> Result<Self, EscapeError> {
-        escape::validate(field, limits::KEY_BYTES)?;
-        Ok(KeyRef(field))
+        FieldBytes::parse(field, limits::KEY_BYTES).map(KeyRef)
     }
 
-    /// Returns the wire form.
+    /// Returns the wire form. Allocates only for a stored key that needs escaping.
     #[must_use]
-    pub fn encoded(self) -> &'a [u8] {
-        self.0
+    pub fn encoded(self) -> Cow<'a, [u8]> {
+        self.0.escaped()
     }
 
-    /// Returns the unescaped bytes.
+    /// Returns the unescaped bytes. Allocates only for a parsed key with escape sequences.
+    #[must_use]
+    #[inline]
+    pub fn bytes(self) -> Cow<'a, [u8]> {
+        self.0.unescaped()
+    }
+
+    /// Returns a copy of the unescaped bytes.
     #[must_use]
     pub fn decode(self) -> Vec<u8> {
-        escape::decode(self.0)
+        self.bytes().into_owned()
     }
 
     /// Returns an owned copy.
     #[must_use]
     #[inline]
     pub fn to_key(self) -> Key {
-        Key(SmallVec::from_slice(self.0))
+        Key(SmallVec::from_slice(&self.bytes()))
     }
 }
 
 impl Encode for KeyRef<'_> {
     fn encode(self, out: &mut impl BufMut) {
-        out.put_slice(self.0);
+        self.0.encode(out);
     }
 }
 
 impl fmt::Debug for KeyRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Key({})", String::from_utf8_lossy(self.0))
+        write!(f, "Key({})", String::from_utf8_lossy(&self.encoded()))
     }
 }
 
-/// An owned, encoded key. Up to 23 encoded bytes are stored inline.
+/// An owned, unescaped key. Up to 23 bytes are stored inline.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(SmallVec<[u8; 23]>);
 
 impl Key {
-    /// Creates a key by escaping arbitrary bytes.
+    /// Creates a key from arbitrary bytes.
     ///
     /// # Errors
     ///
     /// Fails if `bytes` is empty or longer than [`limits::KEY_BYTES`].
     pub fn encode(bytes: &[u8]) -> Result<Key, EscapeError> {
         escape::validate_len(bytes.len(), limits::KEY_BYTES)?;
-        let mut encoded = SmallVec::with_capacity(bytes.len());
-        escape::encode(bytes, |chunk| encoded.extend_from_slice(chunk));
-        Ok(Key(encoded))
+        Ok(Key(SmallVec::from_slice(bytes)))
     }
 
     /// Borrows the key.
     #[must_use]
     #[inline]
     pub fn as_ref(&self) -> KeyRef<'_> {
-        KeyRef(&self.0)
+        KeyRef(FieldBytes::Unescaped(&self.0))
     }
 
-    /// Returns the wire form.
+    /// Returns the wire form. Allocates only if the key needs escaping.
     #[must_use]
-    #[inline]
-    pub fn encoded(&self) -> &[u8] {
-        &self.0
+    pub fn encoded(&self) -> Cow<'_, [u8]> {
+        self.as_ref().encoded()
     }
 
     /// Returns the unescaped bytes.
     #[must_use]
+    #[inline]
+    pub fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Returns a copy of the unescaped bytes.
+    #[must_use]
     pub fn decode(&self) -> Vec<u8> {
-        self.as_ref().decode()
+        self.0.to_vec()
     }
 }
 
 // Not derived: `SmallVec::clone` copies element by element and rounds the capacity up.
 impl Clone for Key {
     fn clone(&self) -> Key {
-        self.as_ref().to_key()
+        Key(SmallVec::from_slice(&self.0))
     }
 }
 
 impl Borrow<[u8]> for Key {
     fn borrow(&self) -> &[u8] {
-        self.encoded()
+        self.bytes()
     }
 }
 
@@ -204,6 +214,39 @@ impl<'a> Prefix<'a> {
             ESCAPED_DASH => b"-",
             encoded => encoded,
         }
+    }
+
+    /// Returns the bytes that every matching unescaped key starts with.
+    #[must_use]
+    pub fn decode(self) -> Vec<u8> {
+        escape::decode(self.encoded())
+    }
+}
+
+/// The key or prefix of a request, as an error or a redirect echoes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EchoedKey<'a>(FieldBytes<'a>);
+
+impl EchoedKey<'_> {
+    /// The `-` that stands for a missing or invalid key.
+    pub const NONE: EchoedKey<'static> = EchoedKey(FieldBytes::Plain(b"-"));
+}
+
+impl<'a> From<KeyRef<'a>> for EchoedKey<'a> {
+    fn from(key: KeyRef<'a>) -> Self {
+        EchoedKey(key.0)
+    }
+}
+
+impl<'a> From<Prefix<'a>> for EchoedKey<'a> {
+    fn from(prefix: Prefix<'a>) -> Self {
+        EchoedKey(FieldBytes::Escaped(prefix.field()))
+    }
+}
+
+impl Encode for EchoedKey<'_> {
+    fn encode(self, out: &mut impl BufMut) {
+        self.0.encode(out);
     }
 }
 

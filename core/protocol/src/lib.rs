@@ -50,7 +50,7 @@ pub use codec::{LineTooLong, split_line, take_line};
 pub use error_code::ErrorCode;
 pub use escape::{EscapeError, EscapedText};
 pub use id::{ClientId, ClusterId, Tag};
-pub use key::{Key, KeyRef, NameRef, Prefix, SecretRef};
+pub use key::{EchoedKey, Key, KeyRef, NameRef, Prefix, SecretRef};
 pub use member::{MemberChange, MemberHealth, MemberRole};
 pub use mode::Mode;
 pub use opcode::Opcode;

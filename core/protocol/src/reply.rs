@@ -3,8 +3,8 @@
 use crate::codec::{Fields, LineWriter, Named, parse_u64};
 use crate::escape::{self, EscapedText};
 use crate::{
-    ClusterId, ErrorCode, KeyRef, MemberHealth, MemberRole, Millis, Mode, NameRef, Opcode,
-    ParseError, Prefix, Role, Tag, Token, ValueRef, limits,
+    ClusterId, EchoedKey, ErrorCode, KeyRef, MemberHealth, MemberRole, Millis, Mode, NameRef,
+    Opcode, ParseError, Prefix, Role, Tag, Token, ValueRef, limits,
 };
 use bytes::BufMut;
 
@@ -182,7 +182,7 @@ pub enum Reply<'a> {
         /// The request's opcode.
         opcode: Opcode,
         /// The request's key or prefix field.
-        key: &'a [u8],
+        key: EchoedKey<'a>,
         /// The address of the active node.
         address: &'a str,
         /// The request's tag.
@@ -198,7 +198,7 @@ pub enum Reply<'a> {
         /// The request's opcode, if it was recognized.
         opcode: Option<Opcode>,
         /// The request's key or prefix field, or `-`.
-        key: &'a [u8],
+        key: EchoedKey<'a>,
         /// The name of an [`ErrorCode`], kept as text because newer servers may add codes.
         code: &'a str,
         /// The request's tag.
@@ -357,7 +357,7 @@ impl<'a> Reply<'a> {
     #[must_use]
     pub fn error(
         opcode: Opcode,
-        key: &'a [u8],
+        key: EchoedKey<'a>,
         code: ErrorCode,
         tag: Option<Tag>,
         text: &'a str,
@@ -690,8 +690,8 @@ fn key<'a>(fields: &mut Fields<'a>) -> Option<KeyRef<'a>> {
     KeyRef::parse(fields.next()?).ok()
 }
 
-fn prefix_or_key(field: &[u8]) -> Option<&[u8]> {
-    Prefix::parse(field).ok().map(Prefix::field)
+fn prefix_or_key(field: &[u8]) -> Option<EchoedKey<'_>> {
+    Prefix::parse(field).ok().map(EchoedKey::from)
 }
 
 fn number(fields: &mut Fields<'_>) -> Option<u64> {

@@ -2,8 +2,8 @@
 
 use crate::codec::{Fields, LineWriter, Named, parse_u64, split_once};
 use crate::{
-    ClientId, ErrorCode, EscapeError, KeyRef, MemberChange, Millis, Mode, NameRef, Opcode, Prefix,
-    SecretRef, Tag, Token, ValueRef, Wait, limits,
+    ClientId, EchoedKey, ErrorCode, EscapeError, KeyRef, MemberChange, Millis, Mode, NameRef,
+    Opcode, Prefix, SecretRef, Tag, Token, ValueRef, Wait, limits,
 };
 use bytes::BufMut;
 
@@ -153,7 +153,7 @@ pub struct ParseError<'a> {
     /// The request's opcode, if it was recognized.
     pub opcode: Option<Opcode>,
     /// The key or prefix field if it is valid, otherwise `-`.
-    pub key: &'a [u8],
+    pub key: EchoedKey<'a>,
     /// The error code.
     pub code: ErrorCode,
     /// The request's tag, if it is valid.
@@ -283,13 +283,17 @@ impl<'a> ParseError<'a> {
         let opcode = fields.next().and_then(Opcode::parse);
         // Consume the key first, because a key may look like a tag.
         let key = match opcode {
-            Some(Opcode::List) => fields.next().filter(|f| Prefix::parse(f).is_ok()),
-            Some(opcode) if opcode.has_key() => fields.next().filter(|f| KeyRef::parse(f).is_ok()),
+            Some(Opcode::List) => fields
+                .next()
+                .and_then(|f| Some(Prefix::parse(f).ok()?.into())),
+            Some(opcode) if opcode.has_key() => fields
+                .next()
+                .and_then(|f| Some(KeyRef::parse(f).ok()?.into())),
             _ => None,
         };
         ParseError {
             opcode,
-            key: key.unwrap_or(b"-"),
+            key: key.unwrap_or(EchoedKey::NONE),
             code,
             tag: fields.last().and_then(Tag::parse),
             text,

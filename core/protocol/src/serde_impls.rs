@@ -1,13 +1,13 @@
 //! Serde support for the types that must be validated when they are deserialized.
 
-use crate::{Key, KeyRef, Token, Value, ValueRef};
+use crate::{Key, Token, Value};
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 
 impl Serialize for Key {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(self.encoded())
+        serializer.serialize_bytes(self.bytes())
     }
 }
 
@@ -23,24 +23,23 @@ impl Visitor<'_> for KeyVisitor {
     type Value = Key;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a percent-encoded key")
+        f.write_str("a key")
     }
 
     fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Key, E> {
-        KeyRef::parse(bytes).map(KeyRef::to_key).map_err(E::custom)
+        Key::encode(bytes).map_err(E::custom)
     }
 }
 
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(self.as_ref().encoded())
+        serializer.serialize_bytes(self.bytes())
     }
 }
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let value = ValueRef::parse(Deserialize::deserialize(deserializer)?);
-        value.map(ValueRef::to_value).map_err(D::Error::custom)
+        Value::encode(Deserialize::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 

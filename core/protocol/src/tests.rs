@@ -384,13 +384,14 @@ fn key_encoding_is_canonical() {
     for byte in 0..=255u8 {
         let key = Key::encode(&[byte]).expect("one byte is a key");
         assert_eq!(key.decode(), [byte]);
-        assert_eq!(
-            KeyRef::parse(key.encoded()).map(KeyRef::to_key),
-            Ok(key.clone())
-        );
+        let field = key.encoded();
+        let parsed = KeyRef::parse(&field).expect("the encoding is valid");
+        assert_eq!((parsed, parsed.to_key()), (key.as_ref(), key.clone()));
+        assert_eq!(parsed.to_key().bytes(), [byte]);
+        assert_eq!(parsed.encoded(), field);
         let escaped = format!("%{byte:02X}");
         let bare = [byte];
-        let other: &[u8] = if key.encoded() == bare {
+        let other: &[u8] = if *field == bare {
             escaped.as_bytes()
         } else {
             &bare
@@ -409,7 +410,7 @@ fn inline_and_heap_keys_agree() {
     for length in [1, 22, 23, 24, 25, 512] {
         let bytes = vec![b'k'; length];
         let key = Key::encode(&bytes).expect("a key");
-        assert_eq!((key.encoded(), key.decode()), (&bytes[..], bytes.clone()));
+        assert_eq!((&*key.encoded(), key.decode()), (&bytes[..], bytes.clone()));
         assert_eq!(key, key.clone());
         assert_eq!(
             key.cmp(&Key::encode(b"j").expect("a key")),

@@ -132,12 +132,12 @@ impl ServerView {
     /// Returns up to `limit` held keys that start with `prefix`, resuming after the key `after`.
     /// The scan is not atomic.
     pub fn locks(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Option<LocksView> {
-        let key = Key::encode(prefix);
-        let prefix = Prefix::from_encoded(match &key {
-            Ok(key) => key.encoded(),
-            Err(_) if prefix.is_empty() => b"",
+        let encoded = match Key::encode(prefix) {
+            Ok(key) => key.encoded().into_owned(),
+            Err(_) if prefix.is_empty() => Vec::new(),
             Err(_) => return Some(LocksView::default()),
-        });
+        };
+        let prefix = Prefix::from_encoded(&encoded);
         let after = after.and_then(|after| Key::encode(after).ok());
         let cursor = ListCursor::new(prefix, after.as_ref().map(Key::as_ref));
         let (page, _) = self.scan(

@@ -238,7 +238,7 @@ impl StaleRelease {
 }
 
 fn digest(key: KeyRef<'_>) -> [u8; 16] {
-    let digest = Blake2s256::digest(key.encoded());
+    let digest = Blake2s256::digest(key.bytes());
     std::array::from_fn(|i| digest[i])
 }
 

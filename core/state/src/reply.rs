@@ -1,43 +1,43 @@
 //! Helpers for building and classifying replies.
 
 use crate::engine::LockRow;
-use fairlock_protocol::{ErrorCode, Holder, KeyRef, Opcode, Reply, Request, Tag};
+use fairlock_protocol::{EchoedKey, ErrorCode, Holder, KeyRef, Opcode, Reply, Request, Tag};
 
 /// The fields of a request that an error or a redirect echoes.
 #[derive(Clone, Copy)]
 pub(crate) struct Subject<'a> {
     opcode: Opcode,
-    key: &'a [u8],
+    key: EchoedKey<'a>,
     tag: Option<Tag>,
 }
 
 impl<'a> Subject<'a> {
     pub(crate) const HELLO: Self = Self {
         opcode: Opcode::Hello,
-        key: b"-",
+        key: EchoedKey::NONE,
         tag: None,
     };
 
     pub(crate) fn new(opcode: Opcode, key: KeyRef<'a>, tag: Option<Tag>) -> Self {
-        let key = key.encoded();
+        let key = key.into();
         Self { opcode, key, tag }
     }
 
     pub(crate) fn of(request: &Request<'a>) -> Self {
         let (opcode, key, tag) = match *request {
-            Request::Acquire { key, tag, .. } => (Opcode::Acquire, key.encoded(), tag),
-            Request::Release { key, tag, .. } => (Opcode::Release, key.encoded(), tag),
-            Request::Renew { key, tag, .. } => (Opcode::Renew, key.encoded(), tag),
-            Request::Attach { key, tag, .. } => (Opcode::Attach, key.encoded(), tag),
-            Request::Cancel { key, tag } => (Opcode::Cancel, key.encoded(), Some(tag)),
-            Request::Inspect { key, tag } => (Opcode::Inspect, key.encoded(), tag),
-            Request::Waiters { key, tag, .. } => (Opcode::Waiters, key.encoded(), tag),
-            Request::Holders { key, tag, .. } => (Opcode::Holders, key.encoded(), tag),
-            Request::Observe { key, tag, .. } => (Opcode::Observe, key.encoded(), Some(tag)),
-            Request::List { prefix, tag, .. } => (Opcode::List, prefix.field(), tag),
-            Request::Ping { tag } => (Opcode::Ping, &b"-"[..], tag),
-            Request::Members { tag, .. } => (Opcode::Members, &b"-"[..], tag),
-            Request::Status => (Opcode::Status, &b"-"[..], None),
+            Request::Acquire { key, tag, .. } => (Opcode::Acquire, key.into(), tag),
+            Request::Release { key, tag, .. } => (Opcode::Release, key.into(), tag),
+            Request::Renew { key, tag, .. } => (Opcode::Renew, key.into(), tag),
+            Request::Attach { key, tag, .. } => (Opcode::Attach, key.into(), tag),
+            Request::Cancel { key, tag } => (Opcode::Cancel, key.into(), Some(tag)),
+            Request::Inspect { key, tag } => (Opcode::Inspect, key.into(), tag),
+            Request::Waiters { key, tag, .. } => (Opcode::Waiters, key.into(), tag),
+            Request::Holders { key, tag, .. } => (Opcode::Holders, key.into(), tag),
+            Request::Observe { key, tag, .. } => (Opcode::Observe, key.into(), Some(tag)),
+            Request::List { prefix, tag, .. } => (Opcode::List, prefix.into(), tag),
+            Request::Ping { tag } => (Opcode::Ping, EchoedKey::NONE, tag),
+            Request::Members { tag, .. } => (Opcode::Members, EchoedKey::NONE, tag),
+            Request::Status => (Opcode::Status, EchoedKey::NONE, None),
             Request::Hello(_) => return Self::HELLO,
         };
         Self { opcode, key, tag }
@@ -72,7 +72,7 @@ pub(crate) const JOURNAL_FAILING: &str = "journal writes are failing";
 pub(crate) fn connection_error(code: ErrorCode, text: &str) -> Reply<'_> {
     Reply::Error {
         opcode: None,
-        key: b"-",
+        key: EchoedKey::NONE,
         code: code.as_str(),
         tag: None,
         text,

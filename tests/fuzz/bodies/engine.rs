@@ -59,7 +59,7 @@ impl Input<'_> {
     /// Mostly uses one key for a semaphore and one for a mutex, so that conflicts are rare.
     fn mode(&mut self, key: &Key) -> Mode {
         let permit = |extra| Mode::Permit(NonZeroU32::MIN.saturating_add(extra));
-        match (self.below(32), key.encoded()) {
+        match (self.below(32), key.bytes()) {
             (0, _) => permit(self.below(6) as u32),
             (2.., b"a") => permit(1),
             (1..=10, _) | (_, b"b") => Mode::Exclusive,
@@ -342,7 +342,7 @@ impl Harness {
     }
 
     fn compare_listing(&self, input: &mut Input<'_>) {
-        let prefix = [&b""[..], b"a", b"a%", b"q"][input.below(4) as usize];
+        let prefix = [&b""[..], b"a", b"a%20", b"q"][input.below(4) as usize];
         let list = |engine: &Engine, after: Option<&Key>| {
             let mut cursor = ListCursor::new(Prefix::from_encoded(prefix), after.map(Key::as_ref));
             let mut keys = Vec::new();

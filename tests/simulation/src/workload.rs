@@ -367,7 +367,7 @@ impl Workload {
 
 /// Returns whether the leases of `key` outlast the run.
 pub(crate) fn is_long(key: &Key) -> bool {
-    key.encoded().starts_with(LONG_PREFIX.as_bytes())
+    key.bytes().starts_with(LONG_PREFIX.as_bytes())
 }
 
 fn campaign(cx: &mut Context) -> (Command, Call) {

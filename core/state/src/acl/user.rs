@@ -98,8 +98,8 @@ impl User {
     }
 
     pub(crate) fn can(&self, permission: Permission, key: KeyRef<'_>) -> bool {
-        // Escaping preserves prefixes, so keys need not be decoded.
-        let matches = |prefix: &Key| key.encoded().starts_with(prefix.encoded());
+        let key = key.bytes();
+        let matches = |prefix: &Key| key.starts_with(prefix.bytes());
         let prefixes = self.key_prefixes.as_ref();
         self.permissions[permission as usize] && prefixes.is_none_or(|all| all.iter().any(matches))
     }

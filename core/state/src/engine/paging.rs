@@ -25,7 +25,7 @@ impl ListCursor {
     /// Starts a listing of the keys with `prefix` that follow `after`.
     pub fn new(prefix: Prefix<'_>, after: Option<KeyRef<'_>>) -> Self {
         Self {
-            prefix: prefix.encoded().into(),
+            prefix: prefix.decode().into(),
             after: after.map(KeyRef::to_key),
             next_shard: 0,
             buffer: Vec::new(),
@@ -77,8 +77,8 @@ impl ListCursor {
         let shard = self.next_shard.max(after.map_or(0, |(shard, _)| shard));
         let keys = table.shard_locks(shard).map(|lock| &lock.key);
         let size = keys.len();
-        let matches = keys
-            .filter(|&key| Some((shard, key)) > after && key.encoded().starts_with(&self.prefix));
+        let matches =
+            keys.filter(|&key| Some((shard, key)) > after && key.bytes().starts_with(&self.prefix));
         self.buffer.extend(matches.cloned());
         self.buffer.sort_unstable_by(|a, b| b.cmp(a));
         self.next_shard = shard + 1;

@@ -375,7 +375,7 @@ impl Handler {
         {
             // This is an audit trail of a privileged operation, so it is not rate-limited.
             tracing::warn!(
-                key = &*String::from_utf8_lossy(key.encoded()),
+                key = &*String::from_utf8_lossy(&key.encoded()),
                 token = token.get(),
                 user = user.map_or("-", User::name),
                 address = %self.endpoint.remote,

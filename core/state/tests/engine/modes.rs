@@ -235,8 +235,5 @@ fn snapshot_keeps_modes_and_values() {
     f.release_holder("k");
     granted(request(&mut f, a, permit(2), tag(b'3'.into(), 1)));
     let rows = f.engine.table().holders(f.now, key("k"), None);
-    assert!(
-        rows.map(|row| row.value.unwrap().encoded())
-            .eq([b"1", b"3"])
-    );
+    assert!(rows.map(|row| row.value.unwrap().decode()).eq([b"1", b"3"]));
 }

@@ -95,7 +95,7 @@ fn paging_tolerates_changes() {
     let mut cursor = ListCursor::new(Prefix::ALL, None);
     for step in 0.. {
         let more = cursor.next_rows(f.engine.table(), f.now, 3, |row| {
-            let name = row.key.encoded();
+            let name = &*row.key.bytes();
             assert!(unseen.remove(name) || name.starts_with(b"new"));
         });
         if !more {

@@ -37,6 +37,6 @@ impl Counters {
     }
 
     fn admits(&self, hold: &Hold) -> bool {
-        self.fence.check(hold.key.encoded(), hold.token).is_ok()
+        self.fence.check(hold.key.bytes(), hold.token).is_ok()
     }
 }

@@ -187,7 +187,7 @@ impl Checker {
     fn leader_changed(&self, now: Micros, known: Option<Token>, time: Micros) -> bool {
         let ended_at = known.map_or(NEVER, |token| self.endings.time(token));
         let replaced = self.holders.valid(now).any(|hold| {
-            hold.key.encoded() == ELECTION
+            hold.key.bytes() == ELECTION
                 && Some(hold.token) > known
                 && self.grants.sent_at(hold.token) < time
                 && self.grants.is_guaranteed_since(hold.token, time)
@@ -555,7 +555,7 @@ impl Checker {
         };
         self.coverage.hit(Case::LeaderObserved);
         self.check_not_ended(now, leader.token, request.read_at);
-        if leader.value.map(ValueRef::encoded) != Some(CANDIDATE) {
+        if leader.value.map(ValueRef::decode).as_deref() != Some(CANDIDATE) {
             self.fail(
                 now,
                 Property::Observers,

@@ -88,6 +88,7 @@ impl Query {
         self.locks.clear();
         self.members.clear();
         let tag = cx.router.pool.next_tag();
+        let encoded_prefix;
         let request = match &self.kind {
             QueryKind::Connect => return cx.finish(exchange, Ok(Outcome::Done)),
             QueryKind::Inspect { key } => Request::Inspect {
@@ -115,9 +116,10 @@ impl Query {
                 after,
                 limit,
             } => Request::List {
-                prefix: prefix
-                    .as_ref()
-                    .map_or(Prefix::ALL, |key| Prefix::from_encoded(key.encoded())),
+                prefix: {
+                    encoded_prefix = prefix.as_ref().map(Key::encoded).unwrap_or_default();
+                    Prefix::from_encoded(&encoded_prefix)
+                },
                 limit: *limit,
                 after: after.as_ref().map(Key::as_ref),
                 tag: Some(tag),

@@ -109,12 +109,12 @@ impl Model {
                 ..
             } => {
                 let tag = tag.expect("every request has a tag");
-                self.acquire(client, socket, key.encoded(), lease, wait, tag, now);
+                self.acquire(client, socket, &key.bytes(), lease, wait, tag, now);
             }
             Request::Release {
                 key, token, tag, ..
             } => {
-                let lock = self.keys.entry(key.encoded().to_vec()).or_default();
+                let lock = self.keys.entry(key.decode()).or_default();
                 let ok = lock
                     .holder
                     .as_ref()
@@ -122,7 +122,7 @@ impl Model {
                 if ok {
                     lock.holder = None;
                 }
-                self.serve(key.encoded(), now);
+                self.serve(&key.bytes(), now);
                 self.reply(socket, &Reply::Released { key, ok, tag });
             }
             Request::Renew {
@@ -131,7 +131,7 @@ impl Model {
                 lease,
                 tag,
             } => {
-                let lock = self.keys.entry(key.encoded().to_vec()).or_default();
+                let lock = self.keys.entry(key.decode()).or_default();
                 let holder = lock.holder.as_mut().filter(|holder| holder.token == token);
                 let ok = holder.is_some();
                 if let Some(holder) = holder {
@@ -142,7 +142,7 @@ impl Model {
             Request::Cancel { key, tag } => {
                 let seen = self.attempts.entry((client, tag.number)).or_default();
                 *seen = tag.attempt.max(*seen);
-                let lock = self.keys.entry(key.encoded().to_vec()).or_default();
+                let lock = self.keys.entry(key.decode()).or_default();
                 let mine = |owner: usize, number: u64| owner == client && number == tag.number;
                 let before = lock.queue.len();
                 lock.queue
@@ -156,7 +156,7 @@ impl Model {
                     lock.holder = None;
                     found = true;
                 }
-                self.serve(key.encoded(), now);
+                self.serve(&key.bytes(), now);
                 self.reply(socket, &Reply::Cancelled { key, found, tag });
             }
             Request::Ping { tag } => self.reply(socket, &Reply::Pong { tag }),

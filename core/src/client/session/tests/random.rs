@@ -267,9 +267,7 @@ impl Simulation {
         }) = result
         {
             self.granted += 1;
-            let key = KEYS
-                .into_iter()
-                .find(|key| key.as_bytes() == held.encoded());
+            let key = KEYS.into_iter().find(|key| key.as_bytes() == held.bytes());
             let key = key.expect("a known key");
             self.locks[client].push((lock, token, key));
         }

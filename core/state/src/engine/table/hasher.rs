@@ -11,7 +11,7 @@ pub(in crate::engine) struct SeededHasher(pub(in crate::engine) u64);
 impl SeededHasher {
     /// Hashes a key identically on every platform.
     pub(super) fn key(self, key: KeyRef<'_>) -> u64 {
-        self.build().hash(key.encoded())
+        self.build().hash(&key.bytes())
     }
 
     /// Hashes a request ID identically on every platform.
