@@ -308,6 +308,14 @@ impl Owner {
         &self.address
     }
 
+    /// Returns whether both are one connection, or connections of one client of one user.
+    pub fn is_same_client(&self, other: &Owner) -> bool {
+        match self.client {
+            Some(_) => (self.client, self.user) == (other.client, other.user),
+            None => self == other,
+        }
+    }
+
     /// Returns the ID of this owner's request with `tag`. It needs both a client ID and a tag.
     pub fn request_id(&self, tag: Option<Tag>) -> Option<RequestId> {
         Some(RequestId {

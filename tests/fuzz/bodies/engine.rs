@@ -132,14 +132,18 @@ impl Harness {
             0..=10 => self.acquire(self.pick_connection(input)?, input),
             11 => {
                 let (key, token) = self.pick_grant(input)?;
-                let released = self.engine.force_release(now, key.as_ref(), token);
+                let connection = self.pick_connection(input)?;
+                let released = self
+                    .engine
+                    .force_release(now, connection, key.as_ref(), token);
                 assert_eq!(released, self.model.force_release(&key, token));
             }
             12..=14 => {
                 let (key, token) = self.pick_grant(input)?;
-                let released = self.engine.release(now, key.as_ref(), token);
+                let connection = self.pick_connection(input)?;
+                let released = self.engine.release(now, connection, key.as_ref(), token);
                 assert_eq!(released, self.model.release(&key, token));
-                assert!(!self.engine.release(now, key.as_ref(), token));
+                assert!(!self.engine.release(now, connection, key.as_ref(), token));
             }
             15..=16 => {
                 let ((key, token), lease) = (self.pick_grant(input)?, input.duration());

@@ -39,7 +39,7 @@ mod wheel;
 pub use config::EngineConfig;
 pub use connections::ConnectionId;
 pub(crate) use observers::{Observer, Observers};
-pub use outcome::{AcquireResult, Completion, Outcome, RejectReason};
+pub use outcome::{AcquireResult, Completion, EndCause, EndedGrant, Outcome, RejectReason};
 pub use paging::ListCursor;
 pub use snapshot::{SnapshotCursor, SnapshotLoader};
 pub use stats::{Histogram, HolderCounts, Stats};
@@ -141,6 +141,7 @@ pub struct Engine {
     paused: bool,
     records: Vec<u8>,
     completions: VecDeque<Completion>,
+    ended_grants: VecDeque<EndedGrant>,
     counters: Stats,
     wait_times: Histogram,
     hold_times: Histogram,
@@ -162,6 +163,7 @@ impl Engine {
             paused: false,
             records: Vec::new(),
             completions: VecDeque::new(),
+            ended_grants: VecDeque::new(),
             counters: Stats::default(),
             wait_times: Histogram::default(),
             hold_times: Histogram::default(),
@@ -225,6 +227,7 @@ impl Engine {
                 }
                 if request.retained.is_some() || self.table.is_contested(slot) {
                     // It is too late to deliver this grant (Minimum hold time 4, Clustering 17).
+                    self.report_end(now, slot, EndCause::Superseded);
                     self.finish(now, slot, EndedBy::Node);
                     return self.execute_acquire(now, acquire);
                 }
@@ -392,25 +395,47 @@ impl Engine {
     }
 
     /// Releases a grant. Returns false if `token` does not hold `key` (Locks 5 and 6).
-    pub fn release(&mut self, now: Time, key: KeyRef<'_>, token: Token) -> bool {
+    pub fn release(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+    ) -> bool {
         let Some(grant) = self.active_grant(key, token) else {
             return false;
         };
         // A release after expiry proves delivery too, so a later cancel must not free the key.
         let retained = self.table.request(grant.slot).retained;
         if retained != Some(EndReason::Released) {
+            self.report_release(now, connection, grant.slot, false);
             self.end_grant(now, grant, EndReason::Released);
         }
         retained.is_none()
     }
 
     /// Like [`Self::release`], but ignores `min_hold`, and also removes a retained grant.
-    pub fn force_release(&mut self, now: Time, key: KeyRef<'_>, token: Token) -> bool {
+    pub fn force_release(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+    ) -> bool {
         let Some(grant) = self.active_grant(key, token) else {
             return false;
         };
+        self.report_release(now, connection, grant.slot, true);
         self.finish(now, grant.slot, EndedBy::Client);
         true
+    }
+
+    fn report_release(&mut self, now: Time, connection: ConnectionId, slot: Slot, force: bool) {
+        if let Some(by) = self.connections.owner(connection)
+            && !by.is_same_client(self.table.owner(slot))
+        {
+            self.report_end(now, slot, EndCause::Released { by, force });
+        }
     }
 
     /// Extends a lease to at least `lease` from now. Returns false if `token` does not hold `key`.
@@ -452,6 +477,10 @@ impl Engine {
             ..self.table.to_grant(now, old)
         };
         let token = grant.token;
+        if !grant.owner.is_same_client(self.table.owner(old.slot)) {
+            let by = grant.owner.clone();
+            self.report_end(now, old.slot, EndCause::Attached { by });
+        }
         // The queue is not served in between. The tombstone keeps a merge from restoring `old`.
         self.remove_request(now, old.slot, EndedBy::Client);
         self.add_request(now, Record::Granted(grant));
@@ -540,6 +569,32 @@ impl Engine {
             self.completions.shrink_to(RETAINED_COMPLETIONS);
         }
         self.completions.pop_front()
+    }
+
+    /// Returns the next grant that its own client did not end. Drain these after every change.
+    pub fn poll_ended_grant(&mut self) -> Option<EndedGrant> {
+        if self.ended_grants.is_empty() {
+            self.ended_grants.shrink_to(RETAINED_COMPLETIONS);
+        }
+        self.ended_grants.pop_front()
+    }
+
+    /// Reports a request that is about to end, if it is a grant.
+    fn report_end(&mut self, now: Time, slot: Slot, cause: EndCause) {
+        let request = self.table.request(slot);
+        // A retained grant has ended already, but a forced release also cuts its `min_hold` short.
+        let forced = matches!(cause, EndCause::Released { force: true, .. });
+        if let Some(token) = request.token()
+            && (request.retained.is_none() || forced)
+        {
+            self.ended_grants.push_back(EndedGrant {
+                key: self.table.key(slot).clone(),
+                token,
+                holder: self.table.owner(slot).clone(),
+                held_for: now.since(request.since),
+                cause,
+            });
+        }
     }
 
     // Observers.
@@ -717,10 +772,12 @@ impl Engine {
         match request.state() {
             State::Holding(_) if request.retained.is_some() => {}
             State::Holding(_) if self.revocation_time(slot) < request.deadline => {
-                self.counters.undelivered += 1
+                self.counters.undelivered += 1;
+                self.report_end(now, slot, EndCause::Undelivered);
             }
             State::Holding(token) => {
                 self.counters.expired += 1;
+                self.report_end(now, slot, EndCause::Expired);
                 if !self.revocations.contains_key(&slot) {
                     return self.end_grant(now, GrantId { token, slot }, EndReason::Expired);
                 }
@@ -1184,6 +1241,7 @@ impl Engine {
                 return;
             }
             if own.attempt < attempt || own.token().is_none() {
+                self.report_end(now, slot, EndCause::Superseded);
                 self.remove_request(now, slot, EndedBy::Node);
             }
         }
@@ -1197,7 +1255,10 @@ impl Engine {
         let request = self.table.request(own.slot);
         match (request.retained, foreign.retained) {
             (Some(EndReason::Released), _) | (_, Some(EndReason::Expired)) => {}
-            (_, Some(EndReason::Released)) => self.retain_grant(now, own, EndReason::Released),
+            (_, Some(EndReason::Released)) => {
+                self.report_end(now, own.slot, EndCause::ReleasedInMerge);
+                self.retain_grant(now, own, EndReason::Released);
+            }
             (None, None) if foreign.tag.is_none_or(|tag| tag.attempt <= request.attempt) => {
                 self.extend_lease(now, own, foreign.lease, foreign.remaining)
             }
@@ -1250,6 +1311,7 @@ impl Engine {
         let released: Vec<_> = released.take(limit).collect();
         for &(grant, frees_key) in &released {
             let lock = self.table.request(grant.slot).lock;
+            self.report_end(now, grant.slot, EndCause::ReleasedInMerge);
             if frees_key {
                 self.remove_request(now, grant.slot, EndedBy::Client);
             } else {

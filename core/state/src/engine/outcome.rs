@@ -1,8 +1,10 @@
-//! The immediate and the delayed results of an acquire.
+//! The immediate and the delayed results of an acquire, and the ways in which its grant can end.
 
 use super::connections::ConnectionId;
 use super::table::GrantId;
-use fairlock_protocol::{ErrorCode, Key, Mode, Tag};
+use crate::record::Owner;
+use fairlock_protocol::{ErrorCode, Key, Millis, Mode, Tag, Token};
+use std::sync::Arc;
 
 /// The immediate result of an acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,6 +45,48 @@ pub enum Outcome {
     Rejected(RejectReason),
     /// This node is no longer active (reply `M`).
     Redirected,
+}
+
+/// A grant that was ended by something other than its own client.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EndedGrant {
+    /// The key.
+    pub key: Key,
+    /// The token, which is now stale.
+    pub token: Token,
+    /// The owner of the grant.
+    pub holder: Arc<Owner>,
+    /// The time since the grant.
+    pub held_for: Millis,
+    /// What ended it.
+    pub cause: EndCause,
+}
+
+/// The cause of an [`EndedGrant`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum EndCause {
+    /// Its lease expired.
+    Expired,
+    /// It was revoked, because its reply could not be sent (Locks 9).
+    Undelivered,
+    /// Its client stayed disconnected for `release_after_disconnect`.
+    Disconnected,
+    /// It conflicted with a merged grant (Clustering 17).
+    Superseded,
+    /// A merge showed that it had been released on another node (Clustering 13).
+    ReleasedInMerge,
+    /// Another client released it.
+    Released {
+        /// The sender of the release.
+        by: Arc<Owner>,
+        /// Whether the release ignored `min_hold`.
+        force: bool,
+    },
+    /// Another client attached it.
+    Attached {
+        /// The owner of the new grant.
+        by: Arc<Owner>,
+    },
 }
 
 /// The reason why an acquire or an observer failed.

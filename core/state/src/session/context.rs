@@ -4,7 +4,7 @@ use super::deferred::DeferredQueue;
 use crate::acl::Acl;
 use crate::commit::{CommitGate, Delivery, LeaseKind, LeaseReply};
 use crate::config::Config;
-use crate::engine::{ConnectionId, Outcome, RejectReason};
+use crate::engine::{ConnectionId, EndedGrant, Outcome, RejectReason};
 use crate::io::{Output, SocketId};
 use crate::metrics::Counters;
 use crate::reply::Subject;
@@ -33,8 +33,12 @@ impl Context<'_> {
         self.gate.push(self.store, self.counters, socket, reply);
     }
 
-    /// Replies to the queued acquires that the engine has completed. Must follow every change.
+    /// Handles the grants that the engine has ended, and replies to the queued acquires that it has
+    /// completed. Must follow every change.
     pub(crate) fn reply_to_waiters(&mut self) {
+        while let Some(ended) = self.store.engine.poll_ended_grant() {
+            self.grant_ended(&ended);
+        }
         while !self.store.cluster.delays_redirects()
             && let Some(done) = self.store.engine.poll_completion()
         {
@@ -43,6 +47,10 @@ impl Context<'_> {
                 self.reply_to_acquire(socket, done.key.as_ref(), done.tag, done.outcome, now);
             }
         }
+    }
+
+    fn grant_ended(&mut self, ended: &EndedGrant) {
+        tracing::debug!(token = ended.token.get(), cause = ?ended.cause, "grant ended");
     }
 
     pub(super) fn reply_to_acquire(

@@ -384,9 +384,13 @@ impl Handler {
             );
         }
         let ok = if force {
-            cx.store.engine.force_release(cx.now.time, key, token)
+            cx.store
+                .engine
+                .force_release(cx.now.time, self.connection, key, token)
         } else {
-            cx.store.engine.release(cx.now.time, key, token)
+            cx.store
+                .engine
+                .release(cx.now.time, self.connection, key, token)
         };
         if !ok && cx.store.cluster.can_merge() {
             let release = StaleRelease::new(key, only_user, force);

@@ -13,6 +13,11 @@ pub(crate) use fairlock_state::time::Time;
 pub(crate) const LEASE: u64 = 30_000;
 pub(crate) const GRACE: u64 = 500;
 pub(crate) const FAILOVER_GRACE: u64 = 2000;
+/// The sender of a request for which the sender does not matter.
+pub(crate) const CLOSED: ConnectionId = ConnectionId {
+    index: 0,
+    generation: 0,
+};
 
 /// Checks the invariants after each operation. Durations are in milliseconds.
 pub(crate) struct Fixture {
@@ -137,13 +142,15 @@ impl Fixture {
     }
 
     pub(crate) fn release(&mut self, name: &str, grant: GrantId) -> bool {
-        let released = self.engine.release(self.now, key(name), grant.token);
+        let released = self
+            .engine
+            .release(self.now, CLOSED, key(name), grant.token);
         self.checked(released)
     }
 
     pub(crate) fn release_holder(&mut self, name: &str) {
         let token = self.row(name).token;
-        assert!(self.engine.release(self.now, key(name), token));
+        assert!(self.engine.release(self.now, CLOSED, key(name), token));
         self.engine.check_invariants();
     }
 
@@ -188,6 +195,12 @@ impl Fixture {
     pub(crate) fn completions(&mut self) -> Vec<(ConnectionId, Outcome)> {
         std::iter::from_fn(|| self.engine.poll_completion())
             .map(|done| (done.connection, done.outcome))
+            .collect()
+    }
+
+    pub(crate) fn ended(&mut self) -> Vec<(Token, EndCause)> {
+        std::iter::from_fn(|| self.engine.poll_ended_grant())
+            .map(|ended| (ended.token, ended.cause))
             .collect()
     }
 

@@ -3,6 +3,7 @@
 
 mod attach;
 mod connections;
+mod endings;
 mod fixture;
 mod fuzz;
 mod locks;

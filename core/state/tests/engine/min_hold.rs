@@ -68,7 +68,7 @@ fn counts_from_grant() {
 #[test]
 fn force_cancel_and_revocation_free_key() {
     let endings: [fn(&mut Fixture, ConnectionId, GrantId); 3] = [
-        |f, _, grant| assert!(f.engine.force_release(f.now, key("k"), grant.token)),
+        |f, _, grant| assert!(f.engine.force_release(f.now, CLOSED, key("k"), grant.token)),
         |f, a, _| assert!(f.cancel(a, "k", tag(1, 1))),
         |f, a, grant| {
             f.disconnect(a, &[grant]);

@@ -96,10 +96,10 @@ impl Harness {
     fn toggle(&mut self, key: u32) {
         let (now, key) = (self.now.time, format!("key-{key}"));
         let key = KeyRef::parse(key.as_bytes()).unwrap();
+        let connection = self.engine.connect("client");
         if let Some(token) = self.engine.table().inspect(now, key).map(|row| row.token) {
-            self.engine.release(now, key, token);
+            self.engine.release(now, connection, key, token);
         } else {
-            let connection = self.engine.connect("client");
             self.engine
                 .acquire(now, connection, key, LEASE, Wait::No, None);
             self.journal.request_sync(self.position.index + 1);
