@@ -458,7 +458,10 @@ export type KeyState =
       held: false
       waiters: number
       token: null
+      state: null
+      ageMs: null
       remainingMs: null
+      user: null
       name: null
       address: null
       mode: null
@@ -473,6 +476,8 @@ export interface Waiter {
   position: number
   waitedMs: number
   mode: Mode
+  /** The waiter's authenticated user, or `null` if it did not log in as a user. */
+  user: string | null
   /** The waiter's client name. */
   name: string | null
   /** The waiter's network address. */
@@ -498,10 +503,16 @@ export interface HeldLock {
   value: string | null
   valueBytes: Uint8Array | null
   token: bigint
-  /** Time until the lease expires. */
+  /** Unless it is `'held'`, the grant has ended and only its `minHoldMs` keeps the key held. */
+  state: 'held' | 'released' | 'expired'
+  /** Time since the grant. */
+  ageMs: number
+  /** Time until the lease expires, or until the `minHoldMs` of an ended grant has passed. */
   remainingMs: number
   /** The length of the queue. */
   waiters: number
+  /** The holder's authenticated user, or `null` if it did not log in as a user. */
+  user: string | null
   /** The holder's client name. */
   name: string | null
   /** The holder's network address. */

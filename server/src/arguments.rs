@@ -4,7 +4,7 @@ use crate::exit::{self, Failure};
 use crate::settings::Given;
 use crate::values::{self, Key, Prefix, Wait};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use fairlock::Token;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ pub(crate) enum Command {
     /// Show a lock's holders
     #[command(after_long_help = KEYS_HELP)]
     Inspect(KeyQuery),
-    /// List held locks
+    /// List held locks, sorted by key
     #[command(after_long_help = KEYS_HELP, aliases = ["list", "ls"])]
     Locks(Locks),
     /// Acquire a lock and print its fencing token
@@ -419,19 +419,30 @@ pub(crate) struct Renew {
 }
 
 #[derive(Args, Debug)]
+#[command(group(ArgGroup::new("filter").multiple(true).requires("force").conflicts_with("key")))]
 pub(crate) struct Release {
     #[command(flatten)]
     pub(crate) connection: Connection,
     /// Lock key
-    #[arg(value_parser = key_parser())]
-    pub(crate) key: Key,
+    #[arg(value_parser = key_parser(), required_unless_present = "filter")]
+    pub(crate) key: Option<Key>,
     /// Fencing token printed by `acquire` or `inspect`
     #[arg(value_parser = values::token, allow_negative_numbers = true)]
-    #[arg(required_unless_present = "force")]
+    #[arg(required_unless_present_any = ["force", "filter"])]
     pub(crate) token: Option<Token>,
     /// Release all current holders without their tokens, ignoring --min-hold [default: off]
     #[arg(long, conflicts_with = "token")]
     force: bool,
+    /// With --force, instead of KEY: select the locks of this user [default: any user]
+    #[arg(long, value_name = "NAME", value_parser = values::user, group = "filter")]
+    pub(crate) user: Option<String>,
+    /// With --force, instead of KEY: select the keys with this prefix [default: all keys]
+    // Parsed as a key, so that an unset shell variable does not select every lock.
+    #[arg(long, value_name = "PREFIX", value_parser = key_parser(), group = "filter")]
+    pub(crate) prefix: Option<Key>,
+    /// Release the selected locks, instead of only listing them [default: off]
+    #[arg(long, requires = "filter", conflicts_with = "key")]
+    pub(crate) yes: bool,
 }
 
 #[derive(Args, Debug)]
@@ -453,6 +464,12 @@ pub(crate) struct Locks {
     /// List only keys with this prefix [default: all keys]
     #[arg(long, value_name = "PREFIX", value_parser = prefix_parser(), allow_hyphen_values = true)]
     pub(crate) prefix: Option<Prefix>,
+    /// List every grant of this user, instead of the latest grant of each key [default: any user]
+    #[arg(long, value_name = "NAME", value_parser = values::user)]
+    pub(crate) user: Option<String>,
+    /// List only keys that have waiters [default: off]
+    #[arg(long)]
+    pub(crate) waiting: bool,
     /// Print JSON [default: off]
     #[arg(long)]
     pub(crate) json: bool,

@@ -1,6 +1,6 @@
 //! Parsers for argument values. Out-of-range input is rejected, never rounded or clamped.
 
-use fairlock::__internal::protocol::limits;
+use fairlock::__internal::protocol::{is_user_name, limits};
 use fairlock::__internal::server::split_duration;
 use fairlock::Token;
 use std::ffi::OsStr;
@@ -57,6 +57,16 @@ pub(crate) fn addresses(text: &str) -> Result<String, &'static str> {
         return Err(
             "other users can see arguments; pass credentials with --secret-file or FAIRLOCK_SECRET",
         );
+    }
+    Ok(text.to_owned())
+}
+
+pub(crate) fn user(text: &str) -> Result<String, String> {
+    if !is_user_name(text) {
+        let max = limits::USER_BYTES;
+        return Err(format!(
+            "a user name has 1 to {max} bytes, without a colon or a space"
+        ));
     }
     Ok(text.to_owned())
 }

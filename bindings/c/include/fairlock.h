@@ -542,6 +542,18 @@ typedef struct fairlock_held_lock {
    * The number of holders of the key.
    */
   uint64_t holders;
+  /**
+   * The time since the grant.
+   */
+  uint64_t age_ms;
+  /**
+   * The holder's authenticated user, or NULL if it did not log in as a user.
+   */
+  const char *user;
+  /**
+   * "held", or "released" or "expired" if only `min_hold_ms` keeps the key held.
+   */
+  const char *state;
 } fairlock_held_lock;
 
 /**
@@ -572,6 +584,10 @@ typedef struct fairlock_waiter {
    * The limit of a semaphore, or 0.
    */
   uint32_t limit;
+  /**
+   * The waiter's authenticated user, or NULL if it did not log in as a user.
+   */
+  const char *user;
 } fairlock_waiter;
 
 /**

@@ -41,6 +41,12 @@ pub struct fairlock_held_lock {
     pub limit: u32,
     /// The number of holders of the key.
     pub holders: u64,
+    /// The time since the grant.
+    pub age_ms: u64,
+    /// The holder's authenticated user, or NULL if it did not log in as a user.
+    pub user: *const c_char,
+    /// "held", or "released" or "expired" if only `min_hold_ms` keeps the key held.
+    pub state: *const c_char,
 }
 
 /// A queued acquire request.
@@ -58,6 +64,8 @@ pub struct fairlock_waiter {
     pub mode: c_int,
     /// The limit of a semaphore, or 0.
     pub limit: u32,
+    /// The waiter's authenticated user, or NULL if it did not log in as a user.
+    pub user: *const c_char,
 }
 
 /// The leader of an election.
@@ -136,6 +144,9 @@ impl fairlock_result {
             mode: mode(lock.mode),
             limit: lock.mode.limit().map_or(0, u32::from),
             holders: lock.holders,
+            age_ms: millis(lock.age),
+            user: lock.user.map_or(ptr::null(), |user| self.store(user)),
+            state: self.store(lock.state.as_str()),
         };
         self.locks.push(lock);
     }
@@ -144,6 +155,7 @@ impl fairlock_result {
         let waiter = fairlock_waiter {
             position: waiter.position,
             waited_ms: millis(waiter.waited),
+            user: waiter.user.map_or(ptr::null(), |user| self.store(user)),
             name: waiter.name.map_or(ptr::null(), |name| self.store(name)),
             address: self.store(waiter.address),
             mode: mode(waiter.mode),

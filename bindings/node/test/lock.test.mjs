@@ -36,7 +36,7 @@ test('acquire, inspect, release', async (t) => {
   assert.equal(lock.held, true)
   const state = await client.inspect(key)
   assert.deepEqual(
-    { ...state, remainingMs: 0, address: '' },
+    { ...state, ageMs: 0, remainingMs: 0, address: '' },
     {
       held: true,
       mode: 'exclusive',
@@ -46,12 +46,16 @@ test('acquire, inspect, release', async (t) => {
       valueBytes: null,
       waiters: 0,
       token: lock.token,
+      state: 'held',
+      ageMs: 0,
       remainingMs: 0,
+      user: null,
       name: 'the tester',
       address: '',
     },
   )
   assert.ok(state.remainingMs > 15_000 && state.remainingMs <= 20_000)
+  assert.ok(Math.abs(state.ageMs + state.remainingMs - 20_000) <= 2)
   assert.equal(await lock.release(), true)
   assert.equal(lock.held, false)
   assert.equal(lock.remainingMs, 0)
@@ -60,7 +64,10 @@ test('acquire, inspect, release', async (t) => {
     held: false,
     waiters: 0,
     token: null,
+    state: null,
+    ageMs: null,
     remainingMs: null,
+    user: null,
     name: null,
     address: null,
     mode: null,

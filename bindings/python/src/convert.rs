@@ -43,6 +43,7 @@ pub(crate) fn waiters(waiters: Waiters) -> impl Value {
         (
             waiter.position,
             waiter.waited.as_secs_f64(),
+            waiter.user,
             client_name(waiter.name),
             waiter.address,
             waiter.mode.as_str(),
@@ -92,11 +93,15 @@ pub(crate) fn status(status: Status) -> impl Value {
 fn held_lock(lock: HeldLock) -> impl Value {
     (
         lock.key_bytes,
-        lock.token.get(),
-        lock.remaining.as_secs_f64(),
-        lock.waiters,
-        client_name(lock.name),
-        lock.address,
+        // The fields are grouped because PyO3 converts tuples of at most 12.
+        (
+            lock.token.get(),
+            lock.state.as_str(),
+            lock.age.as_secs_f64(),
+            lock.remaining.as_secs_f64(),
+            lock.waiters,
+        ),
+        (lock.user, client_name(lock.name), lock.address),
         lock.mode.as_str(),
         lock.mode.limit(),
         lock.holders,

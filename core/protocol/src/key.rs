@@ -170,6 +170,13 @@ impl<'a> NameRef<'a> {
     }
 }
 
+/// Returns whether `name` is a valid user name, which is sent without escaping.
+#[must_use]
+pub fn is_user_name(name: &str) -> bool {
+    let forbidden = |c: char| c == ':' || c.is_whitespace() || c.is_control();
+    (1..=limits::USER_BYTES).contains(&name.len()) && !name.contains(forbidden)
+}
+
 /// The key prefix that filters a list request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prefix<'a>(&'a [u8]);

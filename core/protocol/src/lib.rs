@@ -29,6 +29,7 @@
 mod codec;
 mod error_code;
 mod escape;
+mod grant;
 mod id;
 mod key;
 pub mod limits;
@@ -49,8 +50,9 @@ mod value;
 pub use codec::{LineTooLong, split_line, take_line};
 pub use error_code::ErrorCode;
 pub use escape::{EscapeError, EscapedText};
+pub use grant::GrantState;
 pub use id::{ClientId, ClusterId, Tag};
-pub use key::{EchoedKey, Key, KeyRef, NameRef, Prefix, SecretRef};
+pub use key::{EchoedKey, Key, KeyRef, NameRef, Prefix, SecretRef, is_user_name};
 pub use member::{MemberChange, MemberHealth, MemberRole};
 pub use mode::Mode;
 pub use opcode::Opcode;

@@ -15,6 +15,9 @@ pub const KEY_BYTES: usize = 512;
 /// Maximum length of a client name before escaping.
 pub const NAME_BYTES: usize = 128;
 
+/// Maximum length of a user name.
+pub const USER_BYTES: usize = 64;
+
 /// Maximum length of a holder's value before escaping.
 pub const VALUE_BYTES: usize = 512;
 

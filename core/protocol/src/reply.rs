@@ -3,8 +3,8 @@
 use crate::codec::{Fields, LineWriter, Named, parse_u64};
 use crate::escape::{self, EscapedText};
 use crate::{
-    ClusterId, EchoedKey, ErrorCode, KeyRef, MemberHealth, MemberRole, Millis, Mode, NameRef,
-    Opcode, ParseError, Prefix, Role, Tag, Token, ValueRef, limits,
+    ClusterId, EchoedKey, ErrorCode, GrantState, KeyRef, MemberHealth, MemberRole, Millis, Mode,
+    NameRef, Opcode, ParseError, Prefix, Role, Tag, Token, ValueRef, is_user_name, limits,
 };
 use bytes::BufMut;
 
@@ -93,6 +93,8 @@ pub enum Reply<'a> {
         address: &'a str,
         /// The requested mode.
         mode: Mode,
+        /// The authenticated user.
+        user: Option<&'a str>,
         /// The request's tag.
         tag: Option<Tag>,
     },
@@ -229,6 +231,12 @@ pub struct Holder<'a> {
     pub holders: u64,
     /// The value published with the grant.
     pub value: Option<ValueRef<'a>>,
+    /// The time since the grant.
+    pub age: Millis,
+    /// The authenticated user.
+    pub user: Option<&'a str>,
+    /// Whether the grant is still valid.
+    pub state: GrantState,
 }
 
 /// The exclusive holder of a key, as observers see it.
@@ -433,6 +441,7 @@ impl<'a> Reply<'a> {
                 name: NameRef::parse(fields.next()?).ok()?,
                 address: text(fields.next()?)?,
                 mode: mode(fields)?,
+                user: user(fields)?,
                 tag: tag(fields)?,
             },
             b'W' => Reply::Waiters {
@@ -546,6 +555,7 @@ impl<'a> Reply<'a> {
                 name,
                 address,
                 mode,
+                user,
                 tag,
             } => LineWriter::new(out, b'w')
                 .field(key)
@@ -554,6 +564,7 @@ impl<'a> Reply<'a> {
                 .field(name.encoded())
                 .field(address)
                 .optional(mode.field())
+                .optional(user.map(|user| Named("user", user)))
                 .optional(tag),
             Reply::Waiters { key, count, tag } => LineWriter::new(out, b'W')
                 .field(key)
@@ -667,6 +678,9 @@ impl<'a> Holder<'a> {
             .optional(self.mode.field())
             .optional((self.holders != 1).then_some(Named("holders", self.holders)))
             .optional(self.value.map(ValueRef::field))
+            .field(Named("age", self.age))
+            .optional(self.user.map(|user| Named("user", user)))
+            .optional((self.state != GrantState::Held).then(|| Named("state", self.state.as_str())))
     }
 
     fn parse_details(key: KeyRef<'a>, fields: &mut Fields<'a>) -> Option<Holder<'a>> {
@@ -682,6 +696,11 @@ impl<'a> Holder<'a> {
                 .next_with_prefix("holders=")
                 .map_or(Some(1), parse_u64)?,
             value: value(fields)?,
+            age: Millis::parse(fields.next_with_prefix("age=")?)?,
+            user: user(fields)?,
+            state: fields
+                .next_with_prefix("state=")
+                .map_or(Some(GrantState::Held), GrantState::parse)?,
         })
     }
 }
@@ -707,6 +726,14 @@ fn mode(fields: &mut Fields<'_>) -> Option<Mode> {
 fn value<'a>(fields: &mut Fields<'a>) -> Option<Option<ValueRef<'a>>> {
     let field = fields.next_with_prefix("value=");
     field.map(ValueRef::parse).transpose().ok()
+}
+
+/// Parses the optional user. Returns `Some(None)` if it is absent.
+fn user<'a>(fields: &mut Fields<'a>) -> Option<Option<&'a str>> {
+    match fields.next_with_prefix("user=") {
+        None => Some(None),
+        Some(field) => text(field).filter(|name| is_user_name(name)).map(Some),
+    }
 }
 
 /// Parses the optional trailing tag. Returns `Some(None)` if it is absent.

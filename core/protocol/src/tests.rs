@@ -273,12 +273,12 @@ fn replies_round_trip() {
         "C k none #7",
         "I k free 0 #7",
         "I k free 12",
-        "I k held 5 29.998 3 worker%20one 127.0.0.1:4711 #7",
-        "I k held 5 0 0 - [::1]:4711",
+        "I k held 5 29.998 3 worker%20one 127.0.0.1:4711 age=0.002 #7",
+        "I k held 5 0 0 - [::1]:4711 age=0",
         "w k 1 0.5 %2D 127.0.0.1:4711 #7",
-        "I k held 5 1 0 - a:1 mode=shared holders=2 value=#7 #7",
-        "w k 1 0.5 - a:1 limit=3",
-        "b k 5 1 0 - a:1 limit=3 holders=2 #7",
+        "I k held 5 1 0 - a:1 mode=shared holders=2 value=#7 age=1 user=café state=released #7",
+        "w k 1 0.5 - a:1 limit=3 user=billing",
+        "b k 5 1 0 - a:1 limit=3 holders=2 age=1 state=expired #7",
         "B k 2 #7",
         "O k - #7",
         "O k 5 - #7",
@@ -290,7 +290,7 @@ fn replies_round_trip() {
         "g a:1 17 learner lagging 5 #7",
         "G 1 #7",
         "S role=standby node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- mode=raft voters=3",
-        "l k 5 1 0 - 127.0.0.1:4711 #7",
+        "l k 5 1 0 - 127.0.0.1:4711 age=1 #7",
         "L - 17 #7",
         "L %2D 0",
         "H 1 role=active node=127.0.0.1:7420 active=127.0.0.1:7420 peers=127.0.0.1:7420 server=0.1.0",
@@ -342,7 +342,8 @@ fn malformed_replies_are_rejected() {
         "I k held 5 1 0 -",
         "w k 1 1 -",
         "W k",
-        "l k 5 1 0 - a:1 #x",
+        "l k 5 1 0 - a:1 age=1 #x",
+        "l k 5 1 0 - a:1 age=1 user=\x1b",
         "L - x",
         "H",
         "H 1",
@@ -646,7 +647,9 @@ fn longest_row_fits_in_a_line() {
     let [key, name, value] =
         [limits::KEY_BYTES, limits::NAME_BYTES, limits::VALUE_BYTES].map(|len| "%00".repeat(len));
     let (address, long, int) = ("a".repeat(limits::ADDRESS_BYTES), i64::MAX, u32::MAX);
-    let options = format!("limit={int} holders={long} value={value} #{long}.{int}");
+    let user = "u".repeat(limits::USER_BYTES);
+    let grant = format!("age={int}.001 user={user} state=released");
+    let options = format!("limit={int} holders={long} value={value} {grant} #{long}.{int}");
     let line = format!("I {key} held {long} {int}.001 {long} {name} {address} {options}");
     assert!(Reply::parse(line.as_bytes()).is_some());
     assert!(line.len() < limits::LINE_BYTES);

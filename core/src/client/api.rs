@@ -245,8 +245,8 @@ impl Client {
         })
     }
 
-    /// Releases all current grants of `key`, ignoring `min_hold`. Returns false if there are none, or
-    /// if one of them ends by itself during the call.
+    /// Releases the current grants of `key` (up to 100,000), ignoring `min_hold`. Returns false if
+    /// there are none, or if one of them ends by itself during the call.
     ///
     /// The holder is not notified until its next renewal or release; see "Leases" in
     /// `docs/semantics.md`. Retries never release a later grant. This needs the `inspect`
@@ -290,7 +290,15 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn release(&self, key: impl AsRef<[u8]>, token: Token) -> Call<bool> {
-        let command = self.key(key).map(|key| Command::Release { key, token });
+        self.release_token(key, token, false)
+    }
+
+    /// Like `release`. With `force`, it also ends the grant's `min_hold`.
+    #[doc(hidden)]
+    pub fn release_token(&self, key: impl AsRef<[u8]>, token: Token, force: bool) -> Call<bool> {
+        let command = self
+            .key(key)
+            .map(|key| Command::Release { key, token, force });
         Call::new(self.handle(), command, |outcome, _| {
             matches!(outcome, Outcome::Confirmed)
         })
@@ -366,9 +374,20 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn holders(&self, key: impl AsRef<[u8]>, limit: u32) -> Call<Holders> {
+        self.holders_after(key, None, limit)
+    }
+
+    /// Like `holders`, but skips the tokens up to `after`.
+    #[doc(hidden)]
+    pub fn holders_after(
+        &self,
+        key: impl AsRef<[u8]>,
+        after: Option<Token>,
+        limit: u32,
+    ) -> Call<Holders> {
         let command = self.key(key).and_then(|key| {
             let limit = validate::row_limit(limit)?;
-            Ok(Command::Holders { key, limit })
+            Ok(Command::Holders { key, after, limit })
         });
         Call::new(self.handle(), command, |outcome, handle| match outcome {
             Outcome::Holders(mut holders) => {

@@ -1,6 +1,6 @@
 //! Plain data types of the public API.
 
-use crate::protocol::{MemberHealth, MemberRole, Mode, Role, Token};
+use crate::protocol::{GrantState, MemberHealth, MemberRole, Mode, Role, Token};
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -29,10 +29,16 @@ pub struct HeldLock {
     pub holders: u64,
     /// The value that the holder published. [`value`](Self::value) returns it as text.
     pub value_bytes: Option<Vec<u8>>,
-    /// The time until the lease expires.
+    /// Whether the grant is still valid. If not, only its `min_hold` keeps the key held.
+    pub state: GrantState,
+    /// The time since the grant.
+    pub age: Duration,
+    /// The time until the lease expires, or until the `min_hold` of an ended grant has passed.
     pub remaining: Duration,
     /// The number of requests queued for the key.
     pub waiters: u64,
+    /// The holder's authenticated user, or `None` if it did not log in as a user.
+    pub user: Option<String>,
     /// The holder's client name, if it sent one.
     pub name: Option<Vec<u8>>,
     /// The holder's `ip:port`, as seen by the server.
@@ -107,6 +113,8 @@ pub struct Waiter {
     pub mode: Mode,
     /// The time spent in the queue so far.
     pub waited: Duration,
+    /// The waiter's authenticated user, or `None` if it did not log in as a user.
+    pub user: Option<String>,
     /// The waiter's client name, if it sent one.
     pub name: Option<Vec<u8>>,
     /// The waiter's `ip:port`, as seen by the server.

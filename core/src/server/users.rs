@@ -3,7 +3,7 @@
 use super::error::ServerError;
 use super::password::validate_hash;
 use super::secret_file::read_credentials;
-use fairlock_protocol::{Key, limits};
+use fairlock_protocol::{Key, is_user_name, limits};
 use fairlock_state::acl::{Credential, Permission, User};
 use fairlock_state::secret::Secret;
 use serde::Deserialize;
@@ -12,8 +12,6 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 use toml::Spanned;
-
-const MAX_NAME_BYTES: usize = 128;
 
 /// Reads the users. No user's credentials may equal `shared_secret`, which grants full access.
 pub(super) fn read(path: &Path, shared_secret: Option<&Secret>) -> Result<Vec<User>, ServerError> {
@@ -82,10 +80,10 @@ struct Entry {
 impl Entry {
     fn name(&self) -> Result<&str, ParseError> {
         let name = self.name.get_ref();
-        let forbidden = |c: char| c == ':' || c.is_control();
-        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(forbidden) {
+        if !is_user_name(name) {
+            let max = limits::USER_BYTES;
             let message =
-                format!("name must be a string of 1 to {MAX_NAME_BYTES} bytes without a colon");
+                format!("name must be a string of 1 to {max} bytes without a colon or a space");
             return Err(ParseError::at(&self.name, message));
         }
         Ok(name)
@@ -260,7 +258,7 @@ mod tests {
                 "missing field `name`",
             ),
             ("[[user]]\nname = \"a:b\"", 2, "without a colon"),
-            ("[[user]]\nname = \"\"", 2, "1 to 128"),
+            ("[[user]]\nname = \"\"", 2, "1 to 64"),
             ("[[user]]\nname = 5", 2, "expected a string"),
             (
                 "[[user]]\nname = \"a\"\nkey_prefixes = []",

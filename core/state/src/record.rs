@@ -5,7 +5,9 @@
 //! local to a node: times are durations, relative to the creation of the record.
 
 use blake2::{Blake2s256, Digest};
-use fairlock_protocol::{ClientId, Key, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, limits};
+use fairlock_protocol::{
+    ClientId, Key, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, is_user_name, limits,
+};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::num::NonZeroU64;
@@ -268,6 +270,9 @@ pub struct Owner {
     pub client: Option<ClientId>,
     /// The authenticated user. `None` with the shared secret or without authentication.
     pub user: Option<UserId>,
+    /// Stored, and not looked up, so that the locks of a removed user can still be found.
+    #[serde(deserialize_with = "deserialize_user_name")]
+    user_name: Option<Box<str>>,
     /// Distinguishes connections of one client that have the same address.
     serial: u32,
     #[serde(with = "name")]
@@ -280,14 +285,15 @@ impl Owner {
     /// Creates an owner. The address is restricted to what a protocol field can contain.
     pub fn new(
         client: Option<ClientId>,
-        user: Option<UserId>,
+        user: Option<(UserId, &str)>,
         name: NameRef<'_>,
         address: &str,
     ) -> Self {
         let printable = address.chars().filter(char::is_ascii_graphic);
         Self {
             client,
-            user,
+            user: user.map(|(id, _)| id),
+            user_name: user.map(|(_, name)| name.into()),
             serial: 0,
             name: name.encoded().into(),
             address: printable.take(limits::ADDRESS_BYTES).collect(),
@@ -296,6 +302,11 @@ impl Owner {
 
     pub(crate) fn with_serial(self, serial: u32) -> Self {
         Self { serial, ..self }
+    }
+
+    /// Returns the name of the authenticated user.
+    pub fn user_name(&self) -> Option<&str> {
+        self.user_name.as_deref()
     }
 
     /// Returns the unverified name from the hello.
@@ -331,6 +342,15 @@ fn deserialize_address<'de, D: Deserializer<'de>>(input: D) -> Result<Box<str>, 
         return Err(D::Error::custom("invalid address"));
     }
     Ok(address.into())
+}
+
+fn deserialize_user_name<'de, D: Deserializer<'de>>(
+    input: D,
+) -> Result<Option<Box<str>>, D::Error> {
+    match Option::<&str>::deserialize(input)? {
+        Some(name) if !is_user_name(name) => Err(D::Error::custom("invalid user name")),
+        name => Ok(name.map(Box::from)),
+    }
 }
 
 mod name {

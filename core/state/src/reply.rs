@@ -90,6 +90,9 @@ pub(crate) fn holder<'a>(row: &LockRow<'a>) -> Holder<'a> {
         mode: row.mode,
         holders: row.holders,
         value: row.value,
+        age: row.held_for,
+        user: row.owner.user_name(),
+        state: row.state,
     }
 }
 

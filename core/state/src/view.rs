@@ -4,7 +4,7 @@ pub use crate::cluster::NodeView;
 use crate::engine::{Histogram, LockRow, Stats, WaiterRow};
 use crate::metrics::Counters;
 pub use crate::raft::{MemberStatus, RaftStatus};
-use fairlock_protocol::{Mode, Role, Token, ValueRef};
+use fairlock_protocol::{GrantState, Mode, Role, Token, ValueRef};
 use std::time::Duration;
 
 /// A point-in-time copy of a node's status and counters.
@@ -58,6 +58,10 @@ pub struct LockView {
     pub held_for: Duration,
     /// The number of waiters.
     pub waiters: u64,
+    /// Whether the grant is still valid.
+    pub state: GrantState,
+    /// The holder's authenticated user.
+    pub user: Option<String>,
     /// The holder's client name.
     pub name: Option<Vec<u8>>,
     /// The holder's remote address.
@@ -77,10 +81,12 @@ impl From<LockRow<'_>> for LockView {
             token: row.token,
             remaining: row.remaining.duration(),
             held_for: row.held_for.duration(),
+            state: row.state,
             waiters: row.waiters,
             mode: row.mode,
             holders: row.holders,
             value: row.value.map(ValueRef::decode),
+            user: row.owner.user_name().map(str::to_owned),
             name: row.owner.name().decode(),
             address: row.owner.address().to_owned(),
         }
@@ -97,6 +103,8 @@ pub struct WaiterView {
     pub waited: Duration,
     /// The requested mode.
     pub mode: Mode,
+    /// The authenticated user.
+    pub user: Option<String>,
     /// The client name.
     pub name: Option<Vec<u8>>,
     /// The client's remote address.
@@ -109,6 +117,7 @@ impl From<WaiterRow<'_>> for WaiterView {
             position: row.position,
             waited: row.waited.duration(),
             mode: row.mode,
+            user: row.owner.user_name().map(str::to_owned),
             name: row.owner.name().decode(),
             address: row.owner.address().to_owned(),
         }

@@ -34,8 +34,11 @@ pub(super) struct Lock {
     #[serde(flatten)]
     key: Key,
     token: String,
+    grant_state: &'static str,
+    age: f64,
     remaining: f64,
     waiters: u64,
+    user: Option<String>,
     name: Option<String>,
     address: String,
     mode: &'static str,
@@ -51,8 +54,11 @@ impl From<&HeldLock> for Lock {
         Lock {
             key: lock.key_bytes.as_slice().into(),
             token: lock.token.to_string(),
+            grant_state: lock.state.as_str(),
+            age: seconds(lock.age),
             remaining: seconds(lock.remaining),
             waiters: lock.waiters,
+            user: lock.user.clone(),
             name: text(lock.name.as_deref()),
             address: lock.address.clone(),
             mode: lock.mode.as_str(),
@@ -61,6 +67,12 @@ impl From<&HeldLock> for Lock {
             value: text(lock.value_bytes.as_deref()),
         }
     }
+}
+
+#[derive(Serialize)]
+pub(super) struct Locks {
+    pub(super) locks: Vec<Lock>,
+    pub(super) count: usize,
 }
 
 #[derive(Serialize)]
@@ -115,6 +127,7 @@ pub(super) struct QueueRow {
     position: u64,
     waited: f64,
     mode: &'static str,
+    user: Option<String>,
     name: Option<String>,
     address: String,
 }
@@ -125,6 +138,7 @@ impl From<&Waiter> for QueueRow {
             position: waiter.position,
             waited: seconds(waiter.waited),
             mode: waiter.mode.as_str(),
+            user: waiter.user.clone(),
             name: text(waiter.name.as_deref()),
             address: waiter.address.clone(),
         }
@@ -243,6 +257,7 @@ mod tests {
         let mut held = client.locks("", None, 1).unwrap().locks.remove(0);
         held.token = fairlock::Token::new(123_695_058_124_800_001).unwrap();
         held.remaining = Duration::from_millis(1500);
+        held.age = Duration::from_secs(3);
         held.waiters = 2;
         held.name = None;
         held.address = "127.0.0.1:5".to_owned();
@@ -250,7 +265,7 @@ mod tests {
         let encode = |held: &HeldLock| serde_json::to_string(&Lock::from(held)).unwrap();
         assert_eq!(
             encode(&held),
-            r#"{"key":"café bar","token":"123695058124800001","remaining":1.5,"waiters":2,"name":null,"address":"127.0.0.1:5","mode":"exclusive","holder_count":1}"#
+            r#"{"key":"café bar","token":"123695058124800001","grant_state":"held","age":3.0,"remaining":1.5,"waiters":2,"user":null,"name":null,"address":"127.0.0.1:5","mode":"exclusive","holder_count":1}"#
         );
         held.key_bytes = vec![0xff, 0];
         assert!(encode(&held).starts_with(r#"{"key":null,"key_hex":"ff00","token":"#));

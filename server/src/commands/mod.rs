@@ -2,6 +2,7 @@
 
 mod acquire;
 mod json;
+mod locks;
 mod member;
 mod query;
 mod renew_release;
@@ -9,7 +10,8 @@ mod status;
 
 pub(crate) use acquire::acquire;
 pub(crate) use json::{Key, cluster_mode, seconds, text};
+pub(crate) use locks::locks;
 pub(crate) use member::member;
-pub(crate) use query::{inspect, leader, locks, waiters};
+pub(crate) use query::{inspect, leader, waiters};
 pub(crate) use renew_release::{release, renew};
 pub(crate) use status::status;

@@ -1,14 +1,12 @@
-//! The read-only commands `inspect`, `leader`, `waiters` and `locks`.
+//! The read-only commands `inspect`, `leader` and `waiters`.
 
 use super::json::{self, Inspection, KeyDetails, Queue};
-use crate::arguments::{KeyQuery, Leader, Locks};
+use crate::arguments::{KeyQuery, Leader};
 use crate::exit::{self, Failure};
 use crate::text::{self, Table};
-use crate::values::format_seconds;
 use fairlock::__internal::Block;
-use fairlock::__internal::DEFAULT_ROWS;
 use fairlock::__internal::protocol::limits;
-use fairlock::{Client, HeldLock, KeyState, Mode, blocking};
+use fairlock::{Client, GrantState, HeldLock, KeyState, Mode, blocking};
 use std::io::{self, BufWriter, Write};
 
 pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
@@ -64,7 +62,18 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
             writeln!(out, "waiters  {}", lock.waiters)?;
             for lock in holders {
                 writeln!(out, "\ntoken    {}", lock.token)?;
-                writeln!(out, "expires  in {} s", format_seconds(lock.remaining))?;
+                writeln!(out, "age      {}", text::duration(lock.age))?;
+                let remaining = text::duration(lock.remaining);
+                match lock.state {
+                    GrantState::Held => writeln!(out, "expires  in {remaining}")?,
+                    ended => writeln!(
+                        out,
+                        "state    {ended}; min_hold keeps the key for {remaining}"
+                    )?,
+                }
+                if let Some(user) = &lock.user {
+                    writeln!(out, "user     {}", text::escape(user.as_bytes()))?;
+                }
                 writeln!(
                     out,
                     "holder   {} at {}",
@@ -82,7 +91,7 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
 }
 
 /// Formats the mode and the holder count, such as `shared(3)`.
-fn describe_mode(lock: &HeldLock) -> String {
+pub(super) fn describe_mode(lock: &HeldLock) -> String {
     match (lock.mode, lock.holders) {
         (Mode::Exclusive, 1) => "exclusive".to_owned(),
         (Mode::Permit(limit), holders) => format!("permit({holders}/{limit})"),
@@ -144,12 +153,13 @@ pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
         };
         json::print(&mut out, &queue)?;
     } else {
-        let mut table = Table::new([">POSITION", ">WAITED", "MODE", "ADDRESS", "NAME"]);
+        let mut table = Table::new([">POSITION", ">WAITED", "MODE", "USER", "ADDRESS", "NAME"]);
         for waiter in &queue.first {
             table.push([
                 waiter.position.to_string(),
-                format!("{:.1} s", waiter.waited.as_secs_f64()),
+                text::duration(waiter.waited),
                 waiter.mode.as_str().to_owned(),
+                text::user(waiter.user.as_deref()),
                 text::escape(waiter.address.as_bytes()),
                 text::name(waiter.name.as_deref()),
             ]);
@@ -167,96 +177,4 @@ pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
     }
     out.flush()?;
     Ok(exit::OK)
-}
-
-/// Streams the held locks page by page, in constant memory.
-pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
-    let client = arguments.connection.client()?;
-    let prefix = arguments
-        .prefix
-        .as_ref()
-        .map_or(&[][..], |prefix| &prefix.0);
-    let mut out = BufWriter::new(io::stdout().lock());
-    let mut printer = if arguments.json {
-        Printer::Json { rows: 0 }
-    } else {
-        Printer::Table(Table::new([
-            ">TOKEN",
-            ">REMAINING",
-            ">WAITERS",
-            "MODE",
-            "ADDRESS",
-            "NAME",
-            "KEY",
-        ]))
-    };
-    let mut after: Option<Vec<u8>> = None;
-    loop {
-        let page = client
-            .locks(prefix, after.as_deref(), DEFAULT_ROWS)
-            .block()?;
-        if after.is_none() {
-            // Deferred until the first reply, so that a connection error prints no partial JSON.
-            printer.begin(&mut out)?;
-        }
-        for lock in &page.locks {
-            printer.row(&mut out, lock)?;
-        }
-        printer.flush_rows(&mut out)?;
-        match page.next {
-            Some(next) => after = Some(next),
-            None => break,
-        }
-    }
-    printer.end(&mut out)?;
-    out.flush()?;
-    Ok(exit::OK)
-}
-
-enum Printer {
-    Json { rows: u64 },
-    Table(Table<7>),
-}
-
-impl Printer {
-    fn begin(&self, out: &mut impl Write) -> io::Result<()> {
-        match self {
-            Printer::Json { .. } => write!(out, "{{\"locks\":["),
-            Printer::Table(_) => Ok(()),
-        }
-    }
-
-    fn row(&mut self, out: &mut impl Write, lock: &HeldLock) -> io::Result<()> {
-        match self {
-            Printer::Json { rows } => {
-                out.write_all(if *rows == 0 { b"\n" } else { b",\n" })?;
-                *rows += 1;
-                serde_json::to_writer(out, &json::Lock::from(lock))?;
-            }
-            Printer::Table(table) => table.push([
-                lock.token.to_string(),
-                format!("{:.1} s", lock.remaining.as_secs_f64()),
-                lock.waiters.to_string(),
-                describe_mode(lock),
-                text::escape(lock.address.as_bytes()),
-                text::name(lock.name.as_deref()),
-                text::key(&lock.key_bytes),
-            ]),
-        }
-        Ok(())
-    }
-
-    fn flush_rows(&mut self, out: &mut impl Write) -> io::Result<()> {
-        match self {
-            Printer::Json { .. } => Ok(()),
-            Printer::Table(table) => table.write(out),
-        }
-    }
-
-    fn end(&self, out: &mut impl Write) -> io::Result<()> {
-        match self {
-            Printer::Json { rows } => writeln!(out, "\n],\"count\":{rows}}}"),
-            Printer::Table(_) => Ok(()),
-        }
-    }
 }

@@ -1,5 +1,6 @@
-//! `fairlock renew` and `fairlock release`. Both are silent on success.
+//! `fairlock renew` and `fairlock release`. For one key, both are silent on success.
 
+use super::locks::release_selected;
 use super::query::suggest_decoded_key;
 use crate::arguments::{Release, Renew};
 use crate::exit::{self, Failure};
@@ -18,11 +19,14 @@ pub(crate) fn renew(arguments: &Renew) -> Result<u8, Failure> {
 
 pub(crate) fn release(arguments: &Release) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
-    let held = match arguments.token {
-        Some(token) => client.release(arguments.key.bytes(), token).block()?,
-        None => client.force_release(arguments.key.bytes()).block()?,
+    let Some(key) = &arguments.key else {
+        return release_selected(&client, arguments);
     };
-    outcome(held, &client, &arguments.key, arguments.token)
+    let held = match arguments.token {
+        Some(token) => client.release(key.bytes(), token).block()?,
+        None => client.force_release(key.bytes()).block()?,
+    };
+    outcome(held, &client, key, arguments.token)
 }
 
 fn outcome(held: bool, client: &Client, key: &Key, token: Option<Token>) -> Result<u8, Failure> {

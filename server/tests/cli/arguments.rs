@@ -78,6 +78,11 @@ fn rejects_invalid_arguments() {
     invalid(&["release", "k"], "TOKEN");
     invalid(&["release"], "KEY");
     invalid(&["release", "--force", "k", "1"], "--force");
+    invalid(&["release", "--force"], "KEY");
+    invalid(&["release", "--user", "a"], "--force");
+    invalid(&["release", "--force", "--user", "a", "k"], "--user");
+    invalid(&["release", "--force", "--yes", "k"], "--yes");
+    invalid(&["release", "--force", "--prefix", "", "--yes"], "--prefix");
     invalid(&["acquire", "-n", "-w", "1", "k"], "--no-wait");
     invalid(&["acquire", "--min-hold", "-1", "k"], "--min-hold");
     invalid(&["acquire", "--name", "", "k"], "name");

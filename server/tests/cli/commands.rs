@@ -141,6 +141,25 @@ fn inspect_prints_text_and_json() {
 }
 
 #[test]
+fn released_lock_with_min_hold_is_not_shown_as_live() {
+    let server = Server::start();
+    assert_eq!(
+        server
+            .run(&["run", "--min-hold", "1h", "k", "--", "true"])
+            .code,
+        0
+    );
+    let state = json(&server.run(&["inspect", "--json", "k"]).out);
+    assert_eq!(state["grant_state"], "released");
+    let text = server.run(&["inspect", "k"]).out;
+    assert!(
+        text.contains("released; min_hold keeps the key for 59m"),
+        "{text}"
+    );
+    assert!(server.run(&["locks"]).out.contains(" released "));
+}
+
+#[test]
 fn waiters_are_listed_in_order() {
     let server = Server::start();
     assert_eq!(server.run(&["waiters", "k"]).out, "no waiters for k\n");
@@ -204,7 +223,7 @@ fn locks_escapes_binary_keys() {
     assert_eq!(table.lines().count(), 5, "{table}");
     for shown in ["a/plain", "'a/with blank'", "a/%1B[31m%0A", "a/%FF"] {
         assert!(
-            table.lines().any(|line| line.ends_with(shown)),
+            table.lines().any(|line| line.starts_with(shown)),
             "{shown}: {table}"
         );
     }
@@ -265,12 +284,13 @@ fn locks_paginates() {
         .collect::<Result<_, _>>()
         .expect("acquire");
     let list = json(&server.run(&["locks", "--json"]).out);
-    let keys: std::collections::BTreeSet<&str> = list["locks"]
+    let keys: Vec<&str> = list["locks"]
         .as_array()
         .expect("rows")
         .iter()
         .filter_map(|row| row["key"].as_str())
         .collect();
+    assert!(keys.is_sorted_by(|a, b| a < b));
     assert_eq!((list["count"].as_u64(), keys.len()), (Some(2500), 2500));
     assert_eq!(server.run(&["locks"]).out.lines().count(), 2501);
     drop(locks);

@@ -37,6 +37,60 @@ fn as_user(server: &Server, secret: &str, arguments: &[&str]) -> Outcome {
 }
 
 #[test]
+fn locks_are_listed_and_released_by_user() {
+    let dir = TempDir::new("users-bulk");
+    let entry = |name| user(name, &format!("secret = \"{name}\""), "\"\"", "\"lock\"");
+    let file = dir.write("users.toml", &(entry("a") + &entry("b")));
+    let server = Server::start_with(&["--users-file", &file], &[("FAIRLOCK_SECRET", "root")]);
+    let run = |secret, line: &str| {
+        let arguments: Vec<_> = line.split(' ').collect();
+        let outcome = as_user(&server, secret, &arguments);
+        assert_eq!(outcome.code, 0, "{line}: {outcome:?}");
+        outcome.out
+    };
+    // Returns the key and the user of each row.
+    let table = |line| -> Vec<String> {
+        let out = run("root", line);
+        let rows = out.lines().skip(1).map(|row| {
+            let cells: Vec<_> = row.split_whitespace().collect();
+            format!("{} {}", cells[0], cells[6])
+        });
+        rows.collect()
+    };
+    run("a:a", "acquire --lease 1h --min-hold 1h x:job");
+    run("a:a", "acquire --lease 1h --shared x:doc");
+    run("b:b", "acquire --lease 1h --shared x:doc");
+    run("b:b", "acquire --lease 1h y:job");
+    let mut waiter = server.fairlock(["acquire", "y:job"]);
+    waiter.env("FAIRLOCK_SECRET", "a:a");
+    let _waiter = Process::start(waiter);
+    eventually("the request is queued", || {
+        table("locks --waiting") == ["y:job b"]
+    });
+    assert!(run("root", "waiters --json y:job").contains(r#""user":"a""#));
+    assert!(run("root", "inspect y:job").contains("user     b\n"));
+
+    assert_eq!(table("locks"), ["x:doc b", "x:job a", "y:job b"]);
+    assert_eq!(table("locks --user a"), ["x:doc a", "x:job a"]);
+    assert_eq!(
+        table("release --force --prefix x:"),
+        ["x:doc a", "x:doc b", "x:job a"]
+    );
+    assert_eq!(
+        run("root", "release --force --user a --yes"),
+        "released 2 of 2 locks\n"
+    );
+    assert_eq!(table("locks"), ["x:doc b", "y:job b"]);
+    assert_eq!(
+        run("root", "release --force --user b --prefix x: --yes"),
+        "released 1 of 1 locks\n"
+    );
+    assert_eq!(table("locks"), ["y:job b"]);
+    let nothing = as_user(&server, "root", &["release", "--force", "--user", "a"]);
+    assert_eq!(nothing.code, 74, "{nothing:?}");
+}
+
+#[test]
 fn documented_users_file_works() {
     let dir = TempDir::new("users-guide");
     let file = dir.write(

@@ -412,6 +412,8 @@ static void queries(void)
     CHECK_STR("page:0", held->key);
     CHECK(held->key_length == 6 && held->token == fairlock_lock_token(locks[0]));
     CHECK(held->remaining_ms > 20000 && held->waiters == 1);
+    CHECK(held->age_ms < 10000 && held->user == NULL);
+    CHECK_STR("held", held->state);
     CHECK_STR("operator", held->name);
     CHECK(strncmp(held->address, "127.0.0.1:", 10) == 0);
     CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_node(result) == NULL);

@@ -30,6 +30,7 @@ from ._native import VERSION as __version__
 from ._scope import current_lock
 from ._server import Server
 from ._types import (
+    GrantState,
     HeldLock,
     Holders,
     KeyState,
@@ -58,6 +59,7 @@ __all__ = [
     "Error",
     "Fence",
     "ForkedClient",
+    "GrantState",
     "HeldLock",
     "Holders",
     "InternalError",

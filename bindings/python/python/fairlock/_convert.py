@@ -186,8 +186,9 @@ def describe(keys: Keys) -> str:
 
 
 def _held_lock(row: tuple[Any, ...]) -> HeldLock:
-    key, *middle, value = row
-    return HeldLock(*(decode(key), key, *middle, None if value is None else decode(value), value))
+    key, grant, client, *mode, value = row
+    text = None if value is None else decode(value)
+    return HeldLock(*(decode(key), key, *grant, *client, *mode, text, value))
 
 
 def key_state(waiters: int, row: tuple[Any, ...] | None) -> KeyState:

@@ -13,6 +13,7 @@ KeysFunction = Callable[..., Iterable[Key]]
 LostReason = Literal["expired", "taken", "unconfirmed", "closed"]
 LockEnd = Literal[LostReason, "released"]
 Mode = Literal["exclusive", "shared", "permit"]
+GrantState = Literal["held", "released", "expired"]
 OnLost = Callable[[LostReason], object]
 StrPath = str | os.PathLike[str]
 
@@ -42,8 +43,14 @@ class KeyState:
     waiters: int
     """Length of the queue."""
     token: int | None = None
+    state: GrantState | None = None
+    """Unless it is `"held"`, the grant has ended and only its `min_hold` keeps the key held."""
+    age: float | None = None
+    """Seconds since the grant."""
     remaining: float | None = None
-    """Seconds until the lease expires."""
+    """Seconds until the lease expires, or until the `min_hold` of an ended grant has passed."""
+    user: str | None = None
+    """The holder's authenticated user, or `None` if it did not log in as a user."""
     name: str | None = None
     """The holder's client name."""
     address: str | None = None
@@ -68,8 +75,11 @@ class HeldLock:
     key_bytes: bytes
     """The exact key."""
     token: int
+    state: GrantState
+    age: float
     remaining: float
     waiters: int
+    user: str | None
     name: str | None
     address: str
     mode: Mode
@@ -107,6 +117,7 @@ class Waiter:
     """Position in the queue, starting at 1."""
     waited: float
     """Seconds spent in the queue."""
+    user: str | None
     name: str | None
     address: str
     mode: Mode

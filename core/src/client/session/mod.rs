@@ -359,11 +359,15 @@ impl Session {
             } => Attach::start(key, token, options, retry, call, cx),
             Command::ForceRelease { key } => query(QueryKind::ForceRelease { key }, cx),
             Command::RenewLock { lock, lease } => Renew::for_lock(lock, lease, Some(call), cx),
-            Command::Release { key, token } => Release::by_token(key, token, false, Some(call), cx),
+            Command::Release { key, token, force } => {
+                Release::by_token(key, token, force, Some(call), cx)
+            }
             Command::Renew { key, token, lease } => Renew::by_token(key, token, lease, call, cx),
             Command::Inspect { key } => query(QueryKind::Inspect { key }, cx),
             Command::Waiters { key, limit } => query(QueryKind::Waiters { key, limit }, cx),
-            Command::Holders { key, limit } => query(QueryKind::Holders { key, limit }, cx),
+            Command::Holders { key, after, limit } => {
+                query(QueryKind::Holders { key, after, limit }, cx)
+            }
             Command::Leader { key } => query(QueryKind::Observe { key, known: None }, cx),
             Command::Observe { key, known } => {
                 let known = Some(known);

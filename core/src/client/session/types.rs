@@ -101,7 +101,7 @@ pub enum Command {
     /// Waits until a lock of this session is no longer held: `Ended`.
     WaitLost { lock: LockId },
     /// Releases any lock by token: `Confirmed` or `Stale`.
-    Release { key: Key, token: Token },
+    Release { key: Key, token: Token, force: bool },
     /// Releases the current grants of a key, ignoring minimum holds: `Confirmed` or `Stale`.
     ForceRelease { key: Key },
     /// Renews any lock by token: `Confirmed` or `Stale`.
@@ -114,8 +114,12 @@ pub enum Command {
     Inspect { key: Key },
     /// Lists the first `limit` waiters for a key: `Waiters`.
     Waiters { key: Key, limit: u32 },
-    /// Lists the first `limit` holders of a key: `Holders`.
-    Holders { key: Key, limit: u32 },
+    /// Lists the first `limit` holders of a key whose tokens exceed `after`: `Holders`.
+    Holders {
+        key: Key,
+        after: Option<Token>,
+        limit: u32,
+    },
     /// Looks up the leader of an election: `Leader`.
     Leader { key: Key },
     /// Waits until the leader's token differs from `known`, however long an outage lasts: `Leader`.

@@ -74,7 +74,7 @@ impl Connections {
         &mut self,
         id: ConnectionId,
         client: Option<ClientId>,
-        user: Option<UserId>,
+        user: Option<(UserId, &str)>,
         name: NameRef<'_>,
     ) -> bool {
         let Some(connection) = self.get_mut(id) else {

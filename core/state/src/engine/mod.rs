@@ -625,7 +625,7 @@ impl Engine {
         &mut self,
         connection: ConnectionId,
         client: Option<ClientId>,
-        user: Option<UserId>,
+        user: Option<(UserId, &str)>,
         name: NameRef<'_>,
     ) -> bool {
         self.connections.hello(connection, client, user, name)

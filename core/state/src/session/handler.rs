@@ -89,9 +89,8 @@ impl Handler {
         let user = self.user.as_deref();
         let client = hello.id.map(|id| user.map_or(id, |user| user.scope(id)));
         let name = hello.name.unwrap_or(NameRef::NONE);
-        cx.store
-            .engine
-            .hello(self.connection, client, user.map(User::id), name);
+        let login = user.map(|user| (user.id(), user.name()));
+        cx.store.engine.hello(self.connection, client, login, name);
         // `seen` cannot be verified and advances the tokens of every key (Authorization 8).
         if let Some(seen) = hello.seen
             && user.is_none_or(User::is_unrestricted)

@@ -141,6 +141,7 @@ impl Listing {
                         name: row.owner.name(),
                         address: row.owner.address(),
                         mode: row.mode,
+                        user: row.owner.user_name(),
                         tag,
                     });
                 }

@@ -77,7 +77,7 @@ impl Fixture {
     pub(crate) fn connect(&mut self, client: u8) -> ConnectionId {
         let connection = self.engine.connect(&format!("host:{client}"));
         let (id, name) = (ClientId([client; 16]), NameRef::parse(b"worker").unwrap());
-        assert!(self.engine.hello(connection, Some(id), user(client), name));
+        assert!(self.engine.hello(connection, Some(id), login(client), name));
         connection
     }
 
@@ -253,6 +253,10 @@ pub(crate) fn user(client: u8) -> Option<UserId> {
     u64::from(client).try_into().ok().map(UserId)
 }
 
+fn login(client: u8) -> Option<(UserId, &'static str)> {
+    user(client).map(|id| (id, "user"))
+}
+
 pub(crate) fn term(number: u32) -> Term {
     Term {
         number,
@@ -267,7 +271,7 @@ pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
     Grant {
         key: key(name).to_key(),
         token: Token::new(1 << 32 | 1 << 28 | counter).unwrap(),
-        owner: Owner::new(id, user(client), NameRef::NONE, "far:1").into(),
+        owner: Owner::new(id, login(client), NameRef::NONE, "far:1").into(),
         tag: tag(1, 0),
         lease: Millis(LEASE),
         remaining: Millis(20_000),

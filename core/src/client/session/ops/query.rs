@@ -33,6 +33,7 @@ pub(crate) enum QueryKind {
     },
     Holders {
         key: Key,
+        after: Option<Token>,
         limit: u32,
     },
     /// With `known`, the server replies once the leader's token differs from it.
@@ -100,9 +101,15 @@ impl Query {
                 limit: *limit,
                 tag: Some(tag),
             },
-            QueryKind::Holders { key, .. } | QueryKind::ForceRelease { key } => Request::Holders {
+            QueryKind::Holders { key, after, limit } => Request::Holders {
                 key: key.as_ref(),
-                limit: self.row_limit() as u32,
+                limit: *limit,
+                after: *after,
+                tag: Some(tag),
+            },
+            QueryKind::ForceRelease { key } => Request::Holders {
+                key: key.as_ref(),
+                limit: limits::ROWS_MAX,
                 after: None,
                 tag: Some(tag),
             },
@@ -166,6 +173,7 @@ impl Query {
                 position,
                 waited,
                 mode,
+                user,
                 name,
                 address,
                 ..
@@ -174,6 +182,7 @@ impl Query {
                     position: *position,
                     mode: *mode,
                     waited: waited.duration(),
+                    user: user.map(str::to_owned),
                     name: name.decode(),
                     address: (*address).to_owned(),
                 });
@@ -287,6 +296,9 @@ fn held_lock(holder: &Holder<'_>) -> HeldLock {
         mode: holder.mode,
         holders: holder.holders,
         value_bytes: holder.value.map(ValueRef::decode),
+        state: holder.state,
+        age: holder.age.duration(),
+        user: holder.user.map(str::to_owned),
         remaining: holder.remaining.duration(),
         waiters: holder.waiters,
         name: holder.name.decode(),

@@ -441,7 +441,7 @@ fn queries_decode_replies() {
     let (index, line) = h.all_lines().pop().expect("sent");
     h.reply(
         index,
-        &format!("I k held 5 1.5 2 me%20too 10.0.0.1:5 {}", tag(&line)),
+        &format!("I k held 5 1.5 2 me%20too 10.0.0.1:5 age=3 {}", tag(&line)),
     );
     let Some(Ok(Outcome::Key(state))) = h.result(call) else {
         panic!("no state");
@@ -468,7 +468,10 @@ fn queries_decode_replies() {
     });
     let (index, line) = h.all_lines().pop().expect("sent");
     assert!(line.starts_with("L - 1 #"), "{line}");
-    h.reply(index, &format!("l k 5 1 0 - 10.0.0.1:5 {}", tag(&line)));
+    h.reply(
+        index,
+        &format!("l k 5 1 0 - 10.0.0.1:5 age=3 {}", tag(&line)),
+    );
     h.reply(index, &format!("L - 1 {}", tag(&line)));
     let Some(Ok(Outcome::Locks(page))) = h.result(call) else {
         panic!("no page");

@@ -12,7 +12,11 @@ fn submit_all(h: &mut Harness) {
         lease,
     });
     h.submit(Command::Inspect { key: key() });
-    h.submit(Command::Release { key: key(), token });
+    h.submit(Command::Release {
+        key: key(),
+        token,
+        force: false,
+    });
     h.acquire("k", Wait::No);
 }
 

@@ -33,7 +33,7 @@ fn queries() -> [(Command, &'static str, &'static str, &'static str); 4] {
             "I k free 2",
         ),
         (waiters, "w k 1 0.5 me c:9", "W k 1", "W k 2"),
-        (locks, "l k 100 20 0 me c:9", "L - 1", "L - 2"),
+        (locks, "l k 100 20 0 me c:9 age=1", "L - 1", "L - 2"),
         (Command::Status, "", STATUS_OF_A, STATUS_OF_B),
     ]
 }

@@ -16,7 +16,11 @@ fn commands() -> [Command; 5] {
             token,
             lease,
         },
-        Command::Release { key: key(), token },
+        Command::Release {
+            key: key(),
+            token,
+            force: false,
+        },
     ]
 }
 

@@ -318,6 +318,7 @@ fn releases_by_token() {
     let call = h.submit(Command::Release {
         key,
         token: token(5),
+        force: false,
     });
     let (index, line) = h.all_lines().pop().expect("sent");
     h.reply(index, &format!("R k stale {}", tag(&line)));
@@ -328,7 +329,11 @@ fn submit_by_token(h: &mut Harness, renew: bool) -> CallId {
     let key = Key::encode(b"k").expect("a key");
     let token = token(5);
     let command = match renew {
-        false => Command::Release { key, token },
+        false => Command::Release {
+            key,
+            token,
+            force: false,
+        },
         true => Command::Renew {
             key,
             token,

@@ -41,7 +41,7 @@ fn forced_release_retries_same_token() {
     let (slot, line) = h.all_lines().remove(0);
     h.reply(
         slot,
-        &format!("b k 7 10 0 - h:1 {0}\nB k 1 {0}", tag(&line)),
+        &format!("b k 7 10 0 - h:1 age=1 {0}\nB k 1 {0}", tag(&line)),
     );
     h.advance(200 * MS);
     let lines = h.all_lines();

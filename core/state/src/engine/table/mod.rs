@@ -17,11 +17,11 @@ use super::collections::{HashIndex, List, SHARDS, Slab, Slot, shard_of};
 use super::stats::HolderCounts;
 use super::tokens::{TERM_END, term_of};
 use crate::record::RecordError::{self, Inconsistent};
-use crate::record::{Grant, Owner, Record, RequestId, Waiter, WaiterId};
+use crate::record::{EndReason, Grant, Owner, Record, RequestId, Waiter, WaiterId};
 use crate::time::Time;
 use clock::LogClock;
 use dedup::{DedupCache, DedupEntry};
-use fairlock_protocol::{ClusterId, Key, KeyRef, Leader, Millis, Mode, Token, Value};
+use fairlock_protocol::{ClusterId, GrantState, Key, KeyRef, Leader, Millis, Mode, Token, Value};
 pub(super) use hasher::SeededHasher;
 use holders::{HolderKey, Holders};
 use min_hold::MinHolds;
@@ -747,6 +747,11 @@ impl LockTable {
             token,
             remaining: request.deadline.since(now),
             held_for: now.since(request.since),
+            state: match request.retained {
+                None => GrantState::Held,
+                Some(EndReason::Released) => GrantState::Released,
+                Some(EndReason::Expired) => GrantState::Expired,
+            },
             waiters: self.locks[request.lock].queue.len().into(),
             owner: self.owner(slot),
             mode: request.mode,

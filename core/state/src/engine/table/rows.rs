@@ -2,7 +2,7 @@
 
 use crate::engine::collections::Slot;
 use crate::record::{Owner, WaiterId};
-use fairlock_protocol::{KeyRef, Millis, Mode, Token, ValueRef};
+use fairlock_protocol::{GrantState, KeyRef, Millis, Mode, Token, ValueRef};
 
 /// A node-local handle to a grant. It is safe to use after the grant has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,6 +23,8 @@ pub struct LockRow<'a> {
     pub remaining: Millis,
     /// The time since the grant.
     pub held_for: Millis,
+    /// Whether the grant is still valid.
+    pub state: GrantState,
     /// The length of the queue.
     pub waiters: u64,
     /// The holder.

@@ -1,0 +1,154 @@
+//! The commands that scan the lock table: `locks`, and `release --force` with a filter.
+
+use super::json;
+use super::query::describe_mode;
+use crate::arguments::{Locks, Release};
+use crate::exit::{self, Failure};
+use crate::text::{self, Table};
+use fairlock::__internal::{Block, DEFAULT_ROWS};
+use fairlock::{Client, Error, HeldLock};
+use std::io::{self, BufWriter, Write};
+use std::sync::mpsc;
+
+pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
+    let client = arguments.connection.client()?;
+    let prefix = arguments
+        .prefix
+        .as_ref()
+        .map_or(&[][..], |prefix| &prefix.0);
+    let mut locks = held_keys(&client, prefix)?;
+    locks.retain(|lock| !arguments.waiting || lock.waiters > 0);
+    if let Some(user) = &arguments.user {
+        locks = grants(&client, locks, Some(user))?;
+    }
+    if arguments.json {
+        let locks = json::Locks {
+            locks: locks.iter().map(Into::into).collect(),
+            count: locks.len(),
+        };
+        let mut out = BufWriter::new(io::stdout().lock());
+        json::print(&mut out, &locks)?;
+        out.flush()?;
+    } else {
+        print_table(&locks)?;
+    }
+    Ok(exit::OK)
+}
+
+/// Releases grants by token, so that a grant made after the scan is never released.
+pub(super) fn release_selected(client: &Client, arguments: &Release) -> Result<u8, Failure> {
+    let prefix = arguments.prefix.as_ref().map_or(&[][..], |key| key.bytes());
+    let grants = grants(
+        client,
+        held_keys(client, prefix)?,
+        arguments.user.as_deref(),
+    )?;
+    if grants.is_empty() {
+        return Err(Failure::new(exit::LOST, "no held lock matches"));
+    }
+    let selected = grants.len();
+    if !arguments.yes {
+        print_table(&grants)?;
+        exit::report(format_args!(
+            "nothing was released; add --yes to release these locks ({selected})"
+        ));
+        return Ok(exit::OK);
+    }
+    let mut released = 0;
+    let mut first_error = None;
+    for batch in grants.chunks(DEFAULT_ROWS as usize) {
+        let (sender, results) = mpsc::channel();
+        for grant in batch {
+            let sender = sender.clone();
+            let release = client.release_token(&grant.key_bytes, grant.token, true);
+            release.submit(move |result| drop(sender.send(result)));
+        }
+        drop(sender);
+        for result in results {
+            match result {
+                Ok(was_held) => released += usize::from(was_held),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        if first_error.is_some() {
+            break;
+        }
+    }
+    writeln!(io::stdout(), "released {released} of {selected} locks")?;
+    first_error.map_or(Ok(exit::OK), |error| Err(error.into()))
+}
+
+/// Returns the latest grant of each held key with `prefix`, sorted by key.
+fn held_keys(client: &Client, prefix: &[u8]) -> Result<Vec<HeldLock>, Error> {
+    let mut locks = Vec::new();
+    let mut after = None;
+    loop {
+        let page = client
+            .locks(prefix, after.as_deref(), DEFAULT_ROWS)
+            .block()?;
+        locks.extend(page.locks);
+        after = page.next;
+        if after.is_none() {
+            locks.sort_unstable_by(|a, b| a.key_bytes.cmp(&b.key_bytes));
+            return Ok(locks);
+        }
+    }
+}
+
+/// Returns every grant of `keys`, or only those of `user`.
+fn grants(
+    client: &Client,
+    keys: Vec<HeldLock>,
+    user: Option<&str>,
+) -> Result<Vec<HeldLock>, Error> {
+    let selected = |grant: &HeldLock| user.is_none() || grant.user.as_deref() == user;
+    let mut grants = Vec::new();
+    for latest in keys {
+        // Stopping at the latest token ends the scan even if new holders keep arriving.
+        let mut after = None;
+        while latest.holders > 1 && after < Some(latest.token) {
+            let page = client.holders_after(&latest.key_bytes, after, DEFAULT_ROWS);
+            let page = page.block()?.first;
+            let Some(last) = page.last() else { break };
+            after = Some(last.token);
+            let earlier = page.into_iter().filter(|grant| grant.token < latest.token);
+            grants.extend(earlier.filter(selected));
+        }
+        if selected(&latest) {
+            grants.push(latest);
+        }
+    }
+    Ok(grants)
+}
+
+fn print_table(locks: &[HeldLock]) -> io::Result<()> {
+    let mut table = Table::new([
+        "KEY",
+        "MODE",
+        "STATE",
+        ">AGE",
+        ">REMAINING",
+        ">WAITERS",
+        "USER",
+        "NAME",
+        "ADDRESS",
+        ">TOKEN",
+    ]);
+    for lock in locks {
+        table.push([
+            text::key(&lock.key_bytes),
+            describe_mode(lock),
+            lock.state.to_string(),
+            text::duration(lock.age),
+            text::duration(lock.remaining),
+            lock.waiters.to_string(),
+            text::user(lock.user.as_deref()),
+            text::name(lock.name.as_deref()),
+            text::escape(lock.address.as_bytes()),
+            lock.token.to_string(),
+        ]);
+    }
+    let mut out = BufWriter::new(io::stdout().lock());
+    table.write(&mut out)?;
+    out.flush()
+}
