@@ -99,11 +99,14 @@ export interface TryAcquireOptions extends AttachOptions {
    */
   shared?: boolean
   /**
-   * Requests one permit of a semaphore that admits this many holders. While the key is in use, a
-   * request with another limit, or with none, is {@link Refused} with the code `conflict`. Permits
-   * are held concurrently, so their tokens cannot fence a single resource. Excludes `shared`.
+   * Requests a permit of a semaphore that has this many. The request waits until the permits in
+   * use, plus its own, fit this limit. Mixing permits and locks on one key is {@link Refused} with
+   * the code `conflict`. Permits are held concurrently, so their tokens cannot fence a single
+   * resource. Excludes `shared`.
    */
   limit?: number
+  /** The number of permits to take in one grant, from 1 to `limit`. Default: 1. */
+  weight?: number
 }
 
 export interface AcquireOptions extends TryAcquireOptions {
@@ -466,7 +469,9 @@ export type KeyState =
       address: null
       mode: null
       limit: null
+      weight: null
       holders: 0
+      heldWeight: 0
       value: null
       valueBytes: null
     }
@@ -476,6 +481,10 @@ export interface Waiter {
   position: number
   waitedMs: number
   mode: Mode
+  /** The limit with which permits were requested. */
+  limit: number | null
+  /** The number of permits, or 1 for a lock. */
+  weight: number
   /** The waiter's authenticated user, or `null` if it did not log in as a user. */
   user: string | null
   /** The waiter's client name. */
@@ -495,10 +504,14 @@ export interface HeldLock {
   key: string
   keyBytes: Uint8Array
   mode: Mode
-  /** The limit of a semaphore. */
+  /** The limit with which permits were requested. */
   limit: number | null
+  /** The number of permits, or 1 for a lock. */
+  weight: number
   /** The number of holders of the key. */
   holders: number
+  /** The sum of the weights of those holders. */
+  heldWeight: number
   /** The value that a leader published. */
   value: string | null
   valueBytes: Uint8Array | null

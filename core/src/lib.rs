@@ -19,7 +19,7 @@ pub use client::{
 };
 pub use error::{Error, ErrorKind, LockEnd, LostReason};
 pub use fence::Fence;
-pub use protocol::{ErrorCode, GrantState, MemberHealth, MemberRole, Mode, Role, Token};
+pub use protocol::{ErrorCode, GrantState, MemberHealth, MemberRole, Mode, Permits, Role, Token};
 #[cfg(feature = "server")]
 pub use server::{Server, ServerBuilder, ServerError};
 

@@ -42,6 +42,16 @@ int main(void)
     permit.limit = 2;
     printf("two permits, third admitted: %s\n", admits_third(client, "gpu", &permit, &permit));
 
+    fairlock_lock *heavy;
+    fairlock_result *state;
+    permit.limit = 8;
+    permit.weight = 6;
+    check(fairlock_acquire(client, "memory", FAIRLOCK_NUL_TERMINATED, &permit, &heavy));
+    check(fairlock_inspect(client, "memory", FAIRLOCK_NUL_TERMINATED, &state));
+    printf("permits in use: %" PRIu64 "\n", fairlock_result_lock(state, 0)->held_weight);
+    fairlock_result_free(state);
+    check(fairlock_release(heavy));
+
     const char *const keys[] = {"account:3", "account:7"};
     fairlock_lock *set;
     check(fairlock_acquire_all(client, keys, NULL, 2, NULL, &set));

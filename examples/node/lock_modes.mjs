@@ -14,6 +14,10 @@ const third = await client.tryAcquire('gpu', { limit: 2 })
 console.log('two permits, third admitted:', third ? 'yes' : 'no')
 for (const permit of permits) await permit.release()
 
+await client.withLock('memory', { limit: 8, weight: 6 }, async () => {
+  console.log(`permits in use: ${(await client.inspect('memory')).heldWeight}`)
+})
+
 await client.withLockAll(['account:7', 'account:3'], { waitMs: 5_000 }, (set) => {
   for (const key of set.keys) console.log(`locked ${key} with token ${set.tokenFor(key)}`)
 })

@@ -268,10 +268,14 @@ pub(crate) struct ModeOptions {
     /// Take an exclusive lock; accepted for compatibility with flock(1) [default: on]
     #[arg(short = 'x', short_alias = 'e', long, hide = true, conflicts_with_all = ["shared", "limit"])]
     exclusive: bool,
-    /// Take one permit of a semaphore that admits N holders [default: none]
+    /// Take a permit of a semaphore that has N of them [default: none]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(allow_hyphen_values = true)]
     pub(crate) limit: Option<u32>,
+    /// Take N permits at once, from 1 to --limit [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(allow_hyphen_values = true, requires = "limit", conflicts_with_all = ["shared", "exclusive"])]
+    pub(crate) weight: Option<u32>,
     /// The value that `elect` publishes.
     #[arg(skip)]
     pub(crate) value: String,

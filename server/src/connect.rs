@@ -151,9 +151,11 @@ impl AcquireOptions {
             let mut tokens = tokens.split(' ');
             tokens.any(|text| values::token(text) == Ok(holder.token))
         });
+        let weights = enclosing.iter().map(|holder| holder.mode.weight());
+        let needed: u64 = (weights.chain([mode.weight.unwrap_or(1)]).map(u64::from)).sum();
         let blocks_us = |holder: &HeldLock| match holder.mode {
             Mode::Shared => !mode.shared,
-            Mode::Permit(limit) => enclosing.len() >= limit.get() as usize,
+            Mode::Permit(_) => mode.limit.is_some_and(|limit| needed > limit.into()),
             _ => true,
         };
         if enclosing.iter().any(blocks_us) {
@@ -199,7 +201,7 @@ impl AcquireOptions {
             .min_hold(self.min_hold)
             .value(&mode.value);
         let acquire = match mode.limit {
-            Some(limit) => acquire.limit(limit),
+            Some(limit) => acquire.limit(limit).weight(mode.weight.unwrap_or(1)),
             None if mode.shared => acquire.shared(),
             None => acquire,
         };

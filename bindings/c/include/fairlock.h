@@ -95,7 +95,7 @@
     NULL, NULL }
 
 /** Initializes a fairlock_options with the defaults. */
-#define FAIRLOCK_OPTIONS_INIT { sizeof(fairlock_options), 0, 0, 0, 0, 0, 0, 0, 0, NULL, NULL }
+#define FAIRLOCK_OPTIONS_INIT { sizeof(fairlock_options), 0, 0, 0, 0, 0, 0, 0, 0, 0, NULL, NULL }
 
 /**
  * The `retry_for_ms` that makes a call fail after one attempt per connection.
@@ -438,11 +438,16 @@ typedef struct fairlock_options {
    */
   int shared;
   /**
-   * If nonzero, requests one permit of a semaphore with this many. Permits are held concurrently,
-   * so they cannot fence one resource. While the key is in use, a request with another limit or
-   * mode fails with FAIRLOCK_REFUSED and the code "conflict".
+   * If nonzero, requests a permit of a semaphore with this many. The request waits until the
+   * permits in use, plus its own, fit this limit. Permits are held concurrently, so they cannot
+   * fence one resource. Mixing permits and locks on one key fails with FAIRLOCK_REFUSED and the
+   * code "conflict".
    */
   uint64_t limit;
+  /**
+   * The number of permits to take in one grant, up to `limit`. Default: 1.
+   */
+  uint64_t weight;
   /**
    * Registered as with fairlock_lock_on_lost() when the lock is granted, so it may run before
    * the caller receives the handle.
@@ -535,13 +540,21 @@ typedef struct fairlock_held_lock {
    */
   int mode;
   /**
-   * The limit of a semaphore, or 0.
+   * The limit with which permits were requested, or 0 for a lock.
    */
   uint32_t limit;
+  /**
+   * The number of permits, or 1 for a lock.
+   */
+  uint32_t weight;
   /**
    * The number of holders of the key.
    */
   uint64_t holders;
+  /**
+   * The sum of the weights of those holders.
+   */
+  uint64_t held_weight;
   /**
    * The time since the grant.
    */
@@ -581,9 +594,13 @@ typedef struct fairlock_waiter {
    */
   int mode;
   /**
-   * The limit of a semaphore, or 0.
+   * The limit with which permits were requested, or 0 for a lock.
    */
   uint32_t limit;
+  /**
+   * The number of permits, or 1 for a lock.
+   */
+  uint32_t weight;
   /**
    * The waiter's authenticated user, or NULL if it did not log in as a user.
    */

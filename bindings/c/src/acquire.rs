@@ -161,6 +161,10 @@ impl<T: Send + 'static> Request<T> {
             let invalid = |_| Error::invalid_argument(format!("invalid limit {}", options.limit));
             acquire = acquire.limit(options.limit.try_into().map_err(invalid)?);
         }
+        if options.weight != 0 {
+            let invalid = |_| Error::invalid_argument(format!("invalid weight {}", options.weight));
+            acquire = acquire.weight(options.weight.try_into().map_err(invalid)?);
+        }
         let listener = LossListener::default();
         if options.on_lost.is_some() {
             listener.set(options.on_lost, options.on_lost_data);

@@ -37,10 +37,14 @@ pub struct fairlock_held_lock {
     pub address: *const c_char,
     /// FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
     pub mode: c_int,
-    /// The limit of a semaphore, or 0.
+    /// The limit with which permits were requested, or 0 for a lock.
     pub limit: u32,
+    /// The number of permits, or 1 for a lock.
+    pub weight: u32,
     /// The number of holders of the key.
     pub holders: u64,
+    /// The sum of the weights of those holders.
+    pub held_weight: u64,
     /// The time since the grant.
     pub age_ms: u64,
     /// The holder's authenticated user, or NULL if it did not log in as a user.
@@ -62,8 +66,10 @@ pub struct fairlock_waiter {
     pub address: *const c_char,
     /// FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
     pub mode: c_int,
-    /// The limit of a semaphore, or 0.
+    /// The limit with which permits were requested, or 0 for a lock.
     pub limit: u32,
+    /// The number of permits, or 1 for a lock.
+    pub weight: u32,
     /// The waiter's authenticated user, or NULL if it did not log in as a user.
     pub user: *const c_char,
 }
@@ -143,7 +149,9 @@ impl fairlock_result {
             address: self.store(lock.address),
             mode: mode(lock.mode),
             limit: lock.mode.limit().map_or(0, u32::from),
+            weight: lock.mode.weight(),
             holders: lock.holders,
+            held_weight: lock.held_weight,
             age_ms: millis(lock.age),
             user: lock.user.map_or(ptr::null(), |user| self.store(user)),
             state: self.store(lock.state.as_str()),
@@ -160,6 +168,7 @@ impl fairlock_result {
             address: self.store(waiter.address),
             mode: mode(waiter.mode),
             limit: waiter.mode.limit().map_or(0, u32::from),
+            weight: waiter.mode.weight(),
         };
         self.waiters.push(waiter);
     }

@@ -105,10 +105,13 @@ pub struct fairlock_options {
     /// If nonzero, requests a read lock, which can be held together with other shared locks. It
     /// never overtakes a waiting writer, and cannot be upgraded.
     pub shared: c_int,
-    /// If nonzero, requests one permit of a semaphore with this many. Permits are held concurrently,
-    /// so they cannot fence one resource. While the key is in use, a request with another limit or
-    /// mode fails with FAIRLOCK_REFUSED and the code "conflict".
+    /// If nonzero, requests a permit of a semaphore with this many. The request waits until the
+    /// permits in use, plus its own, fit this limit. Permits are held concurrently, so they cannot
+    /// fence one resource. Mixing permits and locks on one key fails with FAIRLOCK_REFUSED and the
+    /// code "conflict".
     pub limit: u64,
+    /// The number of permits to take in one grant, up to `limit`. Default: 1.
+    pub weight: u64,
     /// Registered as with fairlock_lock_on_lost() when the lock is granted, so it may run before
     /// the caller receives the handle.
     pub on_lost: fairlock_lost_callback,

@@ -39,6 +39,7 @@ const TRY_ACQUIRE_OPTIONS = {
   minHoldMs: validate.number,
   shared: validate.boolean,
   limit: validate.number,
+  weight: validate.number,
 }
 const ACQUIRE_OPTIONS = {
   ...TRY_ACQUIRE_OPTIONS,

@@ -1,6 +1,8 @@
 //! The native half of `lib/client.js`.
 
-use crate::convert::{Key, Keys, key_bytes, owned_key_bytes, to_duration, to_limit, to_token};
+use crate::convert::{
+    Key, Keys, key_bytes, owned_key_bytes, to_count, to_duration, to_limit, to_token,
+};
 use crate::error::{ErrorInfo, Result};
 use crate::lock::Lock;
 use crate::queue::{CallId, CompletionQueue};
@@ -244,6 +246,7 @@ pub(crate) struct AcquireOptions {
     pub wait_ms: Option<f64>,
     pub shared: Option<bool>,
     pub limit: Option<f64>,
+    pub weight: Option<f64>,
 }
 
 impl AcquireOptions {
@@ -268,8 +271,11 @@ impl AcquireOptions {
         if self.shared == Some(true) {
             acquire = acquire.shared();
         }
-        if self.limit.is_some() {
-            acquire = acquire.limit(to_limit(self.limit)?);
+        if let Some(limit) = self.limit {
+            acquire = acquire.limit(to_count("limit", limit)?);
+        }
+        if let Some(weight) = self.weight {
+            acquire = acquire.weight(to_count("weight", weight)?);
         }
         if self.keep_alive == Some(true) {
             acquire = acquire.keep_alive();

@@ -60,13 +60,17 @@ pub(crate) fn to_token(value: &BigInt) -> Result<Token> {
         .ok_or_else(|| ErrorInfo::range_error("token must be between 1 and 2^63 - 1".to_owned()))
 }
 
-/// Converts the limit of a listing or semaphore. The core checks its range.
+/// Converts the limit of a listing.
 pub(crate) fn to_limit(limit: Option<f64>) -> Result<u32> {
-    match limit {
-        None => Ok(DEFAULT_ROWS),
-        Some(value) if f64::from(value as u32) == value => Ok(value as u32),
-        Some(value) => Err(ErrorInfo::range_error(format!(
-            "limit must be a positive 32-bit integer, got {value}"
+    limit.map_or(Ok(DEFAULT_ROWS), |value| to_count("limit", value))
+}
+
+/// Converts a number of rows or permits. The core checks its range.
+pub(crate) fn to_count(name: &str, value: f64) -> Result<u32> {
+    match value as u32 {
+        count if f64::from(count) == value => Ok(count),
+        _ => Err(ErrorInfo::range_error(format!(
+            "{name} must be a positive 32-bit integer, got {value}"
         ))),
     }
 }

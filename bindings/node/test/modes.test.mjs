@@ -29,21 +29,27 @@ test('readers share a key but do not overtake a writer', async (t) => {
   assert.throws(() => fence.check(key, readers[1].token, shared), { name: 'StaleToken' })
 })
 
-test('a semaphore enforces one limit', async (t) => {
+test('a semaphore counts weights against the limit of each request', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const permits = await Promise.all([1, 2, 3].map(() => client.tryAcquire(key, { limit: 2 })))
   assert.deepEqual(permits.map(Boolean), [true, true, false])
-  await assert.rejects(client.acquire(key, { limit: 3 }), {
+  await client.acquire(key, { limit: 5, weight: 3 })
+  await assert.rejects(client.acquire(key), {
     name: 'Refused',
     serverCode: 'conflict',
   })
   for (const options of [{ limit: 0 }, { limit: 1.5 }, { limit: 2, ...shared }]) {
     await assert.rejects(client.acquire(key, options), RangeError)
   }
-  const { mode, limit, holders } = await client.inspect(key)
-  assert.deepEqual([mode, limit, holders], ['permit', 2, 2])
+  await assert.rejects(client.acquire(key, { limit: 2, weight: 1.5 }), /^RangeError.*weight/)
+  const { mode, limit, weight, holders, heldWeight } = await client.inspect(key)
+  assert.deepEqual([mode, limit, weight, holders, heldWeight], ['permit', 5, 3, 3, 5])
+  const waiting = client.acquire(key, { limit: 4, weight: 2 })
+  const [waiter] = (await client.waiters(key)).first
+  assert.deepEqual([waiter.limit, waiter.weight], [4, 2])
   assert.equal(await client.forceRelease(key), true)
+  await (await waiting).release()
   assert.equal(await client.locked(key), false)
 })
 

@@ -135,6 +135,7 @@ struct Options {
     scoped: bool,
     shared: bool,
     limit: Option<u32>,
+    weight: Option<u32>,
     value: Option<Vec<u8>>,
     lease: Option<f64>,
     wait: Option<f64>,
@@ -165,6 +166,9 @@ impl Options {
         }
         if let Some(limit) = self.limit {
             acquire = acquire.limit(limit);
+        }
+        if let Some(weight) = self.weight {
+            acquire = acquire.weight(weight);
         }
         Ok(acquire)
     }

@@ -48,6 +48,7 @@ pub(crate) fn waiters(waiters: Waiters) -> impl Value {
             waiter.address,
             waiter.mode.as_str(),
             waiter.mode.limit(),
+            waiter.mode.weight(),
         )
     });
     (waiters.count, rows.collect::<Vec<_>>())
@@ -104,7 +105,9 @@ fn held_lock(lock: HeldLock) -> impl Value {
         (lock.user, client_name(lock.name), lock.address),
         lock.mode.as_str(),
         lock.mode.limit(),
+        lock.mode.weight(),
         lock.holders,
+        lock.held_weight,
         lock.value_bytes,
     )
 }

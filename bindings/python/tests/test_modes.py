@@ -24,15 +24,17 @@ def test_readers_share_a_key(client: fairlock.Client, other: fairlock.Client) ->
 
 def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
     with ThreadPoolExecutor() as pool:
-        with client.semaphore("k", 2), other.lock("k", limit=2):
-            assert other.try_acquire("k", limit=2) is None
+        with client.semaphore("k", 2), other.semaphore("k", 4, weight=3):
+            assert other.try_acquire("k", limit=4) is None
             with pytest.raises(fairlock.Refused) as refused:
-                other.acquire("k", limit=3)
+                other.acquire("k")
             assert (refused.value.code, refused.value.key) == ("conflict", "k")
-            third = pool.submit(other.acquire, "k", limit=2)
+            third = pool.submit(other.acquire, "k", limit=4, weight=3)
             until(lambda: client.inspect("k").waiters)
-            for row in (client.inspect("k"), client.waiters("k").first[0]):
-                assert (row.mode, row.limit) == ("permit", 2)
+            state = client.inspect("k")
+            assert (state.holders, state.held_weight) == (2, 4)
+            for row in (state, client.waiters("k").first[0]):
+                assert (row.mode, row.limit, row.weight) == ("permit", 4, 3)
         assert third.result().release()
 
 
@@ -60,6 +62,7 @@ def test_lock_set_decorator(client: fairlock.Client) -> None:
 
 def test_reentry_needs_compatible_mode(client: fairlock.Client) -> None:
     modes: list[dict[str, Any]] = [{}, {"shared": True}, {"limit": 2}, {"limit": 3}]
+    modes.append({"limit": 3, "weight": 2})
     for outer in modes:
         with client.acquire("k", **outer) as lock:
             for inner in modes:
@@ -87,6 +90,8 @@ def test_reentry_needs_same_keys(client: fairlock.Client) -> None:
     [
         (lambda c: c.semaphore("k", 0), ValueError, "limit"),
         (lambda c: c.semaphore("k", 2**32), ValueError, "limit"),
+        (lambda c: c.semaphore("k", 2, weight=0), ValueError, "weight"),
+        (lambda c: c.semaphore("k", 2, weight=3), ValueError, "weight"),
         (lambda c: c.semaphore("k", None), TypeError, "limit"),
         (lambda c: c.semaphore("k", True), TypeError, "limit"),
         (lambda c: c.lock("k", shared=True, limit=2), ValueError, "limit"),

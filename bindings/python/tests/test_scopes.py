@@ -387,5 +387,5 @@ def test_decorator_rejects_deferred_result(client: fairlock.Client) -> None:
 
 def test_nested_semaphore_hint(client: fairlock.Client) -> None:
     scope = client.semaphore("key", 2)
-    with scope, pytest.raises(fairlock.WouldDeadlock, match=r"acquire\(.*limit=2\)"), scope:
+    with scope, pytest.raises(fairlock.WouldDeadlock, match="weight="), scope:
         pass

@@ -31,7 +31,7 @@ pub enum ErrorCode {
     Auth,
     /// The user lacks permission for this operation or key.
     Denied,
-    /// The key is in use with another limit, or permits and locks were mixed.
+    /// Permits and locks were mixed on one key, or a retry changed its mode.
     Conflict,
     /// A server limit was reached. The request may succeed later.
     Busy,

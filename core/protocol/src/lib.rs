@@ -54,7 +54,7 @@ pub use grant::GrantState;
 pub use id::{ClientId, ClusterId, Tag};
 pub use key::{EchoedKey, Key, KeyRef, NameRef, Prefix, SecretRef, is_user_name};
 pub use member::{MemberChange, MemberHealth, MemberRole};
-pub use mode::Mode;
+pub use mode::{Mode, Permits};
 pub use opcode::Opcode;
 pub use reply::{AddressList, Features, HelloReply, Holder, Leader, Reply, StatusReply};
 pub use request::{Hello, ParseError, Request};

@@ -12,11 +12,10 @@ use std::num::NonZeroU32;
 /// # Examples
 ///
 /// ```
-/// # use fairlock_protocol::Mode;
-/// let mode = Mode::Permit(4.try_into()?);
+/// # use fairlock_protocol::{Mode, Permits};
+/// let mode = Mode::Permit(Permits::new(2, 4).unwrap());
 /// assert_eq!(mode.as_str(), "permit");
-/// assert_eq!(mode.to_string(), "permit (limit 4)");
-/// # Ok::<(), std::num::TryFromIntError>(())
+/// assert_eq!(mode.to_string(), "permit (weight 2, limit 4)");
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -27,8 +26,42 @@ pub enum Mode {
     Exclusive,
     /// A reader, which holds the key together with other readers.
     Shared,
-    /// One permit of a semaphore with this limit.
-    Permit(NonZeroU32),
+    /// One or more permits of a semaphore, in one grant.
+    Permit(Permits),
+}
+
+/// The number of permits that a request takes, and the limit under which it takes them.
+///
+/// The request is admitted if the weight that is held, plus its own, does not exceed its own limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Permits {
+    weight: NonZeroU32,
+    limit: NonZeroU32,
+}
+
+impl Permits {
+    /// Returns `None` unless `weight` is from 1 to `limit`.
+    #[must_use]
+    pub const fn new(weight: u32, limit: u32) -> Option<Self> {
+        match (NonZeroU32::new(weight), NonZeroU32::new(limit)) {
+            (Some(weight), Some(limit)) if weight.get() <= limit.get() => {
+                Some(Self { weight, limit })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the number of permits.
+    #[must_use]
+    pub const fn weight(self) -> u32 {
+        self.weight.get()
+    }
+
+    /// Returns the most permits, including these, that may be held when the request is admitted.
+    #[must_use]
+    pub const fn limit(self) -> u32 {
+        self.limit.get()
+    }
 }
 
 impl Mode {
@@ -42,35 +75,44 @@ impl Mode {
         }
     }
 
-    /// Returns the limit of a semaphore, or `None` for a lock.
+    /// Returns the limit of a permit, or `None` for a lock.
     #[must_use]
     pub const fn limit(self) -> Option<NonZeroU32> {
         match self {
-            Mode::Permit(limit) => Some(limit),
+            Mode::Permit(permits) => Some(permits.limit),
             Mode::Exclusive | Mode::Shared => None,
         }
     }
 
-    /// Returns how many grants of this mode can hold a key at the same time.
+    /// Returns the number of permits, or 1 for a lock.
     #[must_use]
-    pub const fn capacity(self) -> u32 {
+    pub const fn weight(self) -> u32 {
         match self {
-            Mode::Exclusive => 1,
-            Mode::Shared => u32::MAX,
-            Mode::Permit(limit) => limit.get(),
+            Mode::Permit(permits) => permits.weight(),
+            Mode::Exclusive | Mode::Shared => 1,
         }
     }
 
-    /// Parses the values of the `mode` and `limit` fields.
-    pub(crate) fn parse(mode: Option<&[u8]>, limit: Option<&[u8]>) -> Result<Mode, &'static str> {
+    /// Parses the values of the `mode`, `limit` and `weight` fields.
+    pub(crate) fn parse(
+        mode: Option<&[u8]>,
+        limit: Option<&[u8]>,
+        weight: Option<&[u8]>,
+    ) -> Result<Mode, &'static str> {
+        let positive = |field| u32::try_from(parse_u64(field)?).ok().filter(|&n| n > 0);
         match (mode, limit) {
+            (_, None) if weight.is_some() => Err("weight requires limit"),
             (None | Some(b"exclusive"), None) => Ok(Mode::Exclusive),
             (Some(b"shared"), None) => Ok(Mode::Shared),
             (Some(_), None) => Err("mode must be exclusive or shared"),
-            (None, Some(limit)) => parse_u64(limit)
-                .and_then(|limit| NonZeroU32::new(limit.try_into().ok()?))
-                .map(Mode::Permit)
-                .ok_or("limit must be an integer from 1 to 4294967295"),
+            (None, Some(limit)) => {
+                let limit =
+                    positive(limit).ok_or("limit must be an integer from 1 to 4294967295")?;
+                (weight.map_or(Some(1), positive))
+                    .and_then(|weight| Permits::new(weight, limit))
+                    .map(Mode::Permit)
+                    .ok_or("weight must be an integer from 1 to limit")
+            }
             (Some(_), Some(_)) => Err("mode and limit are mutually exclusive"),
         }
     }
@@ -87,14 +129,19 @@ impl Encode for Mode {
             Some(limit) => Named("limit", limit.get()).encode(out),
             None => Named("mode", self.as_str()).encode(out),
         }
+        if self.weight() > 1 {
+            out.put_u8(b' ');
+            Named("weight", self.weight()).encode(out);
+        }
     }
 }
 
 impl fmt::Display for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.limit() {
-            Some(limit) => write!(f, "permit (limit {limit})"),
-            None => f.write_str(self.as_str()),
+        match (self.limit(), self.weight()) {
+            (Some(limit), 1) => write!(f, "permit (limit {limit})"),
+            (Some(limit), weight) => write!(f, "permit (weight {weight}, limit {limit})"),
+            (None, _) => f.write_str(self.as_str()),
         }
     }
 }

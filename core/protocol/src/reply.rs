@@ -229,6 +229,8 @@ pub struct Holder<'a> {
     pub mode: Mode,
     /// The number of holders of the key.
     pub holders: u64,
+    /// The sum of the weights of those holders.
+    pub held_weight: u64,
     /// The value published with the grant.
     pub value: Option<ValueRef<'a>>,
     /// The time since the grant.
@@ -253,7 +255,7 @@ pub struct Leader<'a> {
 /// The optional parts of the protocol that a server supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Features {
-    /// The `mode`, `limit` and `value` fields, and the `B` request.
+    /// The `mode`, `limit`, `weight` and `value` fields, and the `B` request.
     pub modes: bool,
     /// The `O` request.
     pub observe: bool,
@@ -677,6 +679,10 @@ impl<'a> Holder<'a> {
             .field(self.address)
             .optional(self.mode.field())
             .optional((self.holders != 1).then_some(Named("holders", self.holders)))
+            .optional(
+                (self.held_weight != self.holders)
+                    .then_some(Named("held_weight", self.held_weight)),
+            )
             .optional(self.value.map(ValueRef::field))
             .field(Named("age", self.age))
             .optional(self.user.map(|user| Named("user", user)))
@@ -684,6 +690,7 @@ impl<'a> Holder<'a> {
     }
 
     fn parse_details(key: KeyRef<'a>, fields: &mut Fields<'a>) -> Option<Holder<'a>> {
+        let holders;
         Some(Holder {
             key,
             token: Token::parse(fields.next()?)?,
@@ -692,9 +699,11 @@ impl<'a> Holder<'a> {
             name: NameRef::parse(fields.next()?).ok()?,
             address: text(fields.next()?)?,
             mode: mode(fields)?,
-            holders: fields
-                .next_with_prefix("holders=")
-                .map_or(Some(1), parse_u64)?,
+            holders: {
+                holders = number_or(fields, "holders=", 1)?;
+                holders
+            },
+            held_weight: number_or(fields, "held_weight=", holders)?,
             value: value(fields)?,
             age: Millis::parse(fields.next_with_prefix("age=")?)?,
             user: user(fields)?,
@@ -717,9 +726,17 @@ fn number(fields: &mut Fields<'_>) -> Option<u64> {
     parse_u64(fields.next()?)
 }
 
+/// Parses an optional numeric field.
+fn number_or(fields: &mut Fields<'_>, prefix: &str, default: u64) -> Option<u64> {
+    fields
+        .next_with_prefix(prefix)
+        .map_or(Some(default), parse_u64)
+}
+
 fn mode(fields: &mut Fields<'_>) -> Option<Mode> {
     let mode = fields.next_with_prefix("mode=");
-    Mode::parse(mode, fields.next_with_prefix("limit=")).ok()
+    let limit = fields.next_with_prefix("limit=");
+    Mode::parse(mode, limit, fields.next_with_prefix("weight=")).ok()
 }
 
 /// Parses the optional value. Returns `Some(None)` if it is absent.

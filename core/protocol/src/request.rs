@@ -453,15 +453,18 @@ fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
         "min_hold must be 0.001 to max_lease seconds, with at most 3 decimal places",
     );
     let (key, lease, wait) = (key(fields)?, lease(fields)?, wait(fields)?);
-    let unknown = "unknown field, expected min_hold, mode, limit, value or a tag";
-    let [min_hold, mode, limit, value] =
-        options(fields, ["min_hold", "mode", "limit", "value"], unknown)?;
+    let unknown = "unknown field, expected min_hold, mode, limit, weight, value or a tag";
+    let [min_hold, mode, limit, weight, value] = options(
+        fields,
+        ["min_hold", "mode", "limit", "weight", "value"],
+        unknown,
+    )?;
     Ok(Request::Acquire {
         key,
         lease,
         wait,
         min_hold: optional(min_hold, Millis::parse_bounded, INVALID_MIN_HOLD)?,
-        mode: Mode::parse(mode, limit).map_err(syntax)?,
+        mode: Mode::parse(mode, limit, weight).map_err(syntax)?,
         value: optional(
             value,
             |value| ValueRef::parse(value).ok(),

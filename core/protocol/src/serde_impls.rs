@@ -1,6 +1,6 @@
 //! Serde support for the types that must be validated when they are deserialized.
 
-use crate::{Key, Token, Value};
+use crate::{Key, Permits, Token, Value};
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -53,5 +53,20 @@ impl<'de> Deserialize<'de> for Token {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = u64::deserialize(deserializer)?;
         Token::new(value).ok_or_else(|| D::Error::custom(format_args!("invalid token {value}")))
+    }
+}
+
+impl Serialize for Permits {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.weight(), self.limit()).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Permits {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (weight, limit) = Deserialize::deserialize(deserializer)?;
+        Permits::new(weight, limit).ok_or_else(|| {
+            D::Error::custom(format_args!("invalid weight {weight} for limit {limit}"))
+        })
     }
 }

@@ -35,6 +35,7 @@ fn requests_round_trip() {
         "A min_hold=1 30 5 min_hold=0.25 #7.1",
         "A k 30 5 mode=shared",
         "A k 30 5 min_hold=1 limit=4294967295 value=a%20b #7",
+        "A k 30 5 limit=4294967295 weight=4294967295 value=v #7",
         "B k 10",
         "B k 10 after=5 #7",
         "O #7 #7",
@@ -194,6 +195,11 @@ fn malformed_requests_are_rejected() {
         ("A k 30 5 force=1", "E A k syntax"),
         ("R k 1 force=0 #7", "E R k syntax #7"),
         ("A k 30 5 limit=0", "E A k syntax"),
+        ("A k 30 5 limit=2 weight=0", "E A k syntax"),
+        ("A k 30 5 limit=2 weight=3", "E A k syntax"),
+        ("A k 30 5 limit=2 weight=4294967297", "E A k syntax"),
+        ("A k 30 5 weight=1", "E A k syntax"),
+        ("A k 30 5 mode=shared weight=1", "E A k syntax"),
         ("A k 30 5 limit=4294967296", "E A k syntax"),
         ("A k 30 5 mode=permit", "E A k syntax"),
         ("A k 30 5 mode=shared limit=2", "E A k syntax"),
@@ -278,7 +284,9 @@ fn replies_round_trip() {
         "w k 1 0.5 %2D 127.0.0.1:4711 #7",
         "I k held 5 1 0 - a:1 mode=shared holders=2 value=#7 age=1 user=café state=released #7",
         "w k 1 0.5 - a:1 limit=3 user=billing",
+        "w k 1 0.5 - a:1 limit=3 weight=2",
         "b k 5 1 0 - a:1 limit=3 holders=2 age=1 state=expired #7",
+        "b k 5 1 0 - a:1 limit=3 weight=2 holders=2 held_weight=3 age=1 #7",
         "B k 2 #7",
         "O k - #7",
         "O k 5 - #7",
@@ -543,6 +551,7 @@ fn random_lines_round_trip() {
         b"b",
         b"mode=shared",
         b"limit=2",
+        b"weight=2",
         b"value=v",
         b"T",
         b"M",
@@ -649,7 +658,8 @@ fn longest_row_fits_in_a_line() {
     let (address, long, int) = ("a".repeat(limits::ADDRESS_BYTES), i64::MAX, u32::MAX);
     let user = "u".repeat(limits::USER_BYTES);
     let grant = format!("age={int}.001 user={user} state=released");
-    let options = format!("limit={int} holders={long} value={value} {grant} #{long}.{int}");
+    let weights = format!("limit={int} weight={int} holders={int} held_weight={long}");
+    let options = format!("{weights} value={value} {grant} #{long}.{int}");
     let line = format!("I {key} held {long} {int}.001 {long} {name} {address} {options}");
     assert!(Reply::parse(line.as_bytes()).is_some());
     assert!(line.len() < limits::LINE_BYTES);

@@ -7,9 +7,8 @@ use super::lock::Lock;
 use super::session::{AcquireOptions, Command, Outcome};
 use super::validate;
 use crate::error::{Error, ErrorKind, LostReason};
-use crate::protocol::{Key, Mode, Token, Value, Wait};
+use crate::protocol::{Key, Mode, Permits, Token, Value, Wait};
 use std::fmt;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,6 +33,7 @@ pub struct Acquire<T = Lock> {
     campaign: bool,
     shared: bool,
     limit: Option<u32>,
+    weight: Option<u32>,
     value: Result<Option<Value>, Error>,
     min_hold: Duration,
     max_hold: Option<Duration>,
@@ -144,6 +144,7 @@ impl<T: Send + 'static> Acquire<T> {
             keys,
             shared: false,
             limit: None,
+            weight: None,
             value: Ok(None),
             lease: None,
             waiting,
@@ -175,9 +176,10 @@ impl<T: Send + 'static> Acquire<T> {
         self
     }
 
-    /// Requests one permit of a semaphore that admits `limit` holders (at least 1).
+    /// Requests a permit of a semaphore that has `limit` of them (at least 1).
     ///
-    /// While the key is in use, a request with another limit, or with none, is
+    /// The request waits until the permits in use, plus its own, fit this limit. Other requests can
+    /// have other limits. While the key is in use as a lock, the request is
     /// [refused](ErrorKind::Refused) with the code `conflict`. Permits are held concurrently, so
     /// their tokens cannot fence a single resource.
     ///
@@ -188,6 +190,23 @@ impl<T: Send + 'static> Acquire<T> {
     /// ```
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = Some(limit);
+        self
+    }
+
+    /// Takes `weight` permits in one grant, instead of one. A lock set takes that many of each key.
+    ///
+    /// The permits are granted, renewed and released together. Lighter requests do not overtake this
+    /// one. The call fails with [`InvalidArgument`](ErrorKind::InvalidArgument) unless `weight` is
+    /// from 1 to the [`limit`](Self::limit). See "Shared locks and semaphores" in
+    /// `docs/semantics.md`.
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let two_gpus = client.acquire("gpu").limit(4).weight(2).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn weight(mut self, weight: u32) -> Self {
+        self.weight = Some(weight);
         self
     }
 
@@ -252,14 +271,25 @@ impl<T: Send + 'static> Acquire<T> {
 
     fn mode(&self) -> Result<Mode, Error> {
         match (self.shared, self.limit) {
+            (_, None) if self.weight.is_some() => {
+                Err(Error::invalid_argument("weight requires limit"))
+            }
             (false, None) => Ok(Mode::Exclusive),
             _ if self.campaign => Err(Error::invalid_argument(
                 "shared and limit do not apply to a campaign",
             )),
             (true, None) => Ok(Mode::Shared),
-            (false, Some(limit)) => NonZeroU32::new(limit)
-                .map(Mode::Permit)
-                .ok_or_else(|| Error::invalid_argument("limit must be at least 1, got 0")),
+            (false, Some(0)) => Err(Error::invalid_argument("limit must be at least 1, got 0")),
+            (false, Some(limit)) => {
+                let weight = self.weight.unwrap_or(1);
+                Permits::new(weight, limit)
+                    .map(Mode::Permit)
+                    .ok_or_else(|| {
+                        Error::invalid_argument(format!(
+                            "weight must be from 1 to the limit of {limit}, got {weight}"
+                        ))
+                    })
+            }
             (true, Some(limit)) => Err(Error::invalid_argument(format!(
                 "a shared lock cannot have a limit, got {limit}"
             ))),
@@ -360,6 +390,7 @@ impl<T> fmt::Debug for Acquire<T> {
             .field("keys", &self.keys)
             .field("shared", &self.shared)
             .field("limit", &self.limit)
+            .field("weight", &self.weight)
             .field("lease", &self.lease)
             .field("waiting", &self.waiting)
             .field("keep_alive", &self.keep_alive)

@@ -27,6 +27,8 @@ pub struct HeldLock {
     pub mode: Mode,
     /// The number of holders of the key. [`Client::holders`](crate::Client::holders) lists them.
     pub holders: u64,
+    /// The sum of the [weights](Mode::weight) of the key's holders: the permits that are in use.
+    pub held_weight: u64,
     /// The value that the holder published. [`value`](Self::value) returns it as text.
     pub value_bytes: Option<Vec<u8>>,
     /// Whether the grant is still valid. If not, only its `min_hold` keeps the key held.

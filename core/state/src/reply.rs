@@ -89,6 +89,7 @@ pub(crate) fn holder<'a>(row: &LockRow<'a>) -> Holder<'a> {
         address: row.owner.address(),
         mode: row.mode,
         holders: row.holders,
+        held_weight: row.held_weight,
         value: row.value,
         age: row.held_for,
         user: row.owner.user_name(),

@@ -70,6 +70,8 @@ pub struct LockView {
     pub mode: Mode,
     /// The number of holders of the key.
     pub holders: u64,
+    /// The sum of the weights of those holders.
+    pub held_weight: u64,
     /// The value that the holder published.
     pub value: Option<Vec<u8>>,
 }
@@ -85,6 +87,7 @@ impl From<LockRow<'_>> for LockView {
             waiters: row.waiters,
             mode: row.mode,
             holders: row.holders,
+            held_weight: row.held_weight,
             value: row.value.map(ValueRef::decode),
             user: row.owner.user_name().map(str::to_owned),
             name: row.owner.name().decode(),

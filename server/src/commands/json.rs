@@ -44,7 +44,11 @@ pub(super) struct Lock {
     mode: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    weight: Option<u32>,
     holder_count: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    held_weight: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
 }
@@ -63,7 +67,9 @@ impl From<&HeldLock> for Lock {
             address: lock.address.clone(),
             mode: lock.mode.as_str(),
             limit: lock.mode.limit().map(u32::from),
+            weight: lock.mode.limit().map(|_| lock.mode.weight()),
             holder_count: lock.holders,
+            held_weight: lock.mode.limit().map(|_| lock.held_weight),
             value: text(lock.value_bytes.as_deref()),
         }
     }
@@ -127,6 +133,10 @@ pub(super) struct QueueRow {
     position: u64,
     waited: f64,
     mode: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    weight: Option<u32>,
     user: Option<String>,
     name: Option<String>,
     address: String,
@@ -138,6 +148,8 @@ impl From<&Waiter> for QueueRow {
             position: waiter.position,
             waited: seconds(waiter.waited),
             mode: waiter.mode.as_str(),
+            limit: waiter.mode.limit().map(u32::from),
+            weight: waiter.mode.limit().map(|_| waiter.mode.weight()),
             user: waiter.user.clone(),
             name: text(waiter.name.as_deref()),
             address: waiter.address.clone(),

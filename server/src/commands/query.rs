@@ -80,6 +80,9 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
                     text::name(lock.name.as_deref()),
                     text::escape(lock.address.as_bytes())
                 )?;
+                if let Mode::Permit(permits) = lock.mode {
+                    writeln!(out, "weight   {} of {}", permits.weight(), permits.limit())?;
+                }
                 if let Some(value) = &lock.value_bytes {
                     writeln!(out, "value    {}", text::line(value))?;
                 }
@@ -90,11 +93,11 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Formats the mode and the holder count, such as `shared(3)`.
+/// Formats the mode with the number of holders or of permits in use, such as `shared(3)`.
 pub(super) fn describe_mode(lock: &HeldLock) -> String {
     match (lock.mode, lock.holders) {
         (Mode::Exclusive, 1) => "exclusive".to_owned(),
-        (Mode::Permit(limit), holders) => format!("permit({holders}/{limit})"),
+        (Mode::Permit(permits), _) => format!("permit({}/{})", lock.held_weight, permits.limit()),
         (mode, holders) => format!("{}({holders})", mode.as_str()),
     }
 }
@@ -158,7 +161,10 @@ pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
             table.push([
                 waiter.position.to_string(),
                 text::duration(waiter.waited),
-                waiter.mode.as_str().to_owned(),
+                match waiter.mode {
+                    Mode::Permit(own) => format!("permit({} of {})", own.weight(), own.limit()),
+                    mode => mode.as_str().to_owned(),
+                },
                 text::user(waiter.user.as_deref()),
                 text::escape(waiter.address.as_bytes()),
                 text::name(waiter.name.as_deref()),

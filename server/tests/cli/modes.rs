@@ -1,7 +1,7 @@
 //! Shared locks, semaphores, lock sets and elections.
 
 use crate::support::Server;
-use fairlock_test_support::Process;
+use fairlock_test_support::{Process, wait_for};
 use serde_json::Value;
 
 fn inspect(server: &Server, key: &str) -> Value {
@@ -9,14 +9,21 @@ fn inspect(server: &Server, key: &str) -> Value {
 }
 
 #[test]
-fn semaphore_lists_holders_and_keeps_its_limit() {
+fn semaphore_lists_holders_and_weights() {
     let server = Server::start();
-    let acquire = |limit| server.run(&["acquire", "-n", "--limit", limit, "k"]);
-    let tokens = [acquire("2").out, acquire("2").out];
+    let acquire =
+        |limit, weight| server.run(&["acquire", "-n", "--limit", limit, "--weight", weight, "k"]);
+    let tokens = [acquire("2", "1").out, acquire("4", "2").out];
+    let refused = [("3", "1"), ("4", "2"), ("0", "1"), ("4", "0"), ("4", "5")];
     assert_eq!(
-        ["2", "3", "0"].map(|limit| acquire(limit).code),
-        [75, 77, 64]
+        refused.map(|(limit, weight)| acquire(limit, weight).code),
+        [75, 75, 64, 64, 64]
     );
+    assert_eq!(server.run(&["acquire", "--weight", "1", "k"]).code, 64);
+    assert_eq!(server.run(&["acquire", "k"]).code, 77);
+    let state = inspect(&server, "k");
+    assert_eq!([&state["weight"], &state["held_weight"]], [2, 3]);
+    assert!(server.run(&["inspect", "k"]).out.contains("2 of 4"));
     for (index, token) in tokens.iter().enumerate() {
         assert_eq!(
             inspect(&server, "k")["holders"][index]["token"],
@@ -24,7 +31,14 @@ fn semaphore_lists_holders_and_keeps_its_limit() {
         );
         assert!(server.run(&["inspect", "k"]).out.contains(token));
     }
-    assert!(server.run(&["locks"]).out.contains("permit(2/2)"));
+    assert!(server.run(&["locks"]).out.contains("permit(3/4)"));
+
+    let _waiter = Process::start(server.fairlock(["acquire", "--limit=5", "--weight=3", "k"]));
+    wait_for("a waiter", || (server.state("k").1 == 1).then_some(()));
+    assert!(server.run(&["waiters", "k"]).out.contains("permit(3 of 5)"));
+    let queue = server.run(&["waiters", "--json", "k"]).out;
+    let waiter = &serde_json::from_str::<Value>(&queue).expect("JSON")["waiters"][0];
+    assert_eq!([&waiter["weight"], &waiter["limit"]], [3, 5]);
 }
 
 #[test]

@@ -515,6 +515,10 @@ fn detects_self_deadlock() {
     assert_eq!(inside(&format!("{permit} {permit} status")).code, 0);
     let refused = inside(&format!("{permit} {permit} {permit} status"));
     assert_eq!(refused.out, "64\n", "{refused:?}");
+    let refused = inside(&format!("{permit} run --limit 2 --weight 2 gpu -- true"));
+    assert_eq!(refused.out, "64\n", "{refused:?}");
+    let raised = inside(&format!("{permit} run --limit 3 --weight 2 gpu -- true"));
+    assert_eq!(raised.out, "0\n", "{raised:?}");
     let mut other = server.fairlock(["run", "k", "--", "true"]);
     other.env("FAIRLOCK_KEY", "k").env("FAIRLOCK_TOKEN", "1");
     assert_eq!(outcome(other).code, 0);

@@ -232,6 +232,7 @@ static void acquire(struct command *command) {
     options.min_hold_ms = milliseconds(command, "min_hold", 0);
     options.shared = has_flag(command, "shared");
     if (option(command, "limit") != NULL) options.limit = strtoull(option(command, "limit"), NULL, 10);
+    if (option(command, "weight") != NULL) options.weight = strtoull(option(command, "weight"), NULL, 10);
     if (option(command, "deadline") != NULL) options.deadline_ms = fairlock_now_ms() + milliseconds(command, "deadline", 0);
     options.on_lost = on_lost;
     options.on_lost_data = operation;

@@ -129,6 +129,7 @@ class Context {
       ...(flags.includes('keep_alive') && { keepAlive: true }),
       ...(flags.includes('shared') && { shared: true }),
       ...(options.limit && { limit: Number(options.limit) }),
+      ...(options.weight && { weight: Number(options.weight) }),
       ...(options.min_hold && { minHoldMs: Number(options.min_hold) }),
       maxHoldMs: options.max_hold && Number(options.max_hold),
       onLost: (reason) => this.report(op, `lost ${reason}`),

@@ -73,6 +73,8 @@ class Command:
             given["shared"] = True
         if limit := self.option("limit"):
             given["limit"] = int(limit)
+        if weight := self.option("weight"):
+            given["weight"] = int(weight)
         return given
 
 

@@ -213,6 +213,9 @@ impl Context {
         if let Some(limit) = command.option("limit") {
             acquire = acquire.limit(limit.parse().expect("valid limit"));
         }
+        if let Some(weight) = command.option("weight") {
+            acquire = acquire.weight(weight.parse().expect("valid weight"));
+        }
         let acquire = acquire.on_lost(self.loss_reporter(command.op));
         let granted = self.granted(command.op);
         self.run(command.op, acquire, |lock| granted(lock.into()));

@@ -3,7 +3,9 @@
 #[path = "engine_model.rs"]
 mod model;
 
-use fairlock_protocol::{ClientId, Key, Millis, Mode, NameRef, Prefix, Tag, Token, Value, Wait};
+use fairlock_protocol::{
+    ClientId, Key, Millis, Mode, NameRef, Permits, Prefix, Tag, Token, Value, Wait,
+};
 use fairlock_state::engine::{
     AcquireResult, ConnectionId, Engine, EngineConfig, GrantId, GrantTerms, Leases, ListCursor,
     Outcome, Term,
@@ -12,7 +14,6 @@ use fairlock_state::record::{self, Record};
 use fairlock_state::time::Time;
 use model::{Event, MAX_COUNTER, Model, Reply, Request};
 use std::collections::BTreeSet;
-use std::num::NonZeroU32;
 
 /// Interprets `data` as a sequence of operations, and returns their number.
 pub(crate) fn check(data: &[u8]) -> usize {
@@ -58,10 +59,12 @@ impl Input<'_> {
 
     /// Mostly uses one key for a semaphore and one for a mutex, so that conflicts are rare.
     fn mode(&mut self, key: &Key) -> Mode {
-        let permit = |extra| Mode::Permit(NonZeroU32::MIN.saturating_add(extra));
         match (self.below(32), key.bytes()) {
-            (0, _) => permit(self.below(6) as u32),
-            (2.., b"a") => permit(1),
+            (0, _) | (2.., b"a") => {
+                let limit = [1, 2, 4, 4, 4, 6, 6, u32::MAX][self.below(8) as usize];
+                let weight = [1, 1, 2, limit][self.below(4) as usize].min(limit);
+                Mode::Permit(Permits::new(weight, limit).expect("valid weight"))
+            }
             (1..=10, _) | (_, b"b") => Mode::Exclusive,
             _ => Mode::Shared,
         }
@@ -442,8 +445,19 @@ impl Harness {
 fn check_exclusion(engine: &Engine, now: Time, key: &Key) {
     let holders = engine.table().holders(now, key.as_ref(), None);
     let modes: Vec<_> = holders.map(|row| row.mode).collect();
-    assert!(modes.iter().all(|&mode| mode == modes[0]), "{modes:?}");
-    assert!(modes.len() <= modes[0].capacity() as usize);
+    // Tokens are in the order of admission, so each holder was admitted beside the earlier ones.
+    let mut weight = 0;
+    for mode in &modes {
+        weight += u64::from(mode.weight());
+        assert_eq!(mode.as_str(), modes[0].as_str(), "{modes:?}");
+        match mode {
+            Mode::Shared => {}
+            Mode::Permit(permits) => assert!(weight <= permits.limit().into(), "{modes:?}"),
+            _ => assert_eq!(modes.len(), 1),
+        }
+    }
+    let row = engine.table().inspect(now, key.as_ref());
+    assert_eq!(row.map(|row| row.held_weight), Some(weight));
 }
 
 fn term(number: u32, first_counter: u32) -> Term {

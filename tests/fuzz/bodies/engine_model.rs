@@ -163,7 +163,7 @@ impl Model {
         }
         let keys: BTreeSet<_> = self.requests.iter().map(|r| &r.key).collect();
         if let Some(last) = self.requests.iter().rfind(|r| r.key == *key)
-            && last.mode.limit() != mode.limit()
+            && last.mode.limit().is_some() != mode.limit().is_some()
         {
             return Reply::Rejected(RejectReason::Conflict(last.mode));
         }
@@ -329,7 +329,10 @@ impl Model {
         let count = earlier.clone().count() as u32;
         let fits = match request.mode {
             Mode::Shared => earlier.clone().all(|r| r.mode == Mode::Shared),
-            Mode::Permit(limit) => count < limit.get(),
+            Mode::Permit(permits) => {
+                let weights = earlier.clone().chain([request]).map(|r| r.mode.weight());
+                weights.map(u64::from).sum::<u64>() <= permits.limit().into()
+            }
             _ => count == 0,
         };
         fits && count < self.config.max_holders_per_key

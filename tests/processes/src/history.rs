@@ -66,18 +66,21 @@ pub enum Mode {
     Exclusive,
     /// A shared lock.
     Shared,
-    /// A permit of a semaphore with this limit.
-    Permit(u32),
+    /// Permits of a semaphore.
+    Permit {
+        /// The number of permits.
+        weight: u32,
+        /// The limit of the request.
+        limit: u32,
+    },
 }
 
 impl Mode {
-    fn is_compatible(self, holders: &[&Attempt]) -> bool {
-        let limit = match self {
-            Mode::Exclusive => 1,
-            Mode::Shared => usize::MAX,
-            Mode::Permit(limit) => limit as usize,
-        };
-        holders.len() < limit && holders.iter().all(|holder| holder.mode == self)
+    fn permits(self) -> Option<(u32, u32)> {
+        match self {
+            Mode::Permit { weight, limit } => Some((weight, limit)),
+            Mode::Exclusive | Mode::Shared => None,
+        }
     }
 }
 
@@ -114,6 +117,28 @@ pub struct Release {
 }
 
 impl Attempt {
+    fn is_compatible(&self, holders: &[&Attempt]) -> bool {
+        let Some((weight, limit)) = self.mode.permits() else {
+            let is_reader = |attempt: &Attempt| attempt.mode == Mode::Shared;
+            return (holders.iter()).all(|holder| is_reader(holder) && is_reader(self));
+        };
+        // Permits that were held before this call were counted against its limit. Overlapping calls
+        // can be admitted in any order, and the last one counted all the others.
+        let (mut earlier, mut all, mut highest) = (weight, weight, limit);
+        for holder in holders {
+            let Some((weight, limit)) = holder.mode.permits() else {
+                return false;
+            };
+            all += weight;
+            if holder.returned < self.invoked {
+                earlier += weight;
+            } else {
+                highest = highest.max(limit);
+            }
+        }
+        earlier <= limit && all <= highest
+    }
+
     /// Starts the record of a call for an exclusive lock.
     #[must_use]
     pub fn start(client: u64, key: &str, wait_ms: Option<u64>) -> Attempt {
@@ -472,15 +497,15 @@ impl Checker<'_> {
             .filter(|grant| grant.held_until() > grant.returned)
         {
             holders.retain(|holder| holder.held_until() > next.returned);
-            if !next.mode.is_compatible(&holders) {
+            if !next.is_compatible(&holders) {
                 // Only the loss of the earlier of two grants explains the later one.
                 let mut known = holders.clone();
                 known.retain(|holder| {
                     let delayed = next.token() < holder.token() && self.may_be_lost(next);
                     !delayed && !self.may_be_lost(holder)
                 });
-                let tolerated = next.mode.is_compatible(&known)
-                    || self.split_brain(next.invoked, next.returned);
+                let tolerated =
+                    next.is_compatible(&known) || self.split_brain(next.invoked, next.returned);
                 self.violation("overlapping holders", tolerated, || {
                     format!("{holders:?}\n  and {next:?}")
                 });
@@ -710,8 +735,20 @@ mod tests {
         assert_eq!(overlaps(&[Shared; 3]), 0);
         assert_eq!(overlaps(&[Shared, Exclusive]), 1);
         assert_eq!(overlaps(&[Exclusive, Shared]), 1);
-        assert_eq!(overlaps(&[Permit(2); 2]), 0);
-        assert_eq!(overlaps(&[Permit(2); 3]), 1);
+        let permits = |weight, limit| Permit { weight, limit };
+        assert_eq!(overlaps(&[permits(1, 2); 2]), 0);
+        assert_eq!(overlaps(&[permits(1, 2); 3]), 1);
+        assert_eq!(overlaps(&[permits(2, 3); 2]), 1);
+        assert_eq!(overlaps(&[permits(1, 2), Shared]), 1);
+        assert_eq!(overlaps(&[permits(2, 3), permits(1, 2)]), 0);
+
+        // The lower limit cannot have been admitted first if it was requested after the grant.
+        let held = |mode, token, invoked| Attempt {
+            mode,
+            ..grant("a", token, invoked, invoked + 1, 9)
+        };
+        let history = [held(permits(2, 3), 1, 0), held(permits(1, 2), 2, 2)];
+        assert_eq!(violated_rules(&history, &[]).len(), 1);
     }
 
     #[test]

@@ -25,7 +25,8 @@ cases! {
         PartialHeal
         // Requests
         Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
-        SharedTogether PermitsTogether SetGranted Elected LeaderObserved VacancyObserved
+        SharedTogether PermitsTogether WeightsTogether LimitsMixed
+        SetGranted Elected LeaderObserved VacancyObserved
         ObserverRedirected Attached AttachRetried SecondAttachRefused
         // Nodes
         WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout

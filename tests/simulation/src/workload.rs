@@ -12,12 +12,12 @@ use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock::__internal::session::{AcquireOptions, CallId, Command, LockId, Outcome, Session};
 use fairlock::{Error, ErrorKind, LostReason};
-use fairlock_protocol::{Key, Millis, Mode, Token, Value, Wait};
+use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
 use std::collections::BTreeMap;
-use std::num::NonZeroU32;
 
 const MAX_CALLS: usize = 4;
-const PERMIT: Mode = Mode::Permit(NonZeroU32::new(2).expect("nonzero"));
+/// The weights and limits of permits. There are two limits, as during a rolling deployment.
+const PERMITS: [(u32, u32); 5] = [(1, 2), (2, 2), (1, 3), (1, 3), (2, 3)];
 /// How long after its wait an acquire may complete (Clients 6).
 const WAIT_SLACK: Micros = 1060 * MS;
 
@@ -138,7 +138,10 @@ impl Workload {
         let long = one_in(rng, 3);
         let mode = match rng.u8(..8) {
             0 | 1 => Mode::Shared,
-            2 if !long => PERMIT,
+            2 if !long => {
+                let (weight, limit) = pick(rng, &PERMITS);
+                Mode::Permit(Permits::new(weight, limit).expect("a valid weight"))
+            }
             _ => Mode::Exclusive,
         };
         let (prefix, count) = match mode {

@@ -537,7 +537,11 @@ static void permits_in_a_set(void)
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire_all(client, keys, NULL, 0, NULL, &none));
 
-    options.limit = 2;
+    options.limit = 5;
+    options.weight = ((uint64_t)1 << 32) + 2;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("b"), &options, &none));
+
+    options.weight = 2;
     OK(fairlock_acquire_all(client, keys, lengths, 2, &options, &set));
     OK(fairlock_acquire(client, KEY("b"), &options, &permit));
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK,
@@ -550,7 +554,8 @@ static void permits_in_a_set(void)
     CHECK(fairlock_result_count(result) == 2 && fairlock_result_lock(result, 1) == NULL);
     const fairlock_held_lock *first = fairlock_result_lock(result, 0);
     CHECK(first->token == fairlock_lock_token_for(set, KEY("b")));
-    CHECK(first->mode == FAIRLOCK_PERMIT && first->limit == 2 && first->holders == 2);
+    CHECK(first->mode == FAIRLOCK_PERMIT && first->limit == 5 && first->holders == 2);
+    CHECK(first->weight == 2 && first->held_weight == 4);
     fairlock_result_free(result);
 
     OK(fairlock_release(set));

@@ -179,7 +179,7 @@ class AsyncClient(BaseClient):
     def semaphore(
         self, key: Key | KeyFunction, limit: int, **options: Unpack[SemaphoreOptions]
     ) -> AsyncLockScope:
-        """Return a scope that holds one of `limit` permits. See `Client.semaphore`."""
+        """Return a scope that holds `weight` of `limit` permits. See `Client.semaphore`."""
         parsed = parse(options, SemaphoreOptions, scoped=True, limit=_convert.permits(limit))
         return AsyncLockScope(self, _convert.scope_keys(key, _convert.encode), parsed)
 

@@ -113,13 +113,14 @@ def _report_loss(context: Context, on_lost: OnLost, end: object) -> None:
 
 
 class BaseLock(Scope):
-    __slots__ = ("_client", "_handle", "_limit", "_shared", "_warning")
+    __slots__ = ("_client", "_handle", "_limit", "_shared", "_warning", "_weight")
 
     def __init__(self, client: BaseClient, handle: _native.Lock, options: Options) -> None:
         self._client = client._handle
         self._handle = handle
         self._shared = options.shared
         self._limit = options.limit
+        self._weight = options.weight or 1
         # The process may have been forked or monkey-patched since the client was created.
         _callbacks.start_logging()
 

@@ -237,9 +237,9 @@ class Client(BaseClient):
     def semaphore(
         self, key: Key | KeyFunction, limit: int, **options: Unpack[SemaphoreOptions]
     ) -> LockScope:
-        """Return a scope that holds one of `limit` permits.
+        """Return a scope that holds `weight` (default: 1) of `limit` permits.
 
-            with client.semaphore("gpu", limit=4): ...
+            with client.semaphore("gpu", limit=4, weight=2): ...
 
         This is `lock(key, limit=limit)`. Permits are held concurrently, so their tokens cannot
         fence a single resource. See "Shared locks and semaphores" in docs/semantics.md.
@@ -276,7 +276,9 @@ class Client(BaseClient):
             key: 1 to 512 bytes. A `str` is encoded as UTF-8.
             shared: Take a read lock, which other readers can hold too. It never overtakes a waiting
                 writer and cannot be upgraded.
-            limit: Take one of this many permits of a semaphore. Excludes `shared`.
+            limit: Take a permit of a semaphore with this many. The request waits until the permits
+                in use, plus its own, fit this limit. Excludes `shared`.
+            weight: Take this many permits in one grant, from 1 to `limit`. Default: 1.
             lease: Seconds until the lock expires unless it is renewed. Default: 30.
             wait: Maximum seconds to wait, including retries. `None` (the default), infinity and 0
                 all mean no limit, so use `deadline` for a computed wait.

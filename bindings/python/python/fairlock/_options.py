@@ -56,6 +56,7 @@ class AttachOptions(_LeaseOptions, total=False):
 class TryAcquireOptions(AttachOptions, total=False):
     shared: bool
     limit: int | None
+    weight: int | None
     min_hold: Duration | None
 
 
@@ -68,6 +69,7 @@ class CampaignOptions(_LeaseOptions, _WaitOptions, total=False):
 
 
 class SemaphoreOptions(CampaignOptions, AttachOptions, total=False):
+    weight: int | None
     min_hold: Duration | None
     reentrant: bool
 
@@ -84,7 +86,7 @@ _KINDS: dict[Callable[[Any, str], object], str] = {
     _convert.path: "secret_file ca_file cert_file key_file",
     _convert.wait: "wait",
     _convert.deadline: "deadline",
-    _convert.permits: "limit",
+    _convert.permits: "limit weight",
     _convert.callback: "on_lost",
 }
 _CONVERTERS = {name: converter for converter, names in _KINDS.items() for name in names.split()}
@@ -119,6 +121,7 @@ class Options:
     scoped: bool = False
     shared: bool = False
     limit: int | None = None
+    weight: int | None = None
     value: bytes | None = None
     """Set only for a campaign."""
     lease: float | None = None

@@ -122,16 +122,16 @@ class BaseLockScope(Scope):
 
     def _obstacle(self, outer: BaseLock, keys: set[bytes]) -> str:
         """Return why this scope cannot share the lock of an enclosing one, or an empty string."""
-        shared, limit = self._options.shared, self._options.limit
+        shared, limit, weight = self._options.shared, self._options.limit, self._options.weight or 1
         if self._is_async != outer._is_async:
             return "blocking and asyncio scopes cannot share it"
-        if limit != outer._limit or (outer._shared and not shared):
+        if (limit, weight) != (outer._limit, outer._weight) or (outer._shared and not shared):
             return "it cannot be reentered in another mode"
         if keys != set(outer._handle.keys):
             return "overlapping lock sets cannot be nested"
         if self._options.reentrant:
             return ""
-        another = f", or use acquire(key, limit={limit}) to take another permit" if limit else ""
+        another = ", or take all permits in the outer scope with weight=" if limit else ""
         return f"pass reentrant=True to share it{another}"
 
     def __call__(self, function: F) -> F:

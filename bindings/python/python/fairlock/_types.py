@@ -57,9 +57,13 @@ class KeyState:
     """The holder's network address, as seen by the server."""
     mode: Mode | None = None
     limit: int | None = None
-    """The semaphore's limit, if `mode` is `"permit"`."""
+    """The limit of the request, if `mode` is `"permit"`."""
+    weight: int | None = None
+    """Number of permits, or 1 for a lock."""
     holders: int = 0
     """Number of holders."""
+    held_weight: int = 0
+    """Sum of the weights of all holders."""
     value: str | None = None
     """The value that a leader published. Invalid UTF-8 becomes U+FFFD."""
     value_bytes: bytes | None = None
@@ -84,7 +88,9 @@ class HeldLock:
     address: str
     mode: Mode
     limit: int | None
+    weight: int
     holders: int
+    held_weight: int
     value: str | None
     value_bytes: bytes | None
 
@@ -122,6 +128,7 @@ class Waiter:
     address: str
     mode: Mode
     limit: int | None
+    weight: int
 
 
 @dataclass(frozen=True, slots=True)

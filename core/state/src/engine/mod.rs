@@ -222,8 +222,8 @@ impl Engine {
             }
             if let Some(slot) = existing {
                 let request = self.table.request(slot);
-                if request.mode != mode {
-                    return Err(RejectReason::Conflict(request.mode));
+                if request.mode() != mode {
+                    return Err(RejectReason::Conflict(request.mode()));
                 }
                 if request.retained.is_some() || self.table.is_contested(slot) {
                     // It is too late to deliver this grant (Minimum hold time 4, Clustering 17).
@@ -235,7 +235,7 @@ impl Engine {
             }
         }
         if let Some(used) = lock.map(|lock| self.table.latest_mode(lock))
-            && used.limit() != mode.limit()
+            && used.limit().is_some() != mode.limit().is_some()
         {
             return Err(RejectReason::Conflict(used));
         }

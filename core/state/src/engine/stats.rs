@@ -9,7 +9,7 @@ pub struct HolderCounts {
     pub exclusive: u64,
     /// Shared locks.
     pub shared: u64,
-    /// Semaphore permits.
+    /// Grants of semaphore permits, whatever their weight.
     pub permit: u64,
 }
 

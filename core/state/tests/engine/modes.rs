@@ -4,7 +4,11 @@ use crate::fixture::*;
 use Mode::{Exclusive, Shared};
 
 fn permit(limit: u32) -> Mode {
-    Mode::Permit(limit.try_into().unwrap())
+    permits(1, limit)
+}
+
+fn permits(weight: u32, limit: u32) -> Mode {
+    Mode::Permit(fairlock_protocol::Permits::new(weight, limit).unwrap())
 }
 
 fn terms(mode: Mode) -> GrantTerms {
@@ -52,7 +56,7 @@ fn readers_do_not_overtake_writer() {
 }
 
 #[test]
-fn departing_head_unblocks_readers() {
+fn departing_head_unblocks_the_queue() {
     let departures: [fn(&mut Fixture, ConnectionId); 4] = [
         |f, writer| assert!(f.cancel(writer, "k", tag(1, 1))),
         |f, _| f.advance(1000),
@@ -62,12 +66,14 @@ fn departing_head_unblocks_readers() {
         },
         |f, writer| _ = f.engine.deny_waiters(f.now, writer, |_| false),
     ];
-    for depart in departures {
+    let modes = [(Shared, Exclusive), (permit(3), permits(3, 3))];
+    for (depart, (light, heavy)) in departures.iter().flat_map(|f| modes.map(|pair| (f, pair))) {
         let (mut f, [a, b, writer]) = setup();
-        request(&mut f, a, Shared, None);
-        f.acquire(writer, "k", LEASE, wait(1000), tag(1, 0));
-        request(&mut f, b, Shared, None);
-        request(&mut f, a, Shared, None);
+        request(&mut f, a, light, None);
+        f.engine
+            .acquire(f.now, writer, key("k"), terms(heavy), wait(1000), tag(1, 0));
+        request(&mut f, b, light, None);
+        request(&mut f, a, light, None);
         depart(&mut f, writer);
         assert_eq!(recipients(&mut f), [b, a]);
     }
@@ -89,9 +95,79 @@ fn disconnected_reader_keeps_its_turn() {
 }
 
 #[test]
+fn light_requests_do_not_overtake_heavy_one() {
+    let (mut f, [a, heavy, b]) = setup();
+    let held = [a, a].map(|from| granted(request(&mut f, from, permit(3), None)));
+    assert_eq!(request(&mut f, heavy, permits(3, 3), None), Queued);
+    for (from, weight) in [(b, 1), (a, 2), (b, 1)] {
+        assert_eq!(request(&mut f, from, permits(weight, 3), None), Queued);
+    }
+    f.release("k", held[0]);
+    assert_eq!(f.completions(), []);
+    f.release("k", held[1]);
+    let all = f.expect_grant(heavy);
+    f.release("k", all);
+    assert_eq!(recipients(&mut f), [b, a]);
+}
+
+#[test]
+fn each_request_has_its_own_limit() {
+    let (mut f, [a, b]) = setup();
+    granted(request(&mut f, a, permit(1), None));
+    let raised = granted(request(&mut f, a, permits(3, 4), None));
+    assert_eq!(request(&mut f, b, permit(2), None), Queued);
+    assert_eq!(request(&mut f, a, permit(8), None), Queued);
+    f.release("k", raised);
+    assert_eq!(recipients(&mut f), [b, a]);
+}
+
+#[test]
+fn retry_and_attach_do_not_check_the_limit_again() {
+    let (mut f, [a, b]) = setup();
+    let old = granted(request(&mut f, a, permits(2, 2), tag(1, 0)));
+    granted(request(&mut f, b, permits(6, 8), None));
+    assert_eq!(request(&mut f, a, permits(2, 2), tag(1, 1)), Granted(old));
+    let attached = f
+        .engine
+        .attach(f.now, b, key("k"), old.token, Millis(LEASE), None);
+    let row = f.engine.table().inspect(f.now, key("k")).unwrap();
+    assert_eq!(attached, Ok(Some(row.token)));
+    assert_eq!((row.mode, row.held_weight), (permits(2, 2), 8));
+}
+
+#[test]
+fn higher_limit_does_not_hide_merge_over_lower_limit() {
+    let (mut f, [a]) = setup();
+    let first = granted(request(&mut f, a, permit(1), tag(1, 0)));
+    let high = request(&mut f, a, permit(8), tag(2, 0));
+    f.merge(&Grant {
+        mode: permit(1),
+        ..foreign(3, "k", 5)
+    });
+    assert_eq!(request(&mut f, a, permit(8), tag(2, 1)), high);
+    assert_eq!(request(&mut f, a, permit(1), tag(1, 1)), Queued);
+    assert!(!f.engine.table().holds(first));
+}
+
+#[test]
+fn held_weight_does_not_overflow() {
+    let (mut f, [a]) = setup();
+    let mode = permits(u32::MAX, u32::MAX);
+    granted(request(&mut f, a, mode, None));
+    assert_eq!(request(&mut f, a, permit(u32::MAX), None), Queued);
+    f.merge(&Grant {
+        mode,
+        ..foreign(3, "k", 5)
+    });
+    let row = f.engine.table().inspect(f.now, key("k")).unwrap();
+    assert_eq!(row.held_weight, 2 * u64::from(u32::MAX));
+}
+
+#[test]
 fn conflict_changes_nothing() {
     for (used, other, number) in [
-        (permit(2), permit(3), 2),
+        (permit(2), permit(3), 1),
+        (permit(2), permits(2, 2), 1),
         (permit(1), Exclusive, 2),
         (Shared, permit(2), 2),
         (Shared, Exclusive, 1),
@@ -114,15 +190,15 @@ fn retained_permit_counts() {
     let (mut f, [a, b]) = setup();
     let terms = GrantTerms {
         min_hold: Millis(100),
-        ..terms(permit(2))
+        ..terms(permits(2, 3))
     };
     let first = granted(
         f.engine
             .acquire(f.now, a, key("k"), terms, Wait::No, tag(1, 0)),
     );
-    granted(request(&mut f, a, permit(2), tag(2, 0)));
+    granted(request(&mut f, a, permit(3), tag(2, 0)));
     f.release("k", first);
-    request(&mut f, b, permit(2), None);
+    request(&mut f, b, permit(3), None);
     f.expect_grant_after(100, b);
 }
 
@@ -143,7 +219,7 @@ fn merge_over_limit_blocks_grants() {
 
 #[test]
 fn merged_mode_blocks_grants() {
-    for (own, mode) in [(Shared, Exclusive), (permit(5), permit(6))] {
+    for (own, mode) in [(Shared, Exclusive), (permit(5), permits(4, 6))] {
         let (mut f, [a, b]) = setup();
         f.engine.advance_term(f.now, term(2)).unwrap();
         request(&mut f, a, own, None);
@@ -163,6 +239,9 @@ fn retry_needs_compatible_holders() {
         (Shared, Shared, true),
         (permit(2), permit(2), true),
         (permit(1), permit(1), false),
+        (permit(1), permit(2), true),
+        (permit(3), permits(3, 3), false),
+        (permit(2), permits(3, 3), false),
         (Shared, Exclusive, false),
         (Exclusive, Shared, false),
     ] {

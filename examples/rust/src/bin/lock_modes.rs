@@ -22,6 +22,12 @@ async fn main() -> Result<(), fairlock::Error> {
     );
     drop(permits);
 
+    let heavy = client.acquire("memory").limit(8).weight(6).await?;
+    if let fairlock::KeyState::Held(state) = client.inspect("memory").await? {
+        println!("permits in use: {}", state.held_weight);
+    }
+    drop(heavy);
+
     let set = client.acquire_all(["account:7", "account:3"]).await?;
     for (key, token) in set.tokens() {
         println!("locked {} with token {token}", key.escape_ascii());

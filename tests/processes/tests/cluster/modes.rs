@@ -26,8 +26,12 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
     let builder = Client::builder().servers(cluster.servers());
     let client = builder.retry_for(TIMEOUT).build()?;
     let reader = || client.try_acquire("doc").shared().lease(LEASE).block();
-    let permit = || client.try_acquire("gpu").limit(2).lease(LEASE).block();
-    let holders = [reader()?, reader()?, permit()?, permit()?].map(|lock| lock.expect("granted"));
+    let permits = |weight, limit| {
+        let request = client.try_acquire("gpu").limit(limit).weight(weight);
+        request.lease(LEASE).block()
+    };
+    let holders = [reader()?, reader()?, permits(2, 2)?, permits(3, 5)?];
+    let holders = holders.map(|lock| lock.expect("granted"));
     let job = client.acquire("job").min_hold(LEASE).block()?;
     job.release().block()?;
     let election = client.election("scheduler");
@@ -58,12 +62,9 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
         for key in ["doc", "job"] {
             assert!(client.try_acquire(key).block()?.is_none(), "{name}");
         }
-        assert!(permit()?.is_none(), "{name}");
-        let error = client
-            .try_acquire("gpu")
-            .limit(3)
-            .block()
-            .expect_err("another limit");
+        assert!(permits(2, 6)?.is_none(), "{name}");
+        permits(1, 6)?.expect("a higher limit").release().block()?;
+        let error = client.try_acquire("gpu").block().expect_err("not a permit");
         assert!(error.to_string().contains("conflict"), "{name}: {error}");
 
         let leader = election.leader().block()?.expect("a leader");

@@ -84,23 +84,40 @@ impl Holders {
     }
 }
 
-/// Returns the smallest groups, each including `hold`, that must not hold a key together.
+/// Returns the groups, each including `hold`, that must not hold a key together.
 fn conflicts<'a>(
     hold: &'a Hold,
     others: &[&'a Hold],
     coverage: &mut Coverage,
 ) -> Vec<Vec<&'a Hold>> {
     let mut groups = Vec::new();
-    for (index, &other) in others.iter().enumerate() {
+    // The groups of permits that fit so far.
+    let mut fitting = vec![vec![hold]];
+    for &other in others {
         match (hold.mode, other.mode) {
             (Mode::Shared, Mode::Shared) => coverage.hit(Case::SharedTogether),
-            (Mode::Permit(limit), Mode::Permit(_)) => {
-                assert_eq!(limit.get(), 2, "three permits are taken as a conflict");
+            (Mode::Permit(own), Mode::Permit(theirs)) => {
                 coverage.hit(Case::PermitsTogether);
-                groups.extend(others[..index].iter().map(|third| vec![hold, other, third]));
+                coverage.add(Case::WeightsTogether, own.weight() > 1);
+                coverage.add(Case::LimitsMixed, own.limit() != theirs.limit());
+                for mut group in fitting.clone() {
+                    group.push(other);
+                    if permits_fit(&group) {
+                        fitting.push(group);
+                    } else {
+                        groups.push(group);
+                    }
+                }
             }
             _ => groups.push(vec![hold, other]),
         }
     }
     groups
+}
+
+/// Clients do not know the order of admission, but whichever permit came last counted the others.
+fn permits_fit(group: &[&Hold]) -> bool {
+    let weight: u32 = group.iter().map(|hold| hold.mode.weight()).sum();
+    let mut limits = group.iter().filter_map(|hold| hold.mode.limit());
+    limits.any(|limit| weight <= limit.get())
 }

@@ -295,6 +295,7 @@ fn held_lock(holder: &Holder<'_>) -> HeldLock {
         token: holder.token,
         mode: holder.mode,
         holders: holder.holders,
+        held_weight: holder.held_weight,
         value_bytes: holder.value.map(ValueRef::decode),
         state: holder.state,
         age: holder.age.duration(),

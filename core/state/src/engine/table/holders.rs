@@ -1,9 +1,12 @@
 //! The holders of one key.
 
 use crate::engine::collections::Slot;
+use crate::engine::stats::HolderCounts;
 use crate::record::RequestId;
 use fairlock_protocol::{Mode, Token};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::mem::discriminant;
 use std::ops::Bound::{Excluded, Unbounded};
 
 /// The attributes under which a holder is indexed.
@@ -32,8 +35,48 @@ pub(crate) struct Index {
     by_token: BTreeMap<Token, Slot>,
     /// After a merge, one request can have several tokens.
     by_request: BTreeMap<(RequestId, u64), Slot>,
-    /// The number of holders in each mode. Only a merge adds a second mode.
-    modes: Vec<(Mode, u32)>,
+    usage: ModeUsage,
+}
+
+/// The modes of several holders, summed up so that no decision has to visit them.
+#[derive(Default, PartialEq, Debug)]
+struct ModeUsage {
+    counts: HolderCounts,
+    /// The weight of all holders. Fewer than 2³² weights below 2³² cannot overflow it.
+    weight: u64,
+    /// The weight of the permits that were requested with each limit.
+    weight_by_limit: BTreeMap<u32, u64>,
+}
+
+impl ModeUsage {
+    fn add(&mut self, mode: Mode) {
+        let weight = u64::from(mode.weight());
+        *self.counts.of(mode) += 1;
+        self.weight += weight;
+        if let Mode::Permit(permits) = mode {
+            *self.weight_by_limit.entry(permits.limit()).or_default() += weight;
+        }
+    }
+
+    fn remove(&mut self, mode: Mode) {
+        let weight = u64::from(mode.weight());
+        *self.counts.of(mode) -= 1;
+        self.weight -= weight;
+        if let Mode::Permit(permits) = mode
+            && let Entry::Occupied(mut entry) = self.weight_by_limit.entry(permits.limit())
+        {
+            *entry.get_mut() -= weight;
+            if *entry.get() == 0 {
+                entry.remove();
+            }
+        }
+    }
+
+    /// Returns whether all holders are exclusive, all shared or all permits, like `mode`.
+    fn all_like(&self, mode: Mode) -> bool {
+        let mut counts = self.counts;
+        *counts.of(mode) == self.counts.total()
+    }
 }
 
 impl Index {
@@ -42,10 +85,7 @@ impl Index {
         if let Some(request) = key.request {
             self.by_request.insert((request, key.token.get()), slot);
         }
-        match self.modes.iter_mut().find(|(mode, _)| *mode == key.mode) {
-            Some((_, count)) => *count += 1,
-            None => self.modes.push((key.mode, 1)),
-        }
+        self.usage.add(key.mode);
     }
 
     fn remove(&mut self, key: HolderKey) {
@@ -53,10 +93,7 @@ impl Index {
         if let Some(request) = key.request {
             self.by_request.remove(&(request, key.token.get()));
         }
-        self.modes.retain_mut(|(mode, count)| {
-            *count -= u32::from(*mode == key.mode);
-            *count > 0
-        });
+        self.usage.remove(key.mode);
     }
 }
 
@@ -121,18 +158,51 @@ impl Holders {
         }
     }
 
-    /// Returns whether all holders have `mode`, and it allows `additional` more of them (Shared
-    /// locks and semaphores 1).
-    pub(super) fn allow(
-        &self,
-        mode: Mode,
-        additional: u32,
-        key_of: impl Fn(Slot) -> HolderKey,
-    ) -> bool {
-        self.len() + additional <= mode.capacity()
-            && match self {
-                Self::Many(index) => index.modes.iter().all(|&(other, _)| other == mode),
-                _ => self.single().is_none_or(|slot| key_of(slot).mode == mode),
+    /// Returns the sum of the holders' weights.
+    pub(super) fn weight(&self, key_of: impl Fn(Slot) -> HolderKey) -> u64 {
+        match self {
+            Self::None => 0,
+            Self::One(slot) => key_of(*slot).mode.weight().into(),
+            Self::Many(index) => index.usage.weight,
+        }
+    }
+
+    /// Returns whether a request with `mode` can join the holders. Only its own limit matters
+    /// (Shared locks and semaphores 1).
+    pub(super) fn admit(&self, mode: Mode, key_of: impl Fn(Slot) -> HolderKey) -> bool {
+        let alike = match self {
+            Self::None => return true,
+            Self::One(slot) => discriminant(&key_of(*slot).mode) == discriminant(&mode),
+            Self::Many(index) => index.usage.all_like(mode),
+        };
+        alike
+            && match mode {
+                Mode::Permit(permits) => {
+                    self.weight(key_of) + u64::from(permits.weight()) <= permits.limit().into()
+                }
+                _ => mode == Mode::Shared,
+            }
+    }
+
+    /// Returns whether a member with `mode` is beside holders that only a merge can have added
+    /// (Shared locks and semaphores 9).
+    pub(super) fn contest(&self, mode: Mode) -> bool {
+        let Self::Many(index) = self else {
+            return false;
+        };
+        let usage = &index.usage;
+        !usage.all_like(mode)
+            || match mode {
+                // The held weight may exceed this permit's limit, if requests with a higher limit
+                // came later. But in any group of permits, the last to be admitted counted the
+                // others, so only a merge makes a group outweigh its highest limit.
+                Mode::Permit(permits) => {
+                    let by_limit = &usage.weight_by_limit;
+                    let highest = by_limit.keys().next_back().expect("a permit is held");
+                    by_limit[&permits.limit()] > permits.limit().into()
+                        || usage.weight > (*highest).into()
+                }
+                _ => mode == Mode::Exclusive && self.len() > 1,
             }
     }
 
@@ -163,13 +233,7 @@ impl Holders {
             assert!(!index.by_token.is_empty());
             assert_eq!(index.by_token, rebuilt.by_token);
             assert_eq!(index.by_request, rebuilt.by_request);
-            assert_eq!(index.modes.len(), rebuilt.modes.len());
-            assert!(
-                rebuilt
-                    .modes
-                    .iter()
-                    .all(|count| index.modes.contains(count))
-            );
+            assert_eq!(index.usage, rebuilt.usage);
         }
     }
 

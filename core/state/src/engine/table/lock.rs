@@ -4,7 +4,7 @@ use super::holders::Holders;
 use crate::engine::collections::{Linked, Links, List, Slot};
 use crate::record::{EndReason, WaiterId};
 use crate::time::Time;
-use fairlock_protocol::{Key, Millis, Mode, Tag, Token};
+use fairlock_protocol::{Key, Millis, Mode, Permits, Tag, Token};
 
 // Each held key uses one `Lock`, one `LockRequest`, an index entry and a timer.
 const _: () = assert!(size_of::<Option<Lock>>() <= 56);
@@ -23,12 +23,29 @@ pub(crate) enum State {
     Holding(Token),
 }
 
+/// A [`Mode`] in 8 bytes instead of 12. A lock has no limit, and a weight only if it is shared.
+#[derive(Clone, Copy, Default)]
+struct PackedMode {
+    weight: u32,
+    limit: u32,
+}
+
+impl From<Mode> for PackedMode {
+    fn from(mode: Mode) -> Self {
+        let (weight, limit) = match mode {
+            Mode::Permit(permits) => (permits.weight(), permits.limit()),
+            _ => (u32::from(mode == Mode::Shared), 0),
+        };
+        Self { weight, limit }
+    }
+}
+
 /// An acquire that is waiting or holding. Its state and tag are flattened to avoid padding.
 #[derive(Default)]
 pub(crate) struct LockRequest {
     pub(crate) lock: Slot,
     pub(super) owner: Slot,
-    pub(crate) mode: Mode,
+    mode: PackedMode,
     pub(crate) lease: Millis,
     /// The start of the wait, or the time of the grant.
     pub(crate) since: Time,
@@ -56,7 +73,7 @@ impl LockRequest {
         let Tag { number, attempt } = tag.unwrap_or(Tag::first(0));
         let tagged = tag.is_some();
         let mut request = Self {
-            mode,
+            mode: mode.into(),
             lease,
             since,
             deadline,
@@ -67,6 +84,14 @@ impl LockRequest {
         };
         request.set_state(state);
         request
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        match Permits::new(self.mode.weight, self.mode.limit) {
+            Some(permits) => Mode::Permit(permits),
+            None if self.mode.weight == 0 => Mode::Exclusive,
+            None => Mode::Shared,
+        }
     }
 
     pub(crate) fn tag(&self) -> Option<Tag> {

@@ -355,7 +355,7 @@ impl LockTable {
                 let holders = &mut self.locks[lock].holders;
                 self.held += usize::from(holders.is_empty());
                 holders.insert(slot, holder_keys(&self.requests, &self.owners));
-                *self.holder_counts.of(self.requests[slot].mode) += 1;
+                *self.holder_counts.of(self.requests[slot].mode()) += 1;
             }
             State::Waiting(waiter) => {
                 self.metadata.last_waiter = self.metadata.last_waiter.max(waiter);
@@ -375,7 +375,7 @@ impl LockTable {
             State::Holding(_) => {
                 let holders = &mut self.locks[lock].holders;
                 holders.remove(slot, holder_keys(&self.requests, &self.owners));
-                *self.holder_counts.of(self.requests[slot].mode) -= 1;
+                *self.holder_counts.of(self.requests[slot].mode()) -= 1;
                 self.held -= usize::from(holders.is_empty());
             }
             State::Waiting(waiter) => {
@@ -495,7 +495,7 @@ impl LockTable {
     pub fn leader(&self, key: KeyRef<'_>) -> Option<Leader<'_>> {
         let GrantId { token, slot } = self.grants_of(self.find_lock(key)?, None).next_back()?;
         let request = &self.requests[slot];
-        (request.mode == Mode::Exclusive && request.retained.is_none()).then(|| Leader {
+        (request.mode() == Mode::Exclusive && request.retained.is_none()).then(|| Leader {
             token,
             name: self.owner(slot).name(),
             value: self.values.get(&slot).map(Value::as_ref),
@@ -528,7 +528,7 @@ impl LockTable {
                 position,
                 waited: now.since(self.requests[slot].since),
                 owner: self.owner(slot),
-                mode: self.requests[slot].mode,
+                mode: self.requests[slot].mode(),
                 cursor: QueueCursor { waiter, position },
             })
     }
@@ -685,27 +685,28 @@ impl LockTable {
 
     /// Returns whether a new holder with `mode` is compatible with the holders of a lock.
     pub(super) fn admits(&self, lock: Slot, mode: Mode) -> bool {
-        self.locks[lock].holders.allow(mode, 1, self.holder_keys())
+        self.locks[lock].holders.admit(mode, self.holder_keys())
     }
 
     /// Returns whether a merge has left a request holding its key beside incompatible holders.
     pub(super) fn is_contested(&self, slot: Slot) -> bool {
         let request = &self.requests[slot];
         let holders = &self.locks[request.lock].holders;
-        request.token().is_some() && !holders.allow(request.mode, 0, self.holder_keys())
+        request.token().is_some() && holders.contest(request.mode())
     }
 
     /// Returns the mode of the last waiter of a lock, or else of its last holder.
     pub(super) fn latest_mode(&self, lock: Slot) -> Mode {
         let waiter = self.locks[lock].queue.last(&self.requests);
         let slot = waiter.or_else(|| Some(self.grants_of(lock, None).next_back()?.slot));
-        self.requests[slot.expect("idle locks are removed")].mode
+        self.requests[slot.expect("idle locks are removed")].mode()
     }
 
     /// Returns the first waiter of a lock that still exists, if it is compatible with the holders.
     pub(super) fn grantable_waiter(&self, lock: Slot) -> Option<Slot> {
         let slot = self.locks.get(lock)?.queue.first()?;
-        self.admits(lock, self.requests[slot].mode).then_some(slot)
+        self.admits(lock, self.requests[slot].mode())
+            .then_some(slot)
     }
 
     pub(super) fn find_lock(&self, key: KeyRef<'_>) -> Option<Slot> {
@@ -754,8 +755,9 @@ impl LockTable {
             },
             waiters: self.locks[request.lock].queue.len().into(),
             owner: self.owner(slot),
-            mode: request.mode,
+            mode: request.mode(),
             holders: self.locks[request.lock].holders.len().into(),
+            held_weight: self.locks[request.lock].holders.weight(self.holder_keys()),
             value: self.values.get(&slot).map(Value::as_ref),
         }
     }
@@ -818,7 +820,7 @@ impl LockTable {
                 remaining: (request.deadline != Time::NEVER).then(|| request.deadline.since(now)),
                 age: now.since(request.since),
                 min_hold: self.min_holds.requested(slot),
-                mode: request.mode,
+                mode: request.mode(),
                 value: self.values.get(&slot).cloned(),
             }),
         }
@@ -836,7 +838,7 @@ impl LockTable {
             age: now.since(request.since),
             min_hold: self.min_holds.end(slot).since(now),
             retained: request.retained,
-            mode: request.mode,
+            mode: request.mode(),
             value: self.values.get(&slot).cloned(),
         }
     }
@@ -888,7 +890,7 @@ fn holder_keys(requests: &Slab<LockRequest>, owners: &Owners) -> impl Fn(Slot) -
         HolderKey {
             token: request.token().expect("the request holds its key"),
             request: owners.get(request.owner).request_id(request.tag()),
-            mode: request.mode,
+            mode: request.mode(),
         }
     }
 }

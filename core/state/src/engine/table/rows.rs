@@ -33,6 +33,8 @@ pub struct LockRow<'a> {
     pub mode: Mode,
     /// The number of holders of the key.
     pub holders: u64,
+    /// The sum of the weights of those holders.
+    pub held_weight: u64,
     /// The value that the holder published.
     pub value: Option<ValueRef<'a>>,
 }

@@ -14,10 +14,10 @@ fn populate(server: &mut Harness) -> u64 {
     for line in [
         "A rw 60 0 mode=shared #2",
         "A sem 60 0 limit=2 #3",
-        "A sem 60 0 limit=2 #4",
+        "A sem 60 0 limit=5 weight=3 #4",
         "A rw 60 0 value=writer #5",
         "A rw 60 0 mode=shared #6",
-        "A sem 60 0 limit=2 #7",
+        "A sem 60 0 limit=5 weight=2 #7",
     ] {
         server.request(client, line);
     }
@@ -33,13 +33,16 @@ fn verify(server: &mut Harness, first: u64) {
         format!("A rw {first} #1.1")
     );
     assert_eq!(request("A rw 60 0 mode=shared #6.1"), "");
-    assert_eq!(request("A rw 60 0 #5.1\nA sem 60 0 limit=2 #7.1"), "");
-    assert_prefix(&request("A sem 60 0 limit=3"), "E A sem conflict ");
+    assert_eq!(
+        request("A rw 60 0 #5.1\nA sem 60 0 limit=5 weight=2 #7.1"),
+        ""
+    );
+    assert_prefix(&request("A sem 60 0"), "E A sem conflict ");
     assert_eq!(request(&format!("R rw {first}")), "R rw ok");
     assert!(request(&format!("R rw {}", first + 1)).ends_with(" #5.1\nR rw ok"));
     assert!(request("O rw #8").ends_with(" value=writer #8"));
     assert!(request(&format!("R sem {}", first + 2)).ends_with(" #7.1\nR sem ok"));
-    assert!(request("I sem").contains(" limit=2 holders=2 "));
+    assert!(request("I sem").contains(" limit=5 weight=2 holders=2 held_weight=5 "));
     server.node.engine().check_invariants();
 }
 

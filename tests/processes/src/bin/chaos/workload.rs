@@ -17,7 +17,8 @@ const SHORT_LEASE: Duration = Duration::from_secs(2);
 /// Outlasts most faults.
 const LONG_LEASE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const SEMAPHORE_LIMIT: u32 = 2;
+/// The weights and limits of permits. There are two limits, as during a rolling deployment.
+const PERMITS: [(u32, u32); 5] = [(1, 2), (2, 2), (1, 3), (1, 3), (2, 3)];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
@@ -114,7 +115,8 @@ impl Worker {
                 self.acquire(&["read-write"], mode)?.hold_for(self.delay());
             }
             Workload::Semaphore => {
-                self.acquire(&["semaphore"], Mode::Permit(SEMAPHORE_LIMIT))?
+                let (weight, limit) = PERMITS[self.rng.usize(..PERMITS.len())];
+                self.acquire(&["semaphore"], Mode::Permit { weight, limit })?
                     .hold_for(2 * self.delay());
             }
             Workload::Set => {
@@ -179,7 +181,7 @@ impl Worker {
         let request = match mode {
             Mode::Exclusive => request,
             Mode::Shared => request.shared(),
-            Mode::Permit(limit) => request.limit(limit),
+            Mode::Permit { weight, limit } => request.limit(limit).weight(weight),
         };
         let attempt = Attempt {
             mode,
