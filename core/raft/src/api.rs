@@ -44,7 +44,8 @@ pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
 
 /// The services that the application provides.
 pub trait Host: Send + Sync {
-    /// Connects to a peer. The caller applies a timeout.
+    /// Connects to the peer whose own address is `address`, and to no other. The caller applies a
+    /// timeout.
     fn connect(&self, address: &str) -> Connecting;
 
     /// Builds the chunks of a snapshot from a history. Runs on a thread that may block.

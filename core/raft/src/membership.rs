@@ -81,18 +81,9 @@ async fn identify(node: &RaftNode, address: &str) -> Result<Identity, String> {
     if address == config.address {
         return Ok(node.identity());
     }
-    match node
-        .network
-        .identify(address, config.failure_timeout * 2)
-        .await
-    {
-        Ok(identity) if identity.address == address => Ok(identity),
-        Ok(identity) => Err(format!(
-            "the node at {address} is named {}",
-            identity.address
-        )),
-        Err(error) => Err(format!("cannot reach {address}: {error}")),
-    }
+    let timeout = config.failure_timeout * 2;
+    let identity = node.network.identify(address, timeout).await;
+    identity.map_err(|error| format!("cannot reach {address}: {error}"))
 }
 
 /// Executes an administrator's change on the leader.

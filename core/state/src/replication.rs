@@ -1,15 +1,12 @@
 //! The seam between the node and the two cluster modes.
 
-use crate::cluster::{
-    Cluster, Context, Input, LinkId, NodeId, NodeView, Output, Rejection, ServingMode, handshake,
-};
+use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
+use crate::cluster::{Cluster, Context, Input, LinkId, NodeId, NodeView, Output, ServingMode};
 use crate::engine::Engine;
 use crate::log::Log;
-use crate::log_rate_limited;
-use crate::raft::{self, Raft};
+use crate::raft::Raft;
 use crate::time::Time;
-use fairlock_protocol::{ErrorCode, Role};
-use std::net::SocketAddr;
+use fairlock_protocol::Role;
 
 /// Decides this node's role and replicates its records. [`Cluster`] documents the methods.
 pub enum Replication {
@@ -73,33 +70,19 @@ impl Replication {
         delegate!(self.handle(cx, input))
     }
 
+    pub(crate) fn responder(&self, request: &PeerHandshake<'_>) -> Responder {
+        delegate!(self.responder(request))
+    }
+
     pub(crate) fn accept(
         &mut self,
         now: Time,
-        remote: SocketAddr,
-        line: &[u8],
-    ) -> Result<Peer, Rejection> {
-        let mixed = |own: &str, other: &str| Rejection {
-            code: ErrorCode::Version,
-            text: format!("mixed cluster modes: a {other} node connected to a {own} node"),
-        };
-        match (self, raft::handshake::is_raft(line)) {
-            (Self::Priority(cluster), false) => {
-                return cluster.accept(now, remote, line).map(Peer::Link);
-            }
-            (Self::Priority(_), true) => Err(mixed("priority", "raft")),
-            (Self::Raft(raft), false) => {
-                let mut rejection = mixed("raft", "priority");
-                if raft.active_address().is_some() {
-                    rejection.text = handshake::active_rejection(&rejection.text);
-                }
-                Err(rejection)
-            }
-            (Self::Raft(raft), true) => raft.authenticate(line).map(|()| Peer::Raft),
+        request: &PeerHandshake<'_>,
+    ) -> Result<Peer, HandshakeError> {
+        match self {
+            Self::Priority(cluster) => cluster.accept(now, request).map(Peer::Link),
+            Self::Raft(raft) => raft.accept(request).map(|()| Peer::Raft),
         }
-        .inspect_err(|Rejection { text: reason, .. }| {
-            log_rate_limited!(now, error, address = %remote, reason, "rejected peer connection");
-        })
     }
 
     /// `awaited` is the highest index that a reply is waiting for.

@@ -1,5 +1,6 @@
 //! The lock engine, together with the components that persist and replicate it.
 
+use crate::cluster::auth::NonceSource;
 use crate::cluster::{self, Cluster, ServingMode};
 use crate::config::Config;
 use crate::engine::Engine;
@@ -28,6 +29,7 @@ impl Store {
         recovered: Recovered,
         hash_seed: u64,
         incarnation: u64,
+        nonces: NonceSource,
     ) -> Self {
         let mut engine = Engine::new(config.engine.clone(), hash_seed);
         engine.install(recovered.table);
@@ -40,6 +42,7 @@ impl Store {
             Replication::Priority(Box::new(Cluster::new(
                 config.cluster.clone(),
                 incarnation,
+                nonces,
                 recovered.term.unwrap_or(0),
                 recovered.journal.durability().stores_log(),
                 &mut cluster::Context {

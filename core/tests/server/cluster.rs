@@ -5,7 +5,7 @@ use fairlock::__internal::Block;
 use fairlock::server::ClusterMode::Priority;
 use fairlock::server::{Secret, Settings};
 use fairlock::{Client, FollowRedirects, Role, Server};
-use fairlock_test_support::{RawClient, TIMEOUT, token};
+use fairlock_test_support::{RawClient, TIMEOUT, field, token};
 use std::io::{self, ErrorKind, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
@@ -257,47 +257,36 @@ fn incompatible_peers_are_rejected() {
     let cluster = Cluster::running(Priority, 2);
     let (first, second) = (cluster.addresses[0], cluster.addresses[1]);
     let list = cluster.list();
-    for (line, expected) in [
-        ("J 9 node=x", "E ? - version"),
-        (
-            &*format!(
-                "J 4 node=127.0.0.1:1 list={list},127.0.0.1:1 public=a:1 to={first} incarnation=1"
-            ),
-            "E ? - syntax",
-        ),
-        (
-            &*format!(
-                "J 4 node={second} list={second},{first} public=a:1 to={first} incarnation=1"
-            ),
-            "E ? - syntax",
-        ),
-        (
-            &*format!("J 4 node={first} list={list} public=a:1 to={first} incarnation=1"),
-            "E ? - syntax",
-        ),
-        ("J", "E ? - syntax"),
-        ("J 4", "E ? - syntax"),
-    ] {
-        let mut peer = RawClient::connect(first);
-        let reply = peer.request(line);
-        assert!(reply.starts_with(expected), "{line}: {reply}");
+    for line in ["J", "J 4", "J nonce=1"] {
+        let reply = RawClient::connect(first).request(line);
+        assert!(reply.starts_with("E ? - syntax"), "{line}: {reply}");
     }
-    let line = format!("J 4 node={second} list={list} public={second} to={first}");
-    let duplicate = format!("{line} incarnation=1");
-    let reply = RawClient::connect(first).request(&duplicate);
-    assert!(reply.contains("another process is running as"), "{reply}");
+    let request = format!("mode=priority node={second} list={list} public={second} to={first}");
+    let duplicate = format!("{request} incarnation=1");
+    let handshake = |address, fields: &str| RawClient::connect(address).peer_handshake("", fields);
+    assert!(handshake(first, &request).starts_with("E ? - syntax"));
+    // The first occurrence of a field counts.
+    for (change, expected) in [
+        ("versions=1-4", "unsupported"),
+        (&format!("list={second},{first}"), "incompatible"),
+        (&format!("node={first}"), "another%20process"),
+        ("", "another%20process"),
+    ] {
+        let reply = handshake(first, &format!("{change} {duplicate}"));
+        assert!(field(&reply, "error").contains(expected), "{reply}");
+    }
     // The real peer's rejection reveals its incarnation.
-    let reply = RawClient::connect(second).request(&duplicate);
-    let incarnation = reply.split(' ').nth(4).expect("an incarnation");
+    let reply = handshake(second, &duplicate);
+    let request = format!("{request} incarnation={}", field(&reply, "incarnation"));
     let mut impostor = RawClient::connect(first);
-    let answer = impostor.request(&format!("{line} {incarnation}"));
-    assert!(answer.starts_with("J 4 ok "), "{answer}");
+    let answer = impostor.peer_handshake("", &request);
+    assert!(answer.contains(" version="), "{answer}");
     impostor.send(&u32::MAX.to_le_bytes());
     impostor.expect_eof();
     let single = Server::builder().listen("127.0.0.1:0").start_blocking();
     let single = single.expect("start the server");
-    let reply = RawClient::connect(single.address()).request(&duplicate);
-    assert!(reply.contains("has no peers"), "{reply}");
+    let reply = handshake(single.address(), &duplicate);
+    assert!(reply.contains("has%20no%20peers"), "{reply}");
     cluster.until_synced(0);
     token(&RawClient::connect(first).request("A k 30 5"));
 }
@@ -353,12 +342,12 @@ fn connection_flood_does_not_block_peers() {
         let started = Instant::now();
         let mut peer = RawClient::connect(address);
         let handshake = format!(
-            "J 4 node={} list={} public={} to={address} incarnation=1",
+            "mode=priority node={} list={} public={} to={address} incarnation=1",
             cluster.addresses[1],
             cluster.list(),
             cluster.addresses[1]
         );
-        assert!(peer.request(&handshake).starts_with("J 4 ok "));
+        assert!(peer.peer_handshake("", &handshake).contains(" version="));
         println!("accepted after {:?}", started.elapsed());
         drop(silent);
     }
@@ -392,22 +381,22 @@ fn only_authenticated_peers_exceed_the_limit() {
     }
     assert!(admitted[0].request("S").contains(" connections=2 "));
     let handshake = format!(
-        "J 4 node={} list={} public=a:1 to={address} incarnation=1 secret=",
+        "mode=priority node={} list={} public=a:1 to={address} incarnation=1",
         cluster.addresses[1],
         cluster.list()
     );
     // The handshake deadline above the limit is short, so retry on a busy machine.
-    let eventually = |rest: &str, expected: &str| {
+    let eventually = |secret: &str, expected: &str| {
         (0..20).any(|_| {
-            let mut peer = connect(&handshake);
-            peer.request(rest).starts_with(expected)
+            let reply = connect("").peer_handshake(secret, &handshake);
+            reply.contains(expected)
         })
     };
     assert!(eventually(
         "wrong",
         "E ? - auth wrong or missing cluster secret"
     ));
-    assert!(eventually("open%20sesame", "J 4 ok"));
+    assert!(eventually("open sesame", " version="));
     admitted.iter_mut().for_each(RawClient::expect_no_reply);
 }
 
@@ -424,11 +413,7 @@ fn peer_with_wrong_secret_never_serves() {
         settings.cluster_secret = Some(Secret::new("wrong"));
         settings.discovery_timeout = Duration::from_millis(300);
     });
-    let reply = RawClient::connect(cluster.addresses[0]).request(&format!(
-        "J 4 node={} list={} public=a:1 to=a:1 incarnation=1",
-        cluster.addresses[1],
-        cluster.list()
-    ));
+    let reply = RawClient::connect(cluster.addresses[0]).peer_handshake("", "mode=priority");
     assert_eq!(reply, "E ? - auth wrong or missing cluster secret");
     // The rejecting peer may be active, so the node must wait well beyond `discovery_timeout`.
     let started = Instant::now();

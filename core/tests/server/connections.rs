@@ -172,62 +172,23 @@ fn excess_connection_is_rejected() {
 
 #[test]
 fn full_server_evicts_silent_connections() {
-    let timeout = Duration::from_millis(1500);
-    let server = server_with(|settings| {
-        settings.max_connections = 3;
-        settings.handshake_timeout = timeout;
-    });
-    let reached = |limit| {
-        let node = view(&server).status().expect("server running");
-        node.counters.limit(limit)
-    };
-    let mut silent = RawClient::connect(server.address());
-    let mut partial = RawClient::connect(server.address());
-    partial.send(b"P #1");
-    std::thread::sleep(2 * timeout);
-    let mut established = RawClient::connect(server.address());
+    let server = server_with(|settings| settings.max_connections = 3);
+    let connect = || RawClient::connect(server.address());
+    let mut established = connect();
     established.expect_no_reply();
-    // The server is now full, so a new connection evicts the oldest silent one.
-    let mut fourth = RawClient::connect(server.address());
+    let (mut silent, mut partial) = (connect(), connect());
+    partial.send(b"P #1");
+    // Four sockets may exceed the limit. Each further one evicts the oldest that has sent no line.
+    let mut late: Vec<RawClient> = (0..6).map(|_| connect()).collect();
     silent.expect_eof();
-    assert_eq!(reached(Limit::HandshakeTimeout), 1);
-    // An incomplete line does not prevent eviction.
-    let mut fifth = RawClient::connect(server.address());
-    fifth.expect_no_reply();
     partial.expect_eof();
-    // The fourth connection is still within its handshake timeout.
-    let mut sixth = RawClient::connect(server.address());
-    let reply = sixth.read_line();
+    late[4].expect_no_reply();
+    late[5].expect_no_reply();
+    let reply = late[0].request("P");
     assert!(reply.starts_with("E ? - busy max_connections "), "{reply}");
-    sixth.expect_eof();
-    assert_eq!(
-        (
-            reached(Limit::HandshakeTimeout),
-            reached(Limit::Connections)
-        ),
-        (2, 1)
-    );
-    std::thread::sleep(timeout);
-    let mut seventh = RawClient::connect(server.address());
-    seventh.expect_no_reply();
-    fourth.expect_eof();
-    for client in [&mut established, &mut fifth, &mut seventh] {
-        client.expect_no_reply();
-    }
-    // Connections that have sent a line are never evicted.
-    let mut eighth = RawClient::connect(server.address());
-    assert!(
-        eighth
-            .read_line()
-            .starts_with("E ? - busy max_connections ")
-    );
-    assert_eq!(
-        (
-            reached(Limit::HandshakeTimeout),
-            reached(Limit::Connections)
-        ),
-        (3, 2)
-    );
+    established.expect_no_reply();
+    let node = view(&server).status().expect("server running");
+    assert_eq!(node.counters.limit(Limit::Connections), 3);
 }
 
 #[test]

@@ -266,13 +266,15 @@ fn refuses_other_mode() {
 
     (0..2).for_each(|index| cluster.start(index));
     cluster.settle(0, 1).acquire("A k 60 0");
-    for (line, reply) in [
-        ("J 3 node=a:1", "mixed cluster modes"),
-        ("J raft/9 secret=", "unsupported"),
-        ("J raft/1 secret=", "cluster secret"),
-        ("J raft/1 secret=wrong", "cluster secret"),
-    ] {
-        assert!(cluster.connect(0).request(line).contains(reply), "{line}");
+    let handshake = |cluster: &Cluster, secret, mode: &str| {
+        let fields = format!("mode={mode} node=a:1 to=a:2 incarnation=0");
+        cluster.connect(0).peer_handshake(secret, &fields)
+    };
+    assert!(handshake(&cluster, "open sesame", "priority").contains("mixed%20cluster%20modes"));
+    assert!(handshake(&cluster, "open sesame", "raft").contains("has%20`node`%20set%20to"));
+    for secret in ["", "wrong"] {
+        let reply = handshake(&cluster, secret, "raft");
+        assert_eq!(reply, "E ? - auth wrong or missing cluster secret");
     }
     (0..2).for_each(|index| cluster.kill(index));
     assert!(error(cluster.try_start(0, priority)).contains("`cluster_mode = raft`"));
@@ -280,12 +282,7 @@ fn refuses_other_mode() {
 
     fs::remove_dir_all(cluster.directory(0)).unwrap();
     cluster.nodes[0] = Some(cluster.try_start(0, priority).unwrap());
-    assert!(
-        cluster
-            .connect(0)
-            .request("J raft/1 secret=")
-            .contains("mixed cluster modes")
-    );
+    assert!(handshake(&cluster, "open sesame", "raft").contains("mixed%20cluster%20modes"));
     assert!(
         cluster
             .settle(0, 0)

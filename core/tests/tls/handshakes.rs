@@ -2,6 +2,8 @@
 
 use crate::support::{Fixture, refused, start};
 use fairlock::__internal::Block;
+use fairlock::__internal::server::view;
+use fairlock::__internal::state::metrics::Limit;
 use fairlock::server::ClientAuth;
 use fairlock::{Client, ErrorKind, Server};
 use fairlock_test_support::TIMEOUT;
@@ -242,7 +244,7 @@ fn malformed_handshake_closes_connection() {
 }
 
 #[test]
-fn handshakes_count_as_connections() {
+fn client_displaces_stalled_handshake() {
     let fixture = Fixture::new();
     let mut settings = fairlock::server::Settings::default();
     settings.listen = Some("127.0.0.1:0".into());
@@ -250,17 +252,15 @@ fn handshakes_count_as_connections() {
     let [certificate, key] = fixture.identity("server");
     let server = Server::builder().settings(settings).tls(certificate, key);
     let server = start(server).unwrap();
-    let silent: Vec<TcpStream> = (0..3)
+    // Four sockets may exceed the limit.
+    let mut silent: Vec<TcpStream> = (0..7)
         .map(|_| TcpStream::connect(server.address()).unwrap())
         .collect();
-    let mut peer = fixture.peer(&server, "ca.pem").unwrap();
-    assert_eq!(peer.read_line(), "E ? - busy max_connections reached: 3");
-    drop(silent);
-    fairlock_test_support::eventually("room", || {
-        let mut peer = fixture.peer(&server, "ca.pem").unwrap();
-        peer.send(b"P\n");
-        peer.read_line() == "P"
-    });
+    fixture.peer(&server, "ca.pem").unwrap().expect_no_reply();
+    silent[0].set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(silent[0].read(&mut [0]).unwrap(), 0);
+    let status = view(&server).status().unwrap();
+    assert_eq!(status.counters.limit(Limit::Connections), 1);
 }
 
 #[test]

@@ -180,20 +180,19 @@ fn secrets_are_never_printed() {
         "H 1 auth=%6Eneedle",
         "H 1 auth=needle auth=needle",
         "H 2 auth=needle",
-        "J 4 node=a:1 list=a:1 public=a:1 to=a:1 incarnation=1 secret=needle",
         "J 4 secret=needle",
         "J secret=needle",
         "H auth=needle",
         "AUTH needle",
-        &format!(
-            "J 4 node={two} list={list} public={two} to=a:1 incarnation=1 secret=plain:needle-plain"
-        ),
-        &format!(
-            "J 4 node={two} list={list} public={two} to=a:1 incarnation=1 secret=needle-server"
-        ),
     ] {
         let reply = request(&one, line);
         assert!(reply.starts_with('E'), "{line}: {reply}");
+        transcript.add("reply", reply);
+    }
+    for secret in ["plain:needle-plain", "needle-server"] {
+        let fields = format!("mode=priority node={two} to={one} incarnation=1 list={list}");
+        let reply = fairlock_test_support::RawClient::connect(&one).peer_handshake(secret, &fields);
+        assert!(reply.starts_with("E ? - auth "), "{reply}");
         transcript.add("reply", reply);
     }
     let broken = [

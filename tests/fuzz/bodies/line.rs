@@ -1,8 +1,11 @@
 //! Parser invariants, checked by the fuzzer and by the seed regression tests.
 
 use fairlock_protocol::{Key, LineTooLong, Reply, Request, limits, split_line};
+use fairlock_state::cluster::auth::{HandshakeStep, OutboundHandshake};
+use fairlock_state::cluster::handshake::PeerHandshake;
+use fairlock_state::secret::Secret;
 
-/// Parses `data` both as requests and as replies.
+/// Parses `data` as requests, as replies and as the answers to a peer handshake.
 pub(crate) fn check(data: &[u8]) {
     let mut rest = data;
     loop {
@@ -23,6 +26,7 @@ pub(crate) fn check(data: &[u8]) {
         }
     }
     check_line(rest);
+    check_peer_handshake(data);
     if let Ok(key) = Key::encode(data) {
         assert_eq!(key.decode(), data);
     }
@@ -45,6 +49,19 @@ fn check_line(line: &[u8]) {
         out.clear();
         reply.encode(&mut out);
         assert_eq!(Reply::parse(strip_terminator(&out)), Some(reply));
+    }
+}
+
+/// Checks that a listener without the secret never completes a handshake.
+fn check_peer_handshake(data: &[u8]) {
+    let (secret, request) = (Secret::new("sesame"), PeerHandshake::raft("a:1", "b:1"));
+    let (mut handshake, _) = OutboundHandshake::start(Some(secret), [0; 32], &request);
+    for line in data.split_inclusive(|byte| *byte == b'\n') {
+        match handshake.receive(line) {
+            Ok(HandshakeStep::Done(verdict)) => panic!("accepted {verdict}"),
+            Ok(_) => {}
+            Err(_) => return,
+        }
     }
 }
 

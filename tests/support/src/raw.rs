@@ -1,6 +1,8 @@
 //! A blocking client that sends and receives raw protocol lines. Errors and timeouts panic.
 
 use crate::{TIMEOUT, retry};
+use blake2::Blake2s256;
+use hmac::{KeyInit, Mac, SimpleHmac};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
 
@@ -88,6 +90,28 @@ impl<S: Read + Write> RawClient<S> {
     pub fn request(&mut self, line: &str) -> String {
         self.send_line(line);
         self.read_line()
+    }
+
+    /// Performs a peer handshake in the server's version, and returns the server's last line.
+    /// `secret` is empty for a cluster without one.
+    pub fn peer_handshake(&mut self, secret: &str, fields: &str) -> String {
+        let greeting = format!("J nonce={}", "0".repeat(64));
+        let challenge = self.request(&greeting);
+        if !challenge.starts_with("J ") {
+            return challenge;
+        }
+        let request = format!("J {fields} versions=1-1000");
+        let proof = SimpleHmac::<Blake2s256>::new_from_slice(secret.as_bytes())
+            .expect("any key is valid")
+            .chain_update(format!(
+                "fairlock dialer\n{greeting}\n{challenge}\n{request}"
+            ))
+            .finalize();
+        let digits = proof
+            .into_bytes()
+            .into_iter()
+            .map(|byte| format!("{byte:02x}"));
+        self.request(&format!("{request} proof={}", digits.collect::<String>()))
     }
 
     /// Asserts that the server closes the connection without sending more data.

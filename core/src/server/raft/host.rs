@@ -1,22 +1,22 @@
 //! What the log needs from the server: peer connections, and the meaning of its payloads.
 
 use crate::net::Dialer;
-use crate::server::connection::{Outcome, Stream};
+use crate::server::connection::Outcome;
+use crate::server::settings::Settings;
 use crate::server::{clock, dial};
 use bytes::Bytes;
-use fairlock_protocol::Reply;
-use fairlock_protocol::limits::LINE_BYTES;
 use fairlock_raft::{Connecting, History, Host};
 use fairlock_state::cluster::DialError;
+use fairlock_state::cluster::auth::{HandshakeStep, Nonce, OutboundHandshake};
+use fairlock_state::cluster::handshake::PeerHandshake;
 use fairlock_state::engine::{LockTable, SnapshotCursor, SnapshotLoader};
 use fairlock_state::log_rate_limited;
-use fairlock_state::raft::handshake::ACK;
 use fairlock_state::record::RecordError;
+use fairlock_state::secret::Secret;
 use fairlock_state::time::Time;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 const CHUNK_BYTES: usize = 200 << 10;
@@ -24,42 +24,60 @@ const CHUNK_BYTES: usize = 200 << 10;
 #[derive(Clone)]
 pub(super) struct LockHost {
     dialer: Arc<Dialer>,
-    handshake: Bytes,
+    node: String,
+    secret: Option<Secret>,
 }
 
 impl LockHost {
-    pub(super) fn new(dialer: Arc<Dialer>, handshake: Vec<u8>) -> Self {
+    pub(super) fn new(dialer: Arc<Dialer>, settings: &Settings) -> Self {
         Self {
             dialer,
-            handshake: handshake.into(),
+            node: settings.node.clone().unwrap_or_default(),
+            secret: settings.peer_secret().cloned(),
         }
     }
 
-    async fn dial(self, address: String) -> io::Result<fairlock_raft::Stream> {
-        let rejected = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text);
-        let mut stream = match dial::dial(self.dialer, address, 0).await {
+    async fn dial(self, address: &str) -> io::Result<fairlock_raft::Stream> {
+        let mut stream = match dial::dial(self.dialer, address.to_owned(), 0).await {
             Outcome::Connected(stream) => stream,
-            Outcome::DialFailed(DialError::Refused) => {
-                return Err(io::ErrorKind::ConnectionRefused.into());
-            }
-            Outcome::DialFailed(DialError::TimedOut) => return Err(io::ErrorKind::TimedOut.into()),
-            Outcome::DialFailed(DialError::Rejected(text)) => return Err(rejected(&text)),
-            Outcome::DialFailed(DialError::Unresolved(text) | DialError::Other(text)) => {
-                return Err(io::Error::other(text));
-            }
-            _ => return Err(io::ErrorKind::ConnectionAborted.into()),
+            Outcome::DialFailed(error) => return Err(io_error(error)),
+            _ => return Err(io_error(DialError::Aborted)),
         };
-        stream.write_all(&self.handshake).await?;
-        stream.flush().await?;
-        let mut line = Vec::new();
-        let mut reader = BufReader::new(&mut stream).take(LINE_BYTES as u64 / 2);
-        reader.read_until(b'\n', &mut line).await?;
-        match Reply::parse(line.trim_ascii_end()) {
-            _ if line == ACK => Ok(Box::pin(stream)),
-            _ if line.is_empty() => Err(io::ErrorKind::ConnectionAborted.into()),
-            Some(Reply::Error { text, .. }) => Err(rejected(text)),
-            _ => Err(rejected("not a fairlock server")),
+        let mut nonce = Nonce::default();
+        getrandom::fill(&mut nonce)?;
+        let request = PeerHandshake::raft(&self.node, address);
+        let (mut handshake, greeting) = OutboundHandshake::start(self.secret, nonce, &request);
+        let (mut step, mut buffer) = (HandshakeStep::Send(greeting), [0; 256]);
+        loop {
+            match step {
+                HandshakeStep::Receive => {}
+                HandshakeStep::Send(line) => {
+                    stream.write_all(&line).await?;
+                    stream.flush().await?;
+                }
+                HandshakeStep::Done(verdict) => {
+                    return match verdict.rejection {
+                        Some(reason) => Err(io_error(DialError::Rejected(reason))),
+                        None => Ok(Box::pin(stream)),
+                    };
+                }
+            }
+            step = match stream.read(&mut buffer).await? {
+                0 => Err(DialError::Aborted),
+                len => handshake.receive(&buffer[..len]),
+            }
+            .map_err(io_error)?;
         }
+    }
+}
+
+fn io_error(error: DialError) -> io::Error {
+    match error {
+        DialError::Refused => io::ErrorKind::ConnectionRefused.into(),
+        DialError::Aborted => io::ErrorKind::ConnectionAborted.into(),
+        DialError::TimedOut => io::ErrorKind::TimedOut.into(),
+        DialError::Rejected(text) => io::Error::new(io::ErrorKind::InvalidData, text),
+        DialError::Unresolved(text) | DialError::Other(text) => io::Error::other(text),
     }
 }
 
@@ -67,7 +85,7 @@ impl Host for LockHost {
     fn connect(&self, address: &str) -> Connecting {
         let (host, peer) = (self.clone(), address.to_owned());
         Box::pin(async move {
-            host.dial(peer.clone()).await.inspect_err(|error| {
+            host.dial(&peer).await.inspect_err(|error| {
                 // Each message has its own rate limit, so an outage cannot hide a misconfiguration.
                 let now = clock::time();
                 if error.kind() == io::ErrorKind::InvalidData {
@@ -82,15 +100,6 @@ impl Host for LockHost {
     fn compact(&self, history: &History) -> io::Result<Vec<Bytes>> {
         Ok(snapshot(&restore(history).map_err(io::Error::other)?))
     }
-}
-
-/// Acknowledges a handshake that the node has accepted.
-pub(super) fn accept(mut stream: Pin<Box<dyn Stream>>) -> Connecting {
-    Box::pin(async {
-        stream.write_all(ACK).await?;
-        stream.flush().await?;
-        Ok(Box::pin(stream) as fairlock_raft::Stream)
-    })
 }
 
 fn snapshot(table: &LockTable) -> Vec<Bytes> {

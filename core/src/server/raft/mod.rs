@@ -13,7 +13,7 @@ use crate::sys;
 use fairlock_protocol::MemberChange;
 use fairlock_raft::{self as log, Change, Channels, Config, Connecting, Host, Storage};
 use fairlock_state::SocketId;
-use fairlock_state::raft::{Event, RaftStatus, Request, handshake};
+use fairlock_state::raft::{Event, RaftStatus, Request};
 use host::LockHost;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -54,10 +54,7 @@ impl RaftThread {
             path: directory.clone(),
             source,
         })?;
-        let host = Arc::new(LockHost::new(
-            dialer,
-            handshake::encode(settings.peer_secret()),
-        ));
+        let host = Arc::new(LockHost::new(dialer, settings));
 
         let (request_sender, requests) = mpsc::unbounded_channel();
         let (inbound_sender, inbound) = mpsc::channel(MAX_PENDING_CONNECTIONS);
@@ -126,7 +123,8 @@ impl RaftThread {
         let _ = self.requests.send(match request {
             Request::Accept(socket) => {
                 if let Some(stream) = detach(socket) {
-                    let _ = self.inbound.try_send(host::accept(stream));
+                    let stream: log::Stream = Box::pin(stream);
+                    let _ = self.inbound.try_send(Box::pin(async { Ok(stream) }));
                 }
                 return;
             }

@@ -153,8 +153,7 @@ settings! {
     max_output_buffer_total: ByteSize = ByteSize(1 << 30),
     /// Maximum number of concurrent TLS handshakes. At the limit, the oldest is closed.
     max_handshakes: u32 = 1000,
-    /// Time for a new connection to authenticate. Without authentication, a connection that has
-    /// sent nothing by then may be closed when `max_connections` is reached.
+    /// Time for a new connection to authenticate, if the server requires credentials.
     handshake_timeout: Duration = Duration::from_secs(5),
     /// Idle time after which a connection is closed. Applies only to clients that sent a client ID.
     idle_timeout: Duration = Duration::from_secs(15),

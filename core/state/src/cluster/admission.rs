@@ -4,6 +4,9 @@
 //! Nodes that reject each other exchange no heartbeats, so the election cannot see both. Instead,
 //! each reply carries the responder's [`Standing`]. Rejected dials are repeated, and only the
 //! latest result counts, so an exclusion ends with its cause.
+//!
+//! A listener that has not proved the cluster secret has no standing, so it never excludes this
+//! node. It may be an active peer with a mistyped secret, so it still blocks this node's startup.
 
 use super::handshake::{PeerHandshake, Responder, Standing};
 use super::link::{HandshakeResult, Link};

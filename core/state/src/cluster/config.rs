@@ -1,10 +1,11 @@
 //! Cluster configuration.
 
+use super::auth::FRAMING_BYTES;
 use super::election::Timing;
-use super::handshake::PeerHandshake;
-use super::membership::{Membership, NodeId};
+use super::handshake::{PRIORITY, PeerHandshake};
+use super::membership::Membership;
 use crate::secret::Secret;
-use fairlock_protocol::{Millis, SecretRef};
+use fairlock_protocol::Millis;
 
 /// The settings of one cluster member. The default is a cluster of one.
 #[derive(Clone, Debug)]
@@ -13,7 +14,7 @@ pub struct ClusterConfig {
     pub membership: Membership,
     /// The address for clients. Defaults to this node's entry in `membership`.
     pub advertise: Option<String>,
-    /// The secret that peers must present.
+    /// The secret that peers must prove.
     pub secret: Option<Secret>,
     /// The election's timeouts.
     pub timing: Timing,
@@ -49,26 +50,30 @@ impl Default for ClusterConfig {
 impl ClusterConfig {
     /// Returns the length of the longest handshake that this node can send, in bytes.
     pub fn max_handshake_len(&self) -> usize {
-        let len = |peer| self.handshake_line(peer, u64::MAX, true).len();
-        self.membership.peers().map(len).max().unwrap_or(0)
+        let list = self.membership.to_string();
+        let len = |to| {
+            let request = self.handshake(&list, to, u64::MAX, true);
+            request.to_string().len() + FRAMING_BYTES
+        };
+        list.split(',').map(len).max().unwrap_or(0)
     }
 
-    /// Returns the first line that this node sends to a peer. It contains the secret.
-    pub(super) fn handshake_line(&self, to: NodeId, incarnation: u64, silent: bool) -> Vec<u8> {
-        let mut secret = Vec::new();
-        if let Some(raw) = &self.secret {
-            SecretRef::encode(raw.as_bytes(), &mut secret);
-        }
+    /// Returns this node's request to the peer at `to`. `list` is the displayed `membership`.
+    pub(super) fn handshake<'a>(
+        &'a self,
+        list: &'a str,
+        to: &'a str,
+        incarnation: u64,
+        silent: bool,
+    ) -> PeerHandshake<'a> {
         PeerHandshake {
-            node: self.membership.own_address(),
-            list: &self.membership.to_string(),
-            public: self.client_address(),
-            to: self.membership.address(to).unwrap_or_default(),
+            mode: PRIORITY,
             incarnation,
+            list,
+            public: self.client_address(),
             silent,
-            secret: SecretRef::parse(&secret).ok(),
+            ..PeerHandshake::raft(self.membership.own_address(), to)
         }
-        .encode()
     }
 
     pub(crate) fn client_address(&self) -> &str {

@@ -1,27 +1,30 @@
-//! The text handshake that turns a client connection into a peer link.
+//! The request and the verdict that turn a client connection into a peer connection, in both
+//! cluster modes. [`super::auth`] carries and authenticates them.
 //!
 //! ```text
-//! > J 4 node=a:7420 list=a:7420,b:7420 public=a:7420 to=b:7420 incarnation=17 secret=...
-//! < J 4 ok incarnation=42 standing=active
-//! > frames
+//! > versions=5-5 mode=priority node=a:7420 to=b:7420 incarnation=17 list=a:7420,b:7420 public=a:7420
+//! < incarnation=42 standing=active version=5
 //! ```
 //!
-//! A rejected peer receives an ordinary error reply and is disconnected. If the cause is a name or
-//! a peer list, the error text starts with the same two fields as an acknowledgement.
+//! A verdict that rejects the request has `error=` instead of `version=`. Unknown fields are
+//! ignored, so that a node can parse the handshake of any version.
 
 use super::membership::{Membership, MembershipError, NodeId};
-use fairlock_protocol::{ErrorCode, SecretRef, limits};
+use fairlock_protocol::{EscapedText, limits};
 use std::fmt;
 
-/// The version of the peer protocol, including the frame and record formats.
-const VERSION: &str = "4";
+/// The version of the peer protocol, including the frame and record formats of both modes.
+const VERSION: u32 = 5;
 
-/// The start of the reply that accepts a handshake.
-const ACK: &str = "J 4 ok ";
+pub(super) const PRIORITY: &str = "priority";
+const RAFT: &str = "raft";
+
+/// Keeps a rejection within one protocol line, even when it is escaped.
+const MAX_REASON_BYTES: usize = 768;
 
 /// A responder's place in the cluster that it is configured for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+pub(crate) enum Standing {
     Active,
     /// It is not active, and a peer accepts it.
     Member,
@@ -44,93 +47,113 @@ impl Standing {
     }
 }
 
-/// The process that answers a handshake. Displays in its wire form.
+/// The process that answers a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Responder {
-    pub(super) incarnation: u64,
-    pub(super) standing: Standing,
+pub(crate) struct Responder {
+    pub(crate) incarnation: u64,
+    pub(crate) standing: Standing,
 }
 
-impl Responder {
-    /// Encodes the reply that accepts a handshake, including its newline.
-    pub(super) fn encode_ack(self) -> Vec<u8> {
-        format!("{ACK}{self}\n").into_bytes()
-    }
-
-    /// Parses that reply, without its newline.
-    pub(super) fn parse_ack(line: &[u8]) -> Option<Self> {
-        let fields = std::str::from_utf8(line).ok()?.strip_prefix(ACK)?;
-        Self::split(fields).map(|(responder, _)| responder)
-    }
-
-    /// Parses the start of `text`, and returns the rest too.
-    pub(super) fn split(text: &str) -> Option<(Self, &str)> {
-        let mut fields = text.splitn(3, ' ');
-        let incarnation = fields.next()?.strip_prefix("incarnation=")?.parse().ok()?;
-        let name = fields.next()?.strip_prefix("standing=")?;
-        let standing = Standing::ALL
-            .into_iter()
-            .find(|standing| standing.as_str() == name)?;
-        Some((
-            Self {
-                incarnation,
-                standing,
-            },
-            fields.next().unwrap_or_default(),
-        ))
-    }
-}
-
-impl fmt::Display for Responder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (incarnation, standing) = (self.incarnation, self.standing.as_str());
-        write!(f, "incarnation={incarnation} standing={standing}")
-    }
-}
-
-/// Encodes a rejection on behalf of a serving Raft cluster. Like that of an active node, it stops a
-/// sender that no peer accepts.
-pub(crate) fn active_rejection(reason: &str) -> String {
-    let responder = Responder {
-        incarnation: 0,
-        standing: Standing::Active,
-    };
-    format!("{responder} {reason}")
-}
-
-/// Returns whether `line` is a peer handshake of any version.
-pub fn is_handshake(line: &[u8]) -> bool {
-    line.starts_with(b"J ")
-}
-
-/// The first line that a node sends to a peer.
+/// The answer to a [`PeerHandshake`]. Displays in its wire form.
 #[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Verdict {
+    pub(crate) responder: Responder,
+    /// The reason, if the request was rejected.
+    pub rejection: Option<String>,
+}
+
+impl Verdict {
+    pub(super) fn parse(fields: &str) -> Option<Self> {
+        let standing = field(fields, "standing")?;
+        let responder = Responder {
+            incarnation: field(fields, "incarnation")?.parse().ok()?,
+            standing: Standing::ALL
+                .into_iter()
+                .find(|known| known.as_str() == standing)?,
+        };
+        let rejection = match field(fields, "error") {
+            Some(reason) => Some(sanitize(&EscapedText(reason.as_bytes()).decode())),
+            None if field(fields, "version")?.parse() == Ok(VERSION) => None,
+            None => return None,
+        };
+        Some(Self {
+            responder,
+            rejection,
+        })
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (incarnation, standing) = (self.responder.incarnation, self.responder.standing);
+        write!(
+            f,
+            "incarnation={incarnation} standing={}",
+            standing.as_str()
+        )?;
+        match &self.rejection {
+            Some(reason) => {
+                let reason = EscapedText::encode(&sanitize(reason));
+                write!(f, " error={}", String::from_utf8_lossy(&reason))
+            }
+            None => write!(f, " version={VERSION}"),
+        }
+    }
+}
+
+/// Returns the value of `name=` in space-separated fields.
+pub(super) fn field<'a>(fields: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = fields.split(' ');
+    fields.find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Makes a reason from the network safe to log and to include in a reply.
+pub(super) fn sanitize(reason: &str) -> String {
+    let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
+    reason
+        .chars()
+        .map(printable)
+        .take(MAX_REASON_BYTES)
+        .collect()
+}
+
+/// A dialer's request to become a peer. Displays in its wire form.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerHandshake<'a> {
-    /// The sender's address, as it appears in `list`.
-    pub node: &'a str,
+    /// The lowest and the highest version that the sender supports.
+    pub(super) versions: (u32, u32),
+    pub(super) mode: &'a str,
+    /// The sender's `node` setting.
+    pub(super) node: &'a str,
+    /// The address that the sender dialed.
+    pub(super) to: &'a str,
+    /// The random id of the sender's process. Only priority mode uses this and the fields below.
+    pub(super) incarnation: u64,
     /// The sender's comma-separated peer list.
-    pub list: &'a str,
+    pub(super) list: &'a str,
     /// The address that the sender advertises to clients.
-    pub public: &'a str,
-    /// The entry of `list` that the sender dialed.
-    pub to: &'a str,
-    /// The random id of the sender's process.
-    pub incarnation: u64,
+    pub(super) public: &'a str,
     /// Whether the receiver's connection to the sender is silent, and should be replaced too.
-    pub silent: bool,
-    /// The peer secret.
-    pub secret: Option<SecretRef<'a>>,
+    pub(super) silent: bool,
 }
 
 /// An unacceptable handshake.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum HandshakeError {
-    /// The sender uses a different protocol version.
-    #[error("unsupported peer protocol version {0}, expected {VERSION}")]
-    Version(String),
-    /// The line is malformed.
-    #[error("invalid peer handshake: {0}")]
-    Syntax(&'static str),
+pub(crate) enum HandshakeError {
+    /// The sender does not support this node's protocol version.
+    #[error("unsupported peer protocol versions {0} to {1}, expected {VERSION}")]
+    Version(u32, u32),
+    /// The sender has another `cluster_mode`.
+    #[error("mixed cluster modes: a {other} node connected to a {own} node")]
+    MixedModes {
+        /// This node's mode.
+        own: &'static str,
+        /// The sender's mode.
+        other: String,
+    },
+    /// The sender's address for clients could not be copied into a reply.
+    #[error("invalid advertised address {0:?}")]
+    InvalidAdvertise(String),
     /// The receiver is not a cluster member.
     #[error("{0} has no peers; set `peers` and `node` on it")]
     NoPeers(String),
@@ -173,106 +196,74 @@ pub enum HandshakeError {
     },
 }
 
-impl HandshakeError {
-    /// Returns the code for the error reply.
-    pub fn code(&self) -> ErrorCode {
-        match self {
-            Self::Version(_) => ErrorCode::Version,
-            _ => ErrorCode::Syntax,
-        }
-    }
-}
-
 impl<'a> PeerHandshake<'a> {
-    /// Encodes the line, including its newline.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut line = format!(
-            "J {VERSION} node={} list={} public={} to={} incarnation={}",
-            self.node, self.list, self.public, self.to, self.incarnation
-        )
-        .into_bytes();
-        if self.silent {
-            line.extend_from_slice(b" silent=1");
+    /// Returns the request of the Raft node `node`, which has dialed `to`.
+    pub fn raft(node: &'a str, to: &'a str) -> Self {
+        Self {
+            versions: (VERSION, VERSION),
+            mode: RAFT,
+            node,
+            to,
+            incarnation: 0,
+            list: "",
+            public: "",
+            silent: false,
         }
-        if let Some(secret) = self.secret {
-            line.extend_from_slice(b" secret=");
-            line.extend_from_slice(secret.encoded());
-        }
-        line.push(b'\n');
-        line
     }
 
-    /// Parses a line without its newline.
-    ///
-    /// # Errors
-    /// Fails if the line is malformed or has a different version.
-    pub fn parse(line: &'a [u8]) -> Result<PeerHandshake<'a>, HandshakeError> {
-        let mut fields = line.split(|byte| *byte == b' ').peekable();
-        if fields.next() != Some(b"J") {
-            return Err(HandshakeError::Syntax("expected J"));
-        }
-        let version = fields.next().unwrap_or_default();
-        if version != VERSION.as_bytes() {
-            // The sender is not authenticated yet, so only a number may reach the log.
-            let version = String::from_utf8_lossy(version).parse::<u32>();
-            let version = version.map_or_else(|_| "unknown".to_owned(), |n| n.to_string());
-            return Err(HandshakeError::Version(version));
-        }
-        let mut text = |name: &str| {
-            let field = fields.next().unwrap_or_default();
-            let value = field.strip_prefix(name.as_bytes());
-            value.and_then(|value| std::str::from_utf8(value).ok())
-        };
-        let node = text("node=").ok_or(HandshakeError::Syntax("node= is missing"))?;
-        let list = text("list=").ok_or(HandshakeError::Syntax("list= is missing"))?;
-        let public = text("public=").ok_or(HandshakeError::Syntax("public= is missing"))?;
-        let to = text("to=")
-            .filter(|to| is_valid_field(to))
-            .ok_or(HandshakeError::Syntax("to= is not an address"))?;
-        let incarnation = text("incarnation=")
-            .and_then(|number| number.parse().ok())
-            .ok_or(HandshakeError::Syntax("incarnation= is not a number"))?;
-        let silent = fields.next_if(|field| *field == b"silent=1").is_some();
-        let secret = match fields.next() {
-            None => None,
-            Some(field) => {
-                let secret = field
-                    .strip_prefix(b"secret=")
-                    .and_then(|secret| SecretRef::parse(secret).ok());
-                Some(secret.ok_or(HandshakeError::Syntax("invalid secret="))?)
-            }
-        };
-        if fields.next().is_some() {
-            return Err(HandshakeError::Syntax("unexpected field"));
-        }
-        if !is_valid_field(public) {
-            return Err(HandshakeError::Syntax("public= is not an address"));
-        }
-        Ok(PeerHandshake {
-            node,
-            list,
-            public,
-            to,
-            incarnation,
-            silent,
-            secret,
+    /// Parses a request. Returns `None` if it lacks a field that every version and mode sends.
+    pub(crate) fn parse(fields: &'a str) -> Option<Self> {
+        let (lowest, highest) = field(fields, "versions")?.split_once('-')?;
+        Some(Self {
+            versions: (lowest.parse().ok()?, highest.parse().ok()?),
+            mode: field(fields, "mode")?,
+            node: field(fields, "node")?,
+            to: field(fields, "to")?,
+            incarnation: field(fields, "incarnation")?.parse().ok()?,
+            list: field(fields, "list").unwrap_or_default(),
+            public: field(fields, "public").unwrap_or_default(),
+            silent: field(fields, "silent") == Some("1"),
         })
     }
 
-    /// Returns the sender's id.
-    ///
-    /// # Errors
-    /// Fails if its list is invalid or conflicts with `own`, if it dialed another node, or if it
-    /// claims to be this node.
-    pub fn identify(&self, own: &Membership) -> Result<NodeId, HandshakeError> {
+    fn check_protocol(&self, own: &'static str) -> Result<(), HandshakeError> {
+        let (lowest, highest) = self.versions;
+        if !(lowest..=highest).contains(&VERSION) {
+            return Err(HandshakeError::Version(lowest, highest));
+        }
+        if self.mode != own {
+            let other = self.mode.to_owned();
+            return Err(HandshakeError::MixedModes { own, other });
+        }
+        Ok(())
+    }
+
+    /// Without this check, a listener at a stale address could relay the proof to another node.
+    fn check_recipient(&self, own: &str) -> Result<(), HandshakeError> {
+        if self.to != own {
+            let (to, own) = (self.to.to_owned(), own.to_owned());
+            return Err(HandshakeError::Misdirected { to, own });
+        }
+        Ok(())
+    }
+
+    /// Checks the request on the Raft node `own`.
+    pub(crate) fn check_raft(&self, own: &str) -> Result<(), HandshakeError> {
+        self.check_protocol(RAFT)?;
+        self.check_recipient(own)
+    }
+
+    /// Checks the request on a node in priority mode, and returns the sender's id.
+    pub(super) fn identify(&self, own: &Membership) -> Result<NodeId, HandshakeError> {
+        self.check_protocol(PRIORITY)?;
         let (node, list) = (self.node.to_owned(), self.list.to_owned());
         let to = self.to.to_owned();
         if own.peers().next().is_none() {
             return Err(HandshakeError::NoPeers(to));
         }
-        if to != own.own_address() {
-            let own = own.own_address().to_owned();
-            return Err(HandshakeError::Misdirected { to, own });
+        self.check_recipient(own.own_address())?;
+        if !(1..=limits::ADDRESS_BYTES).contains(&self.public.len()) {
+            return Err(HandshakeError::InvalidAdvertise(self.public.to_owned()));
         }
         if node == to {
             return Err(HandshakeError::DuplicateName(node));
@@ -290,93 +281,78 @@ impl<'a> PeerHandshake<'a> {
     }
 }
 
-/// Returns whether `address` can be copied into a reply to a client.
-fn is_valid_field(address: &str) -> bool {
-    (1..=limits::ADDRESS_BYTES).contains(&address.len())
-        && address.bytes().all(|byte| byte.is_ascii_graphic())
+impl fmt::Display for PeerHandshake<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (lowest, highest) = self.versions;
+        write!(
+            f,
+            "versions={lowest}-{highest} mode={} node={} to={} incarnation={}",
+            self.mode, self.node, self.to, self.incarnation
+        )?;
+        if self.mode == PRIORITY {
+            write!(f, " list={} public={}", self.list, self.public)?;
+        }
+        f.write_str(if self.silent { " silent=1" } else { "" })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn own() -> Membership {
-        Membership::new(["a:1", "b:2"], "a:1").expect("valid list")
+    const REQUEST: &str =
+        "versions=5-5 mode=priority node=b:2 to=a:1 incarnation=7 list=a:1,b:2 public=p:1 silent=1";
+
+    fn identify(request: &str) -> Result<NodeId, HandshakeError> {
+        let own = Membership::new(["a:1", "b:2"], "a:1").expect("valid list");
+        PeerHandshake::parse(request).expect(request).identify(&own)
     }
 
     #[test]
     fn round_trips() {
-        for secret in [None, SecretRef::parse(b"open%20sesame").ok()] {
-            let handshake = PeerHandshake {
-                node: "b:2",
-                list: "a:1,b:2,-,c:3",
-                public: "lock.example:7420",
-                to: "a:1",
+        assert_eq!(PeerHandshake::parse(REQUEST).unwrap().to_string(), REQUEST);
+        for rejection in [None, Some("100% standing=active".to_owned())] {
+            let responder = Responder {
                 incarnation: 7,
-                silent: secret.is_some(),
-                secret,
+                standing: Standing::Alone,
             };
-            let line = handshake.encode();
-            let line = line.strip_suffix(b"\n").expect("newline");
-            assert!(is_handshake(line));
-            let read = PeerHandshake::parse(line).expect("valid handshake");
-            assert_eq!(read, handshake);
-            assert_eq!(read.identify(&own()), Ok(NodeId(1)));
+            let verdict = Verdict {
+                responder,
+                rejection,
+            };
+            assert_eq!(Verdict::parse(&verdict.to_string()), Some(verdict));
         }
     }
 
     #[test]
-    fn rejects_invalid_handshakes() {
-        for (line, code, text) in [
-            ("J 9 whatever=x", ErrorCode::Version, "version 9"),
-            ("J", ErrorCode::Version, "unsupported peer protocol"),
-            ("J 4 node=b:2", ErrorCode::Syntax, "list= is missing"),
-            (
-                "J 4 node=b:2 list=a:1,b:2",
-                ErrorCode::Syntax,
-                "public= is missing",
-            ),
-            (
-                "J 4 node=b:2 list=a:1,b:2 public= to=a:1 incarnation=7",
-                ErrorCode::Syntax,
-                "public= is not an address",
-            ),
-            (
-                "J 4 node=b:2 list=a:1,b:2 public=b:2 to=a:1 incarnation=7 secret=",
-                ErrorCode::Syntax,
-                "invalid secret=",
-            ),
-            (
-                "J 4 node=b:2 list=a:1,b:2 public=b:2 to=a:1 incarnation=7 secret=s more",
-                ErrorCode::Syntax,
-                "unexpected field",
-            ),
-            (
-                "J 4 node=b:2 list=b:2,a:1 public=b:2 to=a:1 incarnation=7",
-                ErrorCode::Syntax,
-                "a:1,b:2 on a:1, b:2,a:1 on b:2",
-            ),
-            (
-                "J 4 node=a:1 list=a:1,b:2 public=b:2 to=a:1 incarnation=7",
-                ErrorCode::Syntax,
-                "another process is running as a:1",
-            ),
-            (
-                "J 4 node=b:2 list=a:1,b:2,c:3 public=b:2 to=c:3 incarnation=7",
-                ErrorCode::Syntax,
-                "the server at c:3 has `node` set to a:1",
-            ),
-            (
-                "J 4 node=x:9 list=a:1,b:2 public=b:2 to=a:1 incarnation=7",
-                ErrorCode::Syntax,
-                "node x:9 is not in the peer list",
-            ),
+    fn accepts_newer_sender_that_supports_this_version() {
+        let request = REQUEST.replace("versions=5-5", "new=1 versions=5-99");
+        assert_eq!(identify(&request), Ok(NodeId(1)));
+    }
+
+    #[test]
+    fn rejects_incompatible_requests() {
+        for (from, to, text) in [
+            ("=5-5", "=98-99", "versions 98 to 99"),
+            ("=priority", "=raft", "a raft node connected to a priority"),
+            ("public=p:1", "public=", "invalid advertised address"),
+            ("a:1,b:2", "b:2,a:1", "a:1,b:2 on a:1, b:2,a:1 on b:2"),
+            ("node=b:2", "node=a:1", "another process is running as a:1"),
+            ("to=a:1", "to=c:3", "server at c:3 has `node` set to a:1"),
+            ("node=b:2", "node=x:9", "node x:9 is not in the peer list"),
         ] {
-            let error = PeerHandshake::parse(line.as_bytes())
-                .and_then(|handshake| handshake.identify(&own()))
-                .expect_err(line);
-            assert_eq!(error.code(), code, "{line}");
-            assert!(error.to_string().contains(text), "{line}: {error}");
+            let error = identify(&REQUEST.replace(from, to)).expect_err(to);
+            assert!(error.to_string().contains(text), "{to}: {error}");
+        }
+    }
+
+    #[test]
+    fn raft_node_accepts_only_requests_for_itself() {
+        let request = PeerHandshake::raft("a:1", "b:1");
+        assert_eq!(request.check_raft("b:1"), Ok(()));
+        for relayed_to in ["a:1", "c:1"] {
+            let error = request.check_raft(relayed_to);
+            assert!(matches!(error, Err(HandshakeError::Misdirected { .. })));
         }
     }
 }

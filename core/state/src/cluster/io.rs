@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use crate::log::{Entry, Log, Position};
 use crate::time::Now;
 use bytes::Bytes;
-use fairlock_protocol::{ErrorCode, Role, Token};
+use fairlock_protocol::{Role, Token};
 
 /// The state that the node lends to the cluster for one call.
 pub struct Context<'a> {
@@ -38,17 +38,8 @@ pub enum DialError {
     Other(String),
     /// The address does not resolve to a fairlock server.
     Unresolved(String),
-    /// The peer is running, but the TLS or peer handshake failed.
+    /// The TLS or peer handshake failed, with a listener that has not proved the cluster secret.
     Rejected(String),
-}
-
-/// The error reply to an unacceptable peer handshake.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rejection {
-    /// The error code.
-    pub code: ErrorCode,
-    /// The error message.
-    pub text: String,
 }
 
 /// An event for the cluster.

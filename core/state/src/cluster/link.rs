@@ -6,60 +6,24 @@
 //!
 //! A silent link is redialed, because TCP's retransmission backoff would prolong a partition.
 
+use super::auth::{HandshakeStep, Nonce, OutboundHandshake};
 use super::config::ClusterConfig;
-use super::election::{LinkEvent, Timing};
+use super::election::LinkEvent;
 use super::frame::Frame;
-use super::handshake::{HandshakeError, PeerHandshake, Responder};
-use super::io::{DialError, LinkId, Output, Rejection};
+use super::handshake::{PeerHandshake, Responder, sanitize};
+use super::io::{DialError, LinkId, Output};
 use super::membership::NodeId;
 use super::outbox::Outbox;
 use crate::log_rate_limited;
 use crate::time::Time;
-use bytes::{Bytes, BytesMut};
-use fairlock_protocol::{ErrorCode, Reply, split_line};
+use bytes::BytesMut;
 use std::collections::VecDeque;
-
-/// Keeps a rejection within one protocol line, even when it is escaped for a status reply.
-const MAX_REASON_BYTES: usize = 768;
-
-/// Parses an inbound handshake and checks its secret.
-pub(super) fn authenticate<'a>(
-    config: &ClusterConfig,
-    line: &'a [u8],
-) -> Result<PeerHandshake<'a>, Rejection> {
-    let reject = |code, text: &str| Rejection {
-        code,
-        text: text.to_owned(),
-    };
-    let invalid = |error: HandshakeError| reject(error.code(), &error.to_string());
-    let handshake = PeerHandshake::parse(line).map_err(invalid)?;
-    // A single node rejects every peer, and must not let one guess its clients' secret.
-    if let Some(secret) = &config.secret
-        && config.membership.peers().next().is_some()
-        && !handshake
-            .secret
-            .is_some_and(|given| secret.matches(&given.decode()))
-    {
-        return Err(reject(ErrorCode::Auth, "wrong or missing cluster secret"));
-    }
-    Ok(handshake)
-}
-
-/// Makes a reason from the network safe to include in a reply.
-pub(super) fn sanitize(reason: &str) -> String {
-    let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
-    reason
-        .chars()
-        .map(printable)
-        .take(MAX_REASON_BYTES)
-        .collect()
-}
 
 /// A peer's answer to this node's handshake.
 #[derive(Debug)]
 pub(super) enum HandshakeResult {
     Accepted(Responder),
-    /// The responder is unknown if TLS, the version or the secret was the cause.
+    /// The responder is unknown unless it has proved the cluster secret.
     Rejected(Option<Responder>, String),
 }
 
@@ -84,7 +48,8 @@ pub(super) enum Incoming {
 struct Dial {
     id: LinkId,
     deadline: Time,
-    reply: Vec<u8>,
+    /// `None` until the socket is connected.
+    handshake: Option<OutboundHandshake>,
 }
 
 struct Inbound {
@@ -97,9 +62,8 @@ struct Inbound {
 pub(super) struct Link {
     address: String,
     client_address: String,
-    handshake: Bytes,
-    silent_handshake: Bytes,
-    timing: Timing,
+    config: ClusterConfig,
+    incarnation: u64,
     last_id: LinkId,
     dial: Option<Dial>,
     outbound: Option<(LinkId, Outbox)>,
@@ -125,9 +89,8 @@ impl Link {
         Self {
             address: address.to_owned(),
             client_address: address.to_owned(),
-            handshake: config.handshake_line(peer, incarnation, false).into(),
-            silent_handshake: config.handshake_line(peer, incarnation, true).into(),
-            timing: config.timing,
+            config: config.clone(),
+            incarnation,
             last_id: LinkId { peer, serial: 0 },
             dial: None,
             outbound: None,
@@ -163,7 +126,7 @@ impl Link {
 
     /// Restarts the wait for data.
     pub(super) fn reset_silence(&mut self, now: Time) {
-        self.silent_at = now.after(self.timing.failure_timeout);
+        self.silent_at = now.after(self.config.timing.failure_timeout);
     }
 
     pub(super) fn client_address(&self) -> &str {
@@ -179,12 +142,12 @@ impl Link {
         if self.dial.is_none() {
             let id = self.next_id();
             // One timeout each for TCP and TLS.
-            let timeout = self.timing.failure_timeout;
+            let timeout = self.config.timing.failure_timeout;
             let deadline = now.after(timeout).after(timeout);
             self.dial = Some(Dial {
                 id,
                 deadline,
-                reply: Vec::new(),
+                handshake: None,
             });
             self.outputs.push_back(Output::Dial {
                 link: id,
@@ -193,18 +156,24 @@ impl Link {
         }
     }
 
-    pub(super) fn connected(&mut self, now: Time, link: LinkId) {
+    pub(super) fn connected(&mut self, now: Time, link: LinkId, nonce: Nonce) {
         if let Some(dial) = self.dial.as_mut().filter(|dial| dial.id == link) {
-            dial.deadline = now.after(self.timing.failure_timeout);
-            let handshake = if now >= self.silent_at {
-                &self.silent_handshake
-            } else {
-                &self.handshake
-            };
-            self.outputs.push_back(Output::Send {
-                link,
-                data: handshake.clone(),
-            });
+            let config = &self.config;
+            let (list, silent) = (config.membership.to_string(), now >= self.silent_at);
+            let request = config.handshake(&list, &self.address, self.incarnation, silent);
+            let (handshake, data) =
+                OutboundHandshake::start(config.secret.clone(), nonce, &request);
+            dial.handshake = Some(handshake);
+            self.send_handshake(now, data);
+        }
+    }
+
+    /// Each of the handshake's round trips has its own timeout.
+    fn send_handshake(&mut self, now: Time, data: Vec<u8>) {
+        if let Some(dial) = &mut self.dial {
+            dial.deadline = now.after(self.config.timing.failure_timeout);
+            let (link, data) = (dial.id, data.into());
+            self.outputs.push_back(Output::Send { link, data });
         }
     }
 
@@ -226,11 +195,9 @@ impl Link {
             ),
             DialError::TimedOut => (None, "timed out"),
             DialError::Unresolved(reason) | DialError::Other(reason) => (None, reason.as_str()),
-            DialError::Rejected(text) => {
-                let (responder, reason) = Responder::split(text).unzip();
-                let reason = reason.unwrap_or(text);
-                self.last_handshake = Some(HandshakeResult::Rejected(responder, sanitize(reason)));
-                (Some(LinkEvent::Rejected), reason)
+            DialError::Rejected(reason) => {
+                self.last_handshake = Some(HandshakeResult::Rejected(None, sanitize(reason)));
+                (Some(LinkEvent::Rejected), reason.as_str())
             }
         };
         self.incoming.extend(event.map(Incoming::Event));
@@ -253,14 +220,9 @@ impl Link {
         }
     }
 
-    /// Adopts an authenticated inbound connection. `local` is this node's peer list.
-    pub(super) fn accept(
-        &mut self,
-        now: Time,
-        handshake: &PeerHandshake<'_>,
-        local: &str,
-        responder: Responder,
-    ) -> LinkId {
+    /// Adopts an authenticated inbound connection.
+    pub(super) fn accept(&mut self, now: Time, handshake: &PeerHandshake<'_>) -> LinkId {
+        let local = self.config.membership.to_string();
         let id = self.next_id();
         let inbound = Inbound {
             id,
@@ -276,14 +238,15 @@ impl Link {
         }
         self.one_way = false;
         // The report may predate a connection that has only just been established.
-        if handshake.silent && now >= self.connected_at.after(self.timing.heartbeat_interval) {
+        if handshake.silent
+            && now
+                >= self
+                    .connected_at
+                    .after(self.config.timing.heartbeat_interval)
+        {
             self.redial_at = Some(now);
         }
         handshake.public.clone_into(&mut self.client_address);
-        self.outputs.push_back(Output::Send {
-            link: id,
-            data: responder.encode_ack().into(),
-        });
         id
     }
 
@@ -297,12 +260,20 @@ impl Link {
             self.reset_silence(now);
             return true;
         }
-        if let Some(dial) = self.dial.as_mut().filter(|dial| dial.id == id) {
-            dial.reply.extend_from_slice(data);
-            match parse_reply(&dial.reply) {
-                Some(Ok(responder)) => self.established(now, id, responder),
-                Some(Err(error)) => self.abort_dial(now, id, error),
-                None => {}
+        let dial = self.dial.as_mut().filter(|dial| dial.id == id);
+        if let Some(handshake) = dial.and_then(|dial| dial.handshake.as_mut()) {
+            match handshake.receive(data) {
+                Ok(HandshakeStep::Receive) => {}
+                Ok(HandshakeStep::Send(data)) => self.send_handshake(now, data),
+                Ok(HandshakeStep::Done(verdict)) => match verdict.rejection {
+                    None => self.established(now, id, verdict.responder),
+                    Some(reason) => {
+                        self.abort_dial(now, id, DialError::Rejected(reason.clone()));
+                        self.last_handshake =
+                            Some(HandshakeResult::Rejected(Some(verdict.responder), reason));
+                    }
+                },
+                Err(error) => self.abort_dial(now, id, error),
             }
         } else if self.outbound.as_ref().is_some_and(|(own, _)| *own == id) {
             self.close(now, id, "unexpected data on outbound peer connection");
@@ -338,7 +309,7 @@ impl Link {
         if let Some(dial) = &self.dial {
             self.abort_dial(now, dial.id, DialError::TimedOut);
         } else {
-            self.redial_at = Some(now.after(self.timing.heartbeat_interval));
+            self.redial_at = Some(now.after(self.config.timing.heartbeat_interval));
             self.dial(now);
         }
     }
@@ -433,19 +404,4 @@ impl Link {
             self.last_error = Some(reason.to_owned());
         }
     }
-}
-
-/// Parses the reply to a handshake, or returns `None` if it is incomplete.
-fn parse_reply(input: &[u8]) -> Option<Result<Responder, DialError>> {
-    let reply = match split_line(input).transpose()? {
-        Ok((line, _)) => match Responder::parse_ack(line) {
-            Some(responder) => return Some(Ok(responder)),
-            None => Reply::parse(line),
-        },
-        Err(_) => None,
-    };
-    Some(Err(match reply {
-        Some(Reply::Error { text, .. }) => DialError::Rejected(text.to_owned()),
-        _ => DialError::Unresolved("not a fairlock server".to_owned()),
-    }))
 }

@@ -5,7 +5,7 @@
 //!
 //! | Modules | Purpose |
 //! |---|---|
-//! | `link`, `handshake`, `frame`, `outbox` | Peer connections |
+//! | `link`, `auth`, `handshake`, `frame`, `outbox` | Peer connections |
 //! | `admission` | Detection of conflicting names and peer lists |
 //! | `progress`, `replica` | Replication and merges, on the active node and on a standby |
 //! | `terms` | Terms reported by clients, and counter exhaustion |
@@ -13,6 +13,7 @@
 //! Client requests do not pass through here. A single node is a cluster without peers.
 
 mod admission;
+pub mod auth;
 mod config;
 pub mod election;
 mod frame;
@@ -30,7 +31,7 @@ mod tests;
 
 pub use config::ClusterConfig;
 pub use election::{ServingMode, Timing};
-pub use io::{Context, DialError, Input, LinkId, NodeView, Output, Rejection};
+pub use io::{Context, DialError, Input, LinkId, NodeView, Output};
 pub use membership::{MAX_NODES, Membership, MembershipError, NodeId};
 
 use crate::engine::{Engine, Leases, Term, TermError};
@@ -39,17 +40,17 @@ use crate::log_rate_limited;
 use crate::record;
 use crate::time::Time;
 use admission::Admission;
+use auth::NonceSource;
 use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason};
 use fairlock_protocol::{ClusterId, Millis, Role};
 use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
-use handshake::HandshakeError;
+use handshake::{HandshakeError, PeerHandshake, Responder};
 use link::{Incoming, Link};
 use message::{Message, NodeState, ReplicaStatus};
 use progress::Progress;
 use replica::{Applied, Replica};
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 use terms::{ClientTerms, Reservation, node_of, term_of};
 
 /// Bounds the work of completing a merge. The standby repeats its last frame if more are left.
@@ -63,6 +64,7 @@ pub struct Cluster {
     config: ClusterConfig,
     election: Election,
     links: BTreeMap<NodeId, Link>,
+    nonces: NonceSource,
     /// Empty unless this node is active.
     standbys: BTreeMap<NodeId, Progress>,
     replica: Replica,
@@ -89,6 +91,7 @@ impl Cluster {
     pub fn new(
         config: ClusterConfig,
         incarnation: u64,
+        nonces: NonceSource,
         disk_term: u32,
         has_journal: bool,
         cx: &mut Context<'_>,
@@ -112,6 +115,7 @@ impl Cluster {
                 .peers()
                 .map(|peer| (peer, Link::new(&config, peer, incarnation)))
                 .collect(),
+            nonces,
             standbys: BTreeMap::new(),
             replica: Replica::new(cx, incarnation, &config),
             client_terms: ClientTerms::new(disk_term.max(cx.now.wall)),
@@ -158,7 +162,10 @@ impl Cluster {
     pub fn handle(&mut self, cx: &mut Context<'_>, input: Input<'_>) {
         let now = cx.now.time;
         match input {
-            Input::Connected(id) => self.with_link(cx, id.peer, |link| link.connected(now, id)),
+            Input::Connected(id) => {
+                let nonce = self.nonces.generate();
+                self.with_link(cx, id.peer, |link| link.connected(now, id, nonce))
+            }
             Input::DialFailed(id, error) => {
                 self.with_link(cx, id.peer, |link| link.dial_failed(now, id, error))
             }
@@ -198,43 +205,26 @@ impl Cluster {
         self.run_election(cx);
     }
 
-    /// Turns a connection whose first line is a peer handshake into a link, and acknowledges it.
-    ///
-    /// # Errors
-    /// Returns the reply for a sender that is not an authenticated, compatible peer.
-    pub fn accept(
+    /// Describes this node in the verdict on an authenticated `request`.
+    pub(crate) fn responder(&self, request: &PeerHandshake<'_>) -> Responder {
+        self.admission().responder(request)
+    }
+
+    /// Turns an authenticated connection into a link, if its sender is a compatible peer.
+    pub(crate) fn accept(
         &mut self,
         now: Time,
-        remote: SocketAddr,
-        line: &[u8],
-    ) -> Result<LinkId, Rejection> {
-        let log = |reason: &str| {
-            log_rate_limited!(now, error, address = %remote, reason, "rejected peer connection");
-        };
-        // The secret comes first, because later errors reveal the peer list.
-        let handshake =
-            link::authenticate(&self.config, line).inspect_err(|rejection| log(&rejection.text))?;
-        let responder = self.admission().responder(&handshake);
-        let reject = |error: HandshakeError| {
-            let reason = error.to_string();
-            log(&reason);
-            Rejection {
-                code: error.code(),
-                text: format!("{responder} {}", link::sanitize(&reason)),
-            }
-        };
-        let members = &self.config.membership;
-        let peer = handshake.identify(members).map_err(reject)?;
+        request: &PeerHandshake<'_>,
+    ) -> Result<LinkId, HandshakeError> {
+        let peer = request.identify(&self.config.membership)?;
         let link = self
             .links
             .get_mut(&peer)
             .expect("an identified peer is a member");
-        if link.has_other_incarnation(handshake.incarnation) {
-            return Err(reject(HandshakeError::DuplicateName(
-                handshake.node.to_owned(),
-            )));
+        if link.has_other_incarnation(request.incarnation) {
+            return Err(HandshakeError::DuplicateName(request.node.to_owned()));
         }
-        Ok(link.accept(now, &handshake, &members.to_string(), responder))
+        Ok(link.accept(now, request))
     }
 
     /// Appends the engine's pending records to the log as one entry.

@@ -6,6 +6,7 @@ mod peers;
 mod tests;
 
 use crate::acl::Acl;
+use crate::cluster::auth::NonceSource;
 use crate::cluster::{self, LinkId};
 use crate::commit::CommitGate;
 use crate::config::Config;
@@ -52,6 +53,8 @@ pub struct Node {
     store: Store,
     gate: CommitGate,
     acl: Acl,
+    /// For the peer handshakes of accepted sockets.
+    nonces: NonceSource,
     sessions: Sessions,
     deferred: DeferredQueue,
     sweeper: Sweeper,
@@ -77,13 +80,15 @@ impl Node {
         let number = |bytes: [u8; 32]| u64::from_le_bytes(std::array::from_fn(|i| bytes[i]));
         let hash_seed = number(derive("hash seed"));
         let incarnation = number(derive("incarnation")).max(1);
+        let dial_nonces = NonceSource::new(derive("dialer nonces"));
         Self {
-            store: Store::new(&config, now, recovered, hash_seed, incarnation),
+            store: Store::new(&config, now, recovered, hash_seed, incarnation, dial_nonces),
             gate: CommitGate::new(
                 config.cluster.sync_standbys,
                 config.cluster.timing.failure_timeout,
             ),
             acl: Acl::new(config.secret.take(), config.users.take(), derive("acl")),
+            nonces: NonceSource::new(derive("listener nonces")),
             config,
             sessions: Sessions::default(),
             deferred: DeferredQueue::default(),
@@ -109,9 +114,8 @@ impl Node {
         self.needs_flush = true;
         let socket = self.allocate_socket();
         let (mut cx, sessions, _) = self.split(now);
-        sessions
-            .accept(&mut cx, socket, remote, local)
-            .then_some(socket)
+        sessions.accept(&mut cx, socket, remote, local);
+        Some(socket)
     }
 
     /// Returns how many bytes to read from `socket`. After 0, wait for [`Output::ResumeReading`].
@@ -496,6 +500,7 @@ impl Node {
             store: &mut self.store,
             gate: &mut self.gate,
             acl: &mut self.acl,
+            nonces: &mut self.nonces,
             deferred: &mut self.deferred,
             sockets: &mut self.client_sockets,
             counters: &mut self.counters,

@@ -35,7 +35,7 @@ pub enum Event {
 /// A message to the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// Take over the socket of an authenticated peer, and acknowledge its handshake.
+    /// Take over the socket of a peer, whose handshake is complete.
     Accept(SocketId),
     /// Commit a payload in this epoch. At most one is pending.
     Propose {

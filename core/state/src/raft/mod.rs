@@ -5,14 +5,12 @@
 //! batch that is proposed after it was decided, even if that batch is empty: its commit shows that
 //! no other node had taken over.
 
-pub mod handshake;
 mod io;
 
 pub use io::{Event, MemberStatus, RaftStatus, Request};
 
-use crate::cluster::{
-    ClusterConfig, Context, Input, NodeId, NodeView, Output, Rejection, ServingMode,
-};
+use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder, Standing};
+use crate::cluster::{ClusterConfig, Context, Input, NodeId, NodeView, Output, ServingMode};
 use crate::engine::{Engine, Histogram, Leases, Term};
 use crate::log_rate_limited;
 use crate::socket::SocketId;
@@ -282,8 +280,20 @@ impl Raft {
         &self.batches
     }
 
-    pub(crate) fn authenticate(&self, line: &[u8]) -> Result<(), Rejection> {
-        handshake::authenticate(self.config.secret.as_ref(), line)
+    /// Describes this node to a peer. Only a node in priority mode acts on it (Raft mode 14).
+    pub(crate) fn responder(&self, _: &PeerHandshake<'_>) -> Responder {
+        let standing = match self.active_address() {
+            Some(_) => Standing::Active,
+            None => Standing::Member,
+        };
+        Responder {
+            incarnation: 0,
+            standing,
+        }
+    }
+
+    pub(crate) fn accept(&self, request: &PeerHandshake<'_>) -> Result<(), HandshakeError> {
+        request.check_raft(self.config.membership.own_address())
     }
 
     /// Starts a membership change. Returns false if one is in progress.

@@ -5,7 +5,8 @@ use super::handler::{Endpoint, Handler};
 use super::limits::{Slot, Usage};
 use super::output::OutputBuffer;
 use crate::acl::AuthResult;
-use crate::cluster::handshake;
+use crate::cluster::auth::{self, InboundHandshake};
+use crate::cluster::handshake::{PeerHandshake, Verdict};
 use crate::io::{MAX_READ, Output};
 use crate::log_rate_limited;
 use crate::metrics::Limit;
@@ -41,7 +42,9 @@ enum Phase {
     /// The hello stays in the input until its password has been checked.
     Authenticating,
     Open(Handler),
-    /// The first line was a valid peer handshake, so the cluster takes over the socket.
+    /// The first line was a peer's greeting, and the second must prove the cluster secret.
+    AwaitingProof(InboundHandshake),
+    /// The peer handshake succeeded, so the cluster takes over the socket.
     Peer(Peer),
     /// Sending the remaining replies.
     Flushing,
@@ -60,8 +63,8 @@ pub(super) struct Session {
     since: Time,
     /// The end of [`TIMEOUT_GRACE`], once it has started.
     grace_end: Option<Time>,
-    /// Whether the socket was accepted above `max_connections`.
-    excess: bool,
+    /// How the socket counts against `max_connections` until it is closed.
+    slot: Slot,
     /// Unprocessed input. It holds no memory while empty.
     input: Vec<u8>,
     eof: bool,
@@ -76,13 +79,13 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(cx: &Context<'_>, endpoint: Endpoint, excess: bool) -> Self {
+    pub(super) fn new(cx: &Context<'_>, endpoint: Endpoint) -> Self {
         Self {
             endpoint,
             phase: Phase::Connecting,
             since: cx.now.time,
             grace_end: None,
-            excess,
+            slot: Slot::Connecting,
             input: Vec::new(),
             eof: false,
             draining: cx.store.is_leaving(),
@@ -107,6 +110,10 @@ impl Session {
     fn enter(&mut self, cx: &mut Context<'_>, phase: Phase) {
         self.since = cx.now.time;
         self.grace_end = None;
+        if let Phase::Open(_) = phase {
+            debug_assert!(self.slot == Slot::Unauthenticated);
+            self.slot = Slot::Client;
+        }
         if let Phase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
             self.owner = handler.disconnect(cx);
         }
@@ -127,12 +134,24 @@ impl Session {
         matches!(self.phase, Phase::Closed)
     }
 
+    /// Prevents a login, because clients use all of `max_connections`.
+    pub(super) fn deny_login(&mut self) {
+        if self.slot != Slot::Client {
+            self.slot = Slot::Excess;
+        }
+    }
+
+    fn is_excess(&self) -> bool {
+        self.slot == Slot::Excess
+    }
+
     pub(super) fn connected(&mut self, cx: &mut Context<'_>) {
         if !matches!(self.phase, Phase::Connecting) {
             return;
         }
         self.enter(cx, Phase::AwaitingFirstLine);
-        if !self.excess {
+        if !self.is_excess() {
+            self.slot = Slot::Unauthenticated;
             cx.counters.accepted += 1;
         } else if !cx.store.cluster.has_peers() {
             self.reject_excess(cx);
@@ -144,7 +163,7 @@ impl Session {
         match self.phase {
             _ if self.reading_paused => 0,
             // The input may have to be buffered.
-            Phase::AwaitingFirstLine => LINE_BYTES,
+            Phase::AwaitingFirstLine | Phase::AwaitingProof(_) => LINE_BYTES,
             Phase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
             _ => MAX_READ,
         }
@@ -161,6 +180,10 @@ impl Session {
 
     /// Applies backpressure: a client that does not read its replies cannot cause more of them.
     pub(super) fn can_run(&self, cx: &Context<'_>) -> bool {
+        // Only `Sessions::receive` hands over a peer's socket, so a proof must never be buffered.
+        if let Phase::AwaitingProof(_) = self.phase {
+            return true;
+        }
         matches!(self.phase, Phase::AwaitingFirstLine | Phase::Open(_))
             && self.output.unsent() == 0
             && cx.gate.delayed_bytes(self.endpoint.socket) < MAX_DELAYED_BYTES
@@ -242,10 +265,14 @@ impl Session {
     }
 
     fn process_first_line(&mut self, cx: &mut Context<'_>, line: &[u8]) {
-        if handshake::is_handshake(line) {
-            return self.accept_peer(cx, line);
+        if let Phase::AwaitingProof(handshake) = &mut self.phase {
+            let handshake = std::mem::take(handshake);
+            return self.accept_peer(cx, handshake, line);
         }
-        if self.excess {
+        if auth::is_greeting(line) {
+            return self.challenge_peer(cx, line);
+        }
+        if self.is_excess() {
             return self.reject_excess(cx);
         }
         match Request::parse(line) {
@@ -280,15 +307,52 @@ impl Session {
         }
     }
 
-    fn accept_peer(&mut self, cx: &mut Context<'_>, line: &[u8]) {
-        let remote = self.endpoint.remote;
-        match cx.store.cluster.accept(cx.now.time, remote, line) {
-            Ok(link) => self.enter(cx, Phase::Peer(link)),
-            Err(rejection) => {
-                cx.counters.auth_failures += 1;
-                self.fail(cx, &connection_error(rejection.code, &rejection.text));
+    fn challenge_peer(&mut self, cx: &mut Context<'_>, greeting: &[u8]) {
+        match InboundHandshake::start(greeting, cx.nonces.generate()) {
+            Some((handshake, challenge)) => {
+                self.output.push(&challenge, None);
+                self.enter(cx, Phase::AwaitingProof(handshake));
             }
+            None => self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake"),
         }
+    }
+
+    fn accept_peer(&mut self, cx: &mut Context<'_>, handshake: InboundHandshake, line: &[u8]) {
+        // The proof comes first, because a verdict reveals the peer list and this node's proof.
+        let config = cx.config;
+        let Some(dialer) = handshake.verify(config.cluster.secret.as_ref(), line) else {
+            return self.reject_peer(cx, ErrorCode::Auth, "wrong or missing cluster secret");
+        };
+        let Some(request) = PeerHandshake::parse(dialer.request) else {
+            return self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake");
+        };
+        let responder = cx.store.cluster.responder(&request);
+        let (phase, rejection) = match cx.store.cluster.accept(cx.now.time, &request) {
+            Ok(peer) => (Phase::Peer(peer), None),
+            Err(error) => (Phase::Flushing, Some(error.to_string())),
+        };
+        if let Some(reason) = &rejection {
+            self.record_peer_rejection(cx, reason);
+        }
+        let verdict = Verdict {
+            responder,
+            rejection,
+        };
+        self.output.push(&dialer.answer(&verdict), None);
+        // An accepted socket leaves this session before the next flush.
+        self.send(cx);
+        self.enter(cx, phase);
+    }
+
+    fn reject_peer(&mut self, cx: &mut Context<'_>, code: ErrorCode, reason: &str) {
+        self.record_peer_rejection(cx, reason);
+        self.fail(cx, &connection_error(code, reason));
+    }
+
+    fn record_peer_rejection(&self, cx: &mut Context<'_>, reason: &str) {
+        let address = self.endpoint.remote;
+        log_rate_limited!(cx.now.time, error, %address, reason, "rejected peer connection");
+        cx.counters.auth_failures += 1;
     }
 
     /// If this is a peer, ends the session and returns the link and the input after the handshake.
@@ -379,7 +443,7 @@ impl Session {
 
     fn close_if_done(&mut self, cx: &mut Context<'_>) {
         let ending = match self.phase {
-            Phase::Connecting | Phase::AwaitingFirstLine => self.eof,
+            Phase::Connecting | Phase::AwaitingFirstLine | Phase::AwaitingProof(_) => self.eof,
             Phase::Open(_) => self.eof || self.draining,
             _ => false,
         };
@@ -402,7 +466,7 @@ impl Session {
             let (address, limit) = (self.endpoint.remote, limit.as_str());
             log_rate_limited!(cx.now.time, warn, %address, limit, "disconnected slow consumer");
         }
-        let already_rejected = self.excess && self.discards_input();
+        let already_rejected = self.is_excess() && self.discards_input();
         if !already_rejected {
             cx.counters.record_limit(limit);
         }
@@ -456,27 +520,22 @@ impl Session {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        let slot = match self.phase {
-            Phase::Closing | Phase::Closed => return Usage::default(),
-            _ if self.excess => Slot::Excess,
-            Phase::Connecting => Slot::Connecting,
-            Phase::AwaitingFirstLine => Slot::Silent,
-            _ => Slot::Client,
-        };
+        if self.is_closing() {
+            return Usage::default();
+        }
         let blocked = self.output.blocked_bytes();
         Usage {
-            slot: Some(slot),
+            slot: Some(self.slot),
             blocked_bytes: blocked.map_or(0, |bytes| (bytes + self.input.len()) as u64),
         }
     }
 
-    pub(super) fn is_handshake_overdue(&self, cx: &Context<'_>) -> bool {
-        self.since.after(cx.config.handshake_timeout) < cx.now.time
-    }
-
     pub(super) fn deadline(&self, cx: &Context<'_>) -> Option<Time> {
         let timeout = match &self.phase {
-            Phase::AwaitingFirstLine if self.excess || self.draining => SHORT_HANDSHAKE_TIMEOUT,
+            Phase::AwaitingFirstLine if self.is_excess() || self.draining => {
+                SHORT_HANDSHAKE_TIMEOUT
+            }
+            Phase::AwaitingProof(_) => cx.config.handshake_timeout,
             Phase::AwaitingFirstLine if cx.acl.requires_auth() => cx.config.handshake_timeout,
             Phase::Open(handler) if handler.has_client_id() => cx.config.idle_timeout,
             Phase::Lingering if self.draining => SHUTDOWN_LINGER,
@@ -497,7 +556,7 @@ impl Session {
             _ if self.has_line() => (self.since, self.grace_end) = (now, None),
             _ if self.grace_end.is_none() => self.grace_end = Some(now.after(TIMEOUT_GRACE)),
             Phase::Open(_) => self.evict(cx, Limit::IdleTimeout),
-            _ if self.excess => self.reject_excess(cx),
+            _ if self.is_excess() => self.reject_excess(cx),
             _ if self.draining => self.abort(cx),
             _ => self.evict(cx, Limit::HandshakeTimeout),
         }

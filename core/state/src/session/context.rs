@@ -2,6 +2,7 @@
 
 use super::deferred::DeferredQueue;
 use crate::acl::Acl;
+use crate::cluster::auth::NonceSource;
 use crate::commit::{CommitGate, Delivery, LeaseKind, LeaseReply};
 use crate::config::Config;
 use crate::engine::{ConnectionId, EndedGrant, Outcome, RejectReason};
@@ -20,6 +21,7 @@ pub(crate) struct Context<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) gate: &'a mut CommitGate,
     pub(crate) acl: &'a mut Acl,
+    pub(crate) nonces: &'a mut NonceSource,
     pub(crate) deferred: &'a mut DeferredQueue,
     /// The socket of each connection that is open in the engine.
     pub(crate) sockets: &'a mut BTreeMap<ConnectionId, SocketId>,

@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 pub(super) enum Slot {
     /// In its TLS handshake.
     Connecting,
-    /// Has not sent a line, so it can be evicted after `handshake_timeout`.
-    Silent,
+    /// Has not logged in. If the node needs no credentials, any valid first line is a login.
+    Unauthenticated,
+    /// Has logged in. Only these sockets can cause a `busy` error, and they are never displaced.
     Client,
-    /// Accepted above the limit, to receive an error or to authenticate as a peer.
+    /// Found the node full, so it can only receive an error or authenticate as a peer.
     Excess,
 }
 
@@ -44,20 +45,26 @@ impl TotalUsage {
         }
     }
 
-    pub(super) fn count(&self, slot: Slot) -> u64 {
+    fn count(&self, slot: Slot) -> u64 {
         self.slots[slot as usize].len() as u64
     }
 
-    pub(super) fn oldest(&self, slot: Slot) -> Option<SocketId> {
-        self.slots[slot as usize].first().copied()
+    pub(super) fn oldest_without_login(&self) -> Option<SocketId> {
+        let slots = [Slot::Connecting, Slot::Unauthenticated, Slot::Excess];
+        let oldest = slots.map(|slot| self.slots[slot as usize].first());
+        oldest.into_iter().flatten().min().copied()
+    }
+
+    pub(super) fn sockets(&self) -> u64 {
+        self.slots.iter().map(|slot| slot.len() as u64).sum()
     }
 
     pub(super) fn connections(&self) -> u64 {
-        self.count(Slot::Silent) + self.count(Slot::Client)
+        self.count(Slot::Unauthenticated) + self.count(Slot::Client)
     }
 
     pub(super) fn is_full(&self, config: &Config) -> bool {
-        self.connections() + self.count(Slot::Connecting) >= u64::from(config.max_connections)
+        self.count(Slot::Client) >= u64::from(config.max_connections)
     }
 
     /// Returns whether a slow consumer's buffers may grow from `old` to `new` bytes (Limits 5).

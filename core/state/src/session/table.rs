@@ -3,7 +3,7 @@
 use super::connection::{Session, TURN_BYTES};
 use super::context::Context;
 use super::handler::Endpoint;
-use super::limits::{Slot, TotalUsage, Usage};
+use super::limits::{TotalUsage, Usage};
 use crate::log_rate_limited;
 use crate::metrics::Limit;
 use crate::replication::Peer;
@@ -13,7 +13,7 @@ use crate::time::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-/// The number of sockets kept above `max_connections`, to send them an error.
+/// The number of sockets kept above `max_connections`, to log in or to receive an error.
 const MAX_EXCESS: u64 = 4;
 /// The same on a cluster node, where each of them may be a peer.
 const MAX_EXCESS_WITH_PEERS: u64 = 64;
@@ -77,25 +77,24 @@ impl Sessions {
         Some(result)
     }
 
-    /// Adds a session, and returns `false` if the socket must be dropped instead.
+    /// Adds a session. If there is no room, it displaces the oldest socket without a login.
     pub(crate) fn accept(
         &mut self,
         cx: &mut Context<'_>,
         socket: SocketId,
         remote: SocketAddr,
         local: SocketAddr,
-    ) -> bool {
-        let excess = self.usage.is_full(cx.config) && !self.evict_silent(cx);
-        if excess && !self.reserve_excess_slot(cx) {
-            cx.counters.record_limit(Limit::Connections);
-            return false;
-        }
+    ) {
+        self.make_room(cx);
         let endpoint = Endpoint {
             socket,
             remote,
             local,
         };
-        let session = Session::new(cx, endpoint, excess);
+        let mut session = Session::new(cx, endpoint);
+        if self.usage.is_full(cx.config) {
+            session.deny_login();
+        }
         let usage = session.usage();
         self.usage.update(socket, Usage::default(), usage);
         let entry = Entry {
@@ -106,42 +105,37 @@ impl Sessions {
             runnable: false,
         };
         self.entries.insert(socket, Box::new(entry));
-        true
     }
 
-    fn evict_silent(&mut self, cx: &mut Context<'_>) -> bool {
-        let overdue = |socket: &SocketId| self.entries[socket].session.is_handshake_overdue(cx);
-        let Some(socket) = self.usage.oldest(Slot::Silent).filter(overdue) else {
-            return false;
-        };
-        log_rate_limited!(
-            cx.now.time,
-            warn,
-            limit = cx.config.max_connections,
-            "max_connections reached, closing unused connections"
-        );
-        self.update(socket, |session| session.evict(cx, Limit::HandshakeTimeout));
-        true
-    }
-
-    fn reserve_excess_slot(&mut self, cx: &mut Context<'_>) -> bool {
-        log_rate_limited!(
-            cx.now.time,
-            warn,
-            limit = cx.config.max_connections,
-            "max_connections reached, rejecting connections"
-        );
-        let count = self.usage.count(Slot::Excess);
-        if !cx.store.cluster.has_peers() {
-            return count < MAX_EXCESS;
+    /// A client or a peer authenticates at once, so idle sockets cannot lock it out.
+    fn make_room(&mut self, cx: &mut Context<'_>) {
+        let (now, limit) = (cx.now.time, cx.config.max_connections);
+        if self.usage.is_full(cx.config) {
+            log_rate_limited!(
+                now,
+                warn,
+                limit,
+                "max_connections reached, rejecting connections"
+            );
         }
-        // A peer sends its handshake at once, so a flood of silent sockets cannot lock it out.
-        if count >= MAX_EXCESS_WITH_PEERS
-            && let Some(oldest) = self.usage.oldest(Slot::Excess)
-        {
+        let excess = match cx.store.cluster.has_peers() {
+            true => MAX_EXCESS_WITH_PEERS,
+            false => MAX_EXCESS,
+        };
+        if self.usage.sockets() < u64::from(limit) + excess {
+            return;
+        }
+        log_rate_limited!(
+            now,
+            warn,
+            limit,
+            "max_connections reached, closing unauthenticated connections"
+        );
+        let oldest = self.usage.oldest_without_login();
+        debug_assert!(oldest.is_some(), "logins exceed max_connections");
+        if let Some(oldest) = oldest {
             self.update(oldest, |session| session.evict(cx, Limit::Connections));
         }
-        true
     }
 
     pub(crate) fn connected(&mut self, cx: &mut Context<'_>, socket: SocketId) {
@@ -161,7 +155,11 @@ impl Sessions {
     ) -> Option<(Peer, Vec<u8>)> {
         cx.counters.reads += 1;
         let budget = self.turn_budget();
+        let full = self.usage.is_full(cx.config);
         self.update(socket, |session| {
+            if full {
+                session.deny_login();
+            }
             session.receive(cx, data, budget);
             session.take_peer()
         })?
@@ -225,7 +223,11 @@ impl Sessions {
             self.entries
                 .entry(socket)
                 .and_modify(|entry| entry.runnable = false);
+            let full = self.usage.is_full(cx.config);
             self.update(socket, |session| {
+                if full {
+                    session.deny_login();
+                }
                 session.run(cx, &[], budget);
                 cost += session.turn_cost();
             });

@@ -58,16 +58,17 @@ fn abuse(node: &Node, count: usize) {
     repeat(count, || {
         send(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
     });
-    repeat(count, || {
-        send(b"J 4 node=\x1b[31m\rroot list=a:1 public=a:1 to=127.0.0.1:1 incarnation=1\n")
-    });
-    repeat(count, || {
-        send(b"J 4 node=a:1 list=a:1,b:1 public=a:1 to=127.0.0.1:1 incarnation=1\n")
-    });
+    repeat(count, || send(b"J nonce=\x1b[31m\rroot\n"));
+    let handshake = |fields: &str| {
+        let fields = format!("mode=priority {fields} public=a:1 to=127.0.0.1:1 incarnation=1");
+        node.connect().peer_handshake("", &fields);
+    };
+    repeat(count, || handshake("node=\x1b[31m\rroot list=a:1"));
+    repeat(count, || handshake("node=a:1 list=a:1,b:1"));
     // A peer impostor that disconnects at once, then an implausible term.
-    let handshake =
-        format!("J 4 node=127.0.0.1:2 list={PEERS},a:1 public=a:1 to=127.0.0.1:1 incarnation=1\n");
-    repeat(count, || send(handshake.as_bytes()));
+    repeat(count, || {
+        handshake(&format!("node=127.0.0.1:2 list={PEERS},a:1"))
+    });
     repeat(count, || send(b"H 1 seen=9223372036854775807\n"));
     // Client errors that should not be logged.
     repeat(count, || {
@@ -135,8 +136,7 @@ fn json_logs_are_valid() {
     assert!(
         events
             .iter()
-            .filter_map(|event| event["reason"].as_str())
-            .any(|reason| reason.contains("\x1b[31m\rroot")),
+            .any(|event| event["reason"] == "invalid peer handshake"),
         "{events:?}"
     );
 }

@@ -124,11 +124,10 @@ fn unauthenticated_connections_time_out() {
     assert_memory_released(&node, "silent connections", before, peak, 4 * MIB);
 }
 
-/// Without a secret, a connection is evicted only if it has sent nothing for `handshake_timeout`
-/// and its slot is needed. Rejected clients retry, as the client libraries do.
+/// Without a secret, a connection that has sent nothing is evicted only if its socket is needed.
 #[test]
 fn silent_connections_are_evicted_when_full() {
-    let node = Node::with_metrics(&["--max-connections", "500", "--handshake-timeout", "1"]);
+    let node = Node::with_metrics(&["--max-connections", "500"]);
     let mut monitor = node.connect();
     monitor.expect_no_reply();
     let bystander = Bystander::start(&node);
@@ -136,30 +135,11 @@ fn silent_connections_are_evicted_when_full() {
     early.iter_mut().for_each(RawClient::expect_no_reply);
     let silent: Vec<TcpStream> = (0..488).map(|_| connect_small_buffer(&node)).collect();
     while status(&mut monitor, "connections") < 500 {}
-    assert_eq!(
-        node.limit_hits("handshake_timeout"),
-        0,
-        "evicted below the limit"
-    );
-    let started = Instant::now();
-    let mut rejected = 0;
-    let mut late: Vec<RawClient> = Vec::new();
-    while late.len() < 50 {
-        let mut client = node.connect();
-        if client.request("P #1") == "P #1" {
-            late.push(client);
-        } else {
-            rejected += 1;
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        assert!(started.elapsed() < TIMEOUT, "only {} admitted", late.len());
-    }
-    println!(
-        "50 admitted in {:?}, {rejected} rejected",
-        started.elapsed()
-    );
-    assert_eq!(node.limit_hits("handshake_timeout"), 50);
-    assert_eq!(node.limit_hits("max_connections"), rejected);
+    assert_eq!(node.limit_hits("max_connections"), 0, "evicted too early");
+    let mut late: Vec<RawClient> = (0..50).map(|_| node.connect()).collect();
+    late.iter_mut().for_each(RawClient::expect_no_reply);
+    // Four sockets may exceed the limit.
+    assert!(node.limit_hits("max_connections") >= 46);
     early
         .iter_mut()
         .chain(&mut late)

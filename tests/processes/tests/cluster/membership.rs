@@ -124,23 +124,26 @@ fn malformed_peer_traffic_is_harmless() {
     let list = cluster.list();
     let handshake = |number: usize, target: usize| {
         let (node, to) = (cluster.address(number), cluster.address(target));
-        let line = format!("J 4 node={node} list={list} public={node} to={to}");
+        let fields = format!("mode=priority node={node} list={list} public={node} to={to}");
         // The real peer's rejection reveals its incarnation.
-        let reply = RawClient::connect(node).request(&format!("{line} incarnation=1"));
-        format!("{line} incarnation={}\n", field(&reply, "incarnation"))
+        let reply = RawClient::connect(node).peer_handshake("", &format!("{fields} incarnation=1"));
+        format!("{fields} incarnation={}", field(&reply, "incarnation"))
     };
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;
     for round in 0..60 {
         let target = round % 3;
-        let socket = RawClient::connect(cluster.address(target));
-        let mut socket = socket.socket().try_clone().expect("clone socket");
-        let mut bytes = match round % 4 {
-            0 => Vec::new(),
+        let mut client = RawClient::connect(cluster.address(target));
+        let mut socket = client.socket().try_clone().expect("clone socket");
+        let mut bytes = Vec::new();
+        match round % 4 {
+            0 => {}
             // An impostor, which displaces the real peer's link.
-            1 => handshake((target + 1) % 3, target).into_bytes(),
-            2 => handshake((target + 2) % 3, target).into_bytes(),
-            _ => b"J 4 ".to_vec(),
-        };
+            offset @ (1 | 2) => {
+                let reply = client.peer_handshake("", &handshake((target + offset) % 3, target));
+                assert!(reply.contains(" version="), "{reply}");
+            }
+            _ => bytes.extend(format!("J nonce={}\nJ ", "0".repeat(64)).bytes()),
+        }
         if round % 8 == 1 {
             bytes.extend_from_slice(&u32::MAX.to_le_bytes());
         }

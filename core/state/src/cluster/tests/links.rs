@@ -1,6 +1,7 @@
 use super::*;
+use auth::InboundHandshake;
 use frame::FrameError;
-use handshake::{Responder, Standing};
+use handshake::{Standing, Verdict};
 
 const NOW: Time = Time(0);
 const PEER: Responder = Responder {
@@ -23,14 +24,39 @@ fn new_link() -> Link {
     Link::new(&config("a:1"), NodeId(1), 1)
 }
 
-fn dial(link: &mut Link) -> LinkId {
+fn sent(link: &mut Link) -> Vec<u8> {
+    let Some(Output::Send { data, .. }) = link.poll_output() else {
+        panic!("nothing sent")
+    };
+    data.trim_ascii_end().to_vec()
+}
+
+/// Returns the connection, and the line with which the peer would accept it.
+fn dial(link: &mut Link) -> (LinkId, Vec<u8>) {
     link.dial(NOW);
     let Some(Output::Dial { link: id, .. }) = link.poll_output() else {
         panic!("no dial")
     };
-    link.connected(NOW, id);
-    assert!(matches!(link.poll_output(), Some(Output::Send { .. })));
+    link.connected(NOW, id, [1; 32]);
+    let (handshake, challenge) = InboundHandshake::start(&sent(link), [2; 32]).unwrap();
+    link.received(NOW, id, &challenge);
+    let verdict = Verdict {
+        responder: PEER,
+        rejection: None,
+    };
+    let proof = sent(link);
+    (id, handshake.verify(None, &proof).unwrap().answer(&verdict))
+}
+
+fn connect(link: &mut Link) -> LinkId {
+    let (id, answer) = dial(link);
+    link.received(NOW, id, &answer);
     id
+}
+
+fn accept(link: &mut Link, incarnation: u64) -> LinkId {
+    let peer = config("b:2");
+    link.accept(NOW, &peer.handshake("a:1,b:2", "a:1", incarnation, false))
 }
 
 fn incoming(link: &mut Link) -> Vec<Incoming> {
@@ -48,10 +74,11 @@ fn classifies_failed_handshakes() {
     for (reply, event) in [
         ("E ? - auth no\n", Some(LinkEvent::Rejected)),
         ("J", Some(LinkEvent::HandshakeAborted)),
-        ("SSH-2.0\n", None),
+        ("J standing=active\n", Some(LinkEvent::Rejected)),
+        (&"x".repeat(5000), None),
     ] {
         let mut link = new_link();
-        let id = dial(&mut link);
+        let (id, _) = dial(&mut link);
         link.received(NOW, id, reply.as_bytes());
         link.closed(NOW, id);
         assert_eq!(incoming(&mut link), event.map(Incoming::Event).as_slice());
@@ -59,15 +86,26 @@ fn classifies_failed_handshakes() {
 }
 
 #[test]
+fn other_service_is_no_rejection() {
+    let mut link = new_link();
+    link.dial(NOW);
+    let Some(Output::Dial { link: id, .. }) = link.poll_output() else {
+        panic!("no dial")
+    };
+    link.connected(NOW, id, [1; 32]);
+    link.received(NOW, id, b"SSH-2.0\n");
+    link.closed(NOW, id);
+    assert_eq!(incoming(&mut link), []);
+}
+
+#[test]
 fn redial_replaces_connection_only_on_success() {
     let mut link = new_link();
-    let first = dial(&mut link);
-    link.received(NOW, first, &PEER.encode_ack());
-    let silent = dial(&mut link);
+    let first = connect(&mut link);
+    let (silent, _) = dial(&mut link);
     link.handle_timeout(link.poll_timeout().unwrap());
     assert_eq!(link.poll_output(), Some(Output::Close(silent)));
-    let second = dial(&mut link);
-    link.received(NOW, second, &PEER.encode_ack());
+    connect(&mut link);
     assert_eq!(link.poll_output(), Some(Output::Close(first)));
     link.closed(NOW, first);
     assert_eq!(
@@ -79,8 +117,7 @@ fn redial_replaces_connection_only_on_success() {
 #[test]
 fn stalled_connection_is_closed() {
     let mut link = new_link();
-    let id = dial(&mut link);
-    link.received(NOW, id, &PEER.encode_ack());
+    connect(&mut link);
     link.outbox()
         .unwrap()
         .push(&Frame::SnapshotChunk(vec![0; 4 << 20].into()));
@@ -94,10 +131,8 @@ fn stalled_connection_is_closed() {
 
 #[test]
 fn only_newest_inbound_connection_is_read() {
-    let line = config("b:2").handshake_line(NodeId(0), 2, false);
-    let handshake = link::authenticate(&config("a:1"), line.trim_ascii_end()).unwrap();
     let mut link = new_link();
-    let ids = [(); 2].map(|()| link.accept(NOW, &handshake, handshake.list, PEER));
+    let ids = [(); 2].map(|()| accept(&mut link, 2));
     let mut received = Vec::new();
     for byte in encode(&FRAME) {
         assert_eq!(ids.map(|id| link.received(NOW, id, &[byte])), [false, true]);
@@ -108,12 +143,10 @@ fn only_newest_inbound_connection_is_read() {
 
 #[test]
 fn dial_evicts_impostor() {
-    let line = config("b:2").handshake_line(NodeId(0), 3, false);
-    let handshake = link::authenticate(&config("a:1"), line.trim_ascii_end()).unwrap();
     let mut link = new_link();
-    let outbound = dial(&mut link);
-    let impostor = link.accept(NOW, &handshake, handshake.list, PEER);
-    link.received(NOW, outbound, &PEER.encode_ack());
+    let (outbound, answer) = dial(&mut link);
+    let impostor = accept(&mut link, 3);
+    link.received(NOW, outbound, &answer);
     assert!(!link.received(NOW, impostor, &encode(&FRAME)));
     assert!(link.has_other_incarnation(3) && !link.has_other_incarnation(PEER.incarnation));
 }

@@ -6,7 +6,14 @@ fn start(first_counter: u32) -> (Cluster, Host) {
         first_counter,
         ..ClusterConfig::default()
     };
-    let mut cluster = Cluster::new(config, 1, 4, false, &mut host.cx());
+    let mut cluster = Cluster::new(
+        config,
+        1,
+        NonceSource::new([0; 32]),
+        4,
+        false,
+        &mut host.cx(),
+    );
     assert_eq!(term_writes(&mut cluster, &mut host), [5]);
     assert_eq!(cluster.mode(), ServingMode::Defer);
     cluster.handle(&mut host.cx(), Input::TermWritten(5));

@@ -3,6 +3,7 @@
 use super::harness::Harness;
 use crate::cluster::{DialError, Membership, ServingMode};
 use crate::journal::Durability;
+use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 use fairlock_protocol::Role;
 use std::collections::BTreeMap;
@@ -17,12 +18,19 @@ struct Network {
     connections: Vec<[(char, SocketId); 2]>,
     partitioned: bool,
     starts: u8,
+    /// The cluster secret of the nodes that start from now on.
+    secret: Option<Secret>,
+    /// All bytes that were delivered.
+    traffic: Vec<u8>,
 }
 
 impl Network {
     /// Starts correctly configured nodes and waits for the election.
     fn cluster(hosts: &str, list: &str) -> Self {
-        let mut network = Self::default();
+        let mut network = Self {
+            secret: Some(Secret::new("sesame")),
+            ..Self::default()
+        };
         hosts
             .chars()
             .for_each(|host| network.start(host, host, list));
@@ -36,6 +44,7 @@ impl Network {
         let mut config = Config::default();
         config.cluster.membership =
             Membership::new(list.iter().map(String::as_str), &address(node)).unwrap();
+        config.cluster.secret = self.secret.clone();
         self.starts += 1;
         let harness = Harness::with_seed(config, Durability::Write, self.starts);
         self.hosts.insert(host, harness);
@@ -94,6 +103,7 @@ impl Network {
             .map_or((Vec::new(), false), |host| {
                 (host.take_sent(source), !host.sockets[&source].closed)
             });
+        self.traffic.extend(&data);
         if let Some(host) = self.hosts.get_mut(&to) {
             if !data.is_empty() {
                 host.input(Input::Received {
@@ -225,6 +235,34 @@ fn accepted_node_keeps_serving() {
     network.start('a', 'a', "a");
     network.run(STEP);
     network.assert_keeps_serving("ab");
+}
+
+#[test]
+fn stranger_does_not_stop_active_or_synced_node() {
+    // The stranger replaces the standby, or the active node before the standby can take over.
+    for (replaced, survivor) in [('b', 'a'), ('a', 'b')] {
+        for secret in [None, Some(Secret::new("other"))] {
+            let mut network = Network::cluster("ab", "ab");
+            network.connections.clear();
+            network.secret = secret;
+            network.start(replaced, replaced, &replaced.to_string());
+            network.run(2000);
+            network.assert_keeps_serving("ab");
+            assert_eq!(network.host(survivor).node.status().not_ready, None);
+            assert!(!String::from_utf8_lossy(&network.traffic).contains("sesame"));
+        }
+    }
+}
+
+#[test]
+fn mistyped_secret_causes_no_split_brain() {
+    for secret in [None, Some(Secret::new("sesamE"))] {
+        let mut network = Network::cluster("b", "ab");
+        network.secret = secret;
+        network.start('a', 'a', "ab");
+        network.assert_keeps_serving("b");
+        network.assert_misconfigured('a', "wrong or missing cluster secret");
+    }
 }
 
 #[test]

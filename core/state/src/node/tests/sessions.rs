@@ -154,6 +154,32 @@ fn peer_is_admitted_above_connection_limit() {
 }
 
 #[test]
+fn login_displaces_oldest_unauthenticated_socket() {
+    // Silent, incomplete, rejected, and halfway through a peer handshake.
+    let greeting = format!("J nonce={}\n", "0".repeat(64));
+    for input in ["", "H 1", "H 1 auth=wrong\n", &greeting] {
+        let mut server = Harness::start(|config| {
+            config.max_connections = 2;
+            config.secret = Some(crate::secret::Secret::new("sesame"));
+        });
+        let login = |server: &mut Harness, socket| server.request(socket, "H 1 auth=sesame");
+        let first = server.connect();
+        assert_prefix(&login(&mut server, first), "H 1 role=");
+        let strangers = [(); 20].map(|()| {
+            let (socket, data) = (server.connect(), input.as_bytes());
+            server.input(Input::Received { socket, data });
+            socket
+        });
+        let [second, third] = [(); 2].map(|()| server.connect());
+        assert_prefix(&login(&mut server, second), "H 1 role=");
+        assert_prefix(&login(&mut server, third), "E ? - busy ");
+        let open = |socket: &&crate::SocketId| !server.sockets[*socket].closed;
+        assert!(strangers.iter().filter(open).eq(&strangers[17..]));
+        assert_eq!(server.request(first, "P"), "P");
+    }
+}
+
+#[test]
 fn shutdown_rejects_all_waiters() {
     let mut server = Harness::start(|_| {});
     let client = server.connect();
