@@ -1,6 +1,7 @@
 //! The error type of the client.
 
 use crate::protocol::ErrorCode;
+use crate::text::escape_line;
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
@@ -118,6 +119,8 @@ impl ErrorKind {
 }
 
 /// An error with a [`kind`](Self::kind), a message and, for I/O and TLS failures, a `source`.
+///
+/// The message is one line, in which unprintable characters are escaped.
 #[derive(Clone)]
 pub struct Error(Box<Inner>);
 
@@ -177,7 +180,8 @@ impl Error {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self(Box::new(Inner {
             kind,
-            message: message.into(),
+            // A message may quote a server, and applications print it.
+            message: escape_line(&message.into()),
             key: None,
             wire_code: None,
             invalid_duration: None,
@@ -216,7 +220,7 @@ impl Error {
     /// Converts an `E` reply.
     pub(crate) fn from_wire(code: &str, message: impl Into<String>) -> Self {
         let mut error = Self::new(ErrorKind::from_wire_code(code), message);
-        error.0.wire_code = Some(code.to_owned());
+        error.0.wire_code = Some(escape_line(code));
         error
     }
 

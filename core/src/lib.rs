@@ -7,6 +7,7 @@ mod net;
 #[cfg(feature = "server")]
 pub mod server;
 mod sys;
+mod text;
 mod worker;
 
 use fairlock_protocol as protocol;
@@ -36,6 +37,7 @@ pub mod __internal {
     pub use crate::sys::clock::now as lease_clock;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
     pub use crate::sys::thread::{at_exit, without_cancellation};
+    pub use crate::text::{escape_json, escape_line, is_printable};
     pub use fairlock_protocol as protocol;
     #[cfg(feature = "server")]
     pub use fairlock_state as state;

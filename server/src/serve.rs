@@ -9,6 +9,7 @@ use crate::sys::{self, memory};
 use crate::text;
 use fairlock::__internal::server::view;
 use fairlock::Server;
+use fairlock::__internal::{escape_json, escape_line};
 use fairlock::server::{ClientAuth, LogFormat, LogLevel, Settings};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -148,7 +149,7 @@ fn init_logging(format: LogFormat, level: LogLevel) {
         LogLevel::Info => tracing::Level::INFO,
     };
     let log = tracing_subscriber::fmt()
-        .with_writer(io::stderr)
+        .with_writer(move || LogWriter(format, io::stderr()))
         .with_ansi(false)
         .with_target(false)
         // Reporting a failed write to stderr on stderr would panic.
@@ -164,9 +165,41 @@ fn init_logging(format: LogFormat, level: LogLevel) {
     }
 }
 
+/// Escapes whole events, so that no field can forge a line or manipulate a terminal.
+struct LogWriter<W>(LogFormat, W);
+
+impl<W: Write> Write for LogWriter<W> {
+    /// The subscriber passes each event in one call.
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let line = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        let line = match self.0 {
+            LogFormat::Text => escape_line(&line),
+            LogFormat::Json => escape_json(&line),
+        };
+        self.1.write_all((line + "\n").as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.1.flush()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn log_events_are_single_printable_lines() {
+        for (format, expected) in [
+            (LogFormat::Text, "a\\u{a}\\u{9b}\\u{202e}\n"),
+            (LogFormat::Json, "a\\u000a\\u009b\\u202e\n"),
+        ] {
+            let mut log = LogWriter(format, Vec::new());
+            log.write_all("a\n\u{9b}\u{202e}\n".as_bytes()).unwrap();
+            assert_eq!(log.1, expected.as_bytes());
+        }
+    }
 
     #[test]
     fn example_includes_auth_options() {

@@ -1,5 +1,6 @@
 //! Terminal output: escaping of untrusted text, and aligned tables.
 
+use fairlock::__internal::{escape_line, is_printable};
 use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::time::Duration;
@@ -9,7 +10,7 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut output = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            if is_printable(c) {
+            if is_printable(c) && c != ' ' && c != '%' {
                 output.push(c);
             } else {
                 let mut buffer = [0; 4];
@@ -23,10 +24,9 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 
 /// Formats a key as a shell argument, or percent-encodes it if it is unprintable.
 pub(crate) fn key(bytes: &[u8]) -> String {
-    let is_quotable = |c| c == ' ' || c == '%' || is_printable(c);
     let Some(text) = str::from_utf8(bytes)
         .ok()
-        .filter(|text| text.chars().all(is_quotable))
+        .filter(|text| text.chars().all(is_printable))
     else {
         return escape(bytes);
     };
@@ -65,25 +65,10 @@ fn percent_encode(bytes: &[u8], output: &mut String) {
     }
 }
 
-/// False for `%`, whitespace, and control, bidirectional and zero-width characters.
-fn is_printable(c: char) -> bool {
-    let invisible = matches!(c,
-        '\u{AD}' | '\u{61C}' | '\u{180E}' | '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}'
-        | '\u{2060}'..='\u{206F}' | '\u{FEFF}' | '\u{FFF9}'..='\u{FFFB}' | '\u{E0000}'..='\u{E0FFF}');
-    c != '%' && !invisible && !c.is_control() && !c.is_whitespace()
-}
-
-/// Escapes the characters in a message that could manipulate a terminal.
+/// Escapes the characters in a message of several lines that could manipulate a terminal.
 pub(crate) fn sanitize(text: &str) -> String {
-    let mut output = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            ' ' | '%' | '\n' => output.push(c),
-            c if is_printable(c) => output.push(c),
-            c => output.extend(c.escape_unicode()),
-        }
-    }
-    output
+    let lines: Vec<_> = text.split('\n').map(escape_line).collect();
+    lines.join("\n")
 }
 
 /// Prepares an argument for an error message: masks the parts of an address that may contain a
@@ -110,7 +95,7 @@ pub(crate) fn redact(input: &str) -> String {
 /// Returns printable text unchanged, and percent-encodes anything else.
 pub(crate) fn line(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) if text.chars().all(|c| is_printable(c) || " %".contains(c)) => text.to_owned(),
+        Ok(text) if text.chars().all(is_printable) => text.to_owned(),
         _ => escape(bytes),
     }
 }

@@ -29,7 +29,8 @@ pub struct LogRecord {
     pub key: Option<Vec<u8>>,
     /// The server concerned, as `host:port`.
     pub server: Option<String>,
-    /// A description that includes the key or server. It never contains a secret.
+    /// A description that includes the key or server. It never contains a secret or an
+    /// unprintable character.
     pub message: String,
 }
 

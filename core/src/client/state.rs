@@ -11,6 +11,7 @@ use super::session::{CallId, Command, ConnectionId, Event, LockId, Micros, Outco
 use crate::error::Error;
 use crate::net::{ConnectionError, Dialer, Transport};
 use crate::sys::{clock, fork};
+use crate::text::escape_line;
 use crate::worker::{self, Action};
 use bytes::{Buf, BytesMut};
 use std::collections::{BTreeMap, HashMap};
@@ -287,6 +288,8 @@ impl State {
                 if let Some(key) = &mut record.key {
                     self.namespace.strip(key);
                 }
+                record.message = escape_line(&record.message);
+                record.server = record.server.as_deref().map(escape_line);
                 let on_log = self.on_log.clone();
                 self.logs.push(Box::new(move || on_log(&record)));
             }

@@ -64,3 +64,27 @@ fn detects_eof_that_arrives_with_data() {
     let (_, again) = lines.recv_timeout(Duration::from_secs(4)).unwrap();
     assert_eq!(again, format!("{line}.1"));
 }
+
+#[test]
+fn errors_and_log_records_escape_server_text() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let _ = BufReader::new(&stream).read_line(&mut String::new());
+            let _ = writeln!(stream, "E H - auth go \x1b[2J\u{9b}\u{202e}away");
+        }
+    });
+    let (sender, messages) = channel();
+    let client = Client::builder()
+        .servers(address)
+        .on_log(move |record| drop(sender.send(record.message.clone())))
+        .build()
+        .unwrap();
+    let error = pollster::block_on(client.inspect("k").into_future()).unwrap_err();
+    let mut messages = std::iter::repeat_with(|| messages.recv_timeout(TIMEOUT).unwrap());
+    let logged = messages.find(|message| message.contains("away")).unwrap();
+    for text in [error.to_string(), logged] {
+        assert!(text.contains(r"go \u{1b}[2J\u{9b}\u{202e}away"), "{text:?}");
+    }
+}

@@ -1,6 +1,7 @@
 //! The `--json` output. Field names are stable. Tokens are strings because they exceed 2^53, above
 //! which many JSON parsers lose precision.
 
+use fairlock::__internal::escape_json;
 use fairlock::{HeldLock, Status, Waiter};
 use serde::Serialize;
 use std::io::{self, Write};
@@ -250,13 +251,19 @@ pub(crate) fn text(name: Option<&[u8]>) -> Option<String> {
 
 /// Prints one value on one line.
 pub(super) fn print(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-    serde_json::to_writer(&mut *out, value)?;
-    writeln!(out)
+    writeln!(out, "{}", escape_json(&serde_json::to_string(value)?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn prints_no_terminal_controls() {
+        let mut out = Vec::new();
+        print(&mut out, &"\u{1b}\u{9b}\u{202e}é").unwrap();
+        assert_eq!(out, "\"\\u001b\\u009b\\u202eé\"\n".as_bytes());
+    }
 
     #[test]
     fn encodes_tokens_and_binary_keys() {

@@ -5,6 +5,7 @@ use crate::arguments::{Connection, Status};
 use crate::exit::{self, Failure};
 use crate::sys::terminal;
 use crate::text::{self, Table};
+use fairlock::__internal::escape_line;
 use fairlock::{CancelHandle, Client, Error, Role};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -80,7 +81,7 @@ pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
         for warning in warnings {
             if in_place {
                 // Printed with the table so that the next refresh erases it.
-                writeln!(lines, "{}", text::sanitize(&warning))?;
+                writeln!(lines, "{}", escape_line(&warning))?;
             } else {
                 exit::report(warning);
             }
@@ -335,7 +336,7 @@ fn table_lines(responses: &[Response]) -> io::Result<Vec<u8>> {
             ],
             Err(error) => {
                 let none = || "-".to_owned();
-                let reason = text::sanitize(&error.reason);
+                let reason = escape_line(&error.reason);
                 let role = match error.failure.code {
                     exit::UNREACHABLE => "down",
                     _ => "error",

@@ -87,11 +87,11 @@ impl Host for LockHost {
         Box::pin(async move {
             host.dial(&peer).await.inspect_err(|error| {
                 // Each message has its own rate limit, so an outage cannot hide a misconfiguration.
-                let now = clock::time();
+                let (now, reason) = (clock::time(), error.to_string());
                 if error.kind() == io::ErrorKind::InvalidData {
-                    log_rate_limited!(now, error, peer, reason = %error, "peer rejected this node");
+                    log_rate_limited!(now, error, peer, reason, "peer rejected this node");
                 } else {
-                    log_rate_limited!(now, warn, peer, %error, "cannot connect to peer");
+                    log_rate_limited!(now, warn, peer, reason, "cannot connect to peer");
                 }
             })
         })
