@@ -8,8 +8,9 @@ use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals};
 use crate::sys::{self, memory};
 use crate::text;
 use fairlock::__internal::server::view;
-use fairlock::Server;
+use fairlock::__internal::server::warn_if_world_accessible;
 use fairlock::__internal::{escape_json, escape_line};
+use fairlock::Server;
 use fairlock::server::{ClientAuth, LogFormat, LogLevel, Settings};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,6 +23,9 @@ pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     init_logging(settings.log_format, settings.log_level);
     for line in overrides {
         tracing::info!("{line}");
+    }
+    if let Some(path) = options.config_with_secret() {
+        warn_if_world_accessible("configuration file", path);
     }
     for (name, suggestion) in suggest::server_env_typos() {
         tracing::warn!("ignoring unknown variable {name}; did you mean {suggestion}?");

@@ -194,6 +194,16 @@ impl Given {
         })?;
         Ok((settings, lines))
     }
+
+    /// Returns the configuration file if it contains a secret.
+    pub(crate) fn config_with_secret(&self) -> Option<&Path> {
+        let path = self.config.as_deref()?;
+        let values = read_file(path).ok()?;
+        let mut secrets = SETTINGS.iter().filter(|s| s.kind == SettingKind::Secret);
+        secrets
+            .any(|secret| values.iter().any(|value| value.name == secret.name))
+            .then_some(path)
+    }
 }
 
 /// Reads secrets directly: they have no command-line option, so clap does not see them.

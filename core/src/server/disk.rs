@@ -300,9 +300,11 @@ fn reject_single_file_journal(root: &Path) -> Result<(), ServerError> {
     }
 }
 
+/// An existing directory keeps its mode. The lock table is always in a subdirectory, so it is
+/// private even if the operator has created the data directory.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
-        fs::create_dir_all(path)?;
+        sys::server::create_private_directory(path)?;
         // The parent may not be readable, which is no reason to refuse to start.
         let _ = sys::server::sync_directory(&path.join(".."));
     }

@@ -46,7 +46,7 @@ pub(super) fn validate_hash(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn verify(password: &[u8], hash: &[u8]) -> bool {
+pub(super) fn verify(password: &[u8], hash: &[u8]) -> bool {
     PasswordHash::new(&String::from_utf8_lossy(hash))
         .is_ok_and(|hash| Argon2::default().verify_password(password, &hash).is_ok())
 }

@@ -3,10 +3,9 @@
 //! Files are accessed on the blocking pool, because a file system can hang.
 
 use super::command::{Command, CommandSender};
-use super::users;
+use super::users::{self, ServerSecrets};
 use crate::net::tls::Acceptor;
 use crate::sys::fs::FileFingerprints;
-use fairlock_state::secret::Secret;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +38,7 @@ pub(super) async fn watch_certificates(
 pub(super) async fn watch_users(
     path: PathBuf,
     mut loaded: FileFingerprints,
-    shared_secret: Option<Secret>,
+    secrets: ServerSecrets,
     mut requests: watch::Receiver<()>,
     commands: CommandSender,
 ) -> Result<(), JoinError> {
@@ -59,8 +58,8 @@ pub(super) async fn watch_users(
             current = fingerprint().await?;
         }
         loaded = current;
-        let (path, secret) = (path.clone(), shared_secret.clone());
-        match spawn_blocking(move || users::read(&path, secret.as_ref())).await? {
+        let (path, secrets) = (path.clone(), secrets.clone());
+        match spawn_blocking(move || users::read(&path, &secrets)).await? {
             Ok(users) => drop(commands.send(Command::UsersReloaded(users))),
             Err(error) => {
                 tracing::error!(%error, "users reload failed, keeping the previous users");

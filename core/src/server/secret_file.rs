@@ -36,13 +36,17 @@ pub(super) fn read_secret(path: &Path) -> Result<Secret, ServerError> {
     Ok(secret)
 }
 
-/// Reads a file, with a warning if all local users can access it.
-pub(super) fn read_credentials(kind: &str, path: &Path) -> io::Result<Vec<u8>> {
-    let file = File::open(path)?;
-    if let Some(mode) = sys::server::mode_if_world_accessible(&file) {
+/// Logs a warning if all local users can access a file that contains credentials.
+pub fn warn_if_world_accessible(kind: &str, path: &Path) {
+    if let Some(mode) = sys::server::mode_if_world_accessible(path) {
         let (path, mode) = (path.display(), format!("{mode:o}"));
         tracing::warn!(kind, %path, %mode, "credentials file is accessible to all local users");
     }
+}
+
+pub(super) fn read_credentials(kind: &str, path: &Path) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    warn_if_world_accessible(kind, path);
     let mut bytes = Vec::new();
     if file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
         return Err(io::Error::other("file exceeds 4 MiB"));

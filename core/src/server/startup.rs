@@ -140,11 +140,19 @@ fn load_and_watch_users(
         return Ok(None);
     };
     let fingerprints = FileFingerprints::of([path]);
-    let users = users::read(path, settings.secret.as_ref())?;
+    let secrets = [
+        ("secret", &settings.secret),
+        ("cluster_secret", &settings.cluster_secret),
+    ];
+    let secrets = secrets
+        .into_iter()
+        .filter_map(|(name, secret)| Some((name, secret.clone()?)))
+        .collect();
+    let users = users::read(path, &secrets)?;
     tokio::spawn(reload::watch_users(
         path.clone(),
         fingerprints,
-        settings.secret.clone(),
+        secrets,
         channels.reloads.clone(),
         channels.sender.clone(),
     ));

@@ -2,6 +2,7 @@
 
 use super::clock;
 use super::connection::{Connecting, Outcome};
+use super::secret_file::warn_if_world_accessible;
 use super::settings::Settings;
 use crate::net::tls::{
     Acceptor, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector, ServerFiles,
@@ -39,10 +40,12 @@ pub(super) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, Con
         });
     let files = ServerFiles {
         certificate,
-        key,
+        key: key.clone(),
         clients,
     };
-    Ok(Some(Arc::new(Acceptor::new(files)?)))
+    let acceptor = Acceptor::new(files)?;
+    warn_if_world_accessible("TLS key", &key);
+    Ok(Some(Arc::new(acceptor)))
 }
 
 /// Loads the configuration for dialing peers, which presents this node's own certificate.

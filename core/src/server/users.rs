@@ -1,7 +1,7 @@
 //! Parses the users file. Errors have a line number and never quote a secret.
 
 use super::error::ServerError;
-use super::password::validate_hash;
+use super::password::{validate_hash, verify};
 use super::secret_file::read_credentials;
 use fairlock_protocol::{Key, is_user_name, limits};
 use fairlock_state::acl::{Credential, Permission, User};
@@ -13,8 +13,11 @@ use std::io;
 use std::path::Path;
 use toml::Spanned;
 
-/// Reads the users. No user's credentials may equal `shared_secret`, which grants full access.
-pub(super) fn read(path: &Path, shared_secret: Option<&Secret>) -> Result<Vec<User>, ServerError> {
+/// The settings whose secrets grant full access, by name.
+pub(super) type ServerSecrets = Vec<(&'static str, Secret)>;
+
+/// Reads the users. No user's login may be one of `secrets`. Blocks, and may verify hashes.
+pub(super) fn read(path: &Path, secrets: &ServerSecrets) -> Result<Vec<User>, ServerError> {
     let invalid = |line, problem| ServerError::UsersFile {
         path: path.to_owned(),
         line,
@@ -23,18 +26,15 @@ pub(super) fn read(path: &Path, shared_secret: Option<&Secret>) -> Result<Vec<Us
     let text = read_credentials("users file", path)
         .and_then(|bytes| io::read_to_string(&bytes[..]))
         .map_err(|error| invalid(None, error.to_string()))?;
-    parse(&text, shared_secret).map_err(|error| invalid(Some(error.line(&text)), error.message))
+    parse(&text, secrets).map_err(|error| invalid(Some(error.line(&text)), error.message))
 }
 
-fn parse(text: &str, shared_secret: Option<&Secret>) -> Result<Vec<User>, ParseError> {
+fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, ParseError> {
     let file: UsersFile = toml::from_str(text)?;
     if file.user.is_empty() {
-        return Err(ParseError {
-            offset: 0,
-            message: "no [[user]] entries".to_owned(),
-        });
+        tracing::warn!("the users file has no [[user]] entries, so no user can log in");
     }
-    let (mut users, mut names, mut secrets) = (Vec::new(), HashSet::new(), HashMap::new());
+    let (mut users, mut names, mut passwords) = (Vec::new(), HashSet::new(), HashMap::new());
     for entry in &file.user {
         let name = entry.name()?;
         if !names.insert(name) {
@@ -43,8 +43,15 @@ fn parse(text: &str, shared_secret: Option<&Secret>) -> Result<Vec<User>, ParseE
                 format!("duplicate user {name}"),
             ));
         }
-        let (secret, credential) = entry.credential(shared_secret)?;
-        if let Some(other) = secrets.insert(secret.get_ref(), name) {
+        let (secret, credential) = entry.credential()?;
+        for (setting, value) in secrets {
+            if is_login(value, name, &credential) {
+                let message =
+                    format!("name:password must differ from the `{setting}` of the server");
+                return Err(entry.error(secret, message));
+            }
+        }
+        if let Some(other) = passwords.insert(secret.get_ref(), name) {
             return Err(entry.error(secret, format!("same secret as user {other}")));
         }
         let (prefixes, permissions) = (entry.key_prefixes()?, entry.permissions()?);
@@ -56,6 +63,15 @@ fn parse(text: &str, shared_secret: Option<&Secret>) -> Result<Vec<User>, ParseE
         ));
     }
     Ok(users)
+}
+
+fn is_login(secret: &Secret, name: &str, credential: &Credential) -> bool {
+    let prefix = format!("{name}:");
+    let password = secret.as_bytes().strip_prefix(prefix.as_bytes());
+    password.is_some_and(|password| match credential {
+        Credential::Password(own) => own.matches(password),
+        Credential::Hash(hash) => verify(password, hash.as_bytes()),
+    })
 }
 
 type Text = Spanned<String>;
@@ -89,21 +105,13 @@ impl Entry {
         Ok(name)
     }
 
-    fn credential(
-        &self,
-        shared_secret: Option<&Secret>,
-    ) -> Result<(&Text, Credential), ParseError> {
+    fn credential(&self) -> Result<(&Text, Credential), ParseError> {
         match (&self.secret, &self.secret_hash) {
             (Some(field), None) => {
                 let (name, password) = (self.name.get_ref(), field.get_ref().as_str());
                 let max = limits::SECRET_BYTES - name.len() - 1;
                 if password.is_empty() || password.len() > max {
                     let message = format!("secret must be a string of 1 to {max} bytes");
-                    return Err(self.error(field, message));
-                }
-                let login = format!("{name}:{password}");
-                if shared_secret.is_some_and(|secret| secret.matches(login.as_bytes())) {
-                    let message = "name:secret must differ from the `secret` of the server";
                     return Err(self.error(field, message));
                 }
                 Ok((field, Credential::Password(Secret::new(password))))
@@ -233,7 +241,7 @@ mod tests {
             ),
             User::new("ops".into(), password("y"), &Permission::ALL, None),
         ];
-        assert_eq!(parse(text, None).unwrap(), expected);
+        assert_eq!(parse(text, &Vec::new()).unwrap(), expected);
     }
 
     #[test]
@@ -245,7 +253,6 @@ mod tests {
             format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = []\n");
         let twice = format!("{hashed}{}", hashed.replace("\"h\"", "\"i\""));
         let cases: &[(&str, usize, &str)] = &[
-            ("", 1, "no [[user]]"),
             ("user = \"a:sesame\"", 1, "expected an array"),
             ("user = [\"a:sesame\"]", 1, "[[user]]"),
             ("[user]\nname = \"a\"", 1, "[[user]]"),
@@ -327,10 +334,21 @@ mod tests {
                 3,
                 "`secret` of the server",
             ),
+            (
+                &hashed.replace(
+                    hash,
+                    &super::super::password::hash_secret(b"peers").unwrap(),
+                ),
+                3,
+                "`cluster_secret` of the server",
+            ),
         ];
-        let shared_secret = Secret::new("a:server");
+        let secrets = vec![
+            ("secret", Secret::new("a:server")),
+            ("cluster_secret", Secret::new("h:peers")),
+        ];
         for (text, line, expected) in cases {
-            let error = parse(text, Some(&shared_secret)).expect_err(text);
+            let error = parse(text, &secrets).expect_err(text);
             assert_eq!(error.line(text), *line, "{text}: {error:?}");
             assert!(error.message.contains(expected), "{text}: {error:?}");
             for secret in ["sesame", "8675309", hash] {

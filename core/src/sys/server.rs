@@ -1,6 +1,8 @@
 //! Socket options, resource limits and file operations for the server.
 
-pub(crate) use imp::{configure_listener, mode_if_world_accessible, sync_directory};
+pub(crate) use imp::{
+    configure_listener, create_private_directory, mode_if_world_accessible, sync_directory,
+};
 pub use imp::{open_files, raise_open_file_limit};
 use socket2::{SockRef, TcpKeepalive};
 use std::time::Duration;
@@ -27,7 +29,7 @@ mod imp {
     use std::fs::{self, File};
     use std::io;
     use std::net::SocketAddr;
-    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
     use std::path::Path;
     use tokio::net::TcpSocket;
 
@@ -66,9 +68,17 @@ mod imp {
     }
 
     /// Returns the file's mode if every local user can read or write it.
-    pub(crate) fn mode_if_world_accessible(file: &File) -> Option<u32> {
-        let mode = file.metadata().ok()?.permissions().mode() & 0o7777;
+    pub(crate) fn mode_if_world_accessible(path: &Path) -> Option<u32> {
+        let mode = path.metadata().ok()?.permissions().mode() & 0o7777;
         (mode & 0o006 != 0).then_some(mode)
+    }
+
+    /// Creates a directory and its missing parents, which only this user can access.
+    pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)
     }
 
     /// Fsyncs a directory, so that new and renamed entries survive power loss.
@@ -110,8 +120,13 @@ mod imp {
     }
 
     /// Access control lists are not checked.
-    pub(crate) fn mode_if_world_accessible(_: &File) -> Option<u32> {
+    pub(crate) fn mode_if_world_accessible(_: &Path) -> Option<u32> {
         None
+    }
+
+    /// The directory inherits its parent's access control list.
+    pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
+        std::fs::create_dir_all(path)
     }
 
     pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {

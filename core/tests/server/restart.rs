@@ -98,6 +98,18 @@ fn corrupt_term_file_is_rejected() {
     ));
 }
 
+#[cfg(unix)]
+#[test]
+fn data_dir_is_private() {
+    use std::os::unix::fs::PermissionsExt;
+    let parent = TempDir::new("private");
+    let _server = start(&parent.join("data")).expect("start the server");
+    for name in ["data", "data/journal"] {
+        let metadata = fs::metadata(parent.join(name)).expect(name);
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o700, "{name}");
+    }
+}
+
 #[test]
 fn data_dir_is_exclusive() {
     let dir = TempDir::new("shared");

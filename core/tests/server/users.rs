@@ -443,3 +443,19 @@ fn users_file_is_watched() {
     }
     a.expect_no_reply();
 }
+
+#[test]
+fn removing_last_user_takes_effect() {
+    let file = UsersFile::new("last", &user("a", "\"\"", "\"lock\""));
+    let server = file.server(None);
+    let mut a = hello(&server, "a", '1');
+    file.write("# nobody\n");
+    server.reload();
+    assert!(a.read_line().starts_with("E ? - auth "));
+    for server in [server, file.server(None)] {
+        for line in ["H 1 auth=a:of-a", "H 1"] {
+            let reply = RawClient::connect(server.address()).request(line);
+            assert!(reply.starts_with("E H - auth "), "{reply}");
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! The HTTP accept loop, with limits on connection count, lifetime and header size.
 
-use super::routes::Peer;
+use super::routes::{Authenticated, Peer};
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{self, Next};
@@ -21,7 +21,8 @@ const MAX_CONNECTIONS: usize = 64;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HEADER_BYTES: usize = 16 << 10;
 const MAX_HEADERS: usize = 64;
-/// A connection counts as busy for this long after a response, which may still be in flight.
+/// A connection counts as busy for this long after a response, which may still be in flight. Those
+/// that need no credentials are short, and must not let strangers occupy every slot.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 /// After this time, a connection accepts no further requests.
 const MAX_LIFETIME: Duration = Duration::from_secs(60);
@@ -54,6 +55,8 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
         let router = with_tracking(router.clone(), Arc::clone(&activity), peer);
         let task = tokio::spawn(connection(socket, router)).abort_handle();
         connections.push_back(Connection { task, activity });
+        // Read a probe's request before a burst of later connections can evict it as idle.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -69,7 +72,7 @@ struct Activity(Mutex<Stage>);
 #[derive(Default)]
 enum Stage {
     #[default]
-    New,
+    Idle,
     InFlight,
     Responded(Instant),
 }
@@ -81,7 +84,7 @@ impl Activity {
 
     fn is_idle(&self, now: Instant) -> bool {
         match *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            Stage::New => true,
+            Stage::Idle => true,
             Stage::InFlight => false,
             Stage::Responded(at) => now.saturating_duration_since(at) >= RESPONSE_GRACE,
         }
@@ -96,7 +99,10 @@ fn with_tracking(router: Router, activity: Arc<Activity>, peer: SocketAddr) -> R
         async move {
             activity.enter(Stage::InFlight);
             let response = next.run(request).await;
-            activity.enter(Stage::Responded(Instant::now()));
+            activity.enter(match response.extensions().get() {
+                Some(Authenticated) => Stage::Responded(Instant::now()),
+                None => Stage::Idle,
+            });
             response
         }
     };

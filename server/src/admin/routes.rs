@@ -63,6 +63,10 @@ struct ReadPool {
 #[derive(Clone, Copy)]
 pub(super) struct Peer(pub(super) SocketAddr);
 
+/// Marks the response to a request that has passed authentication.
+#[derive(Clone, Copy)]
+pub(super) struct Authenticated;
+
 type Shared = State<Arc<App>>;
 
 type HttpResult<T> = Result<T, HttpError>;
@@ -91,7 +95,11 @@ async fn authenticate(State(app): Shared, request: Request, next: Next) -> Respo
     let peer = request.extensions().get().map(|Peer(peer)| *peer);
     match app.auth.check(request.headers(), peer) {
         Some(error) => error,
-        None => next.run(request).await,
+        None => {
+            let mut response = next.run(request).await;
+            response.extensions_mut().insert(Authenticated);
+            response
+        }
     }
 }
 

@@ -61,7 +61,6 @@ fn invalid_config_fails_without_creating_data() {
         "users-hash",
         "[[user]]\nname = \"a\"\nsecret_hash = \"sesame\"\n",
     );
-    let users_empty = users("users-empty", "# nobody\n");
     let users_good = users("users-good", good);
     let secret_empty = dir.write("secret-empty", "\n");
     let secret_long = dir.write("secret-long", &"x".repeat(513));
@@ -177,11 +176,6 @@ fn invalid_config_fails_without_creating_data() {
             1,
             ["--users-file", &users_hash],
             [&users_hash, "line 3", "fairlock hash-secret"],
-        ),
-        case(
-            1,
-            ["--users-file", &users_empty],
-            [&users_empty, "no [[user]]"],
         ),
         case(
             1,

@@ -184,6 +184,20 @@ fn sighup_reloads_users() {
     assert_eq!(outcome(inspect).code, 0);
 }
 
+#[test]
+fn reload_refuses_user_whose_login_is_the_shared_secret() {
+    let dir = TempDir::new("users-shared");
+    let file = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
+    let server = Server::start_with(&["--users-file", &file], &[("FAIRLOCK_SECRET", "b:y")]);
+    dir.write(
+        "users.toml",
+        &user("b", hash("y\n").out.trim(), "\"b\"", ""),
+    );
+    server.signal(Signal::HUP);
+    let line = server.process().wait_for_stderr("users reload failed");
+    assert!(line.contains("must differ from the `secret`"), "{line}");
+}
+
 fn client(server: &Server, secret: &str) -> Client {
     let client = Client::builder().servers(&server.address).secret(secret);
     let client = client.build().expect("options");
@@ -345,18 +359,26 @@ fn warns_about_world_readable_secrets() {
     let dir = TempDir::new("users-mode");
     let users = dir.write("users.toml", &user("a", "secret = \"x\"", "\"\"", ""));
     let secret = dir.write("secret", "y\n");
+    let config = dir.write("config.toml", "cluster_secret = \"z\"\n");
+    fairlock_test_support::certificates::write_all(dir.path());
+    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
     let start = |mode: u32| {
-        for file in [&users, &secret] {
+        for file in [&users, &secret, &config, &key] {
             let permissions = std::fs::Permissions::from_mode(mode);
             std::fs::set_permissions(file, permissions).expect("chmod");
         }
         let arguments = ["--users-file", &users, "--secret-file", &secret];
-        let process = Server::start_with(&arguments, &[]).process();
+        let env = [
+            ("FAIRLOCK_CONFIG", &*config),
+            ("FAIRLOCK_TLS_CERT", &certificate),
+            ("FAIRLOCK_TLS_KEY", &key),
+        ];
+        let process = Server::start_with(&arguments, &env).process();
         process.signal(Signal::TERM);
         process.wait().err
     };
     let log = start(0o644);
-    for file in [&users, &secret] {
+    for file in [&users, &secret, &config, &key] {
         let lines: Vec<&str> = log.lines().filter(|line| line.contains(file)).collect();
         assert!(
             matches!(lines[..], [line] if line.contains("WARN") && line.contains("mode=644")),

@@ -357,6 +357,26 @@ fn connection_limit_evicts_oldest() {
 }
 
 #[test]
+fn probe_displaces_connections_without_credentials() {
+    let server = AdminServer::single();
+    let stranger = |_| {
+        let mut socket = connect(&server.admin);
+        // The host is not allowed.
+        let request = b"GET / HTTP/1.1\r\nHost: stranger\r\n\r\n";
+        socket.write_all(request).expect("write");
+        socket.read_exact(&mut [0]).expect("a response");
+        socket
+    };
+    let _earlier: Vec<TcpStream> = (0..64).map(stranger).collect();
+    let mut probe = connect(&server.admin);
+    let _later: Vec<TcpStream> = (0..8).map(stranger).collect();
+    probe
+        .write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .expect("write");
+    assert_eq!(read_response(&mut probe).status, 200);
+}
+
+#[test]
 fn header_limits() {
     let server = AdminServer::single();
     let long = format!(
