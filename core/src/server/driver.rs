@@ -380,6 +380,8 @@ impl Driver {
                     }
                 }
                 Output::CheckPassword(check) => self.resources.passwords.submit(check),
+                // If no thread can be started, this drops it here.
+                Output::Free(garbage) => _ = sys::thread::spawn("fairlock-free", || drop(garbage)),
                 Output::StopListening => self.resources.listener = None,
                 Output::Stopped => return Break(Ok(())),
                 Output::Fatal(reason) => {

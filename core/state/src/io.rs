@@ -2,6 +2,7 @@
 
 use crate::acl::{PasswordCheck, User};
 use crate::cluster::DialError;
+use crate::engine::Garbage;
 use crate::journal::{Completion, Job};
 use crate::raft;
 pub use crate::socket::SocketId;
@@ -92,6 +93,8 @@ pub enum Output {
     Raft(raft::Request),
     /// Verify a password on another thread.
     CheckPassword(PasswordCheck),
+    /// Drop a large value on another thread.
+    Free(Garbage),
     /// Close the listener.
     StopListening,
     /// The shutdown is complete. This is the last output.

@@ -27,7 +27,8 @@ pub struct EngineConfig {
     pub dedup_retention: Millis,
     /// The capacity of the deduplication cache.
     pub max_dedup_entries: u32,
-    /// How many waiters one call processes when a connection closes or a queue is served.
+    /// How many requests one call processes when a connection closes, a queue is served or the
+    /// role changes.
     pub cleanup_batch_size: u32,
 }
 

@@ -4,7 +4,8 @@ use super::collections::{Linked, Links, List, Slab, Slot, SparseVec};
 use crate::record::{Owner, UserId};
 use crate::time::Time;
 use fairlock_protocol::{ClientId, NameRef};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
 use std::sync::Arc;
 
 /// Identifies a client connection.
@@ -35,6 +36,32 @@ impl Linked for Attachment {
 
     fn links_mut(&mut self) -> &mut Links {
         &mut self.links
+    }
+}
+
+/// The waiters that were attached to open connections when the engine was demoted.
+pub(super) struct FormerWaiters {
+    attachments: SparseVec<Attachment>,
+    /// Has no empty list.
+    lists: BTreeMap<ConnectionId, List>,
+}
+
+impl FormerWaiters {
+    /// Returns the oldest waiter of some connection.
+    pub(super) fn first(&self) -> Option<Slot> {
+        self.lists.first_key_value()?.1.first()
+    }
+
+    /// Removes a waiter, and returns its connection.
+    pub(super) fn remove(&mut self, waiter: Slot) -> Option<ConnectionId> {
+        let connection = self.attachments.get(waiter)?.connection;
+        let list = self.lists.get_mut(&connection)?;
+        list.remove(&mut self.attachments, waiter);
+        self.attachments.remove(waiter);
+        if list.is_empty() {
+            self.lists.remove(&connection);
+        }
+        Some(connection)
     }
 }
 
@@ -120,6 +147,36 @@ impl Connections {
             self.connections.remove(index);
             self.closing.pop_front();
         }
+    }
+
+    /// Detaches all waiters without visiting them.
+    pub(super) fn take_waiters(&mut self) -> FormerWaiters {
+        for (index, _) in take(&mut self.closing) {
+            self.connections.remove(index);
+        }
+        let lists: BTreeMap<_, _> = (self.connections.iter())
+            .filter(|(_, connection)| !connection.waiters.is_empty())
+            .map(
+                |(
+                    index,
+                    &Connection {
+                        generation,
+                        waiters,
+                        ..
+                    },
+                )| { (ConnectionId { index, generation }, waiters) },
+            )
+            .collect();
+        for id in lists.keys() {
+            self.connections[id.index].waiters = List::default();
+        }
+        let attachments = take(&mut self.attachments);
+        FormerWaiters { attachments, lists }
+    }
+
+    /// Returns whether a waiter has a connection, even one that is closing.
+    pub(super) fn is_attached(&self, waiter: Slot) -> bool {
+        self.attachments.get(waiter).is_some()
     }
 
     /// Moves a waiter to an open connection.

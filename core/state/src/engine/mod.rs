@@ -26,9 +26,11 @@
 mod collections;
 mod config;
 mod connections;
+mod garbage;
 mod observers;
 mod outcome;
 mod paging;
+mod redirects;
 mod snapshot;
 mod stats;
 mod table;
@@ -38,6 +40,7 @@ mod wheel;
 
 pub use config::EngineConfig;
 pub use connections::ConnectionId;
+pub use garbage::Garbage;
 pub(crate) use observers::{Observer, Observers};
 pub use outcome::{AcquireResult, Completion, EndCause, EndedGrant, Outcome, RejectReason};
 pub use paging::ListCursor;
@@ -57,7 +60,10 @@ use connections::Connections;
 use fairlock_protocol::{
     ClientId, ClusterId, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
 };
+use redirects::Redirects;
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
+use std::ops::Range;
 use std::sync::Arc;
 use table::State;
 use tokens::TokenAllocator;
@@ -124,6 +130,14 @@ struct Acquire<'a> {
     tag: Option<Tag>,
 }
 
+/// The part of the table that a promoted engine has not set timers for yet.
+#[derive(Default)]
+struct Inherited {
+    slots: Range<Slot>,
+    /// Until when the waiters among them can be retried.
+    grace_end: Time,
+}
+
 /// Executes lock requests. See the [module documentation](self).
 pub struct Engine {
     config: EngineConfig,
@@ -138,6 +152,9 @@ pub struct Engine {
     revocations: BTreeMap<Slot, Time>,
     /// Keys whose queues are served later, because a merge freed them or a batch was full.
     stalled: KeyQueue,
+    inherited: Inherited,
+    redirects: Redirects,
+    garbage: Vec<Garbage>,
     paused: bool,
     records: Vec<u8>,
     completions: VecDeque<Completion>,
@@ -160,6 +177,9 @@ impl Engine {
             timers: TimingWheel::default(),
             revocations: BTreeMap::new(),
             stalled: KeyQueue::default(),
+            inherited: Inherited::default(),
+            redirects: Redirects::default(),
+            garbage: Vec::new(),
             paused: false,
             records: Vec::new(),
             completions: VecDeque::new(),
@@ -526,13 +546,16 @@ impl Engine {
         if !self.table.holds(grant) {
             return false;
         }
-        let request = self.table.request(grant.slot);
+        let (request, deadline) = (
+            self.table.request(grant.slot),
+            self.table.deadline(grant.slot),
+        );
         if request.retained.is_some() {
             self.schedule_revocation(now, grant.slot, now);
             return false;
         }
         // Most delays are shorter than a tick, and need no record.
-        if self.is_running() && tick_of(now.after(request.lease)) > tick_of(request.deadline) {
+        if self.is_running() && tick_of(now.after(request.lease)) > tick_of(deadline) {
             self.renew_grant(now, grant, request.lease);
         }
         true
@@ -591,7 +614,7 @@ impl Engine {
                 key: self.table.key(slot).clone(),
                 token,
                 holder: self.table.owner(slot).clone(),
-                held_for: now.since(request.since),
+                held_for: now.since(self.table.since(slot)),
                 cause,
             });
         }
@@ -734,7 +757,10 @@ impl Engine {
         if !self.is_running() {
             return None;
         }
-        if self.connections.has_closing() || !self.stalled.is_empty() {
+        if self.connections.has_closing()
+            || !self.stalled.is_empty()
+            || !self.inherited.slots.is_empty()
+        {
             return Some(Time(0));
         }
         let dedup = self.next_dedup_expiry().map(|(deadline, _)| deadline);
@@ -749,6 +775,7 @@ impl Engine {
         }
         // Closed connections get only half of the budget, so that they cannot delay expiry.
         budget -= self.detach_orphans(now, budget.div_ceil(2));
+        budget -= self.adopt_inherited(now, budget.div_ceil(2));
         if let Some(key) = self.stalled.pop()
             && let Some(lock) = self.table.find_lock(key.as_ref())
         {
@@ -771,7 +798,7 @@ impl Engine {
         let request = self.table.request(slot);
         match request.state() {
             State::Holding(_) if request.retained.is_some() => {}
-            State::Holding(_) if self.revocation_time(slot) < request.deadline => {
+            State::Holding(_) if self.revocation_time(slot) < self.table.deadline(slot) => {
                 self.counters.undelivered += 1;
                 self.report_end(now, slot, EndCause::Undelivered);
             }
@@ -804,7 +831,7 @@ impl Engine {
 
     /// Sets a request's timer to its deadline, or to `grace_end` if that is earlier.
     fn set_timer(&mut self, now: Time, slot: Slot, grace_end: Time) {
-        let deadline = self.table.request(slot).deadline;
+        let deadline = self.table.deadline(slot);
         self.timers.set(now, slot, deadline.min(grace_end));
     }
 
@@ -812,7 +839,7 @@ impl Engine {
 
     /// Logs and applies a record. An active engine changes its table only through records.
     fn commit(&mut self, now: Time, record: Record) -> Option<Slot> {
-        if self.table.clock().is_some_and(|clock| clock.time < now) {
+        if self.table.clock().is_some_and(|clock| clock.arrived < now) {
             self.record_time(now);
         }
         self.append(now, record)
@@ -822,6 +849,7 @@ impl Engine {
         debug_assert!(self.is_active());
         record.encode(&mut self.records);
         self.observers.mark_changed(&record);
+        (self.redirects).before_record(&self.table, &record, &mut self.completions);
         self.table
             .apply(now, record)
             .expect("the record was derived from this table")
@@ -862,7 +890,7 @@ impl Engine {
             self.counters.released += u64::from(by == EndedBy::Client);
             if delivered {
                 self.hold_times
-                    .record(now.0.saturating_sub(request.since.0));
+                    .record(now.0.saturating_sub(self.table.since(slot).0));
             }
         }
     }
@@ -923,7 +951,7 @@ impl Engine {
         let request = self.table.request(slot);
         let waiter = request.waiter_id().expect("the request is in a queue");
         self.wait_times
-            .record(now.0.saturating_sub(request.since.0));
+            .record(now.0.saturating_sub(self.table.since(slot).0));
         let key = self.table.key(slot).clone();
         self.commit(now, Record::WaiterGranted { key, waiter, token });
         self.connections.detach(slot);
@@ -942,7 +970,7 @@ impl Engine {
     /// Moves a deadline to `remaining` from now, unless that would shorten the lease (Leases 3).
     fn extend_lease(&mut self, now: Time, grant: GrantId, lease: Millis, remaining: Millis) {
         let GrantId { token, slot } = grant;
-        if now.after(remaining) >= self.table.request(slot).deadline {
+        if now.after(remaining) >= self.table.deadline(slot) {
             let key = self.table.key(slot).clone();
             self.commit(
                 now,
@@ -1033,7 +1061,7 @@ impl Engine {
     }
 
     /// Makes the engine active. Waiters keep their positions if they retry within `grace`
-    /// (Clustering 10). Takes time linear in the size of the table.
+    /// (Clustering 10). In a large table, [`Self::handle_timeout`] sets most of the timers.
     ///
     /// # Errors
     /// The term cannot follow [`Self::highest_term`]. Nothing changes in that case.
@@ -1046,7 +1074,6 @@ impl Engine {
     ) -> Result<(), TermError> {
         self.tokens.start(term, self.highest_term())?;
         self.paused = false;
-        self.table.align_clock();
         // The table may have changed while the engine was inactive.
         self.observers.mark_all_changed();
         if self.table.needs_seed() {
@@ -1056,17 +1083,31 @@ impl Engine {
         if leases == Leases::Restart {
             self.commit(now, Record::LeasesRestarted);
         }
-        for slot in 0..self.table.requests().end() {
-            let Some(request) = self.table.requests().get(slot) else {
-                continue;
+        self.inherited = Inherited {
+            slots: 0..self.table.requests().end(),
+            grace_end: now.after(grace),
+        };
+        self.adopt_inherited(now, self.config.cleanup_batch_size as usize);
+        Ok(())
+    }
+
+    /// Sets the timers of up to `limit` inherited slots, and returns their number.
+    fn adopt_inherited(&mut self, now: Time, limit: usize) -> usize {
+        for count in 0..limit {
+            let Some(slot) = self.inherited.slots.next() else {
+                return count;
             };
-            if request.token().is_some() {
-                self.set_timer(now, slot, self.revocation_time(slot));
-            } else if self.connections.of_waiter(slot).is_none() {
-                self.await_retry(now, slot, now.after(grace));
+            // Requests since the promotion may have renewed, retried or replaced it.
+            let adopted = self.timers.is_set(slot) || self.connections.is_attached(slot);
+            match self.table.requests().get(slot).filter(|_| !adopted) {
+                Some(request) if request.token().is_some() => {
+                    self.set_timer(now, slot, Time::NEVER)
+                }
+                Some(_) => self.await_retry(now, slot, self.inherited.grace_end),
+                None => {}
             }
         }
-        Ok(())
+        limit
     }
 
     /// Returns the cluster ID that an empty table gets when this engine is promoted.
@@ -1076,21 +1117,53 @@ impl Engine {
 
     /// Makes the engine inactive, and redirects its waiters and the grants not yet polled. The
     /// table is unchanged, so the node can continue as a standby.
+    ///
+    /// If there are many waiters, most of them are left to [`Self::redirect_waiters`].
     pub fn demote(&mut self) {
+        if !self.is_active() {
+            return;
+        }
         for completion in &mut self.completions {
             if let Outcome::Granted(_) = completion.outcome {
                 completion.outcome = Outcome::Redirected;
             }
         }
-        while self.connections.pop_orphan().is_some() {}
-        for slot in self.connections.all_waiters().collect::<Vec<_>>() {
-            self.complete(slot, Outcome::Redirected);
-        }
+        self.redirects.push(self.connections.take_waiters());
+        self.redirect_waiters();
         self.tokens = TokenAllocator::default();
-        self.timers = TimingWheel::default();
-        self.revocations.clear();
-        self.stalled = KeyQueue::default();
+        self.inherited = Inherited::default();
         self.paused = false;
+        let timers = (
+            take(&mut self.timers),
+            take(&mut self.revocations),
+            take(&mut self.stalled),
+        );
+        self.discard(timers);
+    }
+
+    /// Returns whether waiters from before a demotion have yet to be redirected.
+    pub fn has_redirects(&self) -> bool {
+        !self.redirects.is_empty()
+    }
+
+    /// Redirects a batch of those waiters.
+    pub fn redirect_waiters(&mut self) {
+        for _ in 0..self.config.cleanup_batch_size {
+            match self.redirects.pop(&self.table, &mut self.garbage) {
+                Some(completion) => self.completions.push_back(completion),
+                None => return,
+            }
+        }
+    }
+
+    /// Queues a value that would take too long to drop.
+    pub(crate) fn discard(&mut self, value: impl Send + 'static) {
+        self.garbage.push(Garbage::new(value));
+    }
+
+    /// Returns a value for the caller to drop where that delays no request.
+    pub fn poll_garbage(&mut self) -> Option<Garbage> {
+        self.garbage.pop()
     }
 
     /// Postpones timeouts and the cleanup of closed connections. While paused, only requests,
@@ -1139,7 +1212,7 @@ impl Engine {
     /// Logs the time since the last record. After the first call, the engine does so before every
     /// record, and replicas no longer depend on when an entry arrives.
     pub(crate) fn record_time(&mut self, now: Time) {
-        let last = self.table.clock().map_or(now, |clock| clock.time);
+        let last = self.table.clock().map_or(now, |clock| clock.arrived);
         let micros = now.0.saturating_sub(last.0);
         self.append(now, Record::Elapsed { micros });
     }
@@ -1147,12 +1220,6 @@ impl Engine {
     /// Logs that this engine stops serving for a handoff. Requires [`Self::record_time`].
     pub(crate) fn record_handoff(&mut self, now: Time) {
         self.commit(now, Record::HandoffStarted);
-    }
-
-    /// Converts the deadlines of an inactive engine to local time. Takes linear time.
-    pub(crate) fn align_clock(&mut self) {
-        debug_assert!(!self.is_active());
-        self.table.align_clock();
     }
 
     /// Returns whether there are records to take.
@@ -1186,7 +1253,9 @@ impl Engine {
             return Err(RecordError::Inconsistent);
         }
         for record in record::decode(payload) {
-            self.table.apply(created, record?)?;
+            let record = record?;
+            (self.redirects).before_record(&self.table, &record, &mut self.completions);
+            self.table.apply(created, record)?;
         }
         Ok(())
     }
@@ -1195,7 +1264,11 @@ impl Engine {
     pub fn install(&mut self, table: LockTable) {
         self.demote();
         self.records.clear();
-        self.table = table;
+        let old = Arc::new(std::mem::replace(&mut self.table, table));
+        self.redirects.table_replaced(&old);
+        if !old.needs_seed() {
+            self.discard(old);
+        }
     }
 
     // Merges.
@@ -1374,7 +1447,8 @@ impl Engine {
         for (slot, request) in self.table.requests().iter().filter(|_| self.is_active()) {
             let key = self.table.key(slot);
             assert!(
-                self.timers.fires_by(slot, request.deadline),
+                self.timers.fires_by(slot, self.table.deadline(slot))
+                    || self.inherited.slots.contains(&slot),
                 "{key:?} would expire late"
             );
             timers += usize::from(self.timers.is_set(slot));

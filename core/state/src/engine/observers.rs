@@ -7,6 +7,7 @@ use super::{ConnectionId, EngineConfig, LockTable, RejectReason};
 use crate::record::Record;
 use fairlock_protocol::{Key, KeyRef, Tag, Token};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 /// A pending observe request.
 pub(crate) struct Observer {
@@ -28,6 +29,8 @@ pub(crate) struct Observers {
     by_key: BTreeMap<Key, BTreeSet<Entry>>,
     /// Observed keys whose leader may have changed.
     changed: KeyQueue,
+    /// Set if the leaders of all observed keys from this bound on may have changed.
+    unchecked: Option<Bound<Key>>,
     len: usize,
 }
 
@@ -41,7 +44,7 @@ impl Observers {
     }
 
     pub(crate) fn has_changes(&self) -> bool {
-        !self.changed.is_empty()
+        !self.changed.is_empty() || self.unchecked.is_some()
     }
 
     /// Adds an observer that knows the current leader. Remove its earlier attempt first.
@@ -115,7 +118,7 @@ impl Observers {
     /// Examines one changed key, and removes an observer that does not know its leader.
     /// `None` applies only to that key, so call again while there are changes.
     pub(super) fn pop_outdated(&mut self, table: &LockTable) -> Option<Observer> {
-        let key = self.changed.pop()?;
+        let key = self.changed.pop().or_else(|| self.pop_unchecked())?;
         let entries = self.by_key.get(&key)?;
         let leader = table.leader(key.as_ref()).map(|leader| leader.token);
         let mut ends = entries.first().into_iter().chain(entries.last());
@@ -131,6 +134,13 @@ impl Observers {
     }
 
     pub(super) fn mark_all_changed(&mut self) {
-        self.by_key.keys().for_each(|key| self.changed.push(key));
+        self.unchecked = (self.len > 0).then_some(Bound::Unbounded);
+    }
+
+    fn pop_unchecked(&mut self) -> Option<Key> {
+        let keys = (self.unchecked.take()?, Bound::Unbounded);
+        let (key, _) = self.by_key.range(keys).next()?;
+        self.unchecked = Some(Bound::Excluded(key.clone()));
+        Some(key.clone())
     }
 }

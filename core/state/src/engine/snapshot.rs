@@ -1,10 +1,10 @@
 //! Snapshots that are taken in chunks while the table keeps changing.
 //!
-//! A chunk is a header followed by the records that rebuild a range of shards. Each chunk reflects
-//! a different log index, so the loader applies a log entry only to the shards captured before it.
+//! A chunk is a header followed by the records that rebuild a range of positions. Each chunk
+//! reflects a different log index, so the loader takes chunks and log entries in the order of their
+//! creation, and applies an entry only to the positions that it has already loaded.
 
-use super::collections::SHARDS;
-use super::table::{LockTable, Metadata};
+use super::table::{LockTable, Metadata, SnapshotPosition};
 use crate::record::{self, RecordError};
 use crate::time::Time;
 use bytes::Bytes;
@@ -15,22 +15,22 @@ use std::ops::Range;
 #[derive(Serialize, Deserialize)]
 struct ChunkHeader {
     metadata: Metadata,
-    shards: Range<usize>,
+    positions: Range<SnapshotPosition>,
 }
 
 /// The progress of taking a snapshot of one table.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SnapshotCursor {
-    next_shard: usize,
+    next: SnapshotPosition,
 }
 
 impl SnapshotCursor {
     /// Returns whether the last chunk has been taken.
     pub fn is_done(&self) -> bool {
-        self.next_shard == SHARDS
+        self.next == SnapshotPosition::End
     }
 
-    /// Encodes whole shards until they reach `target_bytes`. Returns `None` after the last chunk.
+    /// Encodes records until they reach `target_bytes`. Returns `None` after the last chunk.
     ///
     /// The engine must have no unsealed records, so that the chunk corresponds to a log index.
     pub fn next_chunk(
@@ -42,17 +42,27 @@ impl SnapshotCursor {
         if self.is_done() {
             return None;
         }
-        let start = self.next_shard;
-        let mut records = Vec::new();
-        while !self.is_done() && records.len() < target_bytes.max(1) {
-            for record in table.shard_records(now, self.next_shard) {
-                record.encode(&mut records);
+        let start = std::mem::replace(&mut self.next, SnapshotPosition::End);
+        let (mut records, mut last) = (Vec::new(), None);
+        for record in table.records_from(now, &start) {
+            // The records of one position must stay together.
+            if records.len() >= target_bytes.max(1)
+                && let Some(next) = table.position_of(&record)
+                && last
+                    .as_ref()
+                    .and_then(|last| table.position_of(last))
+                    .as_ref()
+                    != Some(&next)
+            {
+                self.next = next;
+                break;
             }
-            self.next_shard += 1;
+            record.encode(&mut records);
+            last = Some(record);
         }
         let header = ChunkHeader {
             metadata: table.metadata(),
-            shards: start..self.next_shard,
+            positions: start..self.next.clone(),
         };
         let mut chunk = postcard::to_allocvec(&header).expect("headers are serializable");
         chunk.append(&mut records);
@@ -62,13 +72,13 @@ impl SnapshotCursor {
 
 /// Builds a new table from snapshot chunks and the log entries created since the first chunk.
 ///
-/// Entries can be interleaved with the chunks or follow them. Discard the loader after an error.
+/// Pass both in the order of their creation. Discard the loader after an error.
 #[derive(Debug, Default)]
 pub struct SnapshotLoader {
     table: LockTable,
-    /// The log index at which each loaded shard was captured.
-    captured: Vec<u64>,
-    /// Every loaded shard reflects the log at least up to this index.
+    /// The first position that has not been loaded.
+    loaded: SnapshotPosition,
+    /// The log index that the loaded positions reflect.
     applied: u64,
 }
 
@@ -76,32 +86,34 @@ impl SnapshotLoader {
     /// Loads the next chunk, which was taken when the log ended at `index`.
     ///
     /// # Errors
-    /// The chunk is invalid, out of order, or older than an entry that was already applied.
+    /// The chunk is invalid, or an earlier chunk or entry is missing.
     pub fn load_chunk(&mut self, now: Time, index: u64, chunk: &[u8]) -> Result<(), RecordError> {
-        let (ChunkHeader { metadata, shards }, records) =
-            postcard::take_from_bytes(chunk).map_err(|_| RecordError::Malformed)?;
-        if shards.is_empty() || shards.end > SHARDS {
+        let (
+            ChunkHeader {
+                metadata,
+                positions,
+            },
+            records,
+        ) = postcard::take_from_bytes(chunk).map_err(|_| RecordError::Malformed)?;
+        if positions.is_empty() {
             return Err(RecordError::Malformed);
         }
-        if shards.start != self.captured.len()
-            || index < self.applied
-            || Some(&index) < self.captured.last()
-        {
+        if self.loaded == SnapshotPosition::START {
+            self.applied = self.applied.max(index);
+        }
+        if positions.start != self.loaded || index != self.applied {
             return Err(RecordError::IncompleteSnapshot);
         }
         self.table.merge_metadata(metadata)?;
         for record in record::decode(records) {
             let record = record?;
-            let shard = self.table.shard_of_record(&record);
-            if !shard.is_some_and(|shard| shards.contains(&shard)) {
+            let position = self.table.position_of(&record);
+            if !position.is_some_and(|position| positions.contains(&position)) {
                 return Err(RecordError::Inconsistent);
             }
             self.table.apply(now, record)?;
         }
-        if self.captured.is_empty() {
-            self.applied = index;
-        }
-        self.captured.resize(shards.end, index);
+        self.loaded = positions.end;
         Ok(())
     }
 
@@ -110,16 +122,15 @@ impl SnapshotLoader {
     /// # Errors
     /// The payload is invalid, or the previous entry is missing.
     pub fn apply(&mut self, created: Time, index: u64, payload: &[u8]) -> Result<(), RecordError> {
-        if self.captured.is_empty() || index <= self.applied {
+        if self.loaded == SnapshotPosition::START || index <= self.applied {
             self.applied = self.applied.max(index);
             return Ok(());
         }
         if index != self.applied + 1 {
             return Err(RecordError::IncompleteSnapshot);
         }
-        let lacks_entry = |shard: usize| self.captured.get(shard).is_some_and(|&at| at < index);
         for record in record::decode(payload) {
-            self.table.apply_to_shards(created, record?, lacks_entry)?;
+            self.table.apply_before(created, record?, &self.loaded)?;
         }
         self.applied = index;
         Ok(())
@@ -130,11 +141,9 @@ impl SnapshotLoader {
         self.table.cluster_id()
     }
 
-    /// Returns whether all shards are loaded and reflect the same log index.
+    /// Returns whether the last chunk has been loaded.
     pub fn is_complete(&self) -> bool {
-        self.captured
-            .get(SHARDS - 1)
-            .is_some_and(|&at| at <= self.applied)
+        self.loaded == SnapshotPosition::End
     }
 
     /// Returns the loaded table.

@@ -75,7 +75,7 @@ impl TopKeysScan {
                 self.queues.offer(Reverse(lock.queue.len()), &lock.key);
             }
             if let Some(grant) = table.grants_of(slot, None).next() {
-                let since = table.request(grant.slot).since;
+                let since = table.since(grant.slot);
                 self.grants.offer((since, grant.token), &lock.key);
             }
         }

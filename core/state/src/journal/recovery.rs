@@ -8,7 +8,7 @@ use super::writer::Journal;
 use crate::engine::{LockTable, SnapshotCursor, SnapshotLoader};
 use crate::log::Position;
 use crate::time::{Now, Time};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The state with which a node starts.
 pub struct Recovered {
@@ -165,8 +165,7 @@ impl<'a> Source<'a> {
             .numbers(FileId::Segment)
             .filter(|number| Some(*number) > start)
         {
-            let file = FileId::Segment(number);
-            replay.read_segment(file).map_err(error_in(file))?;
+            replay.read_segment(FileId::Segment(number))?;
         }
 
         // The files before a temporary snapshot are needed again if power loss destroys it.
@@ -182,10 +181,20 @@ impl<'a> Source<'a> {
     }
 }
 
+/// A snapshot chunk that waits for the entries that were created before it.
+struct PendingChunk<'a> {
+    file: FileId,
+    offset: usize,
+    index: u64,
+    taken: Time,
+    payload: &'a [u8],
+}
+
 /// A table that is being rebuilt.
 struct Replay<'a> {
     source: Source<'a>,
     loader: SnapshotLoader,
+    chunks: VecDeque<PendingChunk<'a>>,
     position: Position,
     used: BTreeSet<FileId>,
     /// The number of bytes that were ignored after the last usable frame.
@@ -197,6 +206,7 @@ impl<'a> Replay<'a> {
         Self {
             source,
             loader: SnapshotLoader::default(),
+            chunks: VecDeque::new(),
             position: Position::default(),
             used: BTreeSet::new(),
             ignored_bytes: 0,
@@ -223,13 +233,14 @@ impl<'a> Replay<'a> {
     ) -> Result<Self, RecoveryError> {
         let (snapshot, segment) = (kind(number), FileId::Segment(number));
         let mut replay = Self::new(source);
-        let last_index = replay.read_snapshot(snapshot).map_err(error_in(snapshot))?;
-        replay.read_segment(segment).map_err(error_in(segment))?;
+        replay.read_snapshot(snapshot).map_err(error_in(snapshot))?;
+        replay.load_chunks()?;
+        replay.read_segment(segment)?;
         let truncated =
             |file, reason| error_in(file)(FormatError::Corrupt(source.files[&file].len(), reason));
         if !replay.used.contains(&segment) {
             Err(error_in(segment)(FormatError::InvalidHeader))
-        } else if replay.position.index < last_index {
+        } else if !replay.chunks.is_empty() {
             Err(truncated(segment, "fsynced records are missing"))
         } else if !replay.loader.is_complete() {
             Err(truncated(snapshot, "incomplete snapshot"))
@@ -238,18 +249,20 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Loads the chunks and returns the index at which the last one was taken.
-    fn read_snapshot(&mut self, file: FileId) -> Result<u64, FormatError> {
+    fn read_snapshot(&mut self, file: FileId) -> Result<(), FormatError> {
         let mut reader = self.source.reader(file)?;
         self.position = reader.read_header(self.source.node)?;
         let mut last_index = self.position.index;
         for (offset, frame, payload) in &mut reader {
             match frame {
                 Frame::Chunk { index, wall } if index >= last_index => {
-                    let loaded = self
-                        .loader
-                        .load_chunk(self.source.time_of(wall), index, payload);
-                    loaded.map_err(|_| FormatError::Corrupt(offset, "invalid contents"))?;
+                    self.chunks.push_back(PendingChunk {
+                        file,
+                        offset,
+                        index,
+                        taken: self.source.time_of(wall),
+                        payload,
+                    });
                     last_index = index;
                 }
                 _ => return Err(FormatError::Corrupt(offset, "out of sequence")),
@@ -259,35 +272,54 @@ impl<'a> Replay<'a> {
             return Err(FormatError::Corrupt(reader.offset(), "incomplete snapshot"));
         }
         self.used.insert(file);
-        Ok(last_index)
+        Ok(())
     }
 
-    fn read_segment(&mut self, file: FileId) -> Result<(), FormatError> {
-        let mut reader = self.source.reader(file)?;
+    /// Loads the chunks that were taken at the current position.
+    fn load_chunks(&mut self) -> Result<(), RecoveryError> {
+        while let Some(chunk) = self.chunks.front()
+            && chunk.index == self.position.index
+        {
+            let invalid = FormatError::Corrupt(chunk.offset, "invalid contents");
+            let loaded = (self.loader).load_chunk(chunk.taken, chunk.index, chunk.payload);
+            loaded.map_err(|_| error_in(chunk.file)(invalid))?;
+            self.chunks.pop_front();
+        }
+        Ok(())
+    }
+
+    fn read_segment(&mut self, file: FileId) -> Result<(), RecoveryError> {
+        let mut reader = self.source.reader(file).map_err(error_in(file))?;
         match reader.read_header(self.source.node) {
             Ok(base) if base == self.position => {
                 self.used.insert(file);
                 self.ignored_bytes = 0;
-                self.apply_entries(&mut reader)?;
+                self.apply_entries(file, &mut reader)?;
             }
             // Its snapshot was never completed, or power loss truncated the previous segment.
             Ok(_) => {}
             Err(_) if reader.is_torn() => {}
-            Err(error) => return Err(error),
+            Err(error) => return Err(error_in(file)(error)),
         }
         for (_, frame) in reader.later_frames() {
             if matches!(frame, Frame::Entry { synced, .. } if synced > self.position.index) {
-                return Err(FormatError::Corrupt(
+                let reason = "fsynced records are missing";
+                return Err(error_in(file)(FormatError::Corrupt(
                     reader.offset(),
-                    "fsynced records are missing",
-                ));
+                    reason,
+                )));
             }
         }
         self.ignored_bytes += reader.remaining().len();
         Ok(())
     }
 
-    fn apply_entries(&mut self, reader: &mut Reader<'_>) -> Result<(), FormatError> {
+    fn apply_entries(
+        &mut self,
+        file: FileId,
+        reader: &mut Reader<'_>,
+    ) -> Result<(), RecoveryError> {
+        let corrupt = |offset, reason| error_in(file)(FormatError::Corrupt(offset, reason));
         for (offset, frame, payload) in &mut *reader {
             match frame {
                 Frame::Entry { position, wall, .. }
@@ -296,15 +328,16 @@ impl<'a> Replay<'a> {
                     let applied =
                         self.loader
                             .apply(self.source.time_of(wall), position.index, payload);
-                    applied.map_err(|_| FormatError::Corrupt(offset, "invalid contents"))?;
+                    applied.map_err(|_| corrupt(offset, "invalid contents"))?;
                     self.position = position;
+                    self.load_chunks()?;
                 }
-                _ => return Err(FormatError::Corrupt(offset, "out of sequence")),
+                _ => return Err(corrupt(offset, "out of sequence")),
             }
         }
         if !reader.is_torn() {
             let reason = "invalid data followed by valid records";
-            return Err(FormatError::Corrupt(reader.offset(), reason));
+            return Err(corrupt(reader.offset(), reason));
         }
         Ok(())
     }

@@ -350,6 +350,9 @@ impl Node {
             }
         }
         self.split(now).0.reply_to_waiters();
+        while let Some(garbage) = self.store.engine.poll_garbage() {
+            self.outputs.push_back(Output::Free(garbage));
+        }
     }
 
     fn term_written(&mut self, now: Now, term: u32, result: Result<(), String>) {

@@ -26,8 +26,6 @@ const LEADER: NodeId = NodeId(0);
 const HANDOFF_TIMEOUT_FACTOR: u64 = 2;
 /// After this many failure timeouts without a quorum, an election is no longer the likely cause.
 const OUTAGE_FACTOR: u64 = 3;
-/// A follower converts its deadlines, which only the admin endpoint shows, if they are off by more.
-const MAX_SKEW: Millis = Millis(1000);
 
 pub(crate) const NO_QUORUM: &str = "no quorum";
 
@@ -157,13 +155,6 @@ impl Raft {
                 self.set_status(cx, status);
             }
             Event::MembershipChanged(_) => self.requester = None,
-        }
-        if self.state == State::Following
-            && self.status.synced
-            && let Some(clock) = cx.engine.table().clock()
-            && clock.skew() > MAX_SKEW.micros()
-        {
-            cx.engine.align_clock();
         }
         self.has_seen_leader |= self.active_address().is_some();
         if self.mode() != mode || leader_changed {

@@ -1,6 +1,6 @@
 //! Work that concerns all sessions, done in bounded steps and in this order: applying reloaded
-//! users, resuming deferred requests, answering observers, and announcing a new active node or a
-//! shutdown.
+//! users, redirecting waiters, resuming deferred requests, answering observers, and announcing a
+//! new active node or a shutdown.
 
 use super::connection::Session;
 use super::context::Context;
@@ -58,7 +58,11 @@ impl Sweeper {
     pub(crate) fn poll_timeout(&self, store: &Store, deferred: &DeferredQueue) -> Option<Time> {
         let pending = !deferred.is_empty() || self.announce_cursor.is_some();
         let observers = must_notify_observers(store) || must_redirect_observers(store);
-        if self.can_reload(store) || observers || (pending && !store.is_deferring()) {
+        if self.can_reload(store)
+            || must_redirect_waiters(store)
+            || observers
+            || (pending && !store.is_deferring())
+        {
             Some(Time::IMMEDIATELY)
         } else {
             deferred.next_deadline()
@@ -68,6 +72,11 @@ impl Sweeper {
     pub(crate) fn step(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
         if self.can_reload(cx.store) {
             return self.reload_users(cx, sessions);
+        }
+        // Clients resend in the order of the redirects, so waiters precede deferred requests.
+        if must_redirect_waiters(cx.store) {
+            cx.store.engine.redirect_waiters();
+            return cx.reply_to_waiters();
         }
         self.resume_deferred(cx, sessions);
         answer_observers(cx);
@@ -173,6 +182,10 @@ impl Sweeper {
         }
         true
     }
+}
+
+fn must_redirect_waiters(store: &Store) -> bool {
+    store.engine.has_redirects() && !store.cluster.delays_redirects()
 }
 
 fn must_notify_observers(store: &Store) -> bool {

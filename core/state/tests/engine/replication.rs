@@ -194,3 +194,74 @@ fn fields_cannot_inject_lines() {
         assert!(decode(&damaged).eq([Err(RecordError::Malformed)]));
     }
 }
+
+#[test]
+fn promotion_is_batched() {
+    let (mut old, [a]) = setup();
+    old.request_many(a, 1000);
+    old.request_many(a, 1000);
+    let mut new = old.standby();
+    new.advance(LEASE - 1);
+    new.promote(Leases::Restart);
+    // Every lease has restarted at once, but the waiters that cannot be retried leave in batches.
+    assert_eq!(new.row("k999").remaining, Millis(LEASE));
+    let mut waiting = 1000;
+    while new.handle_timeout(200) {
+        let left = new.engine.stats().waiting;
+        assert!(waiting - left <= 200);
+        waiting = left;
+    }
+    assert!(waiting <= 200 && new.engine.stats().waiting == 0);
+    new.advance(LEASE - 1);
+    assert_eq!(new.engine.stats().held, 1000);
+    new.advance(1);
+    new.assert_empty();
+}
+
+#[test]
+fn restart_does_not_extend_later_grants() {
+    let (mut f, []) = setup();
+    f.merge(&foreign(1, "k", 1));
+    assert_eq!(f.row("k").remaining, Millis(20_000));
+    f.engine.demote();
+    f.promote(Leases::Restart);
+    assert_eq!(f.row("k").remaining, Millis(LEASE));
+}
+
+#[test]
+fn redirects_are_batched_while_table_changes() {
+    let (mut old, [a]) = setup_with(|config| config.cleanup_batch_size = 10);
+    old.hold(a, "k");
+    for number in 0..100 {
+        old.queue(a, "k", tag(number, 0));
+    }
+    let mut new = old.standby();
+    let mut numbers = Vec::new();
+    let mut drain = |f: &mut Fixture| {
+        let batch = Vec::from_iter(std::iter::from_fn(|| f.engine.poll_completion()));
+        assert!(batch.len() <= 10);
+        for done in batch {
+            assert_eq!(
+                (done.key.as_ref(), done.outcome),
+                (key("k"), Outcome::Redirected)
+            );
+            numbers.push(done.tag.unwrap().number);
+        }
+    };
+    old.engine.demote();
+    drain(&mut old);
+    // A waiter's slot is reused, and then the table is replaced.
+    new.promote(Leases::Exact);
+    let a = new.connect(1);
+    assert!(new.cancel(a, "k", tag(50, 0)));
+    new.hold(a, "other");
+    new.replicate_to(&mut old);
+    drain(&mut old);
+    old.engine.install(LockTable::default());
+    while old.engine.has_redirects() {
+        old.engine.redirect_waiters();
+        drain(&mut old);
+    }
+    let expected = (0..10).chain([50]).chain(10..50).chain(51..100);
+    assert_eq!(numbers, Vec::from_iter(expected));
+}

@@ -8,7 +8,10 @@ const RUNS: u64 = 200;
 
 /// Performs a random operation. Together, the operations produce every kind of record.
 fn mutate(f: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
-    let (index, name) = (rng.usize(..3), &format!("k{}", rng.u8(..20)));
+    let (index, name) = (
+        rng.usize(..3),
+        &format!("k{}", rng.u8(..20).min(rng.u8(..20))),
+    );
     let (from, client) = (clients[index], index as u8 + 1);
     let (tag, lease) = (tag(rng.u64(..6), rng.u32(..4)), rng.u64(1..5000));
     let holder = f
@@ -101,17 +104,59 @@ fn first_chunk(table: &LockTable) -> Bytes {
 #[test]
 fn snapshot_and_log_reproduce_table() {
     for seed in 0..RUNS {
-        let (f, mut items) = history(&mut Rng::with_seed(seed));
-        let streamed = load(&items);
-        items.sort_by_key(|item| !item.is_chunk);
-        let recovered = load(&items);
-        for table in [streamed, recovered] {
-            let table = table.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-            table.check_invariants();
-            assert_eq!(table.to_records(f.now), f.contents(), "seed {seed}");
-            assert_eq!(table.highest_token(), f.engine.table().highest_token());
-        }
+        let (f, items) = history(&mut Rng::with_seed(seed));
+        let table = load(&items).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        table.check_invariants();
+        assert_eq!(table.to_records(f.now), f.contents(), "seed {seed}");
+        assert_eq!(table.highest_token(), f.engine.table().highest_token());
     }
+}
+
+#[test]
+fn chunks_end_within_a_key() {
+    let (mut f, [a]) = setup();
+    let mode = |mode| GrantTerms {
+        mode,
+        ..Millis(LEASE).into()
+    };
+    for number in 0..1001 {
+        let terms = mode(if number == 500 {
+            Mode::Exclusive
+        } else {
+            Mode::Shared
+        });
+        (f.engine).acquire(f.now, a, key("k"), terms, Wait::Forever, tag(number, 0));
+    }
+    let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
+    let mut rng = Rng::with_seed(1);
+    for index in 1.. {
+        loader
+            .apply(f.now, index, &f.engine.take_records().unwrap_or_default())
+            .unwrap();
+        let Some(chunk) = cursor.next_chunk(f.engine.table(), f.now, 500) else {
+            break;
+        };
+        assert!(chunk.len() < 700, "{}", chunk.len());
+        loader.load_chunk(f.now, index, &chunk).unwrap();
+        // Waiters and holders leave on both sides of the cursor. Without the writer, which is
+        // cancelled while the cursor is in the queue, the other waiters become holders.
+        f.cancel(
+            a,
+            "k",
+            tag(
+                if index == 20 {
+                    500
+                } else {
+                    rng.u64(..500) * 2 + 1
+                },
+                0,
+            ),
+        );
+        f.completions();
+        f.handle_timeout(100);
+    }
+    assert_eq!(f.row("k").waiters, 0);
+    assert_eq!(loader.finish().unwrap().to_records(f.now), f.contents());
 }
 
 #[test]

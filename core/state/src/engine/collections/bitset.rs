@@ -34,6 +34,11 @@ impl BitSet {
         }
     }
 
+    pub(crate) fn contains(&self, member: usize) -> bool {
+        let word = self.words.get(member / WORD);
+        word.is_some_and(|word| word >> (member % WORD) & 1 == 1)
+    }
+
     /// Returns the lowest member that is at least `from`.
     pub(crate) fn first_from(&self, from: usize) -> Option<usize> {
         let mut index = from / WORD;
@@ -60,6 +65,7 @@ mod tests {
                 let member = rng.usize(..range);
                 let next = model.range(member..).next().copied();
                 assert_eq!(bits.first_from(member), next);
+                assert_eq!(bits.contains(member), next == Some(member));
                 if rng.bool() {
                     bits.insert(member);
                     model.insert(member);

@@ -3,7 +3,7 @@
 use super::slab::Slot;
 use hashbrown::HashTable;
 
-/// A shard is the unit of rehashing, paging and snapshots, and so bounds the work of one step.
+/// A shard is the unit of rehashing and of ordering keys, and so bounds the work of one step.
 /// The number is part of the snapshot format.
 pub(crate) const SHARDS: usize = 512;
 

@@ -67,16 +67,7 @@ impl List {
         self,
         values: &impl Index<Slot, Output: Linked>,
     ) -> impl Iterator<Item = Slot> {
-        self.iter_from(values, self.first())
-    }
-
-    /// Iterates from the member `start` to the end of the list.
-    pub(crate) fn iter_from(
-        self,
-        values: &impl Index<Slot, Output: Linked>,
-        start: Option<Slot>,
-    ) -> impl Iterator<Item = Slot> {
-        std::iter::successors(start, move |&slot| {
+        std::iter::successors(self.first(), move |&slot| {
             Some(values[slot].links().next).filter(|&next| next != self.head)
         })
     }

@@ -2,7 +2,8 @@
 //!
 //! An entry can arrive at any time after it was created, for example at a new member. So the leader
 //! records how much time passes between records, and a replica applies them on that time line. Its
-//! deadlines are then exact relative to each other, and one shift converts them to local time.
+//! deadlines are then exact relative to each other. The table stores them on that time line and
+//! converts each to local time when it is read, so a promotion does not have to visit them.
 
 use crate::time::Time;
 
@@ -10,7 +11,7 @@ use crate::time::Time;
 #[derive(Clone, Copy)]
 pub(crate) struct LogClock {
     /// The time of the last record, on the same scale as the table's deadlines.
-    pub(crate) time: Time,
+    pub(super) time: Time,
     /// The local time at which that record arrived. It was created no later, so a deadline that is
     /// converted with this value can be late, but never early.
     pub(crate) arrived: Time,
@@ -33,16 +34,12 @@ impl LogClock {
         self.handing_off = false;
     }
 
-    /// Returns by how many microseconds the table's deadlines differ from local time.
-    pub(crate) fn skew(self) -> u64 {
-        self.time.0.abs_diff(self.arrived.0)
-    }
-
     pub(super) fn to_local(self, time: Time) -> Time {
+        let skew = self.time.0.abs_diff(self.arrived.0);
         match time {
             Time::NEVER => time,
-            _ if self.arrived < self.time => Time(time.0.saturating_sub(self.skew())),
-            _ => Time(time.0.saturating_add(self.skew())),
+            _ if self.arrived < self.time => Time(time.0.saturating_sub(skew)),
+            _ => Time(time.0.saturating_add(skew)),
         }
     }
 }

@@ -58,14 +58,6 @@ impl DedupCache {
         Some(entry)
     }
 
-    pub(super) fn map_times(&mut self, convert: impl Fn(Time) -> Time) {
-        let by_age = std::mem::take(&mut self.by_age).into_iter();
-        self.by_age = BTreeSet::from_iter(by_age.map(|(time, sequence, slot)| {
-            self.entries[slot].0.inserted = convert(time);
-            (convert(time), sequence, slot)
-        }));
-    }
-
     pub(super) fn shard(&self, shard: usize) -> Vec<DedupEntry> {
         let slots = self.index.shard(shard).into_iter();
         slots.map(|slot| self.entries[slot].0).collect()

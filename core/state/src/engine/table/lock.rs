@@ -5,6 +5,7 @@ use crate::engine::collections::{Linked, Links, List, Slot};
 use crate::record::{EndReason, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Millis, Mode, Permits, Tag, Token};
+use serde::{Deserialize, Serialize};
 
 // Each held key uses one `Lock`, one `LockRequest`, an index entry and a timer.
 const _: () = assert!(size_of::<Option<Lock>>() <= 56);
@@ -17,7 +18,7 @@ pub(crate) struct Lock {
     pub(crate) queue: List,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum State {
     Waiting(WaiterId),
     Holding(Token),
@@ -47,10 +48,10 @@ pub(crate) struct LockRequest {
     pub(super) owner: Slot,
     mode: PackedMode,
     pub(crate) lease: Millis,
-    /// The start of the wait, or the time of the grant.
-    pub(crate) since: Time,
-    /// The end of the wait, of the lease or of the retention.
-    pub(crate) deadline: Time,
+    /// Read it with `LockTable::since`, which converts it to local time.
+    pub(super) logged_since: Time,
+    /// Read it with `LockTable::deadline`, which also applies the last restart of all leases.
+    pub(super) logged_deadline: Time,
     pub(crate) attempt: u32,
     /// Set if the grant has ended, and only its `min_hold` keeps the key held.
     pub(crate) retained: Option<EndReason>,
@@ -75,8 +76,8 @@ impl LockRequest {
         let mut request = Self {
             mode: mode.into(),
             lease,
-            since,
-            deadline,
+            logged_since: since,
+            logged_deadline: deadline,
             attempt,
             number,
             tagged,
@@ -118,7 +119,7 @@ impl LockRequest {
 
     pub(super) fn retain(&mut self, reason: EndReason, until: Time) {
         self.retained = Some(reason);
-        self.deadline = until;
+        self.logged_deadline = until;
         self.tagged &= reason != EndReason::Released;
     }
 

@@ -36,22 +36,13 @@ impl MinHolds {
         self.holders.remove(&slot);
     }
 
-    pub(super) fn map_times(&mut self, convert: impl Fn(Time) -> Time) {
-        for end in self.holders.values_mut() {
-            *end = convert(*end);
-        }
-    }
-
     /// Returns a waiter's minimum hold time, or zero.
     pub(super) fn requested(&self, slot: Slot) -> Millis {
         self.waiters.get(&slot).copied().unwrap_or_default()
     }
 
-    /// Returns the end of a holder's minimum hold time, which is in the past if it has none.
-    pub(super) fn end(&self, slot: Slot) -> Time {
-        self.holders
-            .get(&slot)
-            .copied()
-            .unwrap_or(Time::IMMEDIATELY)
+    /// Returns the end of a holder's minimum hold time, if it has one.
+    pub(super) fn end(&self, slot: Slot) -> Option<Time> {
+        self.holders.get(&slot).copied()
     }
 }

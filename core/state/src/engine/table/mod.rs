@@ -7,10 +7,13 @@ mod holders;
 mod lock;
 mod min_hold;
 mod owners;
+mod position;
+mod restart;
 mod rows;
 mod tombstones;
 
 pub(super) use lock::{Lock, LockRequest, State};
+pub(super) use position::SnapshotPosition;
 pub use rows::{GrantId, LockRow, QueueCursor, WaiterRow};
 
 use super::collections::{HashIndex, List, SHARDS, Slab, Slot, shard_of};
@@ -26,16 +29,13 @@ pub(super) use hasher::SeededHasher;
 use holders::{HolderKey, Holders};
 use min_hold::MinHolds;
 use owners::Owners;
+use restart::LeaseRestart;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt;
 use std::sync::Arc;
 use tombstones::Tombstones;
-
-/// A snapshot captures the tombstones last, so they include the releases in every other shard.
-const TOMBSTONE_SHARD: usize = SHARDS - 1;
-/// A snapshot starts the clock first, because the other records refer to it.
-const CLOCK_SHARD: usize = 0;
 
 /// The state that belongs to no shard. The seed is set once, and the other fields only increase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -59,11 +59,13 @@ pub struct LockTable {
     requests: Slab<LockRequest>,
     owners: Owners,
     min_holds: MinHolds,
+    restart: LeaseRestart,
     values: BTreeMap<Slot, Value>,
     dedup: DedupCache,
     tombstones: Tombstones,
     locks_by_key: HashIndex,
-    waiters_by_id: HashIndex,
+    /// Ordered, so that a listing or a snapshot can resume after a waiter that has left.
+    waiters_by_id: BTreeMap<(Slot, WaiterId), Slot>,
     waiters_by_request: HashIndex,
     held: usize,
     holder_counts: HolderCounts,
@@ -104,8 +106,9 @@ impl LockTable {
                 self.unlink(slot);
                 let request = &mut self.requests[slot];
                 request.set_state(State::Holding(token));
-                request.since = now;
-                request.deadline = now.after(request.lease);
+                request.logged_since = now;
+                let lease = request.lease;
+                self.set_lease(slot, lease, now.after(lease));
                 self.min_holds.start(now, slot);
                 self.link(slot);
             }
@@ -116,8 +119,7 @@ impl LockTable {
                 remaining,
             } => {
                 let slot = self.resolve(&key, State::Holding(token))?;
-                self.requests[slot].lease = lease;
-                self.requests[slot].deadline = now.after(remaining);
+                self.set_lease(slot, lease, now.after(remaining));
             }
             Record::Released { key, token } => {
                 self.remove(&key, State::Holding(token))?;
@@ -127,7 +129,8 @@ impl LockTable {
                 let slot = self.resolve(&key, State::Holding(token))?;
                 // The request may lose the tag under which it is indexed.
                 self.unlink(slot);
-                self.requests[slot].retain(reason, self.min_holds.end(slot));
+                let until = self.min_holds.end(slot).unwrap_or(Time::IMMEDIATELY);
+                self.requests[slot].retain(reason, until);
                 self.link(slot);
             }
             Record::TokensReleased { first, last } => {
@@ -183,26 +186,32 @@ impl LockTable {
         Ok(None)
     }
 
-    /// Applies a record only to the shards that `selected` accepts, while loading a snapshot.
-    pub(super) fn apply_to_shards(
+    /// Applies a record to a table that has loaded only the part of a snapshot before `loaded`.
+    /// The later chunks will contain its other effects.
+    pub(super) fn apply_before(
         &mut self,
         now: Time,
         record: Record,
-        selected: impl Fn(usize) -> bool,
+        loaded: &SnapshotPosition,
     ) -> Result<(), RecordError> {
-        if record == Record::LeasesRestarted {
-            self.restart_leases(self.time(now), |table, slot| {
-                selected(table.shard_of_key(table.key(slot).as_ref()))
-            });
-        } else if self.shard_of_record(&record).is_none_or(&selected) {
-            match record {
-                Record::Released { key, token } if !selected(TOMBSTONE_SHARD) => {
-                    self.remove(&key, State::Holding(token))?
-                }
-                record => _ = self.apply(now, record)?,
-            }
+        if *loaded == SnapshotPosition::End {
+            return self.apply(now, record).map(drop);
         }
-        Ok(())
+        if (self.position_of(&record)).is_some_and(|position| position >= *loaded) {
+            return Ok(());
+        }
+        // Two records also change a later position.
+        match record {
+            Record::Released { key, token } if SnapshotPosition::Released(token) >= *loaded => {
+                self.remove(&key, State::Holding(token))
+            }
+            Record::WaiterGranted { key, waiter, token }
+                if self.request_position(&key, State::Holding(token)) >= *loaded =>
+            {
+                self.remove(&key, State::Waiting(waiter))
+            }
+            record => self.apply(now, record).map(drop),
+        }
     }
 
     /// Merges metadata from any point of the same history.
@@ -229,6 +238,7 @@ impl LockTable {
         request.retained = grant.retained;
         let slot = self.add_request(lock, grant.owner, grant.value, request);
         self.min_holds.add_holder(now, slot, grant.min_hold);
+        self.restart.deadline_set(slot, grant.lease, deadline);
         Ok(slot)
     }
 
@@ -308,42 +318,14 @@ impl LockTable {
         Ok(())
     }
 
-    /// Converts all times from the log's clock to the local one. Takes linear time.
-    pub(super) fn align_clock(&mut self) {
-        let Some(clock) = self.clock.filter(|clock| clock.skew() > 0) else {
-            return;
-        };
-        for slot in 0..self.requests.end() {
-            if self.requests.get(slot).is_some() {
-                let request = &mut self.requests[slot];
-                request.since = clock.to_local(request.since);
-                request.deadline = clock.to_local(request.deadline);
-            }
-        }
-        self.min_holds.map_times(|time| clock.to_local(time));
-        self.dedup.map_times(|time| clock.to_local(time));
-        self.clock = Some(LogClock {
-            time: clock.arrived,
-            ..clock
-        });
+    fn set_lease(&mut self, slot: Slot, lease: Millis, deadline: Time) {
+        let request = &mut self.requests[slot];
+        (request.lease, request.logged_deadline) = (lease, deadline);
+        self.restart.deadline_set(slot, lease, deadline);
     }
 
     pub(crate) fn restart_all_leases(&mut self, now: Time) {
-        self.restart_leases(now, |_, _| true);
-    }
-
-    fn restart_leases(&mut self, now: Time, selected: impl Fn(&Self, Slot) -> bool) {
-        for slot in 0..self.requests.end() {
-            if self
-                .requests
-                .get(slot)
-                .is_some_and(|request| request.token().is_some() && request.retained.is_none())
-                && selected(self, slot)
-            {
-                let request = &mut self.requests[slot];
-                request.deadline = request.deadline.max(now.after(request.lease));
-            }
-        }
+        self.restart.restart(now);
     }
 
     /// Adds a request to the list and the indexes that correspond to its state.
@@ -360,7 +342,7 @@ impl LockTable {
             State::Waiting(waiter) => {
                 self.metadata.last_waiter = self.metadata.last_waiter.max(waiter);
                 self.locks[lock].queue.push_back(&mut self.requests, slot);
-                self.waiters_by_id.insert(hasher.local(waiter), slot);
+                self.waiters_by_id.insert((lock, waiter), slot);
                 if let Some(id) = self.request_id(slot) {
                     self.waiters_by_request
                         .insert(hasher.local((lock, id)), slot);
@@ -380,7 +362,7 @@ impl LockTable {
             }
             State::Waiting(waiter) => {
                 self.locks[lock].queue.remove(&mut self.requests, slot);
-                self.waiters_by_id.remove(hasher.local(waiter), slot);
+                self.waiters_by_id.remove(&(lock, waiter));
                 if let Some(id) = self.request_id(slot) {
                     self.waiters_by_request
                         .remove(hasher.local((lock, id)), slot);
@@ -454,7 +436,7 @@ impl LockTable {
         let grants = (offset..slots).filter_map(move |offset| {
             let slot = offset as Slot;
             let request = self.requests.get(slot)?;
-            let unexpired = request.deadline.max(self.min_holds.end(slot)) > now;
+            let unexpired = self.deadline(slot).max(self.min_hold_end(slot)) > now;
             // A retained grant has no tombstone yet.
             let grant = self
                 .grant_at(slot)
@@ -515,18 +497,14 @@ impl LockTable {
         key: KeyRef<'_>,
         after: Option<QueueCursor>,
     ) -> impl Iterator<Item = WaiterRow<'a>> + use<'a> {
-        let lock = self.find_lock(key);
-        let queue = lock.map_or(List::default(), |lock| self.locks[lock].queue);
-        let last = after.map(|cursor| cursor.waiter);
-        let resume = lock.and_then(|lock| self.find_by_state(lock, State::Waiting(last?)));
-        queue
-            .iter_from(&self.requests, resume.or(queue.first()))
-            .filter_map(|slot| Some((slot, self.requests[slot].waiter_id()?)))
-            .skip_while(move |&(_, waiter)| Some(waiter) <= last)
+        let first = after.map_or(0, |cursor| cursor.waiter.0.saturating_add(1));
+        self.find_lock(key)
+            .into_iter()
+            .flat_map(move |lock| self.waiters_from(lock, WaiterId(first)))
             .zip(after.map_or(1, |cursor| cursor.position + 1)..)
             .map(move |((slot, waiter), position)| WaiterRow {
                 position,
-                waited: now.since(self.requests[slot].since),
+                waited: now.since(self.since(slot)),
                 owner: self.owner(slot),
                 mode: self.requests[slot].mode(),
                 cursor: QueueCursor { waiter, position },
@@ -535,16 +513,13 @@ impl LockTable {
 
     /// Returns the contents in a canonical order, so that tests can compare tables.
     pub fn to_records(&self, now: Time) -> Vec<Record> {
-        let mut records: Vec<_> = (0..SHARDS)
-            .flat_map(|shard| self.shard_records(now, shard))
-            .collect();
+        let mut records = Vec::from_iter(self.records_from(now, &SnapshotPosition::START));
         records.extend(self.metadata.seed.map(|seed| Record::Seeded { seed }));
         records.push(Record::TermStarted { term: self.term() });
         // The sort is stable, so it preserves the order within a queue.
         records.sort_by_cached_key(|record| match record {
-            Record::Granted(Grant { key, .. }) | Record::Enqueued(Waiter { key, .. }) => {
-                (Some(key.clone()), None)
-            }
+            Record::Granted(Grant { key, .. }) => (Some((key.clone(), 0)), None),
+            Record::Enqueued(Waiter { key, .. }) => (Some((key.clone(), 1)), None),
             Record::DedupInserted { request, .. } => (None, Some(*request)),
             _ => (None, None),
         });
@@ -622,6 +597,11 @@ impl LockTable {
         self.clock.map_or(now, |clock| clock.time)
     }
 
+    /// Converts a stored time to local time.
+    fn to_local(&self, time: Time) -> Time {
+        self.clock.map_or(time, |clock| clock.to_local(time))
+    }
+
     /// Returns the ID of the priority cluster that this table belongs to.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         Some(SeededHasher(self.metadata.seed?).cluster_id())
@@ -659,8 +639,41 @@ impl LockTable {
         self.owner(slot).request_id(self.requests[slot].tag())
     }
 
+    /// Returns the start of a request's wait, or the time of its grant.
+    pub(super) fn since(&self, slot: Slot) -> Time {
+        self.to_local(self.requests[slot].logged_since)
+    }
+
+    /// Returns the end of a request's wait, lease or retention.
+    pub(super) fn deadline(&self, slot: Slot) -> Time {
+        let request = &self.requests[slot];
+        let mut deadline = request.logged_deadline;
+        if request.token().is_some() && request.retained.is_none() {
+            deadline = self.restart.extend(slot, request.lease, deadline);
+        }
+        self.to_local(deadline)
+    }
+
+    /// Returns the end of a holder's minimum hold time, which is in the past if it has none.
     pub(super) fn min_hold_end(&self, slot: Slot) -> Time {
-        self.min_holds.end(slot)
+        let end = self.min_holds.end(slot);
+        end.map_or(Time::IMMEDIATELY, |end| self.to_local(end))
+    }
+
+    /// Returns the waiter that a record changes or removes, if any.
+    pub(super) fn waiter_changed_by(&self, record: &Record) -> Option<Slot> {
+        match record {
+            Record::WaiterGranted { key, waiter, .. }
+            | Record::WaiterRetried { key, waiter, .. }
+            | Record::Dequeued { key, waiter } => self.resolve(key, State::Waiting(*waiter)).ok(),
+            _ => None,
+        }
+    }
+
+    /// Returns the waiters of a lock whose IDs are at least `first`, in queue order.
+    fn waiters_from(&self, lock: Slot, first: WaiterId) -> impl Iterator<Item = (Slot, WaiterId)> {
+        let ids = (lock, first)..=(lock, WaiterId(u64::MAX));
+        (self.waiters_by_id.range(ids)).map(|(&(_, waiter), &slot)| (slot, waiter))
     }
 
     pub(super) fn grant_at(&self, slot: Slot) -> Option<GrantId> {
@@ -733,7 +746,9 @@ impl LockTable {
     }
 
     pub(super) fn oldest_dedup_entry(&self) -> Option<DedupEntry> {
-        self.dedup.oldest()
+        let mut entry = self.dedup.oldest()?;
+        entry.inserted = self.to_local(entry.inserted);
+        Some(entry)
     }
 
     /// Returns the latest attempt of a finished request, if it is in the deduplication cache.
@@ -746,8 +761,8 @@ impl LockTable {
         LockRow {
             key: self.key(slot).as_ref(),
             token,
-            remaining: request.deadline.since(now),
-            held_for: now.since(request.since),
+            remaining: self.deadline(slot).since(now),
+            held_for: now.since(self.since(slot)),
             state: match request.retained {
                 None => GrantState::Held,
                 Some(EndReason::Released) => GrantState::Released,
@@ -766,18 +781,42 @@ impl LockTable {
         shard_of(self.hasher().key(key))
     }
 
-    /// Returns the shard that a record changes, or `None` if it concerns the whole table.
-    pub(super) fn shard_of_record(&self, record: &Record) -> Option<usize> {
-        match record {
-            Record::Elapsed { .. } => Some(CLOCK_SHARD),
-            Record::TokensReleased { .. } | Record::ReleaseRemembered { .. } => {
-                Some(TOMBSTONE_SHARD)
+    /// Returns the first position that a record changes, or `None` if it concerns the whole table.
+    pub(super) fn position_of(&self, record: &Record) -> Option<SnapshotPosition> {
+        Some(match record {
+            Record::Seeded { .. }
+            | Record::TermStarted { .. }
+            | Record::LeasesRestarted
+            | Record::HandoffStarted => return None,
+            Record::Elapsed { .. } => SnapshotPosition::START,
+            Record::TokensReleased { first, .. } => SnapshotPosition::Released(*first),
+            Record::ReleaseRemembered { token, release } => {
+                SnapshotPosition::StaleRelease(*token, *release)
             }
             Record::DedupInserted { request, .. } | Record::DedupRemoved { request } => {
-                Some(shard_of(self.hasher().request(*request)))
+                SnapshotPosition::Shard(shard_of(self.hasher().request(*request)), None)
             }
-            _ => record.key().map(|key| self.shard_of_key(key.as_ref())),
-        }
+            Record::Enqueued(Waiter {
+                key, id: waiter, ..
+            })
+            | Record::WaiterGranted { key, waiter, .. }
+            | Record::WaiterRetried { key, waiter, .. }
+            | Record::Dequeued { key, waiter } => {
+                self.request_position(key, State::Waiting(*waiter))
+            }
+            Record::Granted(Grant { key, token, .. })
+            | Record::Renewed { key, token, .. }
+            | Record::Released { key, token }
+            | Record::Expired { key, token }
+            | Record::Retained { key, token, .. }
+            | Record::GrantRetried { key, token, .. } => {
+                self.request_position(key, State::Holding(*token))
+            }
+        })
+    }
+
+    fn request_position(&self, key: &Key, state: State) -> SnapshotPosition {
+        SnapshotPosition::Shard(self.shard_of_key(key.as_ref()), Some((key.clone(), state)))
     }
 
     pub(super) fn shard_locks(&self, shard: usize) -> impl ExactSizeIterator<Item = &Lock> {
@@ -787,24 +826,67 @@ impl LockTable {
             .map(|lock| &self.locks[lock])
     }
 
-    /// Returns the records that rebuild a shard.
-    pub(super) fn shard_records(&self, now: Time, shard: usize) -> impl Iterator<Item = Record> {
-        let now = self.time(now);
-        let clock = self.clock.filter(|_| shard == CLOCK_SHARD);
-        let dedup = self.dedup.shard(shard).into_iter();
-        let tombstones = (shard == TOMBSTONE_SHARD).then(|| self.tombstones.records());
-        let requests = self.shard_locks(shard).flat_map(|lock| {
-            let holders = lock.holders.iter(None, self.holder_keys());
-            holders.chain(lock.queue.iter(&self.requests))
+    /// Returns the records that rebuild the table from `start` on, in the order of their positions.
+    pub(super) fn records_from<'a>(
+        &'a self,
+        now: Time,
+        start: &'a SnapshotPosition,
+    ) -> impl Iterator<Item = Record> {
+        // Durations count from the last record, so that the log continues the snapshot's time line.
+        let now = self.clock.map_or(now, |clock| clock.arrived);
+        let clock = self.clock.filter(|_| *start == SnapshotPosition::START);
+        let (first, request) = match start {
+            SnapshotPosition::Shard(shard, request) => (*shard, request.as_ref()),
+            _ => (SHARDS, None),
+        };
+        let shards = (first..SHARDS).flat_map(move |shard| {
+            self.shard_records(now, shard, request.filter(|_| shard == first))
         });
         (clock.map(|_| Record::Elapsed { micros: 0 }).into_iter())
-            .chain(requests.map(move |slot| self.to_record(now, slot)))
-            .chain(dedup.map(move |entry| Record::DedupInserted {
+            .chain(shards)
+            .chain(self.tombstones.records_from(start))
+    }
+
+    /// Returns the records that rebuild a shard, from its beginning or from the request `start`.
+    fn shard_records<'a>(
+        &'a self,
+        now: Time,
+        shard: usize,
+        start: Option<&'a (Key, State)>,
+    ) -> impl Iterator<Item = Record> {
+        let dedup = start.is_none().then(|| self.dedup.shard(shard));
+        // A heap sorts lazily, and a chunk may need only the first keys.
+        let mut locks: BinaryHeap<_> = (self.locks_by_key.shard(shard).into_iter())
+            .map(|lock| Reverse((&self.locks[lock].key, lock)))
+            .filter(|Reverse((key, _))| start.is_none_or(|(first, _)| *key >= first))
+            .collect();
+        let requests = std::iter::from_fn(move || locks.pop());
+        let requests = requests.flat_map(move |Reverse((key, lock))| {
+            let start = start.filter(|(first, _)| first == key);
+            self.requests_from(
+                lock,
+                start.map_or(State::Waiting(WaiterId(0)), |start| start.1),
+            )
+        });
+        (dedup.into_iter().flatten())
+            .map(move |entry| Record::DedupInserted {
                 request: entry.request,
                 attempt: entry.attempt,
-                age: now.since(entry.inserted),
-            }))
-            .chain(tombstones.into_iter().flatten())
+                age: now.since(self.to_local(entry.inserted)),
+            })
+            .chain(requests.map(move |slot| self.to_record(now, slot)))
+    }
+
+    /// Returns the waiters and then the holders of a lock whose states are at least `first`.
+    fn requests_from(&self, lock: Slot, first: State) -> impl Iterator<Item = Slot> {
+        let Lock { holders, queue, .. } = &self.locks[lock];
+        let (waiters, after) = match first {
+            State::Waiting(_) if queue.is_empty() => (None, None),
+            State::Waiting(waiter) => (Some(self.waiters_from(lock, waiter)), None),
+            State::Holding(token) => (None, Token::new(token.get() - 1)),
+        };
+        let waiters = waiters.into_iter().flatten().map(|(slot, _)| slot);
+        waiters.chain(holders.iter(after, self.holder_keys()))
     }
 
     fn to_record(&self, now: Time, slot: Slot) -> Record {
@@ -817,8 +899,9 @@ impl LockTable {
                 owner: self.owner(slot).clone(),
                 tag: request.tag(),
                 lease: request.lease,
-                remaining: (request.deadline != Time::NEVER).then(|| request.deadline.since(now)),
-                age: now.since(request.since),
+                remaining: (request.logged_deadline != Time::NEVER)
+                    .then(|| self.deadline(slot).since(now)),
+                age: now.since(self.since(slot)),
                 min_hold: self.min_holds.requested(slot),
                 mode: request.mode(),
                 value: self.values.get(&slot).cloned(),
@@ -834,9 +917,9 @@ impl LockTable {
             owner: self.owner(slot).clone(),
             tag: request.tag(),
             lease: request.lease,
-            remaining: request.deadline.since(now),
-            age: now.since(request.since),
-            min_hold: self.min_holds.end(slot).since(now),
+            remaining: self.deadline(slot).since(now),
+            age: now.since(self.since(slot)),
+            min_hold: self.min_hold_end(slot).since(now),
             retained: request.retained,
             mode: request.mode(),
             value: self.values.get(&slot).cloned(),
@@ -857,13 +940,11 @@ impl LockTable {
     }
 
     fn find_by_state(&self, lock: Slot, state: State) -> Option<Slot> {
-        let matches =
-            |slot: Slot| self.requests[slot].lock == lock && self.requests[slot].state() == state;
         match state {
             State::Holding(token) => self.locks[lock]
                 .holders
                 .find_token(token, self.holder_keys()),
-            State::Waiting(id) => self.waiters_by_id.find(self.hasher().local(id), matches),
+            State::Waiting(id) => self.waiters_by_id.get(&(lock, id)).copied(),
         }
     }
 

@@ -3,6 +3,7 @@
 //! Both sets only grow, so merging them is a union. Each has two generations: when the newer one is
 //! full, it replaces the older one. That depends only on the records, so all replicas agree.
 
+use super::position::SnapshotPosition;
 use crate::record::{Owner, Record, StaleRelease};
 use fairlock_protocol::{KeyRef, Millis, Token};
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +90,41 @@ impl Tombstones {
             .filter(|(_, release)| release.applies_to(key, owner))
             .map(|&(_, StaleRelease { force, .. })| Tombstone { force })
             .max()
+    }
+
+    /// Returns the records that rebuild the tombstones from `start` on, in the order of their
+    /// positions.
+    pub(super) fn records_from(&self, start: &SnapshotPosition) -> impl Iterator<Item = Record> {
+        let lowest = Token::new(1).expect("tokens start at 1");
+        let (runs, stale) = match *start {
+            SnapshotPosition::Released(token) => (Some(token), None),
+            SnapshotPosition::StaleRelease(token, release) => (None, Some((token, release))),
+            _ => (Some(lowest), None),
+        };
+        let runs = runs.into_iter().flat_map(|token| self.runs_from(token));
+        let stale = stale.unwrap_or((lowest, StaleRelease::default()));
+        let stale =
+            BTreeSet::from_iter(self.stale.iter().flat_map(|set| set.range(stale..))).into_iter();
+        runs.map(|(first, last)| Record::TokensReleased { first, last })
+            .chain(stale.map(|&(token, release)| Record::ReleaseRemembered { token, release }))
+    }
+
+    /// Returns the runs of both generations in token order, without the tokens below `start`.
+    fn runs_from(&self, start: Token) -> impl Iterator<Item = (Token, Token)> {
+        let [mut older, mut newer] = self.released.each_ref().map(|runs| {
+            let partial = runs
+                .range(..start)
+                .next_back()
+                .filter(|(_, last)| **last >= start);
+            let runs = partial.into_iter().chain(runs.range(start..));
+            runs.map(move |(&first, &last)| (first.max(start), last))
+                .peekable()
+        });
+        std::iter::from_fn(move || {
+            let next = newer.peek().copied();
+            let earlier = older.next_if(|&run| next.is_none_or(|next| run <= next));
+            earlier.or_else(|| newer.next())
+        })
     }
 
     /// Returns the records that rebuild both generations.

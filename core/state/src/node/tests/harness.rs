@@ -179,7 +179,7 @@ impl Harness {
             }
             Output::CheckPassword(check) => self.checks.push(check),
             Output::Raft(request) => self.raft.push(request),
-            Output::StopListening => {}
+            Output::StopListening | Output::Free(_) => {}
             Output::Stopped => self.exit = Some(Ok(())),
             Output::Fatal(error) => self.exit = Some(Err(error)),
         }

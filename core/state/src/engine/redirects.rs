@@ -1,0 +1,84 @@
+//! The waiters that a demoted engine has yet to redirect.
+//!
+//! Only the table has a waiter's key and tag, and it keeps changing after the demotion. So a waiter
+//! is redirected out of turn before a record changes it, and a replaced table is kept until the
+//! last of its waiters has been redirected.
+
+use super::collections::Slot;
+use super::connections::FormerWaiters;
+use super::{Completion, Garbage, LockTable, Outcome};
+use crate::record::Record;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The remaining waiters of one demotion.
+struct Demotion {
+    waiters: FormerWaiters,
+    /// The table that has them, unless that is the engine's current one.
+    table: Option<Arc<LockTable>>,
+}
+
+impl Demotion {
+    fn redirect(&mut self, current: &LockTable, slot: Slot) -> Option<Completion> {
+        let table = self.table.as_deref().unwrap_or(current);
+        Some(Completion {
+            connection: self.waiters.remove(slot)?,
+            key: table.key(slot).clone(),
+            tag: table.request(slot).tag(),
+            outcome: Outcome::Redirected,
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Redirects {
+    demotions: VecDeque<Demotion>,
+}
+
+impl Redirects {
+    pub(super) fn is_empty(&self) -> bool {
+        self.demotions.is_empty()
+    }
+
+    pub(super) fn push(&mut self, waiters: FormerWaiters) {
+        let table = None;
+        self.demotions.push_back(Demotion { waiters, table });
+    }
+
+    /// Returns the next redirect. A replaced table that is no longer needed goes to `garbage`.
+    pub(super) fn pop(
+        &mut self,
+        current: &LockTable,
+        garbage: &mut Vec<Garbage>,
+    ) -> Option<Completion> {
+        loop {
+            let demotion = self.demotions.front_mut()?;
+            if let Some(slot) = demotion.waiters.first() {
+                return demotion.redirect(current, slot);
+            }
+            garbage.extend(self.demotions.pop_front()?.table.map(Garbage::new));
+        }
+    }
+
+    /// Redirects the waiter that `record` is about to change in the current table.
+    pub(super) fn before_record(
+        &mut self,
+        current: &LockTable,
+        record: &Record,
+        completions: &mut VecDeque<Completion>,
+    ) {
+        for demotion in &mut self.demotions {
+            if demotion.table.is_none()
+                && let Some(slot) = current.waiter_changed_by(record)
+            {
+                completions.extend(demotion.redirect(current, slot));
+            }
+        }
+    }
+
+    pub(super) fn table_replaced(&mut self, old: &Arc<LockTable>) {
+        for demotion in &mut self.demotions {
+            demotion.table.get_or_insert_with(|| old.clone());
+        }
+    }
+}
