@@ -79,8 +79,16 @@ groups:
 
   - name: fairlock-locks
     rules:
+      - alert: FairlockAcquiresTimingOut
+        # Adjust to exceed the longest time for which a contended key should have one holder.
+        expr: (fairlock_longest_timeout_streak_seconds > 300) and on (job, instance) (fairlock_role{role="active"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: Acquires of one key have been timing out for {{ $value | humanizeDuration }}
+          description: The holder may be stuck. The incident `acquires keep timing out`, in the log and on the admin page, names it and the key.
       - alert: FairlockLongHeldLock
-        # Adjust to exceed your longest expected hold time.
+        # Adjust to exceed your longest expected hold time. Election leaders do not count.
         expr: (fairlock_oldest_hold_seconds > 86400) and on (job, instance) (fairlock_role{role="active"} == 1)
         labels:
           severity: warning
@@ -124,7 +132,7 @@ groups:
           severity: warning
         annotations:
           summary: More than 10% of locks expire instead of being released
-          description: Clients are crashing, or need longer leases or automatic renewal.
+          description: Clients are crashing, or need longer leases or automatic renewal. The incident `lease expired` names them.
 
   - name: fairlock-limits
     rules:
@@ -143,7 +151,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.limit }} was reached on {{ $labels.instance }}'
-          description: Clients were rejected or disconnected. Find the source of the load, or raise the limit.
+          description: Clients were rejected or disconnected. Find them in the incident `limit reached`, or raise the limit.
       - alert: FairlockHighFdUsage
         expr: process_open_fds{job="fairlock"} / process_max_fds{job="fairlock"} > 0.9
         for: 5m
@@ -169,7 +177,7 @@ groups:
           severity: warning
         annotations:
           summary: Authentication on {{ $labels.instance }} fails {{ $value | humanize }} times per second
-          description: Look for a client or peer with an outdated secret, or a brute-force attack.
+          description: Look for an outdated secret or a brute-force attack. The log has the address, in `login failed` or `rejected peer connection`.
       - alert: FairlockAdminAuthFailures
         expr: rate(fairlock_admin_auth_failures_total[5m]) > 0.2
         for: 5m
@@ -186,6 +194,14 @@ groups:
         annotations:
           summary: TLS handshakes on {{ $labels.instance }} fail {{ $value | humanize }} times per second
           description: Check the log for expired certificates, plaintext clients or a connection flood.
+      - alert: FairlockCertificateExpiring
+        # Adjust if your certificates are renewed less than seven days before they expire.
+        expr: fairlock_tls_certificate_not_after_seconds - time() < 7 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: The TLS certificate of {{ $labels.instance }} expires within seven days, or has expired
+          description: Replace the files, which the server reloads by itself. After the expiry, new clients and peers cannot connect.
       - alert: FairlockPermissionDenied
         expr: rate(fairlock_request_errors_total{code="denied"}[5m]) > 1
         for: 5m
@@ -193,4 +209,4 @@ groups:
           severity: warning
         annotations:
           summary: fairlock on {{ $labels.instance }} is denying requests
-          description: A client lacks a permission or key prefix. Check the users file.
+          description: A client lacks a permission or key prefix. The incident `request denied` names the user and the key.

@@ -52,7 +52,9 @@ pub mod __internal {
         pub use crate::server::password::hash_secret;
         pub use crate::server::secret_file::{load_admin_secret, warn_if_world_accessible};
         pub use crate::server::settings::{SETTINGS, Setting, SettingKind, split_duration};
-        pub use crate::server::view::{HoldersView, LocksView, QueueView, ServerView, TopKeys};
+        pub use crate::server::view::{
+            HoldersView, IncidentView, LocksView, QueueView, ServerView, TopKeys,
+        };
         pub use crate::sys::server::{open_files, raise_open_file_limit};
     }
 

@@ -38,7 +38,7 @@ pub(super) fn first_token_counter() -> u32 {
     ((u64::from(unix_time().subsec_nanos()) << 27) / 1_000_000_000) as u32
 }
 
-fn unix_time() -> Duration {
+pub(super) fn unix_time() -> Duration {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()

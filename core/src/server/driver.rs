@@ -251,13 +251,7 @@ impl Driver {
         if self.handshakes.len() >= limit as usize
             && let Some(&oldest) = self.handshakes.first()
         {
-            self.node.counters_mut().record_limit(Limit::Handshakes);
-            log_rate_limited!(
-                now.time,
-                warn,
-                limit,
-                "max_handshakes reached, closing the oldest TLS handshake"
-            );
+            self.node.record_limit(now, Limit::Handshakes, remote);
             self.close(oldest, None);
         }
         let handshake = tls::accept(acceptor, stream, remote);

@@ -8,6 +8,7 @@ use crate::net::tls::Acceptor;
 use fairlock_protocol::{Key, Prefix, Role, Token};
 use fairlock_state::Node;
 use fairlock_state::engine::{ListCursor, TopKeysScan};
+use fairlock_state::incidents::{Incident, IncidentFilter};
 use fairlock_state::view::{LockView, Status, WaiterView};
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -52,12 +53,23 @@ pub struct QueueView {
     pub waiters: Vec<WaiterView>,
 }
 
+/// An entry of the node's history.
+#[derive(Debug)]
+pub struct IncidentView {
+    /// Increases with each incident, and starts again when the node restarts.
+    pub id: u64,
+    /// The time since the incident.
+    pub age: Duration,
+    /// The incident.
+    pub incident: Incident,
+}
+
 /// The longest queues and the oldest locks.
 #[derive(Clone, Debug)]
 pub struct TopKeys {
     /// Keys and their queue lengths, longest first.
     pub queues: Vec<(Vec<u8>, u64)>,
-    /// Held locks, oldest first.
+    /// Held locks other than those of leaders, oldest first.
     pub oldest: Vec<LockView>,
     /// Whether every key has been scanned at least once.
     pub complete: bool,
@@ -189,6 +201,24 @@ impl ServerView {
             queue.waiters.len() < limit && rows.next().is_some()
         })?;
         Some(queue)
+    }
+
+    /// Returns up to `limit` of this node's incidents, latest first.
+    pub fn incidents(&self, filter: IncidentFilter, limit: usize) -> Option<Vec<IncidentView>> {
+        self.query(move |node| {
+            let (now, latest) = (clock::time(), node.incidents().latest(&filter, limit));
+            let views = latest.into_iter().map(|(id, incident)| IncidentView {
+                id,
+                age: now.since(incident.time).duration(),
+                incident: incident.clone(),
+            });
+            views.collect()
+        })
+    }
+
+    /// Returns the longest time for which acquires of one key have kept timing out.
+    pub fn longest_timeout_streak(&self) -> Option<Duration> {
+        self.query(|node| node.longest_timeout_streak(clock::time()).duration())
     }
 
     /// Returns the longest queues and the oldest locks, cached for one second. Large tables are

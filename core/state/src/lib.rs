@@ -32,6 +32,7 @@ pub mod acl;
 mod reply;
 
 pub mod config;
+pub mod incidents;
 pub mod io;
 pub mod metrics;
 

@@ -4,8 +4,33 @@ use crate::time::Time;
 use fairlock_protocol::Millis;
 use std::sync::Mutex;
 
-const BURST: u64 = 3;
-const INTERVAL: Millis = Millis(10_000);
+/// The parameters of a token bucket, whose only state is the time at which it is full again.
+#[derive(Clone, Copy)]
+pub(crate) struct Rate {
+    burst: u64,
+    interval: Millis,
+}
+
+impl Rate {
+    pub(crate) const DEFAULT: Self = Self::new(3, Millis(10_000));
+
+    pub(crate) const fn new(burst: u64, interval: Millis) -> Self {
+        Self { burst, interval }
+    }
+
+    pub(crate) const fn times(self, factor: u64) -> Self {
+        Self::new(self.burst * factor, Millis(self.interval.0 / factor))
+    }
+
+    /// Takes a token, if there is one.
+    pub(crate) fn allows(self, full_at: &mut Time, now: Time) -> bool {
+        let allowed = *full_at <= now.after(Millis(self.interval.0 * (self.burst - 1)));
+        if allowed {
+            *full_at = now.max(*full_at).after(self.interval);
+        }
+        allowed
+    }
+}
 
 /// A token bucket that allows a burst of three messages, then one every ten seconds.
 #[derive(Debug, Default)]
@@ -30,11 +55,10 @@ impl RateLimiter {
     pub fn check(&self, now: Time) -> Option<u64> {
         // Limiters are static, so a forked child can inherit a locked one.
         let mut bucket = self.0.try_lock().ok()?;
-        if bucket.full_at > now.after(Millis(INTERVAL.0 * (BURST - 1))) {
+        if !Rate::DEFAULT.allows(&mut bucket.full_at, now) {
             bucket.suppressed += 1;
             return None;
         }
-        bucket.full_at = bucket.full_at.max(now).after(INTERVAL);
         Some(std::mem::take(&mut bucket.suppressed))
     }
 }

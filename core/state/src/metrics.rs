@@ -97,6 +97,24 @@ impl Limit {
         Limit::AuthQueue,
     ];
 
+    pub(crate) fn of(reason: RejectReason) -> Option<Limit> {
+        Some(match reason {
+            RejectReason::MaxKeys => Limit::Keys,
+            RejectReason::MaxWaitersPerKey => Limit::WaitersPerKey,
+            RejectReason::MaxWaiters => Limit::Waiters,
+            RejectReason::MaxWaitersPerConnection => Limit::WaitersPerConnection,
+            RejectReason::MaxHolders => Limit::Holders,
+            RejectReason::MaxObservers => Limit::Observers,
+            RejectReason::MaxObserversPerConnection => Limit::ObserversPerConnection,
+            RejectReason::Conflict(_)
+            | RejectReason::TokensExhausted
+            | RejectReason::ShuttingDown
+            | RejectReason::Denied => {
+                return None;
+            }
+        })
+    }
+
     /// Returns the metric label, which is the name of the setting if there is one.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -213,26 +231,8 @@ impl Counters {
     }
 
     /// Counts a request or connection that reached `limit`.
-    pub fn record_limit(&mut self, limit: Limit) {
+    pub(crate) fn record_limit(&mut self, limit: Limit) {
         self.limits[limit as usize] += 1;
-    }
-
-    pub(crate) fn record_rejection(&mut self, reason: RejectReason) {
-        self.record_limit(match reason {
-            RejectReason::MaxKeys => Limit::Keys,
-            RejectReason::MaxWaitersPerKey => Limit::WaitersPerKey,
-            RejectReason::MaxWaiters => Limit::Waiters,
-            RejectReason::MaxWaitersPerConnection => Limit::WaitersPerConnection,
-            RejectReason::MaxHolders => Limit::Holders,
-            RejectReason::MaxObservers => Limit::Observers,
-            RejectReason::MaxObserversPerConnection => Limit::ObserversPerConnection,
-            RejectReason::Conflict(_)
-            | RejectReason::TokensExhausted
-            | RejectReason::ShuttingDown
-            | RejectReason::Denied => {
-                return;
-            }
-        });
     }
 
     pub(crate) fn record_reply(&mut self, reply: &Reply<'_>) {

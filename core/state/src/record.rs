@@ -10,6 +10,7 @@ use fairlock_protocol::{
 };
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -298,6 +299,11 @@ impl Owner {
             name: name.encoded().into(),
             address: printable.take(limits::ADDRESS_BYTES).collect(),
         }
+    }
+
+    /// Describes a client of which only the address is known.
+    pub(crate) fn anonymous(address: SocketAddr) -> Arc<Self> {
+        Arc::new(Self::new(None, None, NameRef::NONE, &address.to_string()))
     }
 
     pub(crate) fn with_serial(self, serial: u32) -> Self {

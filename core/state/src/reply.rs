@@ -1,13 +1,15 @@
 //! Helpers for building and classifying replies.
 
 use crate::engine::LockRow;
-use fairlock_protocol::{EchoedKey, ErrorCode, Holder, KeyRef, Opcode, Reply, Request, Tag};
+use fairlock_protocol::{EchoedKey, ErrorCode, Holder, Key, KeyRef, Opcode, Reply, Request, Tag};
 
 /// The fields of a request that an error or a redirect echoes.
 #[derive(Clone, Copy)]
 pub(crate) struct Subject<'a> {
     opcode: Opcode,
     key: EchoedKey<'a>,
+    /// The same as `key`, unless that is a prefix or a placeholder.
+    lock: Option<KeyRef<'a>>,
     tag: Option<Tag>,
 }
 
@@ -15,32 +17,47 @@ impl<'a> Subject<'a> {
     pub(crate) const HELLO: Self = Self {
         opcode: Opcode::Hello,
         key: EchoedKey::NONE,
+        lock: None,
         tag: None,
     };
 
     pub(crate) fn new(opcode: Opcode, key: KeyRef<'a>, tag: Option<Tag>) -> Self {
-        let key = key.into();
-        Self { opcode, key, tag }
+        Self {
+            opcode,
+            key: key.into(),
+            lock: Some(key),
+            tag,
+        }
     }
 
     pub(crate) fn of(request: &Request<'a>) -> Self {
-        let (opcode, key, tag) = match *request {
-            Request::Acquire { key, tag, .. } => (Opcode::Acquire, key.into(), tag),
-            Request::Release { key, tag, .. } => (Opcode::Release, key.into(), tag),
-            Request::Renew { key, tag, .. } => (Opcode::Renew, key.into(), tag),
-            Request::Attach { key, tag, .. } => (Opcode::Attach, key.into(), tag),
-            Request::Cancel { key, tag } => (Opcode::Cancel, key.into(), Some(tag)),
-            Request::Inspect { key, tag } => (Opcode::Inspect, key.into(), tag),
-            Request::Waiters { key, tag, .. } => (Opcode::Waiters, key.into(), tag),
-            Request::Holders { key, tag, .. } => (Opcode::Holders, key.into(), tag),
-            Request::Observe { key, tag, .. } => (Opcode::Observe, key.into(), Some(tag)),
-            Request::List { prefix, tag, .. } => (Opcode::List, prefix.into(), tag),
-            Request::Ping { tag } => (Opcode::Ping, EchoedKey::NONE, tag),
-            Request::Members { tag, .. } => (Opcode::Members, EchoedKey::NONE, tag),
-            Request::Status => (Opcode::Status, EchoedKey::NONE, None),
-            Request::Hello(_) => return Self::HELLO,
+        let keyless = |opcode, key, tag| Self {
+            opcode,
+            key,
+            lock: None,
+            tag,
         };
-        Self { opcode, key, tag }
+        match *request {
+            Request::Acquire { key, tag, .. } => Self::new(Opcode::Acquire, key, tag),
+            Request::Release { key, tag, .. } => Self::new(Opcode::Release, key, tag),
+            Request::Renew { key, tag, .. } => Self::new(Opcode::Renew, key, tag),
+            Request::Attach { key, tag, .. } => Self::new(Opcode::Attach, key, tag),
+            Request::Cancel { key, tag } => Self::new(Opcode::Cancel, key, Some(tag)),
+            Request::Inspect { key, tag } => Self::new(Opcode::Inspect, key, tag),
+            Request::Waiters { key, tag, .. } => Self::new(Opcode::Waiters, key, tag),
+            Request::Holders { key, tag, .. } => Self::new(Opcode::Holders, key, tag),
+            Request::Observe { key, tag, .. } => Self::new(Opcode::Observe, key, Some(tag)),
+            Request::List { prefix, tag, .. } => keyless(Opcode::List, prefix.into(), tag),
+            Request::Ping { tag } => keyless(Opcode::Ping, EchoedKey::NONE, tag),
+            Request::Members { tag, .. } => keyless(Opcode::Members, EchoedKey::NONE, tag),
+            Request::Status => keyless(Opcode::Status, EchoedKey::NONE, None),
+            Request::Hello(_) => Self::HELLO,
+        }
+    }
+
+    /// Returns the request's key, if it has one.
+    pub(crate) fn key(self) -> Option<Key> {
+        self.lock.map(KeyRef::to_key)
     }
 
     pub(crate) fn error(self, code: ErrorCode, text: &'a str) -> Reply<'a> {
@@ -49,7 +66,9 @@ impl<'a> Subject<'a> {
 
     /// Returns a redirect to the active node, or an error if it is unknown.
     pub(crate) fn redirect(self, active: Option<&'a str>) -> Reply<'a> {
-        let Self { opcode, key, tag } = self;
+        let Self {
+            opcode, key, tag, ..
+        } = self;
         match active {
             Some(address) => Reply::Redirect {
                 opcode,

@@ -2,13 +2,14 @@
 //! are in seconds. Scripts depend on the field names.
 
 use crate::commands::{Key, cluster_mode, seconds, text};
-use fairlock::__internal::server::{HoldersView, LocksView, QueueView, TopKeys};
+use fairlock::__internal::server::{HoldersView, IncidentView, LocksView, QueueView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::Outcome;
+use fairlock::__internal::state::record::Owner;
 use fairlock::__internal::state::view::{LockView, NodeView, Status, WaiterView};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// `/status.json`
 #[derive(Serialize)]
@@ -33,6 +34,8 @@ pub(super) struct StatusBody {
     cluster_mode: &'static str,
     raft: Option<Raft>,
     nodes: Vec<Node>,
+    /// The time since this node last detected a split brain.
+    since_split_brain: Option<f64>,
     totals: Totals,
     histograms: Histograms,
     longest_queues: Vec<QueueLength>,
@@ -115,6 +118,8 @@ pub(super) struct Lock {
     held: f64,
     remaining: f64,
     waiters: u64,
+    state: &'static str,
+    user: Option<String>,
     name: Option<String>,
     address: String,
 }
@@ -152,6 +157,38 @@ struct Waiter {
     mode: &'static str,
     limit: Option<u32>,
     weight: u32,
+    user: Option<String>,
+    name: Option<String>,
+    address: String,
+}
+
+/// `/incidents.json`
+#[derive(Serialize)]
+pub(super) struct Incidents {
+    incidents: Vec<Incident>,
+    /// The `before` parameter for the next page.
+    next: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Incident {
+    id: u64,
+    /// Unix time.
+    time: f64,
+    age: f64,
+    kind: &'static str,
+    message: &'static str,
+    reason: Option<String>,
+    #[serde(flatten)]
+    key: Option<Key>,
+    token: Option<String>,
+    client: Option<Client>,
+    by: Option<Client>,
+}
+
+#[derive(Serialize)]
+struct Client {
+    user: Option<String>,
     name: Option<String>,
     address: String,
 }
@@ -162,7 +199,12 @@ pub(super) struct ErrorBody {
 }
 
 impl StatusBody {
-    pub(super) fn new(node: &Status, top_keys: &TopKeys, uptime: Duration) -> StatusBody {
+    pub(super) fn new(
+        node: &Status,
+        top_keys: &TopKeys,
+        uptime: Duration,
+        since_split_brain: Option<Duration>,
+    ) -> StatusBody {
         let queues = top_keys.queues.iter().map(|(key, waiters)| QueueLength {
             key: key.as_slice().into(),
             waiters: *waiters,
@@ -194,6 +236,7 @@ impl StatusBody {
                 snapshot_index: raft.snapshot_index,
             }),
             nodes: node.nodes.iter().map(Node::from).collect(),
+            since_split_brain: since_split_brain.map(seconds),
             totals: Totals::new(node),
             histograms: Histograms {
                 wait: Buckets::from(&node.wait_times),
@@ -276,6 +319,8 @@ impl From<&LockView> for Lock {
             held: seconds(lock.held_for),
             remaining: seconds(lock.remaining),
             waiters: lock.waiters,
+            state: lock.state.as_str(),
+            user: lock.user.clone(),
             name: text(lock.name.as_deref()),
             address: lock.address.clone(),
         }
@@ -319,8 +364,44 @@ impl From<&WaiterView> for Waiter {
             mode: waiter.mode.as_str(),
             limit: waiter.mode.limit().map(u32::from),
             weight: waiter.mode.weight(),
+            user: waiter.user.clone(),
             name: text(waiter.name.as_deref()),
             address: waiter.address.clone(),
+        }
+    }
+}
+
+impl Incidents {
+    /// `latest` has more than `limit` entries if there is another page.
+    pub(super) fn new(latest: &[IncidentView], limit: usize) -> Incidents {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = now.unwrap_or_default();
+        let page = latest.iter().take(limit);
+        let incidents = page.map(|IncidentView { id, age, incident }| Incident {
+            id: *id,
+            time: seconds(now.saturating_sub(*age)),
+            age: seconds(*age),
+            kind: incident.kind.as_str(),
+            message: incident.kind.message(),
+            reason: incident.reason.as_deref().map(str::to_owned),
+            key: incident.key.as_ref().map(|key| key.bytes().into()),
+            token: incident.token.map(|token| token.to_string()),
+            client: incident.client.as_deref().map(Client::from),
+            by: incident.by.as_deref().map(Client::from),
+        });
+        Incidents {
+            incidents: incidents.collect(),
+            next: (latest.len() > limit).then(|| latest[limit - 1].id),
+        }
+    }
+}
+
+impl From<&Owner> for Client {
+    fn from(owner: &Owner) -> Client {
+        Client {
+            user: owner.user_name().map(str::to_owned),
+            name: text(owner.name().decode().as_deref()),
+            address: owner.address().to_owned(),
         }
     }
 }

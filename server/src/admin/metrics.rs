@@ -52,6 +52,7 @@ pub(super) fn render(view: &ServerView, format: Format, auth_failures: u64) -> O
     registry.register_collector(Box::new(Metrics {
         node,
         top_keys,
+        timeout_streak: view.longest_timeout_streak()?,
         uptime: view.uptime(),
         certificate_expiry: view.certificate_expiry(),
         process,
@@ -102,6 +103,7 @@ fn to_classic_format(text: &str) -> String {
 struct Metrics {
     node: Status,
     top_keys: TopKeys,
+    timeout_streak: Duration,
     uptime: Duration,
     certificate_expiry: Option<u64>,
     process: ProcessStats,
@@ -220,10 +222,17 @@ impl Metrics {
             "Length of the longest wait queue. Large tables are scanned over several scrapes.",
             longest.map_or(0, |(_, length)| *length),
         )?;
+        out.single(
+            "fairlock_longest_timeout_streak",
+            "Longest time for which acquires of one key have kept timing out behind one holder \
+             that is not a leader.",
+            Some(&Unit::Seconds),
+            &ConstGauge::new(self.timeout_streak.as_secs_f64()),
+        )?;
         let oldest = self.top_keys.oldest.first();
         out.single(
             "fairlock_oldest_hold",
-            "Age of the oldest held lock. Large tables are scanned over several scrapes.",
+            "Age of the oldest lock, ignoring leaders. Large tables are scanned over several scrapes.",
             Some(&Unit::Seconds),
             &ConstGauge::new(oldest.map_or(0.0, |lock| lock.held_for.as_secs_f64())),
         )

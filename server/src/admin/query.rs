@@ -62,10 +62,21 @@ impl Query {
 
     /// Returns the value of `name` as a fencing token.
     pub(super) fn token(&self, name: &str) -> Result<Option<Token>, String> {
+        self.value(name, "a token", |text| {
+            text.parse().ok().and_then(Token::new)
+        })
+    }
+
+    /// Parses the value of `name`. The error says that it must be `expected`.
+    pub(super) fn value<T>(
+        &self,
+        name: &str,
+        expected: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, String> {
         let parse = |value: Vec<u8>| {
             let text = String::from_utf8_lossy(&value);
-            let token = text.parse().ok().and_then(Token::new);
-            token.ok_or_else(|| format!("{name} must be a token, got {text:?}"))
+            parse(&text).ok_or_else(|| format!("{name} must be {expected}, got {text:?}"))
         };
         self.bytes(name)?.map(parse).transpose()
     }

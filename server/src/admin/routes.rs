@@ -1,7 +1,7 @@
 //! Routes and handlers. Only GET and HEAD are supported.
 
 use super::auth::Auth;
-use super::json::{ErrorBody, Holders, Locks, Queue, StatusBody};
+use super::json::{ErrorBody, Holders, Incidents, Locks, Queue, StatusBody};
 use super::metrics::{self, Format};
 use super::query::Query;
 use axum::extract::{RawQuery, Request, State};
@@ -11,6 +11,7 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use fairlock::__internal::server::ServerView;
+use fairlock::__internal::state::incidents::{IncidentFilter, IncidentKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +81,7 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
         .route("/locks.json", get(locks))
         .route("/holders.json", get(holders))
         .route("/waiters.json", get(waiters))
+        .route("/incidents.json", get(incidents))
         .fallback(not_found)
         .layer(middleware::from_fn_with_state(app.clone(), authenticate));
     // Probes need no credentials.
@@ -182,7 +184,17 @@ async fn readiness(State(app): Shared) -> HttpResult<String> {
 async fn status(State(app): Shared) -> HttpResult<Json<StatusBody>> {
     let read = |view: &ServerView| {
         let top_keys = view.top_keys()?;
-        Some(StatusBody::new(&view.status()?, &top_keys, view.uptime()))
+        let filter = IncidentFilter {
+            kind: Some(IncidentKind::SplitBrain),
+            ..IncidentFilter::default()
+        };
+        let split_brain = view.incidents(filter, 1)?.pop().map(|latest| latest.age);
+        Some(StatusBody::new(
+            &view.status()?,
+            &top_keys,
+            view.uptime(),
+            split_brain,
+        ))
     };
     app.stats.run(&app.view, read).await.map(Json)
 }
@@ -212,11 +224,31 @@ async fn waiters(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Js
     app.lists.run(&app.view, list).await.map(Json)
 }
 
+async fn incidents(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Incidents>> {
+    let known = ["kind", "key", "prefix", "before", "limit"];
+    let query = Query::parse(query.as_deref(), &known)?;
+    let kinds = IncidentKind::ALL.map(IncidentKind::as_str);
+    let filter = IncidentFilter {
+        kind: query.value("kind", &format!("one of {}", kinds.join(", ")), |text| {
+            IncidentKind::ALL
+                .into_iter()
+                .find(|kind| kind.as_str() == text)
+        })?,
+        key: query.bytes("key")?,
+        prefix: query.bytes("prefix")?,
+        before: query.value("before", "an incident ID", |text| text.parse().ok())?,
+    };
+    let limit = query.limit()?;
+    let list = move |view: &ServerView| view.incidents(filter, limit + 1);
+    let latest = app.lists.run(&app.view, list).await?;
+    Ok(Json(Incidents::new(&latest, limit)))
+}
+
 async fn not_found() -> HttpError {
     HttpError::new(
         StatusCode::NOT_FOUND,
-        "not found; try /, /metrics, /healthz, /readyz, /status.json, /locks.json, /holders.json \
-         or /waiters.json",
+        "not found; try /, /metrics, /healthz, /readyz, /status.json, /locks.json, /holders.json, \
+         /waiters.json or /incidents.json",
     )
 }
 

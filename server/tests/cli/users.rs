@@ -132,7 +132,10 @@ fn documented_users_file_works() {
     assert_eq!(released.code, 0, "{released:?}");
     assert_eq!(server.run(&["status"]).code, 77, "without a secret");
     let line = server.process().wait_for_stderr("lock released by force");
-    assert!(line.contains("user=\"on-call\""), "{line}");
+    assert!(
+        line.contains(" user=\"billing\"") && line.contains(" by_user=\"on-call\""),
+        "{line}"
+    );
 }
 
 #[test]

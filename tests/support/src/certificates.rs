@@ -6,6 +6,7 @@ pub use rcgen::ExtendedKeyUsagePurpose;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 /// A certificate authority.
 pub struct Authority {
@@ -21,6 +22,8 @@ pub struct CertOptions {
     pub expired: bool,
     /// The year at whose start it expires.
     pub expiry_year: i32,
+    /// The time until it expires. This overrides `expiry_year`.
+    pub lifetime: Option<Duration>,
     /// The allowed uses, or any if empty.
     pub purposes: Vec<ExtendedKeyUsagePurpose>,
 }
@@ -31,6 +34,7 @@ impl Default for CertOptions {
             names: vec!["localhost".into(), "127.0.0.1".into(), "::1".into()],
             expired: false,
             expiry_year: 4096,
+            lifetime: None,
             purposes: Vec::new(),
         }
     }
@@ -63,6 +67,8 @@ impl Authority {
         if options.expired {
             params.not_before = date_time_ymd(2000, 1, 1);
             params.not_after = date_time_ymd(2001, 1, 1);
+        } else if let Some(lifetime) = options.lifetime {
+            params.not_after = (SystemTime::now() + lifetime).into();
         } else {
             params.not_after = date_time_ymd(options.expiry_year, 1, 1);
         }

@@ -127,6 +127,13 @@ impl Acl {
         (current.credential() == user.credential()).then(|| current.clone())
     }
 
+    /// Returns the user that the decoded `auth` field of a hello names, without checking the
+    /// password. An unknown name must not be logged, because it may be part of a secret.
+    pub(crate) fn claimed_user(&self, auth: &[u8]) -> Option<&Arc<User>> {
+        let colon = auth.iter().position(|&byte| byte == b':')?;
+        self.users.get(str::from_utf8(&auth[..colon]).ok()?)
+    }
+
     /// Checks the decoded `auth` field of a hello.
     pub(crate) fn authenticate(
         &mut self,
@@ -171,13 +178,12 @@ impl Acl {
         if self.checks.len() >= MAX_CHECKS || from_source.count() >= MAX_CHECKS_PER_SOURCE {
             return AuthResult::Busy;
         }
-        let name = str::from_utf8(&auth[..colon]).ok();
-        let user = name.and_then(|name| self.users.get(name));
-        let (user, hash) = match user.map(|user| user.credential()) {
-            Some(Credential::Hash(hash)) => (user.cloned(), hash),
-            _ => (None, decoy_hash),
-        };
         self.last_check_id += 1;
+        let user = self.claimed_user(auth);
+        let (user, hash) = match user.map(|user| user.credential()) {
+            Some(Credential::Hash(hash)) => (user.cloned(), hash.clone()),
+            _ => (None, decoy_hash.clone()),
+        };
         self.checks.push(PendingCheck {
             id: self.last_check_id,
             fingerprint,
@@ -189,7 +195,7 @@ impl Acl {
         AuthResult::Pending(Some(PasswordCheck {
             id: self.last_check_id,
             password: Secret::new(&auth[colon + 1..]),
-            hash: hash.clone(),
+            hash,
         }))
     }
 

@@ -76,6 +76,7 @@ pub struct Cluster {
     /// The last [`Output::Mode`].
     announced_mode: ServingMode,
     logged_role: Role,
+    role_reason: Option<&'static str>,
     /// The process was paused, and this node has not served since.
     was_paused: bool,
     last_tick: Time,
@@ -124,6 +125,7 @@ impl Cluster {
             journal_failed: false,
             announced_mode: ServingMode::Defer,
             logged_role: Role::Starting,
+            role_reason: None,
             was_paused: false,
             last_tick: cx.now.time,
             next_tick: Time::NEVER,
@@ -443,6 +445,18 @@ impl Cluster {
             );
         }
         nodes.into_values().collect()
+    }
+
+    /// Returns the reason for the latest change of role.
+    pub(crate) fn role_reason(&self) -> Option<&'static str> {
+        self.role_reason
+    }
+
+    /// Returns whether this node is serving beside another, or last changed its role to end that.
+    /// The successor in a handoff does not count, because this node is then frozen.
+    pub(crate) fn is_split_brain(&self) -> bool {
+        self.role_reason == Some(Notice::SPLIT_BRAIN)
+            || (self.mode() == ServingMode::Serve && self.election.sees_later_promotion())
     }
 
     fn admission(&self) -> Admission<'_> {
@@ -790,6 +804,7 @@ impl Cluster {
             Notice::StateChanged(state, reason) => {
                 let to = role_of(state);
                 let from = std::mem::replace(&mut self.logged_role, to);
+                self.role_reason = Some(reason);
                 let active = self.election.active().filter(|node| *node != self.own_id());
                 let active = active.map(|node| self.address(node));
                 let term = (to == Role::Active).then_some(cx.engine.term());

@@ -654,6 +654,11 @@ impl Engine {
         self.connections.hello(connection, client, user, name)
     }
 
+    /// Returns the identity of an open connection.
+    pub(crate) fn connection_owner(&self, connection: ConnectionId) -> Option<Arc<Owner>> {
+        self.connections.owner(connection)
+    }
+
     /// Closes a connection, and returns its owner unless it was already closed.
     ///
     /// Its waiters are no longer granted anything (Locks 9). If there are many, most of them are

@@ -74,7 +74,10 @@ impl TopKeysScan {
             if !lock.queue.is_empty() {
                 self.queues.offer(Reverse(lock.queue.len()), &lock.key);
             }
-            if let Some(grant) = table.grants_of(slot, None).next() {
+            // A leader is meant to keep its key, so its age shows nothing.
+            if let Some(grant) = table.grants_of(slot, None).next()
+                && !table.row(Time::default(), grant).is_leader()
+            {
                 let since = table.since(grant.slot);
                 self.grants.offer((since, grant.token), &lock.key);
             }
@@ -103,7 +106,7 @@ impl TopKeysScan {
             .collect()
     }
 
-    /// Returns the oldest grants found that are still held, oldest first.
+    /// Returns the oldest grants found that are still held, oldest first. Omits leaders.
     pub fn oldest_grants<'a>(
         &self,
         table: &'a LockTable,

@@ -7,16 +7,18 @@ mod tests;
 
 use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
-use crate::cluster::{self, LinkId};
+use crate::cluster::{self, Cluster, LinkId};
 use crate::commit::CommitGate;
 use crate::config::Config;
 use crate::engine::{ConnectionId, Engine};
+use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Input, MAX_READ, Output, SocketId};
 use crate::journal::{Journal, Queue, Recovered};
 use crate::log::Log;
 use crate::log_rate_limited;
-use crate::metrics::Counters;
+use crate::metrics::{Counters, Limit};
 use crate::raft::{self, Raft};
+use crate::record::Owner;
 use crate::replication::{Peer, Replication};
 use crate::reply::JOURNAL_FAILING;
 use crate::session::{Context, DeferredQueue, Sessions, Sweeper, members};
@@ -25,7 +27,7 @@ use crate::time::{Now, Time};
 use crate::view::Status;
 use blake2::{Blake2s256, Digest};
 use expiry_delay::ExpiryDelay;
-use fairlock_protocol::Role;
+use fairlock_protocol::{Millis, Role};
 use peers::PeerSockets;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -63,6 +65,11 @@ pub struct Node {
     last_socket: SocketId,
     expiry_delay: ExpiryDelay,
     counters: Counters,
+    incidents: Incidents,
+    timeout_streaks: TimeoutStreaks,
+    /// The role as of the latest incident.
+    recorded_role: Role,
+    recorded_split_brain: bool,
     outputs: VecDeque<Output>,
     needs_flush: bool,
     /// The last output was an inline disk job.
@@ -98,6 +105,10 @@ impl Node {
             last_socket: SocketId::default(),
             expiry_delay: ExpiryDelay::default(),
             counters: Counters::default(),
+            incidents: Incidents::new(number(derive("incidents"))),
+            timeout_streaks: TimeoutStreaks::default(),
+            recorded_role: Role::Starting,
+            recorded_split_brain: false,
             outputs: VecDeque::new(),
             needs_flush: true,
             writing: false,
@@ -227,6 +238,7 @@ impl Node {
     }
 
     fn handle_timeout(&mut self, now: Now) {
+        self.incidents.handle_timeout(now.time);
         self.expire_locks(now);
         let catching_up = self.expiry_delay.is_catching_up();
         let (mut cx, sessions, sweeper) = self.split(now);
@@ -349,10 +361,35 @@ impl Node {
                 }
             }
         }
+        self.record_split_brain(now.time);
+        self.record_role(now.time);
         self.split(now).0.reply_to_waiters();
         while let Some(garbage) = self.store.engine.poll_garbage() {
             self.outputs.push_back(Output::Free(garbage));
         }
+    }
+
+    fn record_split_brain(&mut self, now: Time) {
+        let cluster = self.store.cluster.priority();
+        let detected = cluster.is_some_and(Cluster::is_split_brain);
+        if !std::mem::replace(&mut self.recorded_split_brain, detected) && detected {
+            self.incidents
+                .record(Incident::new(now, IncidentKind::SplitBrain));
+        }
+    }
+
+    fn record_role(&mut self, now: Time) {
+        let to = self.role();
+        let from = std::mem::replace(&mut self.recorded_role, to);
+        if from == to {
+            return;
+        }
+        let cause = self.store.cluster.priority().and_then(Cluster::role_reason);
+        let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+        self.incidents.record(Incident {
+            reason: Some(format!("{from} to {to}{cause}").into()),
+            ..Incident::new(now, IncidentKind::RoleChanged)
+        });
     }
 
     fn term_written(&mut self, now: Now, term: u32, result: Result<(), String>) {
@@ -383,6 +420,7 @@ impl Node {
         let timeouts = [
             journal,
             self.next_expiry(),
+            self.incidents.poll_timeout(),
             self.store.cluster.poll_timeout(),
             self.gate.poll_timeout(&self.store),
             self.sessions.poll_timeout(&self.store),
@@ -422,6 +460,23 @@ impl Node {
     /// Returns the counters, so that the driver can count listener and TLS errors.
     pub fn counters_mut(&mut self) -> &mut Counters {
         &mut self.counters
+    }
+
+    /// Records that a connection from `remote` reached a limit that the driver enforces.
+    pub fn record_limit(&mut self, now: Now, limit: Limit, remote: SocketAddr) {
+        let client = Owner::anonymous(remote);
+        self.split(now).0.record_limit(limit, Some(client), None);
+    }
+
+    /// Returns the latest incidents.
+    pub fn incidents(&self) -> &Incidents {
+        &self.incidents
+    }
+
+    /// Returns the longest time for which acquires of one key have kept timing out while its holder
+    /// stayed the same. Leaders are ignored.
+    pub fn longest_timeout_streak(&self, now: Time) -> Millis {
+        self.timeout_streaks.longest(now, self.engine().table())
     }
 
     /// Returns a copy of the node's status and counters.
@@ -507,6 +562,8 @@ impl Node {
             deferred: &mut self.deferred,
             sockets: &mut self.client_sockets,
             counters: &mut self.counters,
+            incidents: &mut self.incidents,
+            timeout_streaks: &mut self.timeout_streaks,
             outputs: &mut self.outputs,
             connection_count: self.sessions.connection_count(),
         };

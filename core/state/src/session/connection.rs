@@ -16,7 +16,7 @@ use crate::reply::{Subject, connection_error};
 use crate::time::Time;
 use fairlock_protocol::limits::LINE_BYTES;
 use fairlock_protocol::{
-    ErrorCode, Hello, LineTooLong, Millis, Opcode, ParseError, Reply, Request, split_line,
+    ErrorCode, Hello, LineTooLong, Millis, NameRef, Opcode, ParseError, Reply, Request, split_line,
 };
 use std::sync::Arc;
 
@@ -294,6 +294,8 @@ impl Session {
                     .into(),
                 };
                 cx.counters.auth_failures += 1;
+                // No part of the line is recorded, because it may be a secret.
+                cx.record_failed_login(self.client(cx), "no hello");
                 self.fail(cx, &reply);
             }
             // The sender may be using another protocol, such as HTTP from a browser, with a
@@ -377,9 +379,9 @@ impl Session {
                 cx.outputs.extend(check.map(Output::CheckPassword));
                 self.enter(cx, Phase::Authenticating);
             }
-            AuthResult::Rejected => self.reject_credentials(cx),
+            AuthResult::Rejected => self.reject_credentials(cx, self.claimed_client(cx, hello)),
             AuthResult::Busy => {
-                cx.counters.record_limit(Limit::AuthQueue);
+                cx.record_limit(Limit::AuthQueue, Some(self.claimed_client(cx, hello)), None);
                 let text = "too many pending authentications, retry later";
                 self.fail(cx, &Subject::HELLO.error(ErrorCode::Busy, text));
             }
@@ -388,22 +390,47 @@ impl Session {
 
     pub(super) fn password_checked(&mut self, cx: &mut Context<'_>, rejected: bool) {
         match self.phase {
-            Phase::Authenticating if rejected => self.reject_credentials(cx),
+            Phase::Authenticating if rejected => {
+                let line = split_line(&self.input).ok().flatten();
+                let client = match line.map(|(line, _)| Request::parse(line)) {
+                    Some(Ok(Request::Hello(hello))) => self.claimed_client(cx, &hello),
+                    _ => self.client(cx),
+                };
+                self.reject_credentials(cx, client);
+            }
             Phase::Authenticating => self.enter(cx, Phase::AwaitingFirstLine),
             _ => {}
         }
     }
 
-    fn reject_credentials(&mut self, cx: &mut Context<'_>) {
+    fn reject_credentials(&mut self, cx: &mut Context<'_>, client: Arc<Owner>) {
+        let text = "wrong or missing secret";
         cx.counters.auth_failures += 1;
-        self.fail(
-            cx,
-            &Subject::HELLO.error(ErrorCode::Auth, "wrong or missing secret"),
-        );
+        cx.record_failed_login(client, text);
+        self.fail(cx, &Subject::HELLO.error(ErrorCode::Auth, text));
+    }
+
+    /// Returns what is known about the client, for an incident.
+    pub(super) fn client(&self, cx: &Context<'_>) -> Arc<Owner> {
+        let known = match &self.phase {
+            Phase::Open(handler) => handler.owner(cx),
+            _ => self.owner.clone(),
+        };
+        known.unwrap_or_else(|| Owner::anonymous(self.endpoint.remote))
+    }
+
+    /// Like [`Self::client`], for a hello that was not accepted.
+    fn claimed_client(&self, cx: &Context<'_>, hello: &Hello<'_>) -> Arc<Owner> {
+        let user = hello
+            .auth
+            .and_then(|auth| cx.acl.claimed_user(&auth.decode()));
+        let user = user.map(|user| (user.id(), user.name()));
+        let (name, address) = (hello.name.unwrap_or(NameRef::NONE), self.endpoint.remote);
+        Arc::new(Owner::new(None, user, name, &address.to_string()))
     }
 
     fn reject_excess(&mut self, cx: &mut Context<'_>) {
-        cx.counters.record_limit(Limit::Connections);
+        cx.record_limit(Limit::Connections, Some(self.client(cx)), None);
         let text = format!("max_connections reached: {}", cx.config.max_connections);
         self.fail(cx, &connection_error(ErrorCode::Busy, &text));
     }
@@ -462,13 +489,9 @@ impl Session {
 
     /// Closes the socket because `limit` was reached.
     pub(super) fn evict(&mut self, cx: &mut Context<'_>, limit: Limit) {
-        if let Limit::OutputBuffer | Limit::OutputBufferTotal = limit {
-            let (address, limit) = (self.endpoint.remote, limit.as_str());
-            log_rate_limited!(cx.now.time, warn, %address, limit, "disconnected slow consumer");
-        }
         let already_rejected = self.is_excess() && self.discards_input();
         if !already_rejected {
-            cx.counters.record_limit(limit);
+            cx.record_limit(limit, Some(self.client(cx)), None);
         }
         self.abort(cx);
     }

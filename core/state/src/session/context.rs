@@ -6,13 +6,16 @@ use crate::cluster::auth::NonceSource;
 use crate::commit::{CommitGate, Delivery, LeaseKind, LeaseReply};
 use crate::config::Config;
 use crate::engine::{ConnectionId, EndedGrant, Outcome, RejectReason};
+use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Output, SocketId};
-use crate::metrics::Counters;
+use crate::metrics::{Counters, Limit};
+use crate::record::Owner;
 use crate::reply::Subject;
 use crate::store::Store;
 use crate::time::{Now, Time};
-use fairlock_protocol::{KeyRef, Opcode, Reply, Tag};
+use fairlock_protocol::{Key, KeyRef, Opcode, Reply, Tag};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 /// The state that all sessions share, lent for one call.
 pub(crate) struct Context<'a> {
@@ -26,6 +29,8 @@ pub(crate) struct Context<'a> {
     /// The socket of each connection that is open in the engine.
     pub(crate) sockets: &'a mut BTreeMap<ConnectionId, SocketId>,
     pub(crate) counters: &'a mut Counters,
+    pub(crate) incidents: &'a mut Incidents,
+    pub(crate) timeout_streaks: &'a mut TimeoutStreaks,
     pub(crate) outputs: &'a mut VecDeque<Output>,
     pub(crate) connection_count: u64,
 }
@@ -45,19 +50,76 @@ impl Context<'_> {
             && let Some(done) = self.store.engine.poll_completion()
         {
             if let Some(&socket) = self.sockets.get(&done.connection) {
+                if done.outcome == Outcome::TimedOut {
+                    self.waiter_timed_out(done.key.as_ref());
+                }
                 let now = Some(self.now.time);
-                self.reply_to_acquire(socket, done.key.as_ref(), done.tag, done.outcome, now);
+                self.reply_to_acquire(
+                    socket,
+                    done.connection,
+                    done.key.as_ref(),
+                    done.tag,
+                    done.outcome,
+                    now,
+                );
             }
         }
     }
 
     fn grant_ended(&mut self, ended: &EndedGrant) {
-        tracing::debug!(token = ended.token.get(), cause = ?ended.cause, "grant ended");
+        if let Some(incident) = Incident::of_ended_grant(self.now.time, ended) {
+            self.incidents.record(incident);
+        }
+    }
+
+    fn waiter_timed_out(&mut self, key: KeyRef<'_>) {
+        let table = self.store.engine.table();
+        if let Some(incident) = self.timeout_streaks.record(self.now.time, table, key) {
+            self.incidents.record(incident);
+        }
+    }
+
+    pub(crate) fn record_limit(
+        &mut self,
+        limit: Limit,
+        client: Option<Arc<Owner>>,
+        key: Option<Key>,
+    ) {
+        self.counters.record_limit(limit);
+        let (now, kind) = (self.now.time, IncidentKind::LimitReached);
+        self.incidents
+            .record(Incident::refusal(now, kind, limit.as_str(), client, key));
+    }
+
+    pub(super) fn record_failed_login(&mut self, client: Arc<Owner>, reason: &'static str) {
+        let (now, kind) = (self.now.time, IncidentKind::LoginFailed);
+        self.incidents
+            .record(Incident::refusal(now, kind, reason, Some(client), None));
+    }
+
+    pub(super) fn record_denial(
+        &mut self,
+        connection: ConnectionId,
+        key: Option<Key>,
+        reason: &'static str,
+    ) {
+        let (now, client) = (
+            self.now.time,
+            self.store.engine.connection_owner(connection),
+        );
+        self.incidents.record(Incident::refusal(
+            now,
+            IncidentKind::Denied,
+            reason,
+            client,
+            key,
+        ));
     }
 
     pub(super) fn reply_to_acquire(
         &mut self,
         socket: SocketId,
+        connection: ConnectionId,
         key: KeyRef<'_>,
         tag: Option<Tag>,
         outcome: Outcome,
@@ -75,7 +137,7 @@ impl Context<'_> {
                 self.gate.push_lease(self.store, socket, reply);
             }
             Outcome::TimedOut => self.reply(socket, &Reply::TimedOut { key, tag }),
-            Outcome::Rejected(reason) => self.reject(socket, subject, reason),
+            Outcome::Rejected(reason) => self.reject(socket, connection, subject, reason),
             Outcome::Redirected => self.redirect(socket, subject),
         }
     }
@@ -86,8 +148,19 @@ impl Context<'_> {
         self.gate.push(self.store, self.counters, socket, &reply);
     }
 
-    pub(super) fn reject(&mut self, socket: SocketId, subject: Subject<'_>, reason: RejectReason) {
-        self.counters.record_rejection(reason);
+    pub(super) fn reject(
+        &mut self,
+        socket: SocketId,
+        connection: ConnectionId,
+        subject: Subject<'_>,
+        reason: RejectReason,
+    ) {
+        if let Some(limit) = Limit::of(reason) {
+            let client = self.store.engine.connection_owner(connection);
+            self.record_limit(limit, client, subject.key());
+        } else if reason == RejectReason::Denied {
+            self.record_denial(connection, subject.key(), reason.text());
+        }
         let text = match reason {
             RejectReason::Conflict(mode) => &format!("{}: {mode}", reason.text()),
             _ => reason.text(),

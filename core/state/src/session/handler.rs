@@ -79,6 +79,10 @@ impl Handler {
         owner
     }
 
+    pub(super) fn owner(&self, cx: &Context<'_>) -> Option<Arc<Owner>> {
+        cx.store.engine.connection_owner(self.connection)
+    }
+
     pub(super) fn has_client_id(&self) -> bool {
         self.has_client_id
     }
@@ -173,7 +177,7 @@ impl Handler {
         match cx.deferred.push(deferred, max_waiting) {
             Ok(()) => cx.counters.deferred += 1,
             Err((limit, text)) => {
-                cx.counters.record_limit(limit);
+                cx.record_limit(limit, self.owner(cx), Subject::of(request).key());
                 self.reply(cx, &Subject::of(request).error(ErrorCode::Busy, &text));
             }
         }
@@ -228,6 +232,7 @@ impl Handler {
         if let Some(user) = &self.user
             && let Err(text) = user.authorize(request, cx.store.engine.table())
         {
+            cx.record_denial(self.connection, subject.key(), text);
             return self.reply(cx, &subject.error(ErrorCode::Denied, text));
         }
         if let Request::Acquire { lease, .. }
@@ -284,7 +289,7 @@ impl Handler {
                     AcquireResult::Rejected(reason) => Outcome::Rejected(reason),
                     AcquireResult::Queued | AcquireResult::StaleRetry => return,
                 };
-                cx.reply_to_acquire(socket, key, tag, outcome, None);
+                cx.reply_to_acquire(socket, self.connection, key, tag, outcome, None);
             }
             Request::Release {
                 key,
@@ -314,7 +319,7 @@ impl Handler {
             } => match engine.attach(now, self.connection, key, token, lease, tag) {
                 Ok(Some(token)) => self.reply_with_lease(cx, key, tag, LeaseKind::Attached(token)),
                 Ok(token @ None) => self.reply(cx, &Reply::Attached { key, token, tag }),
-                Err(reason) => cx.reject(socket, Subject::of(request), reason),
+                Err(reason) => cx.reject(socket, self.connection, Subject::of(request), reason),
             },
             Request::Cancel { key, tag } => {
                 let observer = engine
@@ -367,21 +372,6 @@ impl Handler {
         let only_user = user
             .filter(|user| !user.can(Permission::ReleaseOthers, key))
             .map(User::id);
-        if only_user.is_none()
-            && cx.acl.requires_auth()
-            && let Some(owner) = cx.store.engine.table().grant_owner(key, token)
-            && owner.user != user.map(User::id)
-        {
-            // This is an audit trail of a privileged operation, so it is not rate-limited.
-            tracing::warn!(
-                key = &*String::from_utf8_lossy(&key.encoded()),
-                token = token.get(),
-                user = user.map_or("-", User::name),
-                address = %self.endpoint.remote,
-                holder = owner.address(),
-                "lock released by force"
-            );
-        }
         let ok = if force {
             cx.store
                 .engine
@@ -447,6 +437,7 @@ impl Handler {
         if let Err(reason) = observers.insert(observer, &cx.config.engine) {
             cx.reject(
                 socket,
+                connection,
                 Subject::new(Opcode::Observe, key, Some(tag)),
                 reason,
             );
@@ -522,6 +513,7 @@ impl Handler {
                 {
                     let subject = Subject::new(Opcode::Observe, key.as_ref(), Some(tag));
                     let text = "no permission to inspect this key";
+                    cx.record_denial(self.connection, subject.key(), text);
                     self.reply(cx, &subject.error(ErrorCode::Denied, text));
                 }
                 cx.reply_to_waiters();

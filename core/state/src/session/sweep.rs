@@ -117,6 +117,7 @@ impl Sweeper {
                     Some(UserChange::Revoked) => {
                         reload.closed += 1;
                         cx.counters.credentials_revoked += 1;
+                        cx.record_failed_login(session.client(cx), "credentials revoked");
                         session.fail(
                             cx,
                             &connection_error(ErrorCode::Auth, "credentials revoked"),

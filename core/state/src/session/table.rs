@@ -4,7 +4,6 @@ use super::connection::{Session, TURN_BYTES};
 use super::context::Context;
 use super::handler::Endpoint;
 use super::limits::{TotalUsage, Usage};
-use crate::log_rate_limited;
 use crate::metrics::Limit;
 use crate::replication::Peer;
 use crate::socket::SocketId;
@@ -109,15 +108,7 @@ impl Sessions {
 
     /// A client or a peer authenticates at once, so idle sockets cannot lock it out.
     fn make_room(&mut self, cx: &mut Context<'_>) {
-        let (now, limit) = (cx.now.time, cx.config.max_connections);
-        if self.usage.is_full(cx.config) {
-            log_rate_limited!(
-                now,
-                warn,
-                limit,
-                "max_connections reached, rejecting connections"
-            );
-        }
+        let limit = cx.config.max_connections;
         let excess = match cx.store.cluster.has_peers() {
             true => MAX_EXCESS_WITH_PEERS,
             false => MAX_EXCESS,
@@ -125,12 +116,6 @@ impl Sessions {
         if self.usage.sockets() < u64::from(limit) + excess {
             return;
         }
-        log_rate_limited!(
-            now,
-            warn,
-            limit,
-            "max_connections reached, closing unauthenticated connections"
-        );
         let oldest = self.usage.oldest_without_login();
         debug_assert!(oldest.is_some(), "logins exceed max_connections");
         if let Some(oldest) = oldest {

@@ -3,6 +3,7 @@
 mod endpoints;
 mod exposition;
 mod http;
+mod incidents;
 mod limits;
 mod raft;
 mod rules;

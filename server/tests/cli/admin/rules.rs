@@ -2,7 +2,7 @@
 
 use super::hold;
 use super::{AdminServer, Scrape};
-use fairlock_test_support::{TempDir, free_address};
+use fairlock_test_support::{TempDir, certificates, free_address};
 
 /// A series selector, as `(name, [(label, operator, value)])`.
 type Selector<'a> = (&'a str, Vec<(&'a str, &'a str, &'a str)>);
@@ -75,11 +75,22 @@ fn has(scrape: &Scrape, (name, labels): &Selector<'_>) -> bool {
 
 #[test]
 fn documented_metrics_exist() {
+    let dir = TempDir::new("rules");
+    certificates::write_all(dir.path());
+    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
+    let tls = [
+        "--tls-cert",
+        &certificate,
+        "--tls-key",
+        &key,
+        "--admin",
+        "127.0.0.1:0",
+    ];
+    let tls = AdminServer::start(&tls, &[]).scrape();
     let server = AdminServer::single();
     // Request counters appear only after the first request.
     hold(&mut server.client(), b"k");
     let scrape = server.scrape();
-    let dir = TempDir::new("rules");
     let peers = [(); 2].map(|()| free_address().to_string());
     let raft = super::raft::start(&dir, &peers, 0).scrape();
     let rules = include_str!("../../../../packaging/prometheus-rules.yaml");
@@ -88,7 +99,10 @@ fn documented_metrics_exist() {
         let selectors = series(text);
         assert!(selectors.len() >= min, "only {selectors:?}");
         for one in &selectors {
-            assert!(has(&scrape, one) || has(&raft, one), "missing {one:?}");
+            assert!(
+                [&scrape, &raft, &tls].iter().any(|scrape| has(scrape, one)),
+                "missing {one:?}"
+            );
         }
     }
 }

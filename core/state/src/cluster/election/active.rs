@@ -102,6 +102,12 @@ impl Active {
         self.hand_off(cx)
     }
 
+    /// Returns whether a peer was promoted after this node, and is still active.
+    pub(super) fn sees_later_promotion(&self, cx: &Context) -> bool {
+        cx.live_peers()
+            .any(|peer| peer.status.promotion_term > self.promotion_term)
+    }
+
     /// Returns an active node that has a higher priority, or replaced this one during a pause.
     fn rival(&self, cx: &Context) -> Option<NodeId> {
         let was_paused = self.leadership_check.is_some();

@@ -279,6 +279,11 @@ impl Election {
         }
     }
 
+    /// Returns whether this node is active, and a peer that was promoted later is active too.
+    pub fn sees_later_promotion(&self) -> bool {
+        matches!(&self.state, State::Active(active) if active.sees_later_promotion(&self.cx))
+    }
+
     /// Returns the highest term known from peers, clients or the disk.
     pub fn highest_term(&self) -> u32 {
         self.cx.terms.highest()

@@ -1,0 +1,97 @@
+//! Incidents in the log and in JSON. The node's own tests cover their causes.
+
+use super::{AdminServer, hold, send_acquire};
+use fairlock_test_support::{TempDir, certificates, eventually};
+use serde_json::{Value, json};
+
+#[test]
+fn expiry_is_logged_escaped_and_listed() {
+    let mut server = AdminServer::single();
+    let mut client = server.client();
+    client.send(b"H 1 name=job%1B[2J\n");
+    send_acquire(&mut client, b"a\nb", "0.05 -");
+    let line = server.process.wait_for_stderr("lease expired");
+    assert!(line.contains(r#" key="a\nb" token="#), "{line}");
+    assert!(
+        line.contains(r#" client="job\u{1b}[2J" address="127.0.0.1:"#),
+        "{line}"
+    );
+    let incident = &server.json("/incidents.json?key=a%0Ab")["incidents"][0];
+    assert_eq!(
+        json!([
+            incident["kind"],
+            incident["key"],
+            incident["client"]["name"]
+        ]),
+        json!(["expired", "a\nb", "job\u{1b}[2J"])
+    );
+}
+
+#[test]
+fn incidents_are_filtered_and_paged() {
+    let server = AdminServer::single();
+    let (mut holder, mut operator) = (server.client(), server.client());
+    for key in ["a", "ab", "b"] {
+        let token = hold(&mut holder, key.as_bytes());
+        operator.send(format!("R {key} {token} force=1\n").as_bytes());
+        operator.read_line();
+    }
+    for (query, keys, next) in [
+        ("", json!(["b", "ab", "a", null]), Value::Null),
+        ("limit=2", json!(["b", "ab"]), json!(3)),
+        ("limit=2&before=3", json!(["a", null]), Value::Null),
+        ("key=a", json!(["a"]), Value::Null),
+        ("prefix=a", json!(["ab", "a"]), Value::Null),
+        ("kind=role_changed", json!([null]), Value::Null),
+    ] {
+        let page = server.json(&format!("/incidents.json?{query}"));
+        let incidents = page["incidents"].as_array().expect("a list").iter();
+        let found: Value = incidents.map(|incident| incident["key"].clone()).collect();
+        assert_eq!((found, &page["next"]), (keys, &next), "{query}");
+    }
+    assert_eq!(server.get("/incidents.json?kind=other").status, 400);
+}
+
+#[test]
+fn stuck_lock_shows_in_metrics_but_leader_does_not() {
+    let server = AdminServer::single();
+    let mut client = server.client();
+    send_acquire(&mut client, b"leader", "600 - value=a");
+    client.read_line();
+    hold(&mut client, b"stuck");
+    eventually("the scan", || {
+        server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
+    });
+    for _ in 0..2 {
+        send_acquire(&mut client, b"stuck", "600 0.01");
+        client.read_line();
+    }
+    assert!(server.scrape().samples["fairlock_longest_timeout_streak_seconds"] > 0.0);
+}
+
+#[test]
+fn warns_before_the_certificate_expires() {
+    let dir = TempDir::new("expiring");
+    let options = certificates::CertOptions {
+        lifetime: Some(std::time::Duration::from_secs(5400)),
+        ..Default::default()
+    };
+    let [certificate, key] = ["server.pem", "server.key"].map(|name| dir.file(name));
+    certificates::Authority::new("ca").issue(options, certificate.as_ref(), key.as_ref());
+    let arguments = [
+        "--tls-cert",
+        &certificate,
+        "--tls-key",
+        &key,
+        "--admin",
+        "127.0.0.1:0",
+    ];
+    let mut server = AdminServer::start(&arguments, &[]);
+    let line = server
+        .process
+        .wait_for_stderr("TLS certificate expires soon");
+    assert!(
+        line.contains(" WARN ") && line.contains("hours_left=1"),
+        "{line}"
+    );
+}
