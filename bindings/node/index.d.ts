@@ -94,6 +94,14 @@ export interface TryAcquireOptions extends AttachOptions {
    */
   minHoldMs?: number
   /**
+   * Lets the server end the grant once this client has been disconnected for this long, so that a
+   * killed process does not block its key for a whole lease. After a connection breaks, the lock is
+   * lost unless a server confirms it within seven eighths of this time, so choose more than a
+   * failover takes. It also limits {@link Lock.remainingMs}, and {@link Lock.detach} turns it off.
+   * Default: off. See docs/semantics.md, "Disconnected holders".
+   */
+  releaseAfterDisconnectMs?: number
+  /**
    * Shared locks can be held together. All requests wait in one FIFO queue, so a reader never
    * overtakes a waiting writer. A shared lock cannot be upgraded. Default: false.
    */
@@ -231,7 +239,7 @@ export class Client implements AsyncDisposable {
 
   /**
    * Releases all current grants of `key`, ignoring `minHoldMs`. Resolves to `false` if there are
-   * none. The holder keeps running until its next renewal or release. Cannot be aborted.
+   * none. The server notifies the holder, but does not wait for it to stop. Cannot be aborted.
    */
   forceRelease(key: Key): Promise<boolean>
 
@@ -304,7 +312,13 @@ export class Election {
     value: string | Uint8Array,
     options?: Pick<
       AcquireOptions,
-      'leaseMs' | 'waitMs' | 'deadline' | 'maxHoldMs' | 'onLost' | 'signal'
+      | 'leaseMs'
+      | 'waitMs'
+      | 'deadline'
+      | 'maxHoldMs'
+      | 'releaseAfterDisconnectMs'
+      | 'onLost'
+      | 'signal'
     >,
   ): Promise<Lock>
 

@@ -15,7 +15,8 @@ pub enum LostReason {
     Expired,
     /// The server no longer has the grant, for example after a forced release or a failover.
     Taken,
-    /// No server confirmed a renewal before the last eighth of the lease.
+    /// No server confirmed a renewal before the last eighth of the lease, or of
+    /// `release_after_disconnect` after a connection broke.
     Unconfirmed,
     /// The client was closed.
     Closed,

@@ -8,6 +8,8 @@ import fairlock
 # By default SIGTERM kills the process at once. SystemExit leaves the block, which resigns.
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 
-with fairlock.Client().election("scheduler").campaign(sys.argv[1]) as term:
+election = fairlock.Client().election("scheduler")
+# If this process is killed, the next candidate takes over after 5 s instead of a whole lease.
+with election.campaign(sys.argv[1], release_after_disconnect=5) as term:
     while term.wait_lost(timeout=1) is None:
         print("scheduling jobs", flush=True)

@@ -259,6 +259,15 @@ impl AcquireOptions {
     }
 }
 
+/// Options of the commands that stay connected while they hold the lock.
+#[derive(Args, Debug, Clone, Copy)]
+pub(crate) struct DisconnectOptions {
+    /// Let the server end the lock this long after this process has disconnected, as when it is
+    /// killed; at least 1 second, and more than a failover takes [default: off]
+    #[arg(long, value_name = "DURATION", value_parser = values::lease, allow_hyphen_values = true)]
+    pub(crate) release_after_disconnect: Option<Duration>,
+}
+
 /// Selects the kind of lock.
 #[derive(Args, Debug, Default)]
 pub(crate) struct ModeOptions {
@@ -287,6 +296,8 @@ pub(crate) struct Elect {
     connection: Connection,
     #[command(flatten)]
     acquire: AcquireOptions,
+    #[command(flatten)]
+    disconnect: DisconnectOptions,
     /// Key of the election
     #[arg(value_parser = key_parser())]
     key: Key,
@@ -303,6 +314,7 @@ impl From<Elect> for Run {
         Run {
             connection: elect.connection,
             acquire: elect.acquire,
+            disconnect: elect.disconnect,
             mode: ModeOptions {
                 value: elect.value,
                 ..ModeOptions::default()
@@ -336,6 +348,8 @@ pub(crate) struct Run {
     pub(crate) acquire: AcquireOptions,
     #[command(flatten)]
     pub(crate) mode: ModeOptions,
+    #[command(flatten)]
+    pub(crate) disconnect: DisconnectOptions,
     /// Renew the lease while COMMAND runs; requires a lease of at least 1 second [default: on]
     #[arg(long, overrides_with = "no_keep_alive")]
     keep_alive: bool,
@@ -366,6 +380,12 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn keep_alive(&self) -> bool {
         !self.no_keep_alive
+    }
+
+    /// Returns the longest time for which the lock can be relied on without a server's reply.
+    pub(crate) fn effective_lease(&self) -> Duration {
+        let delay = self.disconnect.release_after_disconnect;
+        self.acquire.lease.min(delay.unwrap_or(Duration::MAX))
     }
 
     pub(crate) fn renewal(&self) -> Renewal {

@@ -175,15 +175,26 @@ impl AcquireOptions {
         keys: &[Key],
         mode: &ModeOptions,
         renewal: Renewal,
+        release_after_disconnect: Option<Duration>,
         done: impl FnOnce(Result<Option<Lock>, Error>) + Send + 'static,
     ) -> CancelHandle {
         let keys = keys.iter().map(Key::bytes);
         if self.no_wait {
             return self
-                .configure(client.try_acquire_all(keys), mode, renewal)
+                .configure(
+                    client.try_acquire_all(keys),
+                    mode,
+                    renewal,
+                    release_after_disconnect,
+                )
                 .submit(done);
         }
-        let mut acquire = self.configure(client.acquire_all(keys), mode, renewal);
+        let mut acquire = self.configure(
+            client.acquire_all(keys),
+            mode,
+            renewal,
+            release_after_disconnect,
+        );
         if let Wait::For(time) = self.wait() {
             acquire = acquire.wait(time);
         }
@@ -195,6 +206,7 @@ impl AcquireOptions {
         acquire: Acquire<T>,
         mode: &ModeOptions,
         renewal: Renewal,
+        release_after_disconnect: Option<Duration>,
     ) -> Acquire<T> {
         let acquire = acquire
             .lease(self.lease)
@@ -203,6 +215,10 @@ impl AcquireOptions {
         let acquire = match mode.limit {
             Some(limit) => acquire.limit(limit).weight(mode.weight.unwrap_or(1)),
             None if mode.shared => acquire.shared(),
+            None => acquire,
+        };
+        let acquire = match release_after_disconnect {
+            Some(delay) => acquire.release_after_disconnect(delay),
             None => acquire,
         };
         match renewal {

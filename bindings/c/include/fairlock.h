@@ -95,7 +95,7 @@
     NULL, NULL }
 
 /** Initializes a fairlock_options with the defaults. */
-#define FAIRLOCK_OPTIONS_INIT { sizeof(fairlock_options), 0, 0, 0, 0, 0, 0, 0, 0, 0, NULL, NULL }
+#define FAIRLOCK_OPTIONS_INIT { sizeof(fairlock_options), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, NULL, NULL }
 
 /**
  * The `retry_for_ms` that makes a call fail after one attempt per connection.
@@ -427,6 +427,13 @@ typedef struct fairlock_options {
    * forever. Requires `keep_alive`. Default: no limit.
    */
   uint64_t max_hold_ms;
+  /**
+   * Lets the server end the grant once this client has been disconnected for this long, so that
+   * a killed process does not block its key for a whole lease. After a connection breaks, the
+   * lock is lost unless a server confirms it within seven eighths of this time, so choose more
+   * than a failover takes. fairlock_lock_detach() turns it off. Default: off.
+   */
+  uint64_t release_after_disconnect_ms;
   /**
    * If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
    * `lease_ms` of at least 1000.
@@ -1187,8 +1194,8 @@ enum fairlock_status fairlock_locked(const struct fairlock_client *client,
 
 /**
  * Releases all current grants of `key`, ignoring `min_hold_ms`. Unless `released` is NULL, it
- * receives 1, or 0 if there was no grant. The holder keeps running until its next renewal or
- * release.
+ * receives 1, or 0 if there was no grant. The server notifies the holder, but does not wait
+ * for it to stop.
  *
  * Errors: FAIRLOCK_RELEASE_UNCONFIRMED and the "Request errors" at the top of this header.
  */

@@ -151,6 +151,9 @@ impl<T: Send + 'static> Request<T> {
         if let Some(max_hold) = nonzero_millis(options.max_hold_ms) {
             acquire = acquire.max_hold(max_hold);
         }
+        if let Some(delay) = nonzero_millis(options.release_after_disconnect_ms) {
+            acquire = acquire.release_after_disconnect(delay);
+        }
         if options.keep_alive != 0 {
             acquire = acquire.keep_alive();
         }

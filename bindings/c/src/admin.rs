@@ -440,8 +440,8 @@ pub unsafe extern "C" fn fairlock_locked(
 }
 
 /// Releases all current grants of `key`, ignoring `min_hold_ms`. Unless `released` is NULL, it
-/// receives 1, or 0 if there was no grant. The holder keeps running until its next renewal or
-/// release.
+/// receives 1, or 0 if there was no grant. The server notifies the holder, but does not wait
+/// for it to stop.
 ///
 /// Errors: FAIRLOCK_RELEASE_UNCONFIRMED and the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]

@@ -99,6 +99,11 @@ pub struct fairlock_options {
     /// Stops renewing this long after the grant, so that a hung thread cannot hold the lock
     /// forever. Requires `keep_alive`. Default: no limit.
     pub max_hold_ms: u64,
+    /// Lets the server end the grant once this client has been disconnected for this long, so that
+    /// a killed process does not block its key for a whole lease. After a connection breaks, the
+    /// lock is lost unless a server confirms it within seven eighths of this time, so choose more
+    /// than a failover takes. fairlock_lock_detach() turns it off. Default: off.
+    pub release_after_disconnect_ms: u64,
     /// If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
     /// `lease_ms` of at least 1000.
     pub keep_alive: c_int,

@@ -37,6 +37,7 @@ const ATTACH_OPTIONS = {
 const TRY_ACQUIRE_OPTIONS = {
   ...ATTACH_OPTIONS,
   minHoldMs: validate.number,
+  releaseAfterDisconnectMs: validate.number,
   shared: validate.boolean,
   limit: validate.number,
   weight: validate.number,

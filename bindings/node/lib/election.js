@@ -13,6 +13,7 @@ const CAMPAIGN_OPTIONS = {
   waitMs: validate.number,
   deadline: validate.number,
   maxHoldMs: validate.number,
+  releaseAfterDisconnectMs: validate.number,
   onLost: validate.callback,
 }
 

@@ -75,10 +75,11 @@ const rangeError = (message) => withCode(new RangeError(message), 'ERR_OUT_OF_RA
 
 /** Matches Rust option names in a message, except inside a path or a longer word. */
 const RUST_OPTION =
-  /(?<=^|[ (`])(?:keep_alive|max_hold|(?:secret|ca|cert|key)_file|server_name)(?=[ ,;:)?`]|$)/g
+  /(?<=^|[ (`])(?:keep_alive|max_hold|release_after_disconnect|(?:secret|ca|cert|key)_file|server_name)(?=[ ,;:)?`]|$)/g
 
 function toOptionName(name) {
   if (name === 'max_hold') return 'maxHoldMs'
+  if (name === 'release_after_disconnect') return 'releaseAfterDisconnectMs'
   return name.replace(/_(.)/g, (_, letter) => letter.toUpperCase())
 }
 

@@ -243,6 +243,7 @@ pub(crate) struct AcquireOptions {
     pub keep_alive: Option<bool>,
     pub min_hold_ms: Option<f64>,
     pub max_hold_ms: Option<f64>,
+    pub release_after_disconnect_ms: Option<f64>,
     pub wait_ms: Option<f64>,
     pub shared: Option<bool>,
     pub limit: Option<f64>,
@@ -282,6 +283,10 @@ impl AcquireOptions {
         }
         if let Some(millis) = self.min_hold_ms {
             acquire = acquire.min_hold(to_duration("minHoldMs", millis)?);
+        }
+        if let Some(millis) = self.release_after_disconnect_ms {
+            let delay = to_duration("releaseAfterDisconnectMs", millis)?;
+            acquire = acquire.release_after_disconnect(delay);
         }
         if let Some(millis) = self.max_hold_ms {
             acquire = acquire.max_hold(to_duration("maxHoldMs", millis)?);

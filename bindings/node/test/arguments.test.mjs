@@ -234,6 +234,10 @@ test('messages use JavaScript names and units', async (t) => {
       /^waitMs must be 0 \(no limit\) or .*, got 31622400000$/,
     ],
     [() => client.acquire('k', { maxHoldMs: 0, keepAlive: true }), /^maxHoldMs must be .*, got 0$/],
+    [
+      () => client.acquire('k', { releaseAfterDisconnectMs: 0 }),
+      /^releaseAfterDisconnectMs must be .*, got 0$/,
+    ],
     [async () => new Client({ connectTimeoutMs: 0 }), /^connectTimeoutMs must be .*, got 0$/],
     [
       async () => new Client({ secret: 'a', secretFile: 'b' }),

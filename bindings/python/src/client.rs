@@ -142,6 +142,7 @@ struct Options {
     keep_alive: Option<bool>,
     min_hold: Option<f64>,
     max_hold: Option<f64>,
+    release_after_disconnect: Option<f64>,
 }
 
 impl Options {
@@ -160,6 +161,9 @@ impl Options {
         }
         if let Some(max_hold) = self.max_hold {
             acquire = acquire.max_hold(duration(max_hold)?);
+        }
+        if let Some(delay) = self.release_after_disconnect {
+            acquire = acquire.release_after_disconnect(duration(delay)?);
         }
         if self.shared {
             acquire = acquire.shared();

@@ -68,6 +68,7 @@ INVALID_OPTIONS: list[tuple[dict[str, Any], type[Exception]]] = [
     ({"wait": "5"}, TypeError),
     ({"max_hold": math.nan}, ValueError),
     ({"max_hold": -1}, ValueError),
+    ({"release_after_disconnect": 0}, ValueError),
     ({"max_hold": 0, "keep_alive": True}, ValueError),
     ({"max_hold": 10, "lease": 5}, ValueError),
     ({"keep_alive": True, "lease": 0.5}, ValueError),

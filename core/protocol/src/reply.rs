@@ -195,6 +195,15 @@ pub enum Reply<'a> {
         /// The address of the active node.
         address: &'a str,
     },
+    /// `! ended`: an unsolicited notification that someone else ended a grant of this client.
+    GrantEnded {
+        /// The lock's key.
+        key: KeyRef<'a>,
+        /// The fencing token of the grant.
+        token: Token,
+    },
+    /// `!` with any other name: a notification from a newer server, which clients must ignore.
+    UnknownNotification,
     /// `E`: the request was rejected and had no effect.
     Error {
         /// The request's opcode, if it was recognized.
@@ -383,7 +392,7 @@ impl<'a> Reply<'a> {
 
     /// Parses a line without its terminator. Returns `None` if it is malformed.
     ///
-    /// Extra fields at the end of `H` and `S` replies are ignored for forward compatibility.
+    /// Extra fields at the end of `H`, `S` and `!` lines are ignored for forward compatibility.
     #[must_use]
     pub fn parse(line: &'a [u8]) -> Option<Reply<'a>> {
         let mut fields = Fields::new(line);
@@ -510,6 +519,15 @@ impl<'a> Reply<'a> {
             b'N' => Reply::ActiveChanged {
                 address: address(fields)?,
             },
+            b'!' => {
+                return Some(match fields.next()? {
+                    b"ended" => Reply::GrantEnded {
+                        key: key(fields)?,
+                        token: Token::parse(fields.next()?)?,
+                    },
+                    _ => Reply::UnknownNotification,
+                });
+            }
             b'E' => return parse_error(fields),
             _ => return None,
         };
@@ -653,6 +671,11 @@ impl<'a> Reply<'a> {
                 .field(address)
                 .optional(tag),
             Reply::ActiveChanged { address } => LineWriter::new(out, b'N').field(address),
+            Reply::GrantEnded { key, token } => LineWriter::new(out, b'!')
+                .field("ended")
+                .field(key)
+                .field(token),
+            Reply::UnknownNotification => LineWriter::new(out, b'!').field("unknown"),
             Reply::Error {
                 opcode,
                 key,

@@ -7,6 +7,8 @@ use crate::{
 };
 use bytes::BufMut;
 
+const AFTER_DISCONNECT: &str = "release_after_disconnect";
+
 /// A request, borrowing from the line it was parsed from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Request<'a> {
@@ -20,6 +22,8 @@ pub enum Request<'a> {
         wait: Wait,
         /// How long after the grant the key stays held, even if the lock is released or expires.
         min_hold: Option<Millis>,
+        /// How long the grant outlives the client's last connection to the active node.
+        release_after_disconnect: Option<Millis>,
         /// Which other holders the key may have.
         mode: Mode,
         /// Published with the grant.
@@ -46,6 +50,8 @@ pub enum Request<'a> {
         token: Token,
         /// The new lease, measured from when the server receives the request.
         lease: Millis,
+        /// Sets the option of that name on this node. Zero turns it off.
+        release_after_disconnect: Option<Millis>,
         /// Echoed in the reply.
         tag: Option<Tag>,
     },
@@ -172,6 +178,21 @@ impl<'a> Request<'a> {
         request(&mut Fields::new(line)).map_err(|error| ParseError::new(line, error))
     }
 
+    /// Returns whether the request turns `release_after_disconnect` on.
+    #[must_use]
+    pub fn enables_release_after_disconnect(&self) -> bool {
+        matches!(
+            self,
+            Request::Acquire {
+                release_after_disconnect: Some(Millis(1..)),
+                ..
+            } | Request::Renew {
+                release_after_disconnect: Some(Millis(1..)),
+                ..
+            }
+        )
+    }
+
     /// Appends the request to `out`, including the line terminator.
     pub fn encode(&self, out: &mut impl BufMut) {
         let line = match *self {
@@ -180,6 +201,7 @@ impl<'a> Request<'a> {
                 lease,
                 wait,
                 min_hold,
+                release_after_disconnect,
                 mode,
                 value,
                 tag,
@@ -188,6 +210,7 @@ impl<'a> Request<'a> {
                 .field(lease)
                 .field(wait)
                 .optional(min_hold.map(|time| Named("min_hold", time)))
+                .optional(release_after_disconnect.map(|time| Named(AFTER_DISCONNECT, time)))
                 .optional(mode.field())
                 .optional(value.map(ValueRef::field))
                 .optional(tag),
@@ -205,11 +228,13 @@ impl<'a> Request<'a> {
                 key,
                 token,
                 lease,
+                release_after_disconnect,
                 tag,
             } => LineWriter::new(out, b'K')
                 .field(key)
                 .field(token)
                 .field(lease)
+                .optional(release_after_disconnect.map(|time| Named(AFTER_DISCONNECT, time)))
                 .optional(tag),
             Request::Attach {
                 key,
@@ -323,12 +348,7 @@ fn request<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
     let request = match Opcode::parse(required(fields)?).ok_or(syntax("unknown operation"))? {
         Opcode::Acquire => acquire(fields)?,
         Opcode::Release => release(fields)?,
-        Opcode::Renew => Request::Renew {
-            key: key(fields)?,
-            token: token(fields)?,
-            lease: lease(fields)?,
-            tag: tag(fields)?,
-        },
+        Opcode::Renew => renew(fields)?,
         Opcode::Attach => Request::Attach {
             key: key(fields)?,
             token: token(fields)?,
@@ -447,29 +467,61 @@ fn optional<'a, T>(
     value.map(|value| parse(value).ok_or(error)).transpose()
 }
 
+const INVALID_AFTER_DISCONNECT: FieldError = FieldError(
+    ErrorCode::Lease,
+    "release_after_disconnect must be 0.001 to 31536000 seconds, with at most 3 decimal places",
+);
+
 fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
     const INVALID_MIN_HOLD: FieldError = FieldError(
         ErrorCode::Lease,
         "min_hold must be 0.001 to max_lease seconds, with at most 3 decimal places",
     );
     let (key, lease, wait) = (key(fields)?, lease(fields)?, wait(fields)?);
-    let unknown = "unknown field, expected min_hold, mode, limit, weight, value or a tag";
-    let [min_hold, mode, limit, weight, value] = options(
-        fields,
-        ["min_hold", "mode", "limit", "weight", "value"],
-        unknown,
-    )?;
+    let unknown = "unknown field, expected min_hold, release_after_disconnect, mode, limit, \
+                   weight, value or a tag";
+    let names = [
+        "min_hold",
+        AFTER_DISCONNECT,
+        "mode",
+        "limit",
+        "weight",
+        "value",
+    ];
+    let [min_hold, after_disconnect, mode, limit, weight, value] = options(fields, names, unknown)?;
     Ok(Request::Acquire {
         key,
         lease,
         wait,
         min_hold: optional(min_hold, Millis::parse_bounded, INVALID_MIN_HOLD)?,
+        release_after_disconnect: optional(
+            after_disconnect,
+            Millis::parse_bounded,
+            INVALID_AFTER_DISCONNECT,
+        )?,
         mode: Mode::parse(mode, limit, weight).map_err(syntax)?,
         value: optional(
             value,
             |value| ValueRef::parse(value).ok(),
             syntax("value must be 1 to 512 bytes, escaped like a key"),
         )?,
+        tag: tag(fields)?,
+    })
+}
+
+fn renew<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
+    let (key, token, lease) = (key(fields)?, token(fields)?, lease(fields)?);
+    let unknown = "unknown field, expected release_after_disconnect or a tag";
+    let [after_disconnect] = options(fields, [AFTER_DISCONNECT], unknown)?;
+    let parse = |field: &[u8]| match field {
+        b"0" => Some(Millis(0)),
+        _ => Millis::parse_bounded(field),
+    };
+    Ok(Request::Renew {
+        key,
+        token,
+        lease,
+        release_after_disconnect: optional(after_disconnect, parse, INVALID_AFTER_DISCONNECT)?,
         tag: tag(fields)?,
     })
 }

@@ -36,6 +36,7 @@ pub struct Acquire<T = Lock> {
     weight: Option<u32>,
     value: Result<Option<Value>, Error>,
     min_hold: Duration,
+    release_after_disconnect: Option<Duration>,
     max_hold: Option<Duration>,
     on_lost: Option<OnLost>,
     /// Returns `None` if the call must fail because the key is held.
@@ -153,6 +154,7 @@ impl<T: Send + 'static> Acquire<T> {
             scoped: false,
             campaign: false,
             min_hold: Duration::ZERO,
+            release_after_disconnect: None,
             max_hold: None,
             on_lost: None,
             convert,
@@ -219,7 +221,8 @@ impl<T: Send + 'static> Acquire<T> {
     /// Sets how long the lock lasts unless it is renewed. The default is 30 s.
     ///
     /// The range is 1 ms to the server's `max_lease`. If this process dies, other clients wait
-    /// until the lease expires.
+    /// until the lease expires, unless
+    /// [`release_after_disconnect`](Self::release_after_disconnect) is set.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = Some(lease);
         self
@@ -247,6 +250,27 @@ impl<T: Send + 'static> Acquire<T> {
     /// default, to the server's `max_lease`.
     pub fn min_hold(mut self, min_hold: Duration) -> Self {
         self.min_hold = min_hold;
+        self
+    }
+
+    /// Lets the server end the grant once this client has been disconnected for `delay`, so that a
+    /// killed process does not block its key for a whole lease. The range is 1 ms to 1 year, and the
+    /// option is off by default.
+    ///
+    /// After a connection breaks, the lock is lost unless a server confirms it within seven eighths
+    /// of `delay`, so choose more than a failover takes. [`min_hold`](Self::min_hold) still applies,
+    /// and [`Lock::detach`] turns the option off. A proxy that closes only the server's side of a
+    /// connection can cause two holders. See "Disconnected holders" in `docs/semantics.md`.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
+    /// let request = client.acquire("job").keep_alive();
+    /// let lock = request.release_after_disconnect(Duration::from_secs(3)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn release_after_disconnect(mut self, delay: Duration) -> Self {
+        self.release_after_disconnect = Some(delay);
         self
     }
 
@@ -320,6 +344,9 @@ impl<T: Send + 'static> Acquire<T> {
             },
             keep_alive,
             min_hold: min_hold.transpose()?,
+            release_after_disconnect: (self.release_after_disconnect)
+                .map(|delay| validate::duration("release_after_disconnect", delay))
+                .transpose()?,
             max_hold: max_hold.transpose()?,
         };
         if self.max_hold.is_some() && !keep_alive {
@@ -327,6 +354,7 @@ impl<T: Send + 'static> Acquire<T> {
         }
         let lease_only = (options.wait, options.mode) == (Wait::Forever, Mode::Exclusive)
             && options.min_hold.is_none()
+            && options.release_after_disconnect.is_none()
             && options.value.is_none();
         match (keys, self.attach) {
             (Keys::Set(keys), _) => Ok(Command::AcquireAll { keys, options }),
@@ -338,7 +366,7 @@ impl<T: Send + 'static> Acquire<T> {
                 options,
             }),
             (Keys::One(_), Some(_)) => Err(Error::invalid_argument(
-                "wait, min_hold, shared, limit and value do not apply to attach",
+                "wait, min_hold, release_after_disconnect, shared, limit and value do not apply to attach",
             )),
         }
     }
@@ -395,6 +423,7 @@ impl<T> fmt::Debug for Acquire<T> {
             .field("waiting", &self.waiting)
             .field("keep_alive", &self.keep_alive)
             .field("min_hold", &self.min_hold)
+            .field("release_after_disconnect", &self.release_after_disconnect)
             .field("max_hold", &self.max_hold)
             .finish_non_exhaustive()
     }

@@ -39,7 +39,8 @@ impl Election {
     /// Waits to become the leader, and then publishes `value` (up to 512 bytes).
     ///
     /// The leadership is renewed automatically. Its lease (30 s by default, at least 1 s) bounds
-    /// how long a crashed leader goes unreplaced. Dropping the future withdraws the candidacy.
+    /// how long a crashed leader goes unreplaced; see also [`Acquire::release_after_disconnect`].
+    /// Dropping the future withdraws the candidacy.
     /// Without a wait limit, the campaign outlasts any outage, and logs a warning instead of failing.
     ///
     /// # Errors

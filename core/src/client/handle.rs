@@ -106,9 +106,14 @@ impl Handle {
 
     pub(super) fn detach_lock(&self, lock: LockId) {
         self.shared.with(|state, now| {
+            let was_held = state.session.is_held(lock, now);
             state.session.detach_lock(lock, now);
             state.drain_events();
             state.unwatch(lock);
+            // Turn `release_after_disconnect` off immediately: the process may be about to exit.
+            if was_held {
+                state.flush(now);
+            }
         });
     }
 }

@@ -121,6 +121,8 @@ impl Lock {
     }
 
     /// Returns a lower bound on the time until the lease expires, or zero if the lock is not held.
+    ///
+    /// It never exceeds [`release_after_disconnect`](crate::Acquire::release_after_disconnect).
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.status().remaining
@@ -333,6 +335,10 @@ impl Lock {
     /// The key stays locked until the lease expires. Until then, any process can pass the token to
     /// [`Client::attach`](crate::Client::attach) or [`Client::release`](crate::Client::release).
     /// This handle no longer affects the lock, and its `release` returns false.
+    ///
+    /// This sends a request that turns
+    /// [`release_after_disconnect`](crate::Acquire::release_after_disconnect) off, and retries it
+    /// like a release. [`Client::close`](crate::Client::close) waits for it.
     ///
     /// # Examples
     ///

@@ -252,7 +252,7 @@ impl Driver {
             && let Some(&oldest) = self.handshakes.first()
         {
             self.node.record_limit(now, Limit::Handshakes, remote);
-            self.close(oldest, None);
+            self.close(oldest, Input::Closed(oldest));
         }
         let handshake = tls::accept(acceptor, stream, remote);
         self.connecting.insert(socket, (handshake, registration));
@@ -292,8 +292,8 @@ impl Driver {
                 *future = linger;
                 registration.wake();
             }
-            Outcome::DialFailed(error) => self.close(socket, Some(error)),
-            Outcome::Closed => self.close(socket, None),
+            Outcome::DialFailed(error) => self.close(socket, Input::DialFailed { socket, error }),
+            Outcome::Closed => self.close(socket, Input::Closed(socket)),
         }
     }
 
@@ -326,13 +326,17 @@ impl Driver {
             ReadStatus::WouldBlock => {}
             ReadStatus::BufferFull => self.backlogged += 1,
             ReadStatus::Eof => self.input(Input::Eof(socket)),
+            ReadStatus::Failed(error) if is_reset(&error) => {
+                self.close(socket, Input::Reset(socket))
+            }
             ReadStatus::Failed(error) => {
                 // In TLS 1.3, the first read reports that the peer rejected our certificate.
                 let error = ConnectionError::from(error);
                 let rejected = (connection.is_dialed() && error.is_tls()).then(|| {
                     DialError::Rejected(self.resources.dialer.annotate(error).to_string())
                 });
-                self.close(socket, rejected);
+                let failed = |error| Input::DialFailed { socket, error };
+                self.close(socket, rejected.map_or(Input::Closed(socket), failed));
             }
         }
         self.write(socket, |_| {});
@@ -346,7 +350,7 @@ impl Driver {
                     self.write(socket, |connection| connection.queue(data))
                 }
                 Output::CloseWrite(socket) => self.write(socket, Connection::queue_shutdown),
-                Output::Close(socket) => self.close(socket, None),
+                Output::Close(socket) => self.close(socket, Input::Closed(socket)),
                 Output::ResumeReading(socket) => {
                     if let Some(connection) = self.connections.get(&socket) {
                         connection.registration().wake();
@@ -394,8 +398,10 @@ impl Driver {
             return;
         };
         queue(connection);
-        let Ok(len) = connection.write() else {
-            return self.close(socket, None);
+        let len = match connection.write() {
+            Ok(len) => len,
+            Err(error) if is_reset(&error) => return self.close(socket, Input::Reset(socket)),
+            Err(_) => return self.close(socket, Input::Closed(socket)),
         };
         let blocked = connection.is_write_blocked();
         if len > 0 {
@@ -407,20 +413,24 @@ impl Driver {
     }
 
     /// Drops a socket in any state and reports that to the node, unless it is already closed.
-    fn close(&mut self, socket: SocketId, error: Option<DialError>) {
+    fn close(&mut self, socket: SocketId, report: Input<'_>) {
         self.handshakes.remove(&socket);
         match self.connections.remove(&socket).map(Connection::close) {
             Some(len @ 1..) => self.input(Input::Sent { socket, len }),
             None if self.connecting.remove(&socket).is_none() => return,
             _ => {}
         }
-        self.input(match error {
-            Some(error) => Input::DialFailed { socket, error },
-            None => Input::Closed(socket),
-        });
+        self.input(report);
     }
 
     fn input(&mut self, input: Input<'_>) {
         self.node.handle(clock::now(), input);
     }
+}
+
+/// Returns whether the other side has reset the connection. After a timeout, the first failed call
+/// reports that instead.
+fn is_reset(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
+    matches!(error.kind(), ConnectionReset | BrokenPipe)
 }

@@ -45,6 +45,9 @@ pub enum Input<'a> {
     /// The socket failed or was closed. Required once per socket, after its last
     /// [`Sent`](Self::Sent): the node then revokes the grants that were not sent.
     Closed(SocketId),
+    /// The other side reset the connection. Replaces [`Closed`](Self::Closed), which also covers
+    /// failures that the other side may not know of, such as a timeout.
+    Reset(SocketId),
     /// The result of [`Output::Disk`].
     Disk(Completion),
     /// A message from the Raft log.
@@ -112,6 +115,7 @@ impl Input<'_> {
             | Self::Sent { socket, .. }
             | Self::WriteBlocked(socket)
             | Self::Eof(socket)
+            | Self::Reset(socket)
             | Self::Closed(socket) => Some(socket),
             _ => None,
         }

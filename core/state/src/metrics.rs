@@ -241,6 +241,7 @@ impl Counters {
             | Reply::HolderRow { .. }
             | Reply::LockRow { .. }
             | Reply::MemberRow { .. }
+            | Reply::GrantEnded { .. }
             | Reply::ActiveChanged { .. } => return,
             Reply::TimedOut { .. } => Outcome::TimedOut,
             Reply::Released { ok: false, .. }

@@ -264,6 +264,14 @@ pub struct RequestId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct UserId(pub NonZeroU64);
 
+/// A client instance of one user. The ID alone is not enough, because a connection without a user
+/// can claim any ID.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ClientIdentity {
+    client: ClientId,
+    user: Option<UserId>,
+}
+
 /// The sender of a request. All requests of a connection share one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Owner {
@@ -325,10 +333,18 @@ impl Owner {
         &self.address
     }
 
+    /// Returns the client instance and its user, if the hello identified the client.
+    pub fn identity(&self) -> Option<ClientIdentity> {
+        Some(ClientIdentity {
+            client: self.client?,
+            user: self.user,
+        })
+    }
+
     /// Returns whether both are one connection, or connections of one client of one user.
     pub fn is_same_client(&self, other: &Owner) -> bool {
-        match self.client {
-            Some(_) => (self.client, self.user) == (other.client, other.user),
+        match self.identity() {
+            Some(identity) => other.identity() == Some(identity),
             None => self == other,
         }
     }

@@ -135,7 +135,9 @@ pub(crate) fn request_opcode(reply: &Reply<'_>) -> Option<Opcode> {
         Reply::Status(_) => Opcode::Status,
         Reply::Redirect { opcode, .. } => opcode,
         Reply::Error { opcode, .. } => return opcode,
-        Reply::ActiveChanged { .. } => return None,
+        // Like a `stale` reply, it waits for the commit, and overtakes no grant or renewal.
+        Reply::GrantEnded { .. } => Opcode::Renew,
+        Reply::ActiveChanged { .. } | Reply::UnknownNotification => return None,
     })
 }
 

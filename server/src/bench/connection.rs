@@ -84,6 +84,7 @@ impl Connection {
             lease,
             wait,
             min_hold: None,
+            release_after_disconnect: None,
             mode: Default::default(),
             value: None,
             tag: Some(Tag::first(id as u64)),
@@ -161,7 +162,7 @@ impl Connection {
 
 fn reply_error(reply: Option<Reply<'_>>) -> Failure {
     match reply {
-        Some(Reply::Released { .. }) => {
+        Some(Reply::Released { .. } | Reply::GrantEnded { .. }) => {
             Failure::new(exit::LOST, "lost a lock during the benchmark")
         }
         Some(Reply::Error { code, text, .. }) => Failure::new(

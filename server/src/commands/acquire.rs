@@ -52,11 +52,12 @@ fn acquire_interruptibly(
         .acquire
         .check_self_deadlock(&client, arguments.key.bytes(), mode)?;
     let done = inbox.sender();
-    let pending = arguments
-        .acquire
-        .submit(&client, keys, mode, Renewal::Off, move |result| {
-            done.send(result)
-        });
+    let pending =
+        arguments
+            .acquire
+            .submit(&client, keys, mode, Renewal::Off, None, move |result| {
+                done.send(result)
+            });
     let mut notice_at = connect::wait_notice_delay().map(|time| Instant::now() + time);
     loop {
         let timeout = notice_at.map(|time| time.saturating_duration_since(Instant::now()));

@@ -32,6 +32,15 @@ pub(crate) fn run(arguments: Run) -> Result<u8, Failure> {
             format_seconds(arguments.acquire.lease)
         )));
     }
+    // The watchdog stops the job unless the supervisor reports within this time.
+    if let Some(delay) = arguments.disconnect.release_after_disconnect
+        && delay < MIN_RENEWABLE_LEASE
+    {
+        return Err(Failure::usage(format_args!(
+            "--release-after-disconnect {} is too short; use at least 1 second",
+            format_seconds(delay)
+        )));
+    }
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
     for key in &arguments.keys {
         arguments

@@ -42,7 +42,7 @@ impl Supervisor {
     pub(super) fn new(arguments: Run, inbox: Inbox<Message>, client: Client) -> Supervisor {
         Supervisor {
             state: StateMachine::new(Policy {
-                lease: arguments.acquire.lease,
+                lease: arguments.effective_lease(),
                 stop_on_lost: arguments.on_lost == OnLost::Stop,
                 timeout_code: arguments.acquire.timeout_code,
                 lost_code: arguments.lost_code,
@@ -98,6 +98,7 @@ impl Supervisor {
             &self.arguments.keys,
             &self.arguments.mode,
             self.arguments.renewal(),
+            self.arguments.disconnect.release_after_disconnect,
             move |result| done.send(Message::Acquired(result)),
         );
         self.pending = Some(pending);
@@ -114,7 +115,7 @@ impl Supervisor {
     fn poll_timeout(&self) -> Option<Duration> {
         match self.lock {
             // The client does not announce renewals.
-            Some(_) => Some((self.arguments.acquire.lease / 24).min(MAX_POLL_TIMEOUT)),
+            Some(_) => Some((self.arguments.effective_lease() / 24).min(MAX_POLL_TIMEOUT)),
             None => self.wait_notice_at.map(|time| now().until(time)),
         }
     }

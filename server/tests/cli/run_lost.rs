@@ -32,10 +32,35 @@ fn token(server: &Server) -> String {
 }
 
 #[test]
+fn killed_run_frees_its_key_after_the_disconnect_delay() {
+    let server = Server::start();
+    let options = ["--lease", "1h", "--release-after-disconnect", "2"];
+    let (process, leader) = start(&server, &options, IGNORES_SIGTERM);
+    let killed_at = Instant::now();
+    process.signal(Signal::KILL);
+    assert_eq!(server.run(&["acquire", "--wait", "20", "k"]).code, 0);
+    assert!(killed_at.elapsed() >= Duration::from_secs(2));
+    assert!(!is_alive(leader));
+}
+
+/// A paused `run` would not notice that its connections break.
+#[test]
+fn paused_run_relies_on_its_lock_only_for_the_disconnect_delay() {
+    let server = Server::start();
+    let options = ["--lease", "1h", "--release-after-disconnect", "2"];
+    let (mut process, _) = start(&server, &options, HANDLES_SIGTERM);
+    process.signal(Signal::STOP);
+    assert_eq!(process.line(), "terminated");
+    process.signal(Signal::CONT);
+    assert_eq!(process.wait().code, 74);
+}
+
+#[test]
 fn forced_release_stops_command() {
     let server = Server::start();
     for (options, code) in [
-        (&["--lease", "3"][..], 74),
+        // No renewal is due, so only the server's notification can stop this one.
+        (&["--lease", "1h"][..], 74),
         (&["--lease", "3", "--lost-code", "7"], 7),
     ] {
         let (process, leader) = start(&server, options, HANDLES_SIGTERM);

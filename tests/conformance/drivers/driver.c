@@ -230,6 +230,7 @@ static void acquire(struct command *command) {
     options.max_hold_ms = milliseconds(command, "max_hold", 0);
     options.keep_alive = has_flag(command, "keep_alive");
     options.min_hold_ms = milliseconds(command, "min_hold", 0);
+    options.release_after_disconnect_ms = milliseconds(command, "release_after_disconnect", 0);
     options.shared = has_flag(command, "shared");
     if (option(command, "limit") != NULL) options.limit = strtoull(option(command, "limit"), NULL, 10);
     if (option(command, "weight") != NULL) options.weight = strtoull(option(command, "weight"), NULL, 10);

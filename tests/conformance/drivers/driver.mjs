@@ -131,6 +131,9 @@ class Context {
       ...(options.limit && { limit: Number(options.limit) }),
       ...(options.weight && { weight: Number(options.weight) }),
       ...(options.min_hold && { minHoldMs: Number(options.min_hold) }),
+      ...(options.release_after_disconnect && {
+        releaseAfterDisconnectMs: Number(options.release_after_disconnect),
+      }),
       maxHoldMs: options.max_hold && Number(options.max_hold),
       onLost: (reason) => this.report(op, `lost ${reason}`),
       signal,

@@ -63,7 +63,8 @@ class Command:
         return {name: value for name, value in options.items() if value is not None}
 
     def lock_options(self) -> dict[str, Any]:
-        options = {name: self.seconds(name) for name in ("lease", "wait", "min_hold", "max_hold")}
+        durations = ("lease", "wait", "min_hold", "max_hold", "release_after_disconnect")
+        options = {name: self.seconds(name) for name in durations}
         given: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
         if (deadline := self.seconds("deadline")) is not None:
             given["deadline"] = time.monotonic() + deadline

@@ -201,6 +201,9 @@ impl Context {
         if command.has_flag("keep_alive") {
             acquire = acquire.keep_alive();
         }
+        if let Some(time) = command.time("release_after_disconnect") {
+            acquire = acquire.release_after_disconnect(time);
+        }
         if let Some(time) = command.time("min_hold") {
             acquire = acquire.min_hold(time);
         }

@@ -7,8 +7,8 @@ use fairlock_protocol::{
     ClientId, Key, Millis, Mode, NameRef, Permits, Prefix, Tag, Token, Value, Wait,
 };
 use fairlock_state::engine::{
-    AcquireResult, ConnectionId, Engine, EngineConfig, GrantId, GrantTerms, Leases, ListCursor,
-    Outcome, Term,
+    AcquireResult, ClosedBy, ConnectionId, Engine, EngineConfig, GrantId, GrantTerms, Leases,
+    ListCursor, Outcome, Term,
 };
 use fairlock_state::record::{self, Record};
 use fairlock_state::time::Time;
@@ -50,6 +50,14 @@ impl Input<'_> {
             6 => 1 + self.below(256) * 10,
             _ => 1 << self.below(36),
         })
+    }
+
+    /// Returns a duration or zero.
+    fn optional_duration(&mut self) -> Millis {
+        match self.below(2) {
+            0 => Millis(0),
+            _ => self.duration(),
+        }
     }
 
     fn key(&mut self) -> Key {
@@ -152,6 +160,14 @@ impl Harness {
                 let ((key, token), lease) = (self.pick_grant(input)?, input.duration());
                 let renewed = self.engine.renew(now, key.as_ref(), token, lease);
                 assert_eq!(renewed, self.model.renew(&key, token, lease));
+                let delay = input.optional_duration();
+                if input.below(2) == 0 {
+                    let from = self.pick_connection(input)?;
+                    self.engine
+                        .set_release_after_disconnect(from, key.as_ref(), token, delay);
+                    self.model
+                        .set_release_after_disconnect(from, &key, token, delay);
+                }
             }
             17..=19 => {
                 let connection = self.pick_connection(input)?;
@@ -181,6 +197,7 @@ impl Harness {
         let terms = GrantTerms {
             lease,
             min_hold,
+            release_after_disconnect: input.optional_duration(),
             mode: input.mode(&key),
             value: Value::encode(&b"v 1"[..input.below(4) as usize]).ok(),
         };
@@ -225,12 +242,13 @@ impl Harness {
         if client.is_some() || input.below(2) == 0 {
             assert!(self.engine.hello(connection, client, None, NameRef::NONE));
         }
-        self.model.connections.push((connection, client));
+        self.model.connect(connection, client);
     }
 
     fn disconnect(&mut self, connection: ConnectionId, input: &mut Input<'_>) {
         let now = self.model.now;
-        let owner = self.engine.disconnect(now, connection).expect("open");
+        let by = [ClosedBy::Node, ClosedBy::Client][input.below(4).min(1) as usize];
+        let owner = self.engine.disconnect(now, connection, by).expect("open");
         let mut unsent = Vec::new();
         if input.below(2) == 0 {
             for &(_, grant) in self.grants.iter().filter(|(to, _)| *to == connection) {
@@ -238,7 +256,7 @@ impl Harness {
                 unsent.push(grant.token);
             }
         }
-        self.model.disconnect(connection, &unsent);
+        self.model.disconnect(connection, by, &unsent);
         // The order in which a connection's waiters leave is unspecified.
         self.replicate();
         while let Some(&event) = self.events.get(self.model.events.len()) {
@@ -274,16 +292,16 @@ impl Harness {
                 .position(|request| request.timeout_event(now) == event)
                 .expect("event without a cause");
             let tick = model.requests[index].due_tick();
-            assert!(tick <= now.0 / 1000, "expired early");
-            assert_eq!(
-                model.requests.iter().map(Request::due_tick).min(),
-                Some(tick)
-            );
+            if !model.requests[index].is_abandoned(now) {
+                assert!(tick <= now.0 / 1000, "expired early");
+                let first = model.requests.iter().map(Request::due_tick).min();
+                assert_eq!(first, Some(tick));
+            }
             model.expire(index);
             expired += 1;
         }
         assert!(expired <= budget);
-        let overdue = model.position(|request| request.due_tick() <= now.0 / 1000);
+        let overdue = model.position(|r| r.due_tick() <= now.0 / 1000 || r.is_abandoned(now));
         assert!(more || overdue.is_none(), "expired late");
 
         let is_old = |entry: &(_, _, Time)| entry.2.after(model.config.dedup_retention) <= now;

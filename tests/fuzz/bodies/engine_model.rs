@@ -1,7 +1,7 @@
 //! A reference model of the lock rules: one list of requests, searched linearly.
 
 use fairlock_protocol::{ClientId, Key, Millis, Mode, Tag, Token, Value, Wait};
-use fairlock_state::engine::{ConnectionId, EngineConfig, GrantTerms, RejectReason};
+use fairlock_state::engine::{ClosedBy, ConnectionId, EngineConfig, GrantTerms, RejectReason};
 use fairlock_state::record::EndReason;
 use fairlock_state::time::Time;
 use std::collections::BTreeSet;
@@ -44,12 +44,25 @@ pub(crate) struct Request {
     min_hold_end: Time,
     pub(crate) retained: Option<EndReason>,
     grace_end: Time,
+    /// Zero once the option has been turned off.
+    release_after_disconnect: Option<Millis>,
+    /// When its client's disconnect timer started, while that is running.
+    disconnected_at: Option<Time>,
     waiter: u64,
 }
 
 impl Request {
     pub(crate) fn due_tick(&self) -> u64 {
         self.deadline.min(self.grace_end).0.div_ceil(1000)
+    }
+
+    /// Returns whether `release_after_disconnect` must end the grant.
+    pub(crate) fn is_abandoned(&self, now: Time) -> bool {
+        let delay = self.release_after_disconnect.filter(|delay| delay.0 > 0);
+        let timer = self.disconnected_at.zip(delay);
+        self.token.is_some()
+            && self.retained.is_none()
+            && timer.is_some_and(|(since, delay)| since.after(delay) <= now)
     }
 
     /// Returns the transition that the request's timer causes.
@@ -98,6 +111,10 @@ pub(crate) struct Model {
     /// The ID, attempt and end of finished requests, oldest first.
     pub(crate) dedup: Vec<((ClientId, u64), u32, Time)>,
     pub(crate) connections: Vec<(ConnectionId, Option<ClientId>)>,
+    /// The connections that have turned `release_after_disconnect` on.
+    pub(crate) timed_connections: BTreeSet<ConnectionId>,
+    /// The clients that have closed the last such connection themselves.
+    pub(crate) aware_clients: BTreeSet<ClientId>,
     pub(crate) term: u32,
     pub(crate) counter: u32,
     pub(crate) next_term: Option<u32>,
@@ -122,6 +139,7 @@ impl Model {
         GrantTerms {
             lease,
             min_hold,
+            release_after_disconnect,
             mode,
             value,
         }: GrantTerms,
@@ -135,6 +153,8 @@ impl Model {
             tag,
             lease,
             min_hold,
+            release_after_disconnect: Some(release_after_disconnect).filter(|delay| delay.0 > 0),
+            disconnected_at: None,
             mode,
             value,
             min_hold_end: Time(0),
@@ -177,6 +197,7 @@ impl Model {
             let Some(token) = self.next_token() else {
                 return Reply::Rejected(RejectReason::TokensExhausted);
             };
+            self.use_timer(&new);
             self.requests.push(new);
             return self.grant(self.requests.len() - 1, token);
         }
@@ -199,6 +220,7 @@ impl Model {
             return Reply::Rejected(RejectReason::MaxWaitersPerConnection);
         }
         self.last_waiter += 1;
+        self.use_timer(&new);
         self.requests.push(new);
         Reply::Queued
     }
@@ -210,6 +232,13 @@ impl Model {
             return Reply::Rejected(RejectReason::MaxWaitersPerConnection);
         }
         (old.connection, old.tag) = (new.connection, new.tag);
+        if old.token.is_none() {
+            old.release_after_disconnect = None;
+        }
+        if let Some((connection, delay)) = new.connection.zip(new.release_after_disconnect) {
+            self.set_timer(connection, index, delay);
+        }
+        let old = &mut self.requests[index];
         (old.lease, old.grace_end) = (new.lease, Time::NEVER);
         if let Some(token) = old.token {
             old.renew(self.now, new.lease);
@@ -272,8 +301,66 @@ impl Model {
         found.is_some()
     }
 
-    pub(crate) fn disconnect(&mut self, connection: ConnectionId, unsent: &[Token]) {
+    pub(crate) fn set_release_after_disconnect(
+        &mut self,
+        connection: ConnectionId,
+        key: &Key,
+        token: Token,
+        delay: Millis,
+    ) {
+        if let Some(index) = self.current_holder(key, token) {
+            self.set_timer(connection, index, delay);
+        }
+    }
+
+    fn set_timer(&mut self, connection: ConnectionId, index: usize, delay: Millis) {
+        if self.requests[index].client == self.client(connection) {
+            let option = &mut self.requests[index].release_after_disconnect;
+            if *option != Some(Millis(0)) {
+                *option = Some(delay);
+            }
+            self.timed_connections
+                .extend((delay.0 > 0).then_some(connection));
+        }
+    }
+
+    fn use_timer(&mut self, new: &Request) {
+        self.timed_connections
+            .extend(new.release_after_disconnect.and(new.connection));
+    }
+
+    fn set_disconnected_at(&mut self, client: ClientId, time: Option<Time>) {
+        for request in self
+            .requests
+            .iter_mut()
+            .filter(|r| r.client == Some(client))
+        {
+            request.disconnected_at = time;
+        }
+    }
+
+    pub(crate) fn connect(&mut self, connection: ConnectionId, client: Option<ClientId>) {
+        self.connections.push((connection, client));
+        if let Some(client) = client {
+            self.set_disconnected_at(client, None);
+        }
+    }
+
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId, by: ClosedBy, unsent: &[Token]) {
+        let client = self.client(connection);
         self.connections.retain(|open| open.0 != connection);
+        let was_timed = self.timed_connections.remove(&connection);
+        if let Some(client) = client {
+            match by {
+                ClosedBy::Client if was_timed => _ = self.aware_clients.insert(client),
+                ClosedBy::Node if was_timed => _ = self.aware_clients.remove(&client),
+                _ => {}
+            }
+            let was_last = self.connections.iter().all(|open| open.1 != Some(client));
+            if by == ClosedBy::Client && was_last && self.aware_clients.contains(&client) {
+                self.set_disconnected_at(client, Some(self.now));
+            }
+        }
         for request in &mut self.requests {
             if request.connection == Some(connection) {
                 request.connection = None;

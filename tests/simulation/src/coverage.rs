@@ -30,7 +30,7 @@ cases! {
         ObserverRedirected Attached AttachRetried SecondAttachRefused
         // Nodes
         WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
-        Promotion Demotion SnapshotResync Compaction
+        ReleasedAfterDisconnect Promotion Demotion SnapshotResync Compaction
         // Checks that applied, and so could have failed
         SurvivedCrash SurvivedOutage QueuePositionKept FencedWrite
     }

@@ -249,6 +249,11 @@ impl Network {
         self.open.iter().copied().collect()
     }
 
+    /// Returns whether the application at the other end has closed its socket.
+    pub(crate) fn is_closed_by_peer(&self, socket: Socket) -> bool {
+        !self.open.contains(&socket.peer())
+    }
+
     /// Returns whether a write would fail.
     pub(crate) fn is_broken(&self, socket: Socket) -> bool {
         self.endpoints[socket.0].broken

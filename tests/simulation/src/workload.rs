@@ -98,9 +98,8 @@ impl Workload {
         let mut done = Vec::new();
         for (id, lock) in &mut self.locks {
             let status = session.lock_status(*id, now);
-            // The last eighth is the margin for clock drift (Leases 5).
-            let usable = status.remaining.saturating_sub(status.lease / 8);
-            let valid_until = self.clock.time_of(now + usable.as_micros() as u64);
+            // This leaves the last eighth as the margin for clock drift (Leases 5).
+            let valid_until = self.clock.time_of(session.valid_until(*id, now));
             if status.held && valid_until != lock.valid_until {
                 lock.valid_until = valid_until;
                 for hold in &lock.holds {
@@ -185,6 +184,7 @@ impl Workload {
                     mode,
                     wait,
                     min_hold,
+                    release_after_disconnect: disconnect_delay(cx).filter(|_| !long),
                     ..random_options(cx, long)
                 };
                 let command = if !long && second != key && one_in(&mut cx.rng, 4) {
@@ -378,6 +378,7 @@ fn campaign(cx: &mut Context) -> (Command, Call) {
     let options = AcquireOptions {
         value: Some(Value::encode(CANDIDATE).expect("a valid value")),
         keep_alive: true,
+        release_after_disconnect: disconnect_delay(cx),
         ..random_options(cx, false)
     };
     (Command::Campaign { key, options }, Call::Campaign)
@@ -402,6 +403,10 @@ fn attach(cx: &mut Context) -> (Command, Call) {
     )
 }
 
+fn disconnect_delay(cx: &mut Context) -> Option<Millis> {
+    one_in(&mut cx.rng, 3).then(|| Millis(cx.rng.u64(100..3000)))
+}
+
 fn random_options(cx: &mut Context, long: bool) -> AcquireOptions {
     AcquireOptions {
         mode: Mode::Exclusive,
@@ -413,6 +418,7 @@ fn random_options(cx: &mut Context, long: bool) -> AcquireOptions {
         wait: Wait::Forever,
         keep_alive: cx.rng.bool(),
         min_hold: None,
+        release_after_disconnect: None,
         max_hold: None,
     }
 }

@@ -151,6 +151,11 @@ impl World {
             .connect(self.cx.now, Host::Operator, Host::Node(node))
     }
 
+    /// Closes a connection of [`Self::connect`], as the kernel does for a killed process.
+    pub fn close(&mut self, socket: Socket) {
+        self.cx.network.close(self.cx.now, socket, false);
+    }
+
     /// Sends one line.
     pub fn send(&mut self, socket: Socket, line: &str) {
         let sent = self
@@ -170,7 +175,7 @@ impl World {
             let buffer = self.replies.entry(socket).or_default();
             while let Some(end) = buffer.find('\n') {
                 let line: String = buffer.drain(..=end).take(end).collect();
-                if !line.starts_with("N ") {
+                if !line.starts_with("N ") && !line.starts_with("! ") {
                     return Ok(Some(line));
                 }
             }
@@ -189,7 +194,7 @@ impl World {
                 .receive(socket, REPLY_TIMEOUT)?
                 .unwrap_or_else(|| panic!("no reply to {line:?}"));
         }
-        self.cx.network.close(self.cx.now, socket, false);
+        self.close(socket);
         Ok(reply)
     }
 

@@ -368,3 +368,39 @@ fn resumed_node_waits_for_merge() -> Result {
     acquire(world, 1)?;
     assert_served_with_lock(world, 3000)
 }
+
+#[test]
+fn release_after_disconnect_applies_on_the_node_that_the_client_has_reached() -> Result {
+    const HELLO: &str = "H 1 id=11111111111111111111111111111111";
+    for raft in [false, true] {
+        for fault in [Fault::Stop, |node| Fault::Crash(node, Crash::Kill)] {
+            let mut plan = Plan::scripted(3);
+            plan.config.raft = raft;
+            let world = &mut World::new(plan, 0);
+            world.run_for(10 * SECOND)?;
+            let old = world.serving()[0];
+            let holder = world.connect(old);
+            world.send(holder, HELLO);
+            world.receive(holder, SECOND)?;
+            world.send(holder, "A key 60 5 release_after_disconnect=1");
+            let held = token(&world.receive(holder, SECOND)?.expect("a grant"));
+            world.run_for(SECOND)?;
+            world.inject(fault(old));
+            world.run_for(5 * SECOND)?;
+            world.close(holder);
+
+            // Neither the failover nor a visit without the option starts the timer.
+            let new = world.serving()[0];
+            assert_ne!(new, old);
+            world.request(new, HELLO)?;
+            world.run_for(3 * SECOND)?;
+            let renewal = format!("{HELLO}\nK key {held} 0.001 release_after_disconnect=1");
+            assert_eq!(world.request(new, &renewal)?, "K key ok");
+            let closed_at = world.now();
+            acquire(world, new)?;
+            let waited = world.now() - closed_at;
+            assert!((SECOND..1100 * MS).contains(&waited), "{waited}");
+        }
+    }
+    Ok(())
+}

@@ -150,8 +150,8 @@ class Election(BaseElection):
         """Return a scope that waits for leadership and resigns at exit.
 
         The leadership is always renewed. Without a wait limit, a campaign outlasts any outage. See
-        `Client.lock` for the errors and for `wait`, `deadline`, `blocking`, `max_hold`, `on_lost`
-        and `raise_on_lost`.
+        `Client.lock` for the errors and for `wait`, `deadline`, `blocking`, `max_hold`,
+        `release_after_disconnect`, `on_lost` and `raise_on_lost`.
 
         Args:
             value: Up to 512 bytes for observers, such as the candidate's address.
@@ -291,6 +291,12 @@ class Client(BaseClient):
             min_hold: Seconds after the grant for which the server keeps the key held, even if the
                 lock is released or expires sooner. Releasing does not wait for it.
             max_hold: Seconds after which automatic renewal stops. Requires `keep_alive`.
+            release_after_disconnect: Seconds after which the server ends the grant once this client
+                has disconnected, so that a killed process does not block the key for a whole lease.
+                After a connection breaks, the lock is lost unless a server confirms it within seven
+                eighths of this time, so choose more than a failover takes. It also limits
+                `Lock.remaining`, and `Lock.detach` turns it off. Default: off. See "Disconnected
+                holders" in docs/semantics.md.
             on_lost: Called once with `Lock.lost_reason` if the lock is lost before it is released.
                 It runs in a copy of the caller's context. All callbacks share one daemon thread, so
                 a slow one delays the others. Exceptions are passed to `threading.excepthook`, and
@@ -354,7 +360,7 @@ class Client(BaseClient):
     def force_release(self, key: Key) -> bool:
         """Release the key's holders, ignoring `min_hold`. Return `False` if there is none.
 
-        The holder is not notified until its next renewal or release. See "Leases" and
+        The server notifies the holder, but does not wait for it to stop. See "Leases" and
         "Authorization" in docs/semantics.md.
         """
         return run(self._handle.force_release(_convert.encode(key)))

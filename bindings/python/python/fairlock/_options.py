@@ -58,6 +58,7 @@ class TryAcquireOptions(AttachOptions, total=False):
     limit: int | None
     weight: int | None
     min_hold: Duration | None
+    release_after_disconnect: Duration | None
 
 
 class AcquireOptions(TryAcquireOptions, _WaitOptions):
@@ -65,6 +66,7 @@ class AcquireOptions(TryAcquireOptions, _WaitOptions):
 
 
 class CampaignOptions(_LeaseOptions, _WaitOptions, total=False):
+    release_after_disconnect: Duration | None
     raise_on_lost: bool
 
 
@@ -79,7 +81,7 @@ class ScopeOptions(SemaphoreOptions, AcquireOptions):
 
 
 _KINDS: dict[Callable[[Any, str], object], str] = {
-    _convert.seconds: "connect_timeout retry_for lease min_hold max_hold",
+    _convert.seconds: "connect_timeout retry_for lease min_hold max_hold release_after_disconnect",
     _convert.flag: "tls shared blocking keep_alive reentrant raise_on_lost",
     _convert.text: "name follow_redirects server_name",
     _convert.encode: "namespace secret",
@@ -131,6 +133,7 @@ class Options:
     keep_alive: bool | None = None
     min_hold: float | None = None
     max_hold: float | None = None
+    release_after_disconnect: float | None = None
     on_lost: OnLost | None = None
     reentrant: bool = False
     raise_on_lost: bool = True

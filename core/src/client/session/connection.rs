@@ -90,6 +90,9 @@ pub(super) struct Stream {
     pub(super) last_answered_sent_at: Micros,
     /// Whether requests should avoid the connection, because its node does not seem to serve them.
     pub(super) suspect: bool,
+    /// Whether a request on it has enabled `release_after_disconnect`. Only the end of such a
+    /// connection lets its node start a timer.
+    pub(super) uses_disconnect_timer: bool,
     last_sequence: u64,
     established_at: Micros,
 }
@@ -290,6 +293,7 @@ impl Connection {
         if matches!(request, Request::Status) {
             self.stream.status_tags.push_back(tag);
         }
+        self.stream.uses_disconnect_timer |= request.enables_release_after_disconnect();
         self.stream.last_sequence += 1;
         Transmission {
             tag,

@@ -278,6 +278,7 @@ impl Exchange {
             Transition::Lost {
                 connection,
                 served_sequence,
+                ..
             } => {
                 let is_lost = |sent: &mut Transmission| sent.connection == connection;
                 let superseded: Vec<_> = self.superseded.extract_if(.., is_lost).collect();

@@ -6,6 +6,7 @@ use super::exchange::{Exchange, Trigger};
 use super::identity::Identity;
 use super::operation::{Context, Input};
 use super::ops::release::Release;
+use super::ops::verify::Verify;
 use super::pool::Pool;
 use super::recovery;
 use super::time::Micros;
@@ -38,6 +39,13 @@ pub(super) fn receive(
         if let Reply::Hello(hello) = &inbound.reply {
             cx.router.pool.handle_hello(id.slot, hello, cx.now);
             recovery::select_cluster(cx);
+        } else if let Reply::GrantEnded { key, token } = inbound.reply {
+            // Only the active node's reply is final. This node may have been replaced.
+            if let Some(lock) = cx.locks.find(key, token) {
+                Verify::restart(lock, cx);
+            }
+        } else if inbound.reply == Reply::UnknownNotification {
+            continue;
         } else if connection.is_up() {
             inbound.handle(identity, cx)?;
         } else {

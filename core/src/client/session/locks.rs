@@ -4,7 +4,7 @@ use super::lease::Lease;
 use super::time::{Micros, Timers, micros};
 use super::types::{AcquireOptions, CallId, Event, LockId, LockStatus, OperationId, Outcome};
 use crate::error::{Error, LockEnd, LostReason};
-use crate::protocol::{Key, Tag, Token};
+use crate::protocol::{Key, KeyRef, Millis, Tag, Token};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +45,9 @@ pub(super) struct Lock {
     pub(super) key: Key,
     pub(super) token: Token,
     pub(super) lease: Lease,
+    pub(super) release_after_disconnect: Option<Millis>,
+    /// When a node may have started the timer of that option. Cleared by a later verification.
+    pub(super) disconnected_at: Option<Micros>,
     pub(super) state: LockState,
     pub(super) acquired_at: Micros,
     /// The tag that cancels all attempts of the acquire. An attached lock has none.
@@ -81,6 +84,8 @@ impl Lock {
             key,
             token,
             lease,
+            release_after_disconnect: options.release_after_disconnect,
+            disconnected_at: None,
             membership: Membership::Single,
             state: LockState::Held,
             acquired_at: now,
@@ -104,13 +109,35 @@ impl Lock {
     }
 
     pub(super) fn is_held(&self, now: Micros) -> bool {
-        self.state == LockState::Held && now < self.lease.lost_at()
+        self.state == LockState::Held && now < self.lost_at()
+    }
+
+    /// Returns the time that `release_after_disconnect` leaves after a disconnect at `start`.
+    fn after_disconnect(&self, start: Micros) -> Option<Lease> {
+        let length = self.release_after_disconnect?;
+        Some(Lease { start, length })
+    }
+
+    /// Returns when the lock is reported lost, unless it is renewed or verified.
+    fn lost_at(&self) -> Micros {
+        match self.disconnected_at {
+            Some(start) => self.valid_until(start),
+            None => self.lease.lost_at(),
+        }
+    }
+
+    /// Like [`Self::lost_at`], if the connection breaks at `now` or has already broken.
+    pub(super) fn valid_until(&self, now: Micros) -> Micros {
+        let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
+        (self.lease.lost_at()).min(limit.map_or(Micros::MAX, Lease::lost_at))
     }
 
     pub(super) fn status(&self, now: Micros) -> LockStatus {
         let held = self.is_held(now);
         let remaining = if held {
-            self.lease.expires_at() - now
+            // The connection could break right now.
+            let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
+            (self.lease.expires_at()).min(limit.map_or(Micros::MAX, Lease::expires_at)) - now
         } else {
             0
         };
@@ -157,9 +184,9 @@ impl Lock {
         let renews = matches!(self.membership, Membership::Partial(_))
             || self.renew_until.is_some_and(|until| renew_at < until);
         if renews && self.renewals.is_empty() {
-            Some(renew_at)
+            Some(renew_at.min(self.lost_at()))
         } else {
-            Some(self.lease.lost_at())
+            Some(self.lost_at())
         }
     }
 }
@@ -215,6 +242,13 @@ impl Locks {
     pub(super) fn contains_token(&self, token: Token) -> bool {
         let range = (token, LockId(0))..=(token, LockId(u64::MAX));
         self.tokens.range(range).next().is_some() || self.detached.contains(&token)
+    }
+
+    /// Returns the lock that has a grant.
+    pub(super) fn find(&self, key: KeyRef<'_>, token: Token) -> Option<LockId> {
+        let range = (token, LockId(0))..=(token, LockId(u64::MAX));
+        let mut ids = self.tokens.range(range).map(|&(_, id)| id);
+        ids.rfind(|id| self.locks[id].key.as_ref() == key)
     }
 
     pub(super) fn insert(&mut self, lock: Lock) -> LockId {

@@ -163,6 +163,7 @@ impl Session {
         for lock in cx.locks.members(lock) {
             cx.check_expiry(lock);
             cx.stop_renewals(lock, Error::cancelled);
+            Renew::for_detach(lock, cx);
             cx.locks.detach(lock);
         }
     }
@@ -296,6 +297,16 @@ impl Session {
         locks
             .members(lock)
             .all(|lock| locks.get(lock).is_some_and(|lock| lock.is_held(now)))
+    }
+
+    /// Returns until when the application can rely on a held lock, for the simulator's checks.
+    pub fn valid_until(&self, lock: LockId, now: Micros) -> Micros {
+        let locks = &self.cx.locks;
+        let members = locks.members(lock).filter_map(|lock| locks.get(lock));
+        members
+            .map(|lock| lock.valid_until(now))
+            .min()
+            .unwrap_or(now)
     }
 
     fn context(&mut self, now: Micros) -> &mut Context {

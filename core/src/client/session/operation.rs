@@ -184,13 +184,15 @@ impl Context {
         }
     }
 
-    /// Reports a lock as lost if its lease has run out.
+    /// Reports a lock as lost if its lease, or the time after a disconnect, has run out.
     ///
     /// This precedes every use of a lock, because its timer may be late. Otherwise a lock could
     /// appear lost and then be revived by a late reply to a renewal.
     pub(super) fn check_expiry(&mut self, id: LockId) {
         match self.locks.get(id).filter(|lock| !lock.is_held(self.now)) {
-            Some(lock) if lock.renewals.is_empty() => self.lose_lock(id, LostReason::Expired),
+            Some(lock) if lock.renewals.is_empty() && lock.disconnected_at.is_none() => {
+                self.lose_lock(id, LostReason::Expired)
+            }
             Some(_) => self.lose_lock(id, LostReason::Unconfirmed),
             None => {}
         }

@@ -31,6 +31,8 @@ pub(super) enum Transition {
     Lost {
         connection: ConnectionId,
         served_sequence: u64,
+        /// Whether the node may now start the timer of `release_after_disconnect`.
+        used_disconnect_timer: bool,
     },
 }
 
@@ -71,6 +73,8 @@ pub(super) struct Pool {
     failovers: u64,
     /// Whether grants may have been lost since the held locks were last verified.
     needs_verification: bool,
+    /// The last tag that was allocated before a node may have started a disconnect timer.
+    last_tag_before_disconnect: u64,
     redial: Option<Redial>,
     /// The cluster members according to the last hello.
     peers: Vec<Address>,
@@ -104,6 +108,7 @@ impl Pool {
             last_active: None,
             failovers: 0,
             needs_verification: false,
+            last_tag_before_disconnect: 0,
             redial: None,
             peers: Vec::new(),
             last_generation: 0,
@@ -219,6 +224,11 @@ impl Pool {
     pub(super) fn next_tag(&mut self) -> Tag {
         self.last_tag += 1;
         Tag::first(self.last_tag)
+    }
+
+    /// Returns whether a node may have started a disconnect timer since `tag` was allocated.
+    pub(super) fn predates_disconnect(&self, tag: Tag) -> bool {
+        tag.number <= self.last_tag_before_disconnect
     }
 
     pub(super) fn poll_event(&mut self) -> Option<Event> {
@@ -497,6 +507,11 @@ impl Pool {
     /// Handles a failover notification (`N`).
     pub(super) fn handle_failover(&mut self, address: &str, now: Micros) -> Reachability {
         let reachability = self.set_active(address, true, now);
+        // Even a node that succeeds itself has forgotten `release_after_disconnect`.
+        self.needs_verification |= self
+            .connections
+            .iter()
+            .any(|c| c.stream.uses_disconnect_timer);
         // The node may have come up just after the last attempt, so shorten the backoff.
         if reachability == Reachability::Unreachable
             && let Some(slot) = (0..self.connections.len()).find(|slot| self.is_active(*slot))
@@ -752,12 +767,18 @@ impl Pool {
         self.events.push_back(Event::Close { connection, reset });
         self[slot].greeting = None;
         let Stream {
-            served_sequence, ..
+            served_sequence,
+            uses_disconnect_timer,
+            ..
         } = std::mem::take(&mut self[slot].stream);
+        if uses_disconnect_timer {
+            self.last_tag_before_disconnect = self.last_tag;
+        }
         match std::mem::replace(&mut self[slot].state, State::Unused) {
             State::Established => Transition::Lost {
                 connection,
                 served_sequence,
+                used_disconnect_timer: uses_disconnect_timer,
             },
             _ => Transition::ConnectFailed(slot),
         }

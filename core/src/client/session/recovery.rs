@@ -24,6 +24,13 @@ pub(super) fn select_cluster(cx: &mut Context) {
 
 /// Notifies the operations that a connection's change of state affects.
 fn notify(transition: Transition, cx: &mut Context) {
+    if let Transition::Lost {
+        used_disconnect_timer: true,
+        ..
+    } = transition
+    {
+        verify_after_disconnect(cx);
+    }
     if let Transition::Established(slot) = transition {
         if cx.router.pool.is_failover_target(slot) {
             resend(cx.scheduler.ids(), cx);
@@ -77,6 +84,21 @@ pub(super) fn verify_locks(cx: &mut Context) {
     if cx.router.pool.take_needs_verification() {
         for lock in cx.locks.ids() {
             Verify::start(lock, cx);
+        }
+    }
+}
+
+/// Limits the locks with `release_after_disconnect` until they are verified (Disconnected holders 3).
+///
+/// It does not matter whether other connections are open. They may be dead, or lead to other nodes.
+fn verify_after_disconnect(cx: &mut Context) {
+    let now = cx.now;
+    for id in cx.locks.ids() {
+        let lock = cx.locks.get(id);
+        if lock.is_some_and(|lock| lock.release_after_disconnect.is_some() && lock.is_held(now)) {
+            cx.locks
+                .update(id, |lock| _ = lock.disconnected_at.get_or_insert(now));
+            Verify::restart(id, cx);
         }
     }
 }

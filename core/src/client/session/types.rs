@@ -67,6 +67,8 @@ pub struct AcquireOptions {
     pub keep_alive: bool,
     /// The server keeps the key locked for at least this long after the grant.
     pub min_hold: Option<Millis>,
+    /// The server ends the grant once the client has been disconnected for this long.
+    pub release_after_disconnect: Option<Millis>,
     /// Stops automatic renewal this long after the grant.
     pub max_hold: Option<Millis>,
 }
@@ -254,7 +256,7 @@ pub enum Event {
 pub struct LockStatus {
     /// The length of the current lease.
     pub lease: Duration,
-    /// A lower bound on the time until the lease expires; zero unless the lock is held.
+    /// A lower bound on the time until the server ends the grant; zero unless the lock is held.
     pub remaining: Duration,
     /// Whether the lock is neither lost nor released.
     pub held: bool,

@@ -1,7 +1,7 @@
 //! This node's client connections, and the waiters that are attached to them.
 
 use super::collections::{Linked, Links, List, Slab, Slot, SparseVec};
-use crate::record::{Owner, UserId};
+use crate::record::{ClientIdentity, Owner, UserId};
 use crate::time::Time;
 use fairlock_protocol::{ClientId, NameRef};
 use std::collections::{BTreeMap, VecDeque};
@@ -22,6 +22,8 @@ struct Connection {
     owner: Arc<Owner>,
     waiters: List,
     open: bool,
+    /// Whether a request on it has turned `release_after_disconnect` on.
+    uses_disconnect_timer: bool,
 }
 
 struct Attachment {
@@ -68,6 +70,8 @@ impl FormerWaiters {
 #[derive(Default)]
 pub(super) struct Connections {
     connections: Slab<Connection>,
+    /// The index of each open connection that has a client ID, by client and generation.
+    by_client: BTreeMap<(ClientIdentity, u32), Slot>,
     /// Indexed by the waiter's slot in the lock table.
     attachments: SparseVec<Attachment>,
     /// Closed connections whose waiters have yet to be detached, with their grace deadlines.
@@ -93,6 +97,7 @@ impl Connections {
             owner: Arc::new(owner.with_serial(generation)),
             waiters: List::default(),
             open: true,
+            uses_disconnect_timer: false,
         });
         ConnectionId { index, generation }
     }
@@ -108,13 +113,39 @@ impl Connections {
             return false;
         };
         let owner = Owner::new(client, user, name, connection.owner.address());
+        debug_assert!(connection.owner.client.is_none(), "a repeated hello");
+        let client = owner.identity();
         connection.owner = Arc::new(owner.with_serial(id.generation));
+        self.by_client
+            .extend(client.map(|client| ((client, id.generation), id.index)));
         true
     }
 
     /// Returns the owner of an open connection.
     pub(super) fn owner(&self, id: ConnectionId) -> Option<Arc<Owner>> {
         Some(self.get(id)?.owner.clone())
+    }
+
+    /// Returns the open connections of a client, newest first.
+    pub(super) fn of_client(&self, client: ClientIdentity) -> impl Iterator<Item = ConnectionId> {
+        let connections = self.by_client.range((client, 0)..=(client, u32::MAX));
+        connections
+            .rev()
+            .map(|(&(_, generation), &index)| ConnectionId { index, generation })
+    }
+
+    pub(super) fn client(&self, id: ConnectionId) -> Option<ClientIdentity> {
+        self.get(id)?.owner.identity()
+    }
+
+    pub(super) fn use_disconnect_timer(&mut self, id: ConnectionId) {
+        if let Some(connection) = self.get_mut(id) {
+            connection.uses_disconnect_timer = true;
+        }
+    }
+
+    pub(super) fn uses_disconnect_timer(&self, id: ConnectionId) -> bool {
+        self.get(id).is_some_and(|open| open.uses_disconnect_timer)
     }
 
     /// Closes a connection. Its waiters are then returned by [`Self::pop_orphan`].
@@ -126,6 +157,9 @@ impl Connections {
             self.connections.remove(id.index);
         } else {
             self.closing.push_back((id.index, grace_end));
+        }
+        if let Some(client) = owner.identity() {
+            self.by_client.remove(&(client, id.generation));
         }
         Some(owner)
     }

@@ -26,6 +26,7 @@
 mod collections;
 mod config;
 mod connections;
+mod disconnect_timers;
 mod garbage;
 mod observers;
 mod outcome;
@@ -40,6 +41,7 @@ mod wheel;
 
 pub use config::EngineConfig;
 pub use connections::ConnectionId;
+pub use disconnect_timers::ClosedBy;
 pub use garbage::Garbage;
 pub(crate) use observers::{Observer, Observers};
 pub use outcome::{AcquireResult, Completion, EndCause, EndedGrant, Outcome, RejectReason};
@@ -57,6 +59,7 @@ use crate::time::Time;
 use bytes::Bytes;
 use collections::{KeyQueue, Slot};
 use connections::Connections;
+use disconnect_timers::DisconnectTimers;
 use fairlock_protocol::{
     ClientId, ClusterId, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
 };
@@ -82,13 +85,15 @@ pub enum Leases {
     Exact,
 }
 
-/// How a grant holds its key. Both durations count from the grant.
+/// How a grant holds its key. `lease` and `min_hold` count from the grant.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GrantTerms {
     /// The time until the grant expires, unless it is renewed.
     pub lease: Millis,
     /// The time for which the key stays held even after a release or expiry, or zero.
     pub min_hold: Millis,
+    /// The time for which the grant outlives its client's last connection, or zero for no limit.
+    pub release_after_disconnect: Millis,
     /// Which other holders the key may have.
     pub mode: Mode,
     /// The value that the holder publishes.
@@ -150,6 +155,7 @@ pub struct Engine {
     timers: TimingWheel,
     /// The undelivered grants and when to revoke them.
     revocations: BTreeMap<Slot, Time>,
+    disconnect_timers: DisconnectTimers,
     /// Keys whose queues are served later, because a merge freed them or a batch was full.
     stalled: KeyQueue,
     inherited: Inherited,
@@ -176,6 +182,7 @@ impl Engine {
             tokens: TokenAllocator::default(),
             timers: TimingWheel::default(),
             revocations: BTreeMap::new(),
+            disconnect_timers: DisconnectTimers::default(),
             stalled: KeyQueue::default(),
             inherited: Inherited::default(),
             redirects: Redirects::default(),
@@ -313,6 +320,11 @@ impl Engine {
             value: acquire.terms.value,
         };
         let slot = self.add_request(now, Record::Granted(grant));
+        self.request_disconnect_timer(
+            acquire.connection,
+            slot,
+            acquire.terms.release_after_disconnect,
+        );
         self.counters.granted += 1;
         Ok(GrantId { token, slot })
     }
@@ -345,6 +357,11 @@ impl Engine {
         };
         let slot = self.add_request(now, Record::Enqueued(waiter));
         self.connections.attach(slot, acquire.connection);
+        self.request_disconnect_timer(
+            acquire.connection,
+            slot,
+            acquire.terms.release_after_disconnect,
+        );
         Ok(())
     }
 
@@ -359,7 +376,12 @@ impl Engine {
         let Acquire {
             connection,
             owner,
-            terms: GrantTerms { lease, .. },
+            terms:
+                GrantTerms {
+                    lease,
+                    release_after_disconnect,
+                    ..
+                },
             ..
         } = acquire;
         let key = acquire.key.to_key();
@@ -376,6 +398,7 @@ impl Engine {
                     },
                 );
                 self.renew_grant(now, grant, lease);
+                self.request_disconnect_timer(connection, slot, release_after_disconnect);
                 Ok(AcquireResult::Granted(grant))
             }
             State::Waiting(waiter) => {
@@ -394,6 +417,8 @@ impl Engine {
                         lease,
                     },
                 );
+                self.disconnect_timers.remove(slot);
+                self.request_disconnect_timer(connection, slot, release_after_disconnect);
                 let lock = self.table.request(slot).lock;
                 if self.grantable_waiter(lock) != Some(slot) {
                     return Ok(AcquireResult::Queued);
@@ -465,6 +490,38 @@ impl Engine {
         };
         self.renew_grant(now, grant, lease);
         true
+    }
+
+    /// Sets `release_after_disconnect` for a grant, if it belongs to the connection's client. Zero
+    /// turns the option off, and later requests cannot turn it on again.
+    pub fn set_release_after_disconnect(
+        &mut self,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+        delay: Millis,
+    ) {
+        if let Some(grant) = self.current_grant(key, token) {
+            self.set_disconnect_timer(connection, grant.slot, delay);
+        }
+    }
+
+    /// Applies the option of an acquire, for which zero means that it was not given.
+    fn request_disconnect_timer(&mut self, connection: ConnectionId, slot: Slot, delay: Millis) {
+        if delay > Millis(0) {
+            self.set_disconnect_timer(connection, slot, delay);
+        }
+    }
+
+    fn set_disconnect_timer(&mut self, connection: ConnectionId, slot: Slot, delay: Millis) {
+        if let Some(client) = self.connections.client(connection)
+            && self.table.owner(slot).identity() == Some(client)
+        {
+            self.disconnect_timers.set(slot, client, delay);
+            if delay > Millis(0) {
+                self.connections.use_disconnect_timer(connection);
+            }
+        }
     }
 
     /// Replaces a grant with one that has a new token and owner, and returns that token. Returns
@@ -651,7 +708,17 @@ impl Engine {
         user: Option<(UserId, &str)>,
         name: NameRef<'_>,
     ) -> bool {
-        self.connections.hello(connection, client, user, name)
+        let open = self.connections.hello(connection, client, user, name);
+        if let Some(client) = self.connections.client(connection) {
+            self.disconnect_timers.connected(client);
+        }
+        open
+    }
+
+    /// Returns the open connections of the client that `owner` belongs to, newest first.
+    pub fn connections_of(&self, owner: &Owner) -> impl Iterator<Item = ConnectionId> {
+        let client = owner.identity().into_iter();
+        client.flat_map(|client| self.connections.of_client(client))
     }
 
     /// Returns the identity of an open connection.
@@ -663,9 +730,23 @@ impl Engine {
     ///
     /// Its waiters are no longer granted anything (Locks 9). If there are many, most of them are
     /// detached later, by [`Self::handle_timeout`].
-    pub fn disconnect(&mut self, now: Time, connection: ConnectionId) -> Option<Arc<Owner>> {
+    pub fn disconnect(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        by: ClosedBy,
+    ) -> Option<Arc<Owner>> {
         let grace_end = now.after(self.config.reconnect_grace);
+        let used_timer = self.connections.uses_disconnect_timer(connection);
         let owner = self.connections.close(connection, grace_end)?;
+        if let Some(client) = owner.identity() {
+            if used_timer {
+                self.disconnect_timers.closed(client, by);
+            }
+            if by == ClosedBy::Client && self.connections.of_client(client).next().is_none() {
+                self.disconnect_timers.disconnected(now, client);
+            }
+        }
         self.observers.remove_if(connection, |_| true);
         if self.is_running() {
             self.detach_orphans(now, self.config.cleanup_batch_size as usize);
@@ -769,7 +850,9 @@ impl Engine {
             return Some(Time(0));
         }
         let dedup = self.next_dedup_expiry().map(|(deadline, _)| deadline);
-        self.timers.next_deadline().into_iter().chain(dedup).min()
+        let disconnect = self.disconnect_timers.next_deadline();
+        let deadlines = [self.timers.next_deadline(), disconnect, dedup];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Ends the leases, waits and grace periods that have elapsed, doing about `budget` units of
@@ -790,6 +873,16 @@ impl Engine {
             self.expire(now, slot);
         }
         while budget > 0
+            && let Some(slot) = self.disconnect_timers.pop(now)
+        {
+            // A waiter is left to its grace period. It gets no grant unless its client retries.
+            if let Some(grant) = self.table.grant_at(slot) {
+                self.counters.disconnected += 1;
+                self.expire_grant(now, grant, EndCause::Disconnected);
+            }
+            budget -= 1;
+        }
+        while budget > 0
             && let Some((deadline, request)) = self.next_dedup_expiry()
             && deadline <= now
         {
@@ -808,11 +901,7 @@ impl Engine {
                 self.report_end(now, slot, EndCause::Undelivered);
             }
             State::Holding(token) => {
-                self.counters.expired += 1;
-                self.report_end(now, slot, EndCause::Expired);
-                if !self.revocations.contains_key(&slot) {
-                    return self.end_grant(now, GrantId { token, slot }, EndReason::Expired);
-                }
+                return self.expire_grant(now, GrantId { token, slot }, EndCause::Expired);
             }
             State::Waiting(_) => {
                 self.counters.timed_out += u64::from(self.connections.of_waiter(slot).is_some());
@@ -820,6 +909,17 @@ impl Engine {
             }
         }
         self.finish(now, slot, EndedBy::Node);
+    }
+
+    /// Ends a grant without a tombstone, because its client may still renew it on another node.
+    fn expire_grant(&mut self, now: Time, grant: GrantId, cause: EndCause) {
+        self.counters.expired += 1;
+        self.report_end(now, grant.slot, cause);
+        if self.revocations.contains_key(&grant.slot) {
+            self.finish(now, grant.slot, EndedBy::Node);
+        } else {
+            self.end_grant(now, grant, EndReason::Expired);
+        }
     }
 
     fn next_dedup_expiry(&self) -> Option<(Time, RequestId)> {
@@ -882,6 +982,7 @@ impl Engine {
         );
         let key = self.table.key(slot).clone();
         self.settle_grant(now, slot, reason.into());
+        self.disconnect_timers.remove(slot);
         self.commit(now, Record::Retained { key, token, reason });
         self.set_timer(now, slot, Time::NEVER);
         self.remember_attempt(now, id, attempt);
@@ -921,6 +1022,7 @@ impl Engine {
             self.settle_grant(now, slot, by);
         }
         self.timers.cancel(slot);
+        self.disconnect_timers.remove(slot);
         self.connections.detach(slot);
         self.commit(now, record);
         self.remember_attempt(now, id, attempt);
@@ -1141,6 +1243,7 @@ impl Engine {
         let timers = (
             take(&mut self.timers),
             take(&mut self.revocations),
+            take(&mut self.disconnect_timers),
             take(&mut self.stalled),
         );
         self.discard(timers);
@@ -1441,6 +1544,9 @@ impl Engine {
     pub fn check_invariants(&self) {
         self.table.check_invariants();
         self.connections.check_invariants();
+        self.disconnect_timers.check_invariants(|slot| {
+            self.is_active() && self.table.request(slot).retained.is_none()
+        });
         for slot in self.connections.all_waiters() {
             assert!(self.is_active() && self.table.request(slot).token().is_none());
         }

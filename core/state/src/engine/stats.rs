@@ -57,6 +57,8 @@ pub struct Stats {
     pub released: u64,
     /// Total leases that expired.
     pub expired: u64,
+    /// Expired grants that `release_after_disconnect` ended before their lease did.
+    pub disconnected: u64,
     /// Total grants that were revoked because their reply was not delivered.
     pub undelivered: u64,
     /// Total waiters that timed out.

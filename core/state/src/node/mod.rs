@@ -165,6 +165,7 @@ impl Node {
             Input::WriteBlocked(socket) => sessions.write_blocked(socket),
             Input::Eof(socket) => sessions.end_of_input(cx, socket),
             Input::Closed(socket) | Input::DialFailed { socket, .. } => sessions.closed(cx, socket),
+            Input::Reset(socket) => sessions.reset(cx, socket),
             Input::Disk(completion) => cx.store.journal.complete(now, completion),
             Input::Raft(event) => self.handle_raft(now, event),
             Input::PasswordChecked { id, valid } => sessions.password_checked(cx, id, valid),
@@ -228,7 +229,7 @@ impl Node {
                 self.close_link(link);
                 cluster::Input::Closed(link)
             }
-            Input::Closed(_) => {
+            Input::Closed(_) | Input::Reset(_) => {
                 self.peer_sockets.remove(socket);
                 cluster::Input::Closed(link)
             }

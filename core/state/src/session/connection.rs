@@ -7,6 +7,7 @@ use super::output::OutputBuffer;
 use crate::acl::AuthResult;
 use crate::cluster::auth::{self, InboundHandshake};
 use crate::cluster::handshake::{PeerHandshake, Verdict};
+use crate::engine::ClosedBy;
 use crate::io::{MAX_READ, Output};
 use crate::log_rate_limited;
 use crate::metrics::Limit;
@@ -115,7 +116,12 @@ impl Session {
             self.slot = Slot::Client;
         }
         if let Phase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
-            self.owner = handler.disconnect(cx);
+            let by = if self.eof {
+                ClosedBy::Client
+            } else {
+                ClosedBy::Node
+            };
+            self.owner = handler.disconnect(cx, by);
         }
         if self.discards_input() {
             self.input = Vec::new();
@@ -494,6 +500,12 @@ impl Session {
             cx.record_limit(limit, Some(self.client(cx)), None);
         }
         self.abort(cx);
+    }
+
+    /// Like [`Self::closed`], when the client's side has reset the connection.
+    pub(super) fn reset(&mut self, cx: &mut Context<'_>) {
+        self.eof = true;
+        self.closed(cx);
     }
 
     pub(super) fn closed(&mut self, cx: &mut Context<'_>) {

@@ -5,7 +5,7 @@ use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
 use crate::commit::{CommitGate, Delivery, LeaseKind, LeaseReply};
 use crate::config::Config;
-use crate::engine::{ConnectionId, EndedGrant, Outcome, RejectReason};
+use crate::engine::{ConnectionId, EndCause, EndedGrant, Outcome, RejectReason};
 use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Output, SocketId};
 use crate::metrics::{Counters, Limit};
@@ -16,6 +16,10 @@ use crate::time::{Now, Time};
 use fairlock_protocol::{Key, KeyRef, Opcode, Reply, Tag};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+
+/// How many connections of a client get a notification. One is not enough: it may be dead, and the
+/// reply that contains the grant may still be on its way on another.
+const NOTIFIED_CONNECTIONS: usize = 4;
 
 /// The state that all sessions share, lent for one call.
 pub(crate) struct Context<'a> {
@@ -67,8 +71,26 @@ impl Context<'_> {
     }
 
     fn grant_ended(&mut self, ended: &EndedGrant) {
+        self.notify_holder(ended);
         if let Some(incident) = Incident::of_ended_grant(self.now.time, ended) {
             self.incidents.record(incident);
+        }
+    }
+
+    /// Notifies the client of a grant that someone else has ended (Leases 6).
+    fn notify_holder(&mut self, ended: &EndedGrant) {
+        // The client has its own timer for these, or never received the grant.
+        if let EndCause::Expired | EndCause::Disconnected | EndCause::Undelivered = ended.cause {
+            return;
+        }
+        let (key, token) = (ended.key.as_ref(), ended.token);
+        let connections = self.store.engine.connections_of(&ended.holder);
+        for connection in connections.take(NOTIFIED_CONNECTIONS) {
+            if let Some(&socket) = self.sockets.get(&connection) {
+                let notification = Reply::GrantEnded { key, token };
+                self.gate
+                    .push(self.store, self.counters, socket, &notification);
+            }
         }
     }
 

@@ -7,7 +7,9 @@ use super::members;
 use crate::acl::{Permission, User};
 use crate::cluster;
 use crate::commit::{LeaseKind, LeaseReply};
-use crate::engine::{AcquireResult, ConnectionId, GrantTerms, Observer, Outcome, RejectReason};
+use crate::engine::{
+    AcquireResult, ClosedBy, ConnectionId, GrantTerms, Observer, Outcome, RejectReason,
+};
 use crate::raft::{NO_QUORUM, Raft};
 use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
@@ -71,9 +73,9 @@ impl Handler {
     }
 
     /// Detaches the connection's waiters and drops its deferred requests.
-    pub(super) fn disconnect(self, cx: &mut Context<'_>) -> Option<Arc<Owner>> {
+    pub(super) fn disconnect(self, cx: &mut Context<'_>, by: ClosedBy) -> Option<Arc<Owner>> {
         cx.deferred.remove_socket(self.endpoint.socket);
-        let owner = cx.store.engine.disconnect(cx.now.time, self.connection);
+        let owner = cx.store.engine.disconnect(cx.now.time, self.connection, by);
         cx.reply_to_waiters();
         cx.sockets.remove(&self.connection);
         owner
@@ -235,6 +237,10 @@ impl Handler {
             cx.record_denial(self.connection, subject.key(), text);
             return self.reply(cx, &subject.error(ErrorCode::Denied, text));
         }
+        if request.enables_release_after_disconnect() && !self.has_client_id {
+            let text = "release_after_disconnect requires a client ID in the hello";
+            return self.reply(cx, &subject.error(ErrorCode::Syntax, text));
+        }
         if let Request::Acquire { lease, .. }
         | Request::Renew { lease, .. }
         | Request::Attach { lease, .. } = *request
@@ -271,6 +277,7 @@ impl Handler {
                 lease,
                 wait,
                 min_hold,
+                release_after_disconnect,
                 mode,
                 value,
                 tag,
@@ -278,6 +285,7 @@ impl Handler {
                 let terms = GrantTerms {
                     lease,
                     min_hold: min_hold.unwrap_or_default(),
+                    release_after_disconnect: release_after_disconnect.unwrap_or_default(),
                     mode,
                     value: value.map(ValueRef::to_value),
                 };
@@ -301,9 +309,13 @@ impl Handler {
                 key,
                 token,
                 lease,
+                release_after_disconnect,
                 tag,
             } => {
                 let ok = engine.renew(now, key, token, lease);
+                if let Some(delay) = release_after_disconnect {
+                    engine.set_release_after_disconnect(self.connection, key, token, delay);
+                }
                 cx.reply_to_waiters();
                 if ok {
                     self.reply_with_lease(cx, key, tag, LeaseKind::Renewed);

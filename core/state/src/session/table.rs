@@ -170,6 +170,10 @@ impl Sessions {
         self.update(socket, |session| session.end_of_input(cx));
     }
 
+    pub(crate) fn reset(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+        self.update(socket, |session| session.reset(cx));
+    }
+
     pub(crate) fn closed(&mut self, cx: &mut Context<'_>, socket: SocketId) {
         self.update(socket, |session| session.closed(cx));
     }

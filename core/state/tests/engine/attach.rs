@@ -46,10 +46,10 @@ fn retry_returns_new_token_and_renews() {
 fn keeps_mode_value_and_min_hold() {
     let (mut f, [a, b]) = setup();
     let terms = GrantTerms {
-        lease: Millis(LEASE),
         min_hold: Millis(10_000),
         mode: Mode::Shared,
         value: Some(Value::encode(b"v").unwrap()),
+        ..Millis(LEASE).into()
     };
     let old = granted(f.engine.acquire(f.now, a, key("k"), terms, Wait::No, None));
     f.queue(a, "k", None);

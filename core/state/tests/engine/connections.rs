@@ -89,7 +89,7 @@ fn closed_connection_id_is_ignored() {
     assert_eq!(f.connect(1).index, a.index);
     assert_eq!(f.try_acquire(a, "other"), StaleRetry);
     assert!(!f.cancel(a, "k", tag(1, 0)));
-    assert_eq!(f.engine.disconnect(f.now, a), None);
+    assert_eq!(f.engine.disconnect(f.now, a, ClosedBy::Client), None);
     assert_eq!(f.engine.stats().connections, 1);
 }
 
@@ -99,7 +99,7 @@ fn undelivered_grant_is_revoked() {
         let (mut f, [a, b]) = setup();
         let grant = f.hold(a, "k");
         f.queue(b, "k", None);
-        let owner = f.engine.disconnect(f.now, a).unwrap();
+        let owner = f.engine.disconnect(f.now, a, ClosedBy::Client).unwrap();
         f.advance(linger);
         f.engine.revoke_undelivered(f.now, &owner, grant);
         f.expect_grant_after(GRACE, b);

@@ -82,7 +82,10 @@ impl Fixture {
     }
 
     pub(crate) fn disconnect(&mut self, connection: ConnectionId, unsent: &[GrantId]) {
-        let owner = self.engine.disconnect(self.now, connection).unwrap();
+        let owner = self
+            .engine
+            .disconnect(self.now, connection, ClosedBy::Client)
+            .unwrap();
         for &grant in unsent {
             self.engine.revoke_undelivered(self.now, &owner, grant);
         }

@@ -140,10 +140,13 @@ impl Replies {
                 Request::Renew {
                     token: renewed,
                     lease,
+                    release_after_disconnect,
                     tag,
                     ..
                 } => {
-                    (token, renewal) = (Some(renewed), Some(lease));
+                    // Such a verification also extends the time for which the client relies on it.
+                    let duration = lease.max(release_after_disconnect.unwrap_or_default());
+                    (token, renewal) = (Some(renewed), Some(duration));
                     (Opcode::Renew, tag)
                 }
                 Request::Release {

@@ -243,6 +243,7 @@ impl Server {
         };
         coverage.add(Case::WaiterGranted, status.stats.granted_to_waiters);
         coverage.add(Case::LeaseExpiry, status.stats.expired);
+        coverage.add(Case::ReleasedAfterDisconnect, status.stats.disconnected);
         coverage.add(Case::GrantRevoked, status.stats.undelivered);
         coverage.add(Case::StaleRetryDropped, status.stats.stale_retries_dropped);
         coverage.add(Case::RequestDeferred, status.counters.deferred);

@@ -196,7 +196,7 @@ impl Process {
                 }
                 Packet::Refused => self.close(cx, now, id, failed(DialError::Refused)),
                 Packet::Reset if dialing => self.close(cx, now, id, failed(DialError::Aborted)),
-                Packet::Reset => self.close(cx, now, id, Input::Closed(id)),
+                Packet::Reset => self.close(cx, now, id, failure(cx, socket, id)),
             }
         }
     }
@@ -210,7 +210,7 @@ impl Process {
         }
         if cx.network.is_broken(socket) {
             let id = *id;
-            return self.close(cx, now, id, Input::Closed(id));
+            return self.close(cx, now, id, failure(cx, socket, id));
         }
         let len = cx.network.write(cx.now, socket, unsent);
         unsent.drain(..len);
@@ -264,5 +264,14 @@ impl Process {
         self.node.engine().is_active()
             && self.node.journal().is_healthy()
             && job.operations.iter().any(starts_snapshot)
+    }
+}
+
+/// Reports a broken connection. A reset that the client does not know of yet counts as a timeout,
+/// because it could otherwise cause two holders (Disconnected holders 3).
+fn failure(cx: &Context, socket: Socket, id: SocketId) -> Input<'static> {
+    match cx.network.is_closed_by_peer(socket) {
+        true => Input::Reset(id),
+        false => Input::Closed(id),
     }
 }

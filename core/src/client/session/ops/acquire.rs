@@ -151,6 +151,7 @@ impl Acquire {
             lease: self.options.lease,
             wait,
             min_hold: self.options.min_hold,
+            release_after_disconnect: self.options.release_after_disconnect,
             mode: self.options.mode,
             value: self.options.value.as_ref().map(Value::as_ref),
             tag: Some(self.tag),
@@ -179,7 +180,7 @@ impl Acquire {
         }
         self.unconfirmed = Some(UnconfirmedGrant {
             token,
-            renewal: Renew::confirm(self.key.clone(), token, length, exchange.id, cx),
+            renewal: Renew::confirm(self.key.clone(), token, &self.options, exchange.id, cx),
             deadline: cx.now + micros(length),
         });
     }

@@ -1,12 +1,14 @@
-//! Renews a lease: on request, for keep-alive, or to confirm a delayed grant.
+//! Renews a lease: on request, for keep-alive, or to confirm a delayed grant. A renewal also
+//! turns `release_after_disconnect` off when a lock is detached.
 
+use crate::client::log::LogLevel;
 use crate::client::session::exchange::{Action, Exchange, Trigger};
 use crate::client::session::lease::Lease;
 use crate::client::session::locks::LockState;
 use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retransmit::Retransmit;
 use crate::client::session::time::{MILLISECOND, Micros, micros};
-use crate::client::session::types::{CallId, LockId, OperationId, Outcome};
+use crate::client::session::types::{AcquireOptions, CallId, LockId, OperationId, Outcome};
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Millis, Opcode, Reply, Request, Token};
 
@@ -21,12 +23,15 @@ enum Target {
     Lock(LockId),
     /// The unconfirmed grant of this acquire, which stops the renewal when it gives up.
     Acquire(OperationId),
+    /// A detached grant. Like a release, the request continues while the client closes.
+    Detached,
 }
 
 pub(crate) struct Renew {
     key: Key,
     token: Token,
     lease: Millis,
+    release_after_disconnect: Option<Millis>,
     target: Target,
     retransmit: Retransmit,
 }
@@ -38,6 +43,7 @@ impl Renew {
             key,
             token,
             lease,
+            release_after_disconnect: None,
             target: Target::Token,
             retransmit,
         }
@@ -48,15 +54,17 @@ impl Renew {
     pub(super) fn confirm(
         key: Key,
         token: Token,
-        lease: Millis,
+        options: &AcquireOptions,
         acquire: OperationId,
         cx: &mut Context,
     ) -> OperationId {
+        let lease = options.lease;
         let retransmit = Retransmit::every(interval(lease), cx.now);
         Renew {
             key,
             token,
             lease,
+            release_after_disconnect: options.release_after_disconnect,
             target: Target::Acquire(acquire),
             retransmit,
         }
@@ -82,12 +90,31 @@ impl Renew {
             key: lock.key.clone(),
             token: lock.token,
             lease,
+            release_after_disconnect: lock.release_after_disconnect,
             target: Target::Lock(id),
             // Even a longer lease must be confirmed before the current one expires.
             retransmit: Retransmit::every(interval(lease.min(lock.lease.length)), cx.now),
         };
         let renewal = renew.spawn(call, cx);
         cx.locks.update(id, |lock| lock.renewals.insert(renewal));
+    }
+
+    /// Turns `release_after_disconnect` off for a held lock that is being detached.
+    pub(crate) fn for_detach(id: LockId, cx: &mut Context) {
+        if let Some(lock) = cx.locks.get(id)
+            && lock.is_held(cx.now)
+            && lock.release_after_disconnect.is_some()
+        {
+            let renew = Renew {
+                key: lock.key.clone(),
+                token: lock.token,
+                lease: Millis(1),
+                release_after_disconnect: Some(Millis(0)),
+                target: Target::Detached,
+                retransmit: Retransmit::new(cx.now),
+            };
+            renew.spawn(None, cx);
+        }
     }
 
     fn spawn(self, call: Option<CallId>, cx: &mut Context) -> OperationId {
@@ -106,6 +133,7 @@ impl Renew {
                     key: self.key.as_ref(),
                     token: self.token,
                     lease: self.lease,
+                    release_after_disconnect: self.release_after_disconnect,
                     tag: Some(tag),
                 };
                 exchange.send(&request, tag, slot, &mut cx.router, cx.now);
@@ -118,7 +146,7 @@ impl Renew {
     /// `renewed` is `None` if the token is stale.
     fn handle_reply(&mut self, renewed: Option<Lease>, exchange: &mut Exchange, cx: &mut Context) {
         match (self.target, renewed) {
-            (Target::Token, _) => {
+            (Target::Token | Target::Detached, _) => {
                 self.finish(Ok(Outcome::confirmed_if(renewed.is_some())), exchange, cx)
             }
             (Target::Lock(id), Some(lease)) => {
@@ -155,9 +183,21 @@ impl Operation for Renew {
         match input {
             Input::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
                 let error = self.retransmit.connection_failed(&cx.router.pool);
+                if let Target::Detached = self.target {
+                    let message = format!("cannot turn off release_after_disconnect: {error}");
+                    cx.log(LogLevel::Warn, "detach_failed", &self.key, message);
+                }
                 self.finish(Err(error), exchange, cx);
             }
             Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            // The lock does not exist yet, so the disconnect did not start its verification.
+            Input::Reply { request, .. }
+                if matches!(self.target, Target::Acquire(_))
+                    && self.release_after_disconnect.is_some()
+                    && cx.router.pool.predates_disconnect(request.tag) =>
+            {
+                self.deliver(Trigger::Ready, exchange, cx)
+            }
             Input::Reply { reply, request, .. } => {
                 let ok = matches!(reply, Reply::Renewed { ok: true, .. });
                 let lease = Lease {
@@ -168,6 +208,7 @@ impl Operation for Renew {
             }
             // A background renewal continues, since the next transmission may succeed.
             Input::Refused(_) if exchange.call.is_none() => {}
+            Input::Abort(_) if matches!(self.target, Target::Detached) => {}
             Input::Refused(error) | Input::Abort(error) => self.finish(Err(error), exchange, cx),
             Input::Row(_) | Input::Confirmation(_) => {}
         }
@@ -179,7 +220,7 @@ impl Operation for Renew {
 }
 
 /// Returns the retransmission interval for renewing `lease`.
-fn interval(lease: Millis) -> Micros {
+pub(super) fn interval(lease: Millis) -> Micros {
     (micros(lease) / 12).max(MIN_INTERVAL)
 }
 

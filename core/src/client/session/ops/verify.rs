@@ -1,14 +1,16 @@
 //! Checks that the active node still has a grant. Always runs in the background.
 //!
 //! The request is a renewal for the shortest lease. A renewal never shortens a lease, so this one
-//! changes nothing, and unlike an inspection it needs no further permission.
+//! changes nothing, and unlike an inspection it needs no further permission. It also enables
+//! `release_after_disconnect` on a new active node, and shows that its timer is not running.
 
+use super::renew;
 use crate::client::session::exchange::{Action, Exchange};
 use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retransmit::Retransmit;
 use crate::client::session::time::{Micros, SECOND};
 use crate::client::session::types::{LockId, Outcome};
-use crate::error::LostReason;
+use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Millis, Opcode, Reply, Request, Token};
 
 const RETRANSMIT_INTERVAL: Micros = SECOND;
@@ -17,23 +19,39 @@ pub(crate) struct Verify {
     lock: LockId,
     key: Key,
     token: Token,
+    release_after_disconnect: Option<Millis>,
     retransmit: Retransmit,
 }
 
 impl Verify {
     /// Verifies a held lock, unless a request in flight will have the same effect.
     pub(crate) fn start(id: LockId, cx: &mut Context) {
-        let Some(lock) = cx.locks.get(id).filter(|lock| {
-            lock.is_held(cx.now) && lock.renewals.is_empty() && lock.verification.is_none()
-        }) else {
+        let lock = cx.locks.get(id);
+        if lock.is_some_and(|lock| lock.renewals.is_empty() && lock.verification.is_none()) {
+            Verify::restart(id, cx);
+        }
+    }
+
+    /// Verifies a held lock with a new request, because replies to earlier ones may be outdated.
+    pub(crate) fn restart(id: LockId, cx: &mut Context) {
+        let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
             return;
+        };
+        // Retransmissions also make the pool reconnect early.
+        let interval = match lock.disconnected_at.and(lock.release_after_disconnect) {
+            Some(delay) => renew::interval(delay).min(RETRANSMIT_INTERVAL),
+            None => RETRANSMIT_INTERVAL,
         };
         let verify = Verify {
             lock: id,
             key: lock.key.clone(),
             token: lock.token,
-            retransmit: Retransmit::every(RETRANSMIT_INTERVAL, cx.now),
+            release_after_disconnect: lock.release_after_disconnect,
+            retransmit: Retransmit::every(interval, cx.now),
         };
+        if let Some(previous) = lock.verification {
+            cx.terminate(previous, Error::cancelled());
+        }
         let exchange = cx.new_exchange(None, Opcode::Renew, Some(&verify.key));
         cx.locks
             .update(id, |lock| lock.verification = Some(exchange.id));
@@ -59,6 +77,7 @@ impl Operation for Verify {
                         key: self.key.as_ref(),
                         token: self.token,
                         lease: Millis(1),
+                        release_after_disconnect: self.release_after_disconnect,
                         tag: Some(tag),
                     };
                     exchange.send(&request, tag, slot, router, cx.now);
@@ -66,10 +85,18 @@ impl Operation for Verify {
             }
             Input::Reply { reply, .. } => {
                 self.finish(exchange, cx);
-                if matches!(reply, Reply::Renewed { ok: false, .. }) {
-                    cx.check_expiry(self.lock);
+                cx.check_expiry(self.lock);
+                if matches!(reply, Reply::Renewed { ok: true, .. }) {
+                    // Every disconnect restarts the verification, so this request followed the last.
+                    cx.locks
+                        .update(self.lock, |lock| lock.disconnected_at = None);
+                } else {
                     cx.lose_lock(self.lock, LostReason::Taken);
                 }
+            }
+            // Only a confirmation can save such a lock, and the next transmission may succeed.
+            Input::Refused(_)
+                if (cx.locks.get(self.lock)).is_some_and(|lock| lock.disconnected_at.is_some()) => {
             }
             Input::Refused(_) | Input::Abort(_) => self.finish(exchange, cx),
             Input::Row(_) | Input::Confirmation(_) => {}

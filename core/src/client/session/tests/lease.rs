@@ -435,6 +435,7 @@ fn max_hold_stops_keep_alive() {
             wait: Wait::Forever,
             keep_alive: true,
             min_hold: None,
+            release_after_disconnect: None,
             max_hold: Some(Millis(2500)),
         },
     });

@@ -4,6 +4,7 @@ mod acquire;
 mod close;
 mod clusters;
 mod connection;
+mod disconnect;
 mod failover;
 mod lease;
 mod logging;
@@ -329,6 +330,7 @@ fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
             wait,
             keep_alive: false,
             min_hold: None,
+            release_after_disconnect: None,
             max_hold: None,
         },
     }

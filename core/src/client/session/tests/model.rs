@@ -130,6 +130,7 @@ impl Model {
                 token,
                 lease,
                 tag,
+                ..
             } => {
                 let lock = self.keys.entry(key.decode()).or_default();
                 let holder = lock.holder.as_mut().filter(|holder| holder.token == token);

@@ -177,6 +177,7 @@ impl Simulation {
                 wait,
                 keep_alive: self.rng.once_in(2),
                 min_hold: None,
+                release_after_disconnect: None,
                 max_hold: None,
             },
         };

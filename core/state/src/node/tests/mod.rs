@@ -3,6 +3,7 @@
 mod acl;
 mod gate;
 mod harness;
+mod holders;
 mod merge;
 mod modes;
 mod observers;

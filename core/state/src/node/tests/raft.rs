@@ -94,6 +94,19 @@ fn reads_confirm_leadership() {
 }
 
 #[test]
+fn notification_waits_for_commit() {
+    let mut node = leader();
+    let (holder, other) = (node.connect(), node.connect());
+    node.request(holder, &format!("H 1 id={}\nA k 30 0", "1".repeat(32)));
+    commit(&mut node);
+    let grant = node.read(holder);
+    node.request(other, &format!("R{}", &grant[1..]));
+    assert_eq!(node.read(holder), "");
+    commit(&mut node);
+    assert_eq!(node.read(holder), format!("! ended{}", &grant[1..]));
+}
+
+#[test]
 fn ping_does_not_overtake_grant() {
     let mut node = leader();
     let (client, other) = (node.connect(), node.connect());

@@ -212,7 +212,9 @@ impl Nemesis {
 
         let result = result.and_then(|()| self.wait_for_progress());
         self.windows.push(FaultWindow::outage(start, now()));
-        result.map(|()| self.release_canaries())
+        result?;
+        self.release_canaries();
+        self.check_release_after_disconnect()
     }
 
     fn inject_and_repair(&mut self, faults: &[Fault]) -> Result<(), String> {
@@ -439,6 +441,34 @@ impl Nemesis {
         }
     }
 
+    /// Abandons a lock with a long lease, which a waiter must get after its disconnect delay.
+    fn check_release_after_disconnect(&self) -> Result<(), String> {
+        const DELAY: Duration = Duration::from_millis(200);
+        let Some(&node) = self.active_nodes().first() else {
+            return Ok(());
+        };
+        let term = || Some(field(&self.request(node, "S")?, "term").to_owned());
+        let (term_before, key) = (term(), format!("abandoned-{}", now()));
+        let (id, delay) = (now(), DELAY.as_secs_f64());
+        let lines = format!("H 1 id={id:032x}\nA {key} 600 0 release_after_disconnect={delay}");
+        let start = Instant::now();
+        let held = self.exchange(node, &lines, RECOVERY_TIMEOUT);
+        let next = self.exchange(node, &format!("A {key} 1 5"), RECOVERY_TIMEOUT);
+        let is_grant = |reply: &Option<String>| reply.as_ref().is_some_and(|r| r.starts_with("A "));
+        let elapsed = start.elapsed();
+        if is_grant(&held) && is_grant(&next) && elapsed < DELAY {
+            return Err(format!("early release: {key} after {elapsed:?}"));
+        }
+        // After a preemption in between, the lease applies.
+        if next == Some(format!("T {key}")) && term() == term_before {
+            return Err(format!("stuck key: {key} outlived its disconnected holder"));
+        }
+        self.log(&format!(
+            "abandoned {held:?}, then {next:?} after {elapsed:?}"
+        ));
+        Ok(())
+    }
+
     /// Acquires every key in the history, after any orphaned grant has expired.
     fn check_keys_are_free(&self) -> Result<(), String> {
         let client = Client::new(self.cluster.servers()).expect("valid addresses");
@@ -473,11 +503,17 @@ impl Nemesis {
 
     /// Returns the first line of a node's reply, if any. Partitions do not affect this process.
     fn request(&self, node: usize, line: &str) -> Option<String> {
+        self.exchange(node, line, REQUEST_TIMEOUT)
+    }
+
+    /// Like [`Self::request`], but returns the reply to the last of several lines.
+    fn exchange(&self, node: usize, lines: &str, timeout: Duration) -> Option<String> {
         let mut socket =
             TcpStream::connect_timeout(&self.cluster.address(node), REQUEST_TIMEOUT).ok()?;
-        socket.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
-        socket.write_all(format!("{line}\n").as_bytes()).ok()?;
-        BufReader::new(socket).lines().next()?.ok()
+        socket.set_read_timeout(Some(timeout)).ok()?;
+        socket.write_all(format!("{lines}\n").as_bytes()).ok()?;
+        let mut replies = BufReader::new(socket).lines();
+        replies.nth(lines.lines().count() - 1)?.ok()
     }
 
     fn shuffled(&mut self, hosts: std::ops::Range<usize>) -> Vec<usize> {

@@ -4,6 +4,7 @@
 
 use crate::clients::{Message, write_json};
 use fairlock::__internal::Block;
+use fairlock::LostReason::{Expired, Unconfirmed};
 use fairlock::{Acquire, Client, Lock};
 use fairlock_processes::history::{Attempt, Lease, Mode, Outcome, SECOND, now};
 use fairlock_processes::load::{outcome, release};
@@ -131,9 +132,18 @@ impl Worker {
                 let (mut attempt, request) = self.request(&[&key], Mode::Exclusive);
                 let wait_ms = self.rng.u64(500..1500);
                 attempt.wait_ms = Some(wait_ms);
-                let lease = [SHORT_LEASE, LONG_LEASE][self.rng.usize(..2)];
-                let request = request.lease(lease).wait(Duration::from_millis(wait_ms));
-                Hold::new(attempt, request.block())?.hold_for(30 * self.delay());
+                let request = request.wait(Duration::from_millis(wait_ms));
+                let (request, reliable_for) = match self.rng.u8(..3) {
+                    0 => (request, SHORT_LEASE),
+                    1 => (request.lease(LONG_LEASE), LONG_LEASE),
+                    _ => {
+                        let request = request.release_after_disconnect(SHORT_LEASE);
+                        (request.lease(LONG_LEASE), SHORT_LEASE)
+                    }
+                };
+                let mut hold = Hold::new(attempt, request.block())?;
+                hold.attempt.lease.as_mut()?.duration = reliable_for.as_nanos() as u64;
+                hold.hold_for(30 * self.delay());
             }
         }
         Some(())
@@ -227,6 +237,11 @@ impl Hold {
         let (at, remaining) = (now(), self.lock.remaining().as_nanos() as u64);
         if let Some(lease) = self.attempt.lease.as_mut().filter(|_| remaining > 0) {
             lease.valid_until = lease.valid_until.max(at + remaining - lease.duration / 8);
+        }
+        // The last eighth of a long lease begins before that of `release_after_disconnect`.
+        let ran_out = matches!(self.lock.lost_reason(), Some(Expired | Unconfirmed));
+        if let Some(lease) = self.attempt.lease.as_mut().filter(|_| ran_out) {
+            lease.valid_until = lease.valid_until.min(now());
         }
         remaining > 0
     }

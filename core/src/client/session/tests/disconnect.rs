@@ -1,0 +1,154 @@
+//! `release_after_disconnect`, and notifications of ended grants.
+
+use super::*;
+
+const OPTION: &str = "release_after_disconnect=0.8";
+
+/// Sends an acquire with the option, and returns its call, slot and line.
+fn request(h: &mut Harness, lease_ms: u64) -> (CallId, Slot, String) {
+    let mut command = acquire("k", lease_ms, Wait::Forever);
+    if let Command::Acquire { options, .. } = &mut command {
+        options.release_after_disconnect = Some(Millis(800));
+    }
+    let call = h.submit(command);
+    let (slot, line) = h.all_lines().pop().expect("an acquire");
+    (call, slot, line)
+}
+
+fn hold(h: &mut Harness) -> (LockId, Slot) {
+    let (call, slot, line) = request(h, 30_000);
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    (h.grant(call).lock, slot)
+}
+
+#[track_caller]
+fn renewal(h: &mut Harness) -> (Slot, String) {
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    assert!(
+        line.starts_with("K k 100 ") && line.contains(OPTION),
+        "{line}"
+    );
+    (slot, format!("K k ok {}", tag(&line)))
+}
+
+#[test]
+fn only_a_request_sent_after_the_disconnect_confirms_the_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (lock, slot) = hold(&mut h);
+    h.submit(Command::RenewLock { lock, lease: None });
+    let (other, earlier) = renewal(&mut h);
+    assert_ne!(other, slot);
+    h.disconnect(slot);
+    h.reply(other, &earlier);
+    h.advance(700 * MS - 1);
+    assert_eq!(h.status(lock).remaining, 100 * MS + 1);
+    h.advance(1);
+    assert_eq!(h.lost, [(lock, LostReason::Unconfirmed)]);
+}
+
+#[test]
+fn second_disconnect_counts_from_the_first_unless_that_was_confirmed() {
+    for confirmed in [false, true] {
+        let mut h = Harness::connected(&["a:1"]);
+        let (_, slot) = hold(&mut h);
+        h.disconnect(slot);
+        let (other, reply) = renewal(&mut h);
+        if confirmed {
+            h.reply(other, &reply);
+        }
+        h.advance(400 * MS);
+        h.disconnect(other);
+        h.advance(if confirmed { 700 * MS } else { 300 * MS } - 1);
+        assert_eq!(h.lost, []);
+        h.advance(1);
+        assert_eq!(h.lost.len(), 1);
+    }
+}
+
+#[test]
+fn connection_that_never_used_the_option_does_not_matter() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (lock, slot) = hold(&mut h);
+    h.disconnect(1 - slot);
+    h.advance(SECOND);
+    assert_eq!(h.status(lock).remaining, 800 * MS);
+}
+
+#[test]
+fn reconnects_eagerly() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (lock, _) = hold(&mut h);
+    for slot in 0..2 {
+        h.disconnect(slot);
+        h.refuse(slot);
+    }
+    h.advance(300 * MS);
+    h.accept_all();
+    let (slot, reply) = renewal(&mut h);
+    h.reply(slot, &reply);
+    h.advance(SECOND);
+    assert!(h.status(lock).held);
+}
+
+#[test]
+fn every_announcement_enables_the_option_again() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (_, slot) = hold(&mut h);
+    for _ in 0..2 {
+        h.reply(slot, "N a:1");
+        let (slot, reply) = renewal(&mut h);
+        h.reply(slot, &reply);
+    }
+}
+
+#[test]
+fn delayed_grant_needs_a_confirmation_from_after_the_disconnect() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, slot, line) = request(&mut h, 8000);
+    h.advance(2 * SECOND);
+    h.reply(slot, &format!("A k 100 {}", tag(&line)));
+    let (other, earlier) = renewal(&mut h);
+    assert_ne!(other, slot);
+    h.disconnect(slot);
+    h.reply(other, &earlier);
+    assert!(h.result(call).is_none());
+    let (other, later) = renewal(&mut h);
+    h.reply(other, &later);
+    h.grant(call);
+}
+
+#[test]
+fn close_waits_until_detach_has_turned_the_option_off() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (lock, _) = hold(&mut h);
+    h.session.detach_lock(lock, h.now);
+    h.submit(Command::Close);
+    h.all_lines();
+    h.advance(200 * MS);
+    let (slot, line) = h.all_lines().pop().expect("a retransmission");
+    assert!(line.starts_with("K k 100 0.001 release_after_disconnect=0 #"));
+    assert!(!h.finished);
+    h.reply(slot, &format!("K k ok {}", tag(&line)));
+    assert!(h.finished);
+}
+
+#[test]
+fn notification_is_not_answered_by_an_earlier_request() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (lock, slot) = hold(&mut h);
+    h.reply(slot, "N a:1");
+    let (verified_on, earlier) = renewal(&mut h);
+    h.reply(slot, "! ended k 100");
+    let (slot, later) = renewal(&mut h);
+    h.reply(verified_on, &earlier);
+    h.reply(slot, &later.replace("ok", "stale"));
+    assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+}
+
+#[test]
+fn notifications_are_allowed_during_the_handshake() {
+    let mut h = Harness::new(&["a:1"]);
+    h.connect(0);
+    h.reply(0, "! ended k 100\n! later");
+    assert_eq!(h.resets, 0);
+}

@@ -1,0 +1,102 @@
+//! Notifications of ended grants, and the connection events that `release_after_disconnect` reacts to.
+
+use super::harness::{Harness, assert_prefix};
+use crate::acl::{Credential, Permission, User};
+use crate::journal::{Durability, Queue};
+use crate::secret::Secret;
+use crate::{Config, Input, SocketId};
+
+fn hello(server: &mut Harness, fields: &str) -> SocketId {
+    let socket = server.connect();
+    let line = format!("H 1 id={}{fields}", "1".repeat(32));
+    assert_prefix(&server.request(socket, &line), "H 1 ");
+    socket
+}
+
+#[test]
+fn ended_grant_is_sent_to_the_newest_connections_of_its_client_and_user() {
+    let user = |name: &str| {
+        let password = Credential::Password(Secret::new("pw"));
+        User::new(name.to_owned(), password, &Permission::ALL, None)
+    };
+    let mut server = Harness::start(|config| config.users = Some(vec![user("app"), user("root")]));
+    let holders = [(); 5].map(|()| hello(&mut server, " auth=app:pw"));
+    let other = hello(&mut server, " auth=root:pw");
+    for (opcode, rest) in [("R", ""), ("R", " force=1"), ("D", " 30")] {
+        let token = server.acquire(holders[0], "A k 30 -");
+        let reply = server.request(other, &format!("{opcode} k {token}{rest}"));
+        assert!(reply.starts_with(opcode) && !reply.contains('!'), "{reply}");
+        assert_eq!(server.read(holders[0]), "");
+        for &holder in &holders[1..] {
+            assert_eq!(server.read(holder), format!("! ended k {token}"));
+        }
+    }
+}
+
+#[test]
+fn own_release_expiry_and_anonymous_holders_get_no_notification() {
+    let mut server = Harness::start(|_| {});
+    let (first, second) = (hello(&mut server, ""), hello(&mut server, ""));
+    let anonymous = server.connect();
+    let token = server.acquire(anonymous, "A k 30 -");
+    assert_eq!(server.request(second, &format!("R k {token}")), "R k ok");
+    let token = server.acquire(first, "A k 30 -");
+    assert_eq!(server.request(second, &format!("R k {token}")), "R k ok");
+    server.acquire(first, "A k 1 -");
+    server.advance(2000);
+    assert_eq!([first, second, anonymous].map(|s| server.read(s)), [""; 3]);
+}
+
+#[test]
+fn notification_does_not_overtake_a_renewal() {
+    let mut server = Harness::new(Config::default(), Durability::Fsync);
+    let (holder, other) = (hello(&mut server, ""), server.connect());
+    let token = server.acquire(holder, "A k 30 -");
+    server.stalled = Some(Queue::Sync);
+    assert_eq!(server.request(holder, &format!("K k {token} 60")), "");
+    assert_eq!(server.request(other, &format!("R k {token}")), "R k ok");
+    assert_eq!(server.read(holder), "");
+    server.resume_disk();
+    assert_eq!(server.read(holder), format!("K k ok\n! ended k {token}"));
+}
+
+#[test]
+fn only_the_client_side_starts_the_disconnect_timer() {
+    type End = fn(&mut Harness, SocketId);
+    let ends: [(End, u64); 5] = [
+        (|server, socket| server.input(Input::Eof(socket)), 0),
+        (|server, socket| server.input(Input::Reset(socket)), 0),
+        (|server, socket| server.input(Input::Closed(socket)), 1),
+        // The idle timeout.
+        (|server, _| server.advance(16_000), 1),
+        // An error that closes the connection, to which the client reacts.
+        (
+            |server, socket| {
+                server.request(socket, "GET / HTTP/1.1");
+                server.input(Input::Eof(socket));
+            },
+            1,
+        ),
+    ];
+    for (index, (end, held)) in ends.into_iter().enumerate() {
+        let mut server = Harness::start(|_| {});
+        let holder = hello(&mut server, "");
+        server.acquire(holder, "A k 30 - release_after_disconnect=2");
+        end(&mut server, holder);
+        server.advance(1999);
+        assert_eq!(server.node.status().stats.held, 1, "{index}");
+        server.advance(1);
+        assert_eq!(server.node.status().stats.held, held, "{index}");
+    }
+}
+
+#[test]
+fn release_after_disconnect_needs_a_client_id() {
+    let mut server = Harness::start(|_| {});
+    let socket = server.connect();
+    let reply = server.request(socket, "A k 30 - release_after_disconnect=2");
+    assert_prefix(
+        &reply,
+        "E A k syntax release_after_disconnect requires a client ID",
+    );
+}

@@ -1,0 +1,140 @@
+//! `release_after_disconnect`.
+
+use crate::fixture::*;
+
+const DELAY: u64 = 2000;
+
+fn terms(delay: u64) -> GrantTerms {
+    GrantTerms {
+        release_after_disconnect: Millis(delay),
+        ..Millis(LEASE).into()
+    }
+}
+
+fn request(f: &mut Fixture, from: ConnectionId, name: &str, terms: GrantTerms) -> AcquireResult {
+    let number = name.bytes().map(u64::from).sum();
+    (f.engine).acquire(f.now, from, key(name), terms, Wait::Forever, tag(number, 0))
+}
+
+/// Returns client 1's connection and grant of `k`, and a connection that waits for the key.
+fn held() -> (Fixture, ConnectionId, GrantId, ConnectionId) {
+    let (mut f, [holder, waiter]) = setup();
+    let grant = granted(request(&mut f, holder, "k", terms(DELAY)));
+    f.queue(waiter, "k", None);
+    (f, holder, grant, waiter)
+}
+
+fn renew(f: &mut Fixture, from: ConnectionId, grant: GrantId, delay: u64) {
+    (f.engine).set_release_after_disconnect(from, key("k"), grant.token, Millis(delay));
+}
+
+#[test]
+fn timer_starts_with_the_last_connection_and_stops_when_the_client_returns() {
+    let (mut f, first, grant, waiter) = held();
+    let second = f.connect(1);
+    f.disconnect(first, &[]);
+    f.advance(2 * DELAY);
+    f.disconnect(second, &[]);
+    f.advance(DELAY - 1);
+    let third = f.connect(1);
+    f.advance(2 * DELAY);
+    f.disconnect(third, &[]);
+    f.expect_grant_after(DELAY, waiter);
+    assert_eq!(f.ended(), [(grant.token, EndCause::Disconnected)]);
+}
+
+#[test]
+fn lease_applies_if_the_node_closed_a_connection_that_the_client_may_rely_on() {
+    use ClosedBy::{Client, Node};
+    for (first_by, second_by) in [(Node, Client), (Client, Node), (Node, Node)] {
+        let (mut f, first, _, waiter) = held();
+        let second = f.connect(1);
+        f.engine.disconnect(f.now, first, first_by);
+        f.engine.disconnect(f.now, second, second_by);
+        f.expect_grant_after(LEASE, waiter);
+    }
+}
+
+#[test]
+fn timeout_of_a_replaced_connection_does_not_disable_the_option() {
+    let (mut f, dead, grant, waiter) = held();
+    let current = f.connect(1);
+    renew(&mut f, current, grant, DELAY);
+    f.engine.disconnect(f.now, dead, ClosedBy::Node);
+    f.disconnect(current, &[]);
+    f.expect_grant_after(DELAY, waiter);
+}
+
+#[test]
+fn other_clients_cannot_affect_the_timer() {
+    let (mut f, holder, grant, waiter) = held();
+    let impostor = f.engine.connect("host:9");
+    assert!((f.engine).hello(impostor, Some(ClientId([1; 16])), None, NameRef::NONE));
+    for (from, delay) in [(impostor, 0), (impostor, 1), (waiter, 0), (waiter, 1)] {
+        renew(&mut f, from, grant, delay);
+    }
+    f.disconnect(holder, &[]);
+    f.expect_grant_after(DELAY, waiter);
+}
+
+#[test]
+fn turning_the_option_off_is_final() {
+    let (mut f, holder, grant, waiter) = held();
+    renew(&mut f, holder, grant, 0);
+    renew(&mut f, holder, grant, DELAY);
+    f.disconnect(holder, &[]);
+    f.expect_grant_after(LEASE, waiter);
+}
+
+#[test]
+fn attach_and_demotion_drop_the_option() {
+    for attach in [true, false] {
+        let (mut f, [holder, waiter]) = setup();
+        let token = granted(request(&mut f, holder, "k", terms(DELAY))).token;
+        f.disconnect(holder, &[]);
+        if attach {
+            let attached = (f.engine).attach(f.now, waiter, key("k"), token, Millis(LEASE), None);
+            assert!(attached.unwrap().is_some());
+        } else {
+            f.engine.demote();
+            f.promote(Leases::Exact);
+        }
+        f.queue(waiter, "k", None);
+        f.expect_grant_after(LEASE, waiter);
+    }
+}
+
+#[test]
+fn waiter_keeps_the_option_and_min_hold_applies() {
+    let (mut f, [a, b]) = setup();
+    f.hold(a, "k");
+    let terms = GrantTerms {
+        min_hold: Millis(3 * DELAY),
+        ..terms(DELAY)
+    };
+    assert_eq!(request(&mut f, b, "k", terms), Queued);
+    f.queue(a, "k", None);
+    f.release_holder("k");
+    let grant = f.expect_grant(b);
+    f.disconnect(b, &[]);
+    f.advance(DELAY);
+    assert!(!f.renew("k", grant, LEASE));
+    f.expect_grant_after(2 * DELAY, a);
+}
+
+#[test]
+fn many_grants_end_in_batches_after_their_own_delays() {
+    let (mut f, [a]) = setup();
+    for index in 0..3000 {
+        let terms = terms([0, DELAY, 2 * DELAY][index % 3]);
+        granted((f.engine).acquire(f.now, a, key(&index.to_string()), terms, Wait::No, None));
+    }
+    f.disconnect(a, &[]);
+    f.now = f.now.after(Millis(DELAY));
+    assert!(f.handle_timeout(100));
+    assert!((2900..3000).contains(&f.engine.stats().held));
+    for held in [2000, 1000] {
+        f.advance(DELAY - 1);
+        assert_eq!(f.engine.stats().held, held);
+    }
+}
