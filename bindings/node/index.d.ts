@@ -460,6 +460,7 @@ export interface LogRecord {
     | 'lock_lost'
     | 'lock_discarded'
     | 'release_failed'
+    | 'self_wait'
     | 'log_dropped'
   key?: string
   keyBytes?: Uint8Array
@@ -732,6 +733,16 @@ export class FairlockError extends Error {
 /** The lock was not acquired in time. The request has left the queue. */
 export class WaitTimeout extends FairlockError {
   readonly code: 'ERR_WAIT_TIMEOUT'
+  /**
+   * The oldest holder of the key when the wait ended. Absent if the client may not inspect the key,
+   * the key had no holder, or the server did not reply in time.
+   */
+  readonly holder?: HeldLock
+  /**
+   * The request's last position in the queue, starting at 1. Absent if the client may not inspect
+   * the key, the server did not reply in time, or it was not among the first or last 100 waiters.
+   */
+  readonly position?: number
 }
 
 /** No active server was reachable. The message lists the error for each address. */

@@ -1,5 +1,6 @@
 //! The error type of the client.
 
+use crate::client::HeldLock;
 use crate::protocol::ErrorCode;
 use crate::text::escape_line;
 use std::borrow::Cow;
@@ -71,7 +72,8 @@ impl fmt::Display for LockEnd {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The lock was not acquired within the wait. The request is removed from the queue.
+    /// The lock was not acquired within the wait. The request is removed from the queue. See
+    /// [`Error::holder`] and [`Error::position`].
     WaitTimeout,
     /// No active node was reachable. The message lists each address and its failure.
     ConnectionFailed,
@@ -131,6 +133,8 @@ struct Inner {
     message: String,
     key: Option<Vec<u8>>,
     wire_code: Option<String>,
+    holder: Option<HeldLock>,
+    position: Option<u64>,
     invalid_duration: Option<InvalidDuration>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
@@ -172,6 +176,33 @@ impl Error {
         }
     }
 
+    /// For [`ErrorKind::WaitTimeout`], returns the oldest holder of the key when the wait ended.
+    ///
+    /// This is `None` if the client may not inspect the key, the key had no holder, or the server
+    /// did not reply in time. See "Locks" in `docs/semantics.md`.
+    ///
+    /// ```
+    /// # async fn example(client: fairlock::Client) {
+    /// let result = client.acquire("job").wait(std::time::Duration::from_secs(5)).await;
+    /// if let Some(holder) = result.as_ref().err().and_then(fairlock::Error::holder) {
+    ///     eprintln!("{} has held it for {:?}", holder.address, holder.age);
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn holder(&self) -> Option<&HeldLock> {
+        self.0.holder.as_ref()
+    }
+
+    /// For [`ErrorKind::WaitTimeout`], returns the request's last position in the queue, from 1.
+    ///
+    /// This is `None` if the client may not inspect the key, the server did not reply in time, or
+    /// the request was not among the first or last 100 waiters.
+    #[must_use]
+    pub fn position(&self) -> Option<u64> {
+        self.0.position
+    }
+
     #[doc(hidden)]
     pub fn as_invalid_duration(&self) -> Option<&InvalidDuration> {
         self.0.invalid_duration.as_ref()
@@ -185,6 +216,8 @@ impl Error {
             message: escape_line(&message.into()),
             key: None,
             wire_code: None,
+            holder: None,
+            position: None,
             invalid_duration: None,
             source: None,
         }))
@@ -208,6 +241,15 @@ impl Error {
     pub fn with_key(mut self, key: impl Into<Vec<u8>>) -> Self {
         self.0.key = Some(key.into());
         self
+    }
+
+    pub(crate) fn with_wait(mut self, holder: Option<HeldLock>, position: Option<u64>) -> Self {
+        (self.0.holder, self.0.position) = (holder, position);
+        self
+    }
+
+    pub(crate) fn holder_mut(&mut self) -> Option<&mut HeldLock> {
+        self.0.holder.as_mut()
     }
 
     pub(crate) fn with_source(

@@ -27,6 +27,7 @@ pub use server::{Server, ServerBuilder, ServerError};
 /// Internals for the bindings, the `fairlock` command and the tests. Not covered by semver.
 #[doc(hidden)]
 pub mod __internal {
+    pub use crate::client::DeadlockWait;
     pub use crate::client::call::Block;
     pub use crate::client::cork::{cork, uncork};
     pub use crate::client::registry::LockRegistry;

@@ -1,17 +1,17 @@
 //! Builds clients and acquire requests from command-line options.
 
 use crate::arguments::{AcquireOptions, Connection, ModeOptions, Renewal};
-use crate::exit::{self, Failure, Reporter, report};
+use crate::exit::{self, Failure, report};
 use crate::text;
 use crate::values::{self, Key, Wait};
 use fairlock::__internal::protocol::limits;
-use fairlock::__internal::{Block, ServerList, parse_servers};
+use fairlock::__internal::{Block, DEFAULT_ROWS, ServerList, parse_servers};
 use fairlock::{
-    Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, HeldLock, KeyState, Lock,
-    Mode,
+    Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, HeldLock, Lock, Mode,
 };
 use std::io::{self, IsTerminal};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -168,7 +168,7 @@ impl AcquireOptions {
         Ok(())
     }
 
-    /// Starts acquiring `keys`. With `--no-wait`, `done` receives `None` if the lock is held.
+    /// Starts acquiring `keys`. With `--no-wait`, a held lock is a timeout too.
     pub(crate) fn submit(
         &self,
         client: &Client,
@@ -176,38 +176,26 @@ impl AcquireOptions {
         mode: &ModeOptions,
         renewal: Renewal,
         release_after_disconnect: Option<Duration>,
-        done: impl FnOnce(Result<Option<Lock>, Error>) + Send + 'static,
+        done: impl FnOnce(Result<Lock, Error>) + Send + 'static,
     ) -> CancelHandle {
         let keys = keys.iter().map(Key::bytes);
-        if self.no_wait {
-            return self
-                .configure(
-                    client.try_acquire_all(keys),
-                    mode,
-                    renewal,
-                    release_after_disconnect,
-                )
-                .submit(done);
+        let acquire = self.configure(client.acquire_all(keys), mode, renewal, release_after_disconnect);
+        match self.wait() {
+            // Unlike `try_acquire`, this yields an error that names the holder.
+            _ if self.no_wait => acquire.deadline(Instant::now()),
+            Wait::For(time) => acquire.wait(time),
+            _ => acquire,
         }
-        let mut acquire = self.configure(
-            client.acquire_all(keys),
-            mode,
-            renewal,
-            release_after_disconnect,
-        );
-        if let Wait::For(time) = self.wait() {
-            acquire = acquire.wait(time);
-        }
-        acquire.submit(|result| done(result.map(Some)))
+        .submit(done)
     }
 
-    fn configure<T: Send + 'static>(
+    fn configure(
         &self,
-        acquire: Acquire<T>,
+        acquire: Acquire,
         mode: &ModeOptions,
         renewal: Renewal,
         release_after_disconnect: Option<Duration>,
-    ) -> Acquire<T> {
+    ) -> Acquire {
         let acquire = acquire
             .lease(self.lease)
             .min_hold(self.min_hold)
@@ -242,32 +230,41 @@ pub(crate) fn any_of(keys: &[Key]) -> String {
     keys.join(" or ")
 }
 
-/// The failure of an acquire with `--no-wait`.
-pub(crate) fn already_held(keys: &[Key]) -> Failure {
-    let message = format!("lock {} is already held", any_of(keys));
-    Failure::new(exit::NOT_ACQUIRED, message)
-}
-
 /// The delay before calling [`report_wait`], or `None` if stderr is not a terminal.
 pub(crate) fn wait_notice_delay() -> Option<Duration> {
     io::stderr().is_terminal().then_some(WAIT_NOTICE_DELAY)
 }
 
-/// Prints the awaited key, and its holder if the user may inspect it. Blocks neither the caller nor
-/// the client.
+/// Prints the awaited key and, if the user may inspect it, the position and the oldest holder.
+/// Blocks neither the caller nor the client.
 pub(crate) fn report_wait(client: &Client, keys: &[Key]) {
-    let quoted = any_of(keys);
-    let [key] = keys else {
-        return Reporter::default().report(format_args!("waiting for lock {quoted}"));
+    let (client, keys) = (client.clone(), keys.to_vec());
+    let print = move || {
+        let described = keys
+            .iter()
+            .find_map(|key| describe_wait(&client, key.bytes(), keys.len() == 1));
+        let described = described.unwrap_or_else(|| any_of(&keys));
+        report(format_args!("waiting for lock {described}"));
     };
-    client
-        .inspect(key.bytes())
-        .submit(move |state| match state {
-            Ok(KeyState::Held(lock)) => Reporter::default().report(format_args!(
-                "waiting for lock {quoted}, held by {} at {}",
-                text::name(lock.name.as_deref()),
-                text::escape(lock.address.as_bytes())
-            )),
-            _ => Reporter::default().report(format_args!("waiting for lock {quoted}")),
-        });
+    // The notice is optional.
+    let _ = thread::Builder::new().spawn(print);
+}
+
+/// Describes this client's wait for `key`. Unless it is known to wait for it, it must be found in
+/// the queue, because the keys of a set are acquired one at a time.
+fn describe_wait(client: &Client, key: &[u8], is_awaited: bool) -> Option<String> {
+    let queue = client.waiters(key, DEFAULT_ROWS).block().ok()?.first;
+    let name = Some(client.name());
+    let own: Vec<_> = queue.iter().filter(|waiter| waiter.name == name).collect();
+    let mut text = text::key(key);
+    match own[..] {
+        [] if !is_awaited => return None,
+        [waiter] => text += &format!(" at position {}", waiter.position),
+        // The queue is very long, or several commands have the same `--name`.
+        _ => {}
+    }
+    if let Some(holder) = client.holders(key, 1).block().ok()?.first.first() {
+        text += &format!(", held by {}", holder.describe_holder());
+    }
+    Some(text)
 }

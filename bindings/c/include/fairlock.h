@@ -302,10 +302,77 @@ typedef struct fairlock_result fairlock_result;
 typedef struct fairlock_server fairlock_server;
 
 /**
+ * A held lock, as reported by the server.
+ */
+typedef struct fairlock_held_lock {
+  /**
+   * The key, followed by a NUL.
+   */
+  const char *key;
+  /**
+   * The length of the key in bytes, without the NUL.
+   */
+  size_t key_length;
+  /**
+   * The holder's fencing token.
+   */
+  uint64_t token;
+  /**
+   * The time until the lease expires.
+   */
+  uint64_t remaining_ms;
+  /**
+   * The number of requests queued for the key.
+   */
+  uint64_t waiters;
+  /**
+   * The holder's client name, or NULL if it sent none.
+   */
+  const char *name;
+  /**
+   * The holder's "ip:port", as seen by the server.
+   */
+  const char *address;
+  /**
+   * FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
+   */
+  int mode;
+  /**
+   * The limit with which permits were requested, or 0 for a lock.
+   */
+  uint32_t limit;
+  /**
+   * The number of permits, or 1 for a lock.
+   */
+  uint32_t weight;
+  /**
+   * The number of holders of the key.
+   */
+  uint64_t holders;
+  /**
+   * The sum of the weights of those holders.
+   */
+  uint64_t held_weight;
+  /**
+   * The time since the grant.
+   */
+  uint64_t age_ms;
+  /**
+   * The holder's authenticated user, or NULL if it did not log in as a user.
+   */
+  const char *user;
+  /**
+   * "held", or "released" or "expired" if only `min_hold_ms` keeps the key held.
+   */
+  const char *state;
+} fairlock_held_lock;
+
+/**
  * Receives a log message. The strings are valid until it returns.
  *
  * `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
- * "lock_lost", "release_failed", "cluster_mismatch", "cluster_changed", or "log_dropped" if this
+ * "lock_lost", "release_failed", "self_wait",
+ * "cluster_mismatch", "cluster_changed", or "log_dropped" if this
  * callback was too slow for 1,024 queued messages.
  */
 typedef void (*fairlock_log_callback)(void *data,
@@ -511,72 +578,6 @@ typedef void (*fairlock_leader_callback)(void *data,
                                          const struct fairlock_leader *leader);
 
 /**
- * A held lock, as reported by the server.
- */
-typedef struct fairlock_held_lock {
-  /**
-   * The key, followed by a NUL.
-   */
-  const char *key;
-  /**
-   * The length of the key in bytes, without the NUL.
-   */
-  size_t key_length;
-  /**
-   * The holder's fencing token.
-   */
-  uint64_t token;
-  /**
-   * The time until the lease expires.
-   */
-  uint64_t remaining_ms;
-  /**
-   * The number of requests queued for the key.
-   */
-  uint64_t waiters;
-  /**
-   * The holder's client name, or NULL if it sent none.
-   */
-  const char *name;
-  /**
-   * The holder's "ip:port", as seen by the server.
-   */
-  const char *address;
-  /**
-   * FAIRLOCK_EXCLUSIVE, FAIRLOCK_SHARED or FAIRLOCK_PERMIT.
-   */
-  int mode;
-  /**
-   * The limit with which permits were requested, or 0 for a lock.
-   */
-  uint32_t limit;
-  /**
-   * The number of permits, or 1 for a lock.
-   */
-  uint32_t weight;
-  /**
-   * The number of holders of the key.
-   */
-  uint64_t holders;
-  /**
-   * The sum of the weights of those holders.
-   */
-  uint64_t held_weight;
-  /**
-   * The time since the grant.
-   */
-  uint64_t age_ms;
-  /**
-   * The holder's authenticated user, or NULL if it did not log in as a user.
-   */
-  const char *user;
-  /**
-   * "held", or "released" or "expired" if only `min_hold_ms` keeps the key held.
-   */
-  const char *state;
-} fairlock_held_lock;
-
-/**
  * A queued acquire request.
  */
 typedef struct fairlock_waiter {
@@ -698,6 +699,22 @@ const char *fairlock_last_code(void);
  * FAIRLOCK_LOST_NONE.
  */
 enum fairlock_lost_reason fairlock_last_lost_reason(void);
+
+/**
+ * Returns the oldest holder of the key if this thread's last error is FAIRLOCK_WAIT_TIMEOUT or
+ * FAIRLOCK_WOULD_BLOCK. Returns NULL after other errors, or if the client may not inspect the key,
+ * the key had no holder, or the server did not reply in time.
+ *
+ * The struct belongs to the thread, and is valid until its next error or until it starts to exit.
+ */
+const struct fairlock_held_lock *fairlock_last_holder(void);
+
+/**
+ * Returns the request's last position in the queue, starting at 1, if this thread's last error is
+ * FAIRLOCK_WAIT_TIMEOUT. Returns 0 after other errors, or if the client may not inspect the key,
+ * the server did not reply in time, or the request was not among the first or last 100 waiters.
+ */
+uint64_t fairlock_last_position(void);
 
 /**
  * Returns the time in milliseconds on a monotonic clock, for `deadline_ms`.

@@ -7,7 +7,7 @@ use crate::error::{Error, Result, catch};
 use crate::lock::fairlock_lock;
 use crate::options::{fairlock_now_ms, fairlock_options, nonzero_millis, read_versioned};
 use crate::types::fairlock_status;
-use fairlock::{Acquire, Client, Lock};
+use fairlock::{Acquire, Client};
 use std::ffi::c_void;
 use std::ptr;
 use std::time::{Duration, Instant};
@@ -55,7 +55,8 @@ pub unsafe extern "C" fn fairlock_try_acquire(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`.
     catch(|| unsafe {
-        let request = Request::new(client, bytes(key, key_length, "key"), options, immediate);
+        let request = Request::new(client, bytes(key, key_length, "key"), options, unlimited)
+            .map(Request::without_waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -118,19 +119,30 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `data` outlives the callback.
     catch(|| unsafe {
-        let request = Request::new(client, bytes(key, key_length, "key"), options, immediate);
+        let request = Request::new(client, bytes(key, key_length, "key"), options, unlimited)
+            .map(Request::without_waiting);
         acquire_async(request, callback, UserData(data))
     })
 }
 
-/// An acquire that has not started yet. `T` is `Lock` or `Option<Lock>`.
-pub(crate) struct Request<T> {
-    acquire: Acquire<T>,
+/// An acquire that has not started yet.
+pub(crate) struct Request {
+    acquire: Acquire,
+    convert_error: fn(Error) -> Error,
     listener: LossListener,
     callbacks: WaitGroup,
 }
 
-impl<T: Send + 'static> Request<T> {
+impl Request {
+    /// Makes one attempt. Unlike `try_acquire`, a deadline yields an error that names the holder.
+    pub(crate) fn without_waiting(self) -> Self {
+        Self {
+            acquire: self.acquire.deadline(Instant::now()),
+            convert_error: Error::would_block,
+            ..self
+        }
+    }
+
     /// # Safety
     ///
     /// Unless NULL, `client` must be a live handle and `options` initialized.
@@ -138,7 +150,7 @@ impl<T: Send + 'static> Request<T> {
         client: *const fairlock_client,
         key: Result<K>,
         options: *const fairlock_options,
-        build: impl FnOnce(&Client, K, &fairlock_options) -> Result<Acquire<T>>,
+        build: impl FnOnce(&Client, K, &fairlock_options) -> Result<Acquire>,
     ) -> Result<Self> {
         // SAFETY: guaranteed by the caller.
         let (client, options) = unsafe { (client.as_ref(), read_versioned(options)?) };
@@ -175,6 +187,7 @@ impl<T: Send + 'static> Request<T> {
         }
         Ok(Self {
             acquire,
+            convert_error: std::convert::identity,
             listener,
             callbacks: client.callbacks.clone(),
         })
@@ -199,26 +212,16 @@ fn waiting(client: &Client, key: &[u8], options: &fairlock_options) -> Result<Ac
     limit_wait(client.acquire(key), options)
 }
 
-fn immediate(client: &Client, key: &[u8], _: &fairlock_options) -> Result<Acquire<Option<Lock>>> {
-    Ok(client.try_acquire(key))
+fn unlimited(client: &Client, key: &[u8], _: &fairlock_options) -> Result<Acquire> {
+    Ok(client.acquire(key))
 }
 
-fn granted(lock: impl Into<Option<Lock>>) -> Result<Lock> {
-    let would_block = || {
-        Error::new(
-            fairlock_status::FAIRLOCK_WOULD_BLOCK,
-            "lock is already held",
-        )
-    };
-    lock.into().ok_or_else(would_block)
-}
-
-pub(crate) fn acquire_blocking<T: Into<Option<Lock>> + Send + 'static>(
-    request: Result<Request<T>>,
+pub(crate) fn acquire_blocking(
+    request: Result<Request>,
     out: Option<&mut *mut fairlock_lock>,
 ) -> Result<()> {
     let (request, out) = (request?, required(out, "lock")?);
-    let lock = granted(block_on(request.acquire.into())?)?;
+    let lock = block_on(request.acquire.into()).map_err(request.convert_error)?;
     *out = fairlock_lock::new(lock, request.listener, request.callbacks);
     Ok(())
 }
@@ -226,15 +229,15 @@ pub(crate) fn acquire_blocking<T: Into<Option<Lock>> + Send + 'static>(
 /// # Safety
 ///
 /// `callback` must be safe to call with `data` on any thread.
-pub(crate) unsafe fn acquire_async<T: Into<Option<Lock>> + Send + 'static>(
-    request: Result<Request<T>>,
+pub(crate) unsafe fn acquire_async(
+    request: Result<Request>,
     callback: fairlock_acquire_callback,
     data: UserData,
 ) -> Result<()> {
     let (request, callback) = (request?, required(callback, "callback")?);
     let callbacks = request.callbacks.clone();
     submit(request.acquire.into(), &request.callbacks, move |result| {
-        let (status, lock) = split(result.and_then(granted));
+        let (status, lock) = split(result.map_err(request.convert_error));
         let wrap = |lock| fairlock_lock::new(lock, request.listener, callbacks);
         // SAFETY: guaranteed by the caller.
         unsafe { callback(data.get(), status, lock.map_or(ptr::null_mut(), wrap)) };

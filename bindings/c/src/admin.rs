@@ -120,7 +120,7 @@ pub struct fairlock_node_status {
 /// Free it with fairlock_result_free().
 #[derive(Default)]
 pub struct fairlock_result {
-    locks: Vec<fairlock_held_lock>,
+    pub(crate) locks: Vec<fairlock_held_lock>,
     waiters: Vec<fairlock_waiter>,
     count: u64,
     pub(crate) leader: Option<fairlock_leader>,
@@ -138,7 +138,7 @@ impl fairlock_result {
         pointer
     }
 
-    fn push_lock(&mut self, lock: HeldLock) {
+    pub(crate) fn push_lock(&mut self, lock: HeldLock) {
         let lock = fairlock_held_lock {
             key: self.store(&lock.key_bytes),
             key_length: lock.key_bytes.len(),

@@ -1,13 +1,15 @@
 //! Converts errors and panics to a status and a thread-local message.
 
+use crate::admin::{fairlock_held_lock, fairlock_result};
 use crate::types::fairlock_lost_reason;
 use crate::types::fairlock_status::{self, *};
 use fairlock::__internal::without_cancellation;
-use fairlock::{ErrorKind, ServerError};
+use fairlock::{ErrorKind, HeldLock, ServerError};
 use std::any::Any;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::c_char;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::ptr;
 
 const MESSAGE_SIZE: usize = 2048;
 const CODE_SIZE: usize = 64;
@@ -18,6 +20,10 @@ thread_local! {
     static MESSAGE: Cell<[u8; MESSAGE_SIZE]> = const { Cell::new([0; MESSAGE_SIZE]) };
     static CODE: Cell<[u8; CODE_SIZE]> = const { Cell::new([0; CODE_SIZE]) };
     static REASON: Cell<fairlock_lost_reason> = const { Cell::new(fairlock_lost_reason::FAIRLOCK_LOST_NONE) };
+    static POSITION: Cell<u64> = const { Cell::new(0) };
+    static HAS_HOLDER: Cell<bool> = const { Cell::new(false) };
+    // This one has a destructor, so it is touched only for an error that has a holder.
+    static HOLDER: RefCell<fairlock_result> = RefCell::default();
 }
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -27,6 +33,8 @@ pub(crate) struct Error {
     message: String,
     code: String,
     reason: fairlock_lost_reason,
+    holder: Option<Box<HeldLock>>,
+    position: Option<u64>,
 }
 
 impl Error {
@@ -36,7 +44,17 @@ impl Error {
             message: message.to_string(),
             code: String::new(),
             reason: Default::default(),
+            holder: None,
+            position: None,
         }
+    }
+
+    /// Turns a timeout into the error of an acquire that does not wait.
+    pub(crate) fn would_block(mut self) -> Self {
+        if self.status == FAIRLOCK_WAIT_TIMEOUT {
+            self.status = FAIRLOCK_WOULD_BLOCK;
+        }
+        self
     }
 
     pub(crate) fn invalid_argument(message: impl ToString) -> Self {
@@ -55,6 +73,12 @@ impl Error {
         MESSAGE.set(to_buffer(&self.message));
         CODE.set(to_buffer(&self.code));
         REASON.set(self.reason);
+        POSITION.set(self.position.unwrap_or(0));
+        HAS_HOLDER.set(self.holder.is_some_and(|holder| {
+            let mut result = fairlock_result::default();
+            result.push_lock(*holder);
+            HOLDER.try_with(|last| last.replace(result)).is_ok()
+        }));
         self.status
     }
 }
@@ -89,6 +113,8 @@ impl From<fairlock::Error> for Error {
             message,
             code: error.code().unwrap_or_default().to_owned(),
             reason,
+            holder: error.holder().cloned().map(Box::new),
+            position: error.position(),
         }
     }
 }
@@ -156,6 +182,29 @@ pub extern "C" fn fairlock_last_code() -> *const c_char {
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_last_lost_reason() -> fairlock_lost_reason {
     REASON.get()
+}
+
+/// Returns the oldest holder of the key if this thread's last error is FAIRLOCK_WAIT_TIMEOUT or
+/// FAIRLOCK_WOULD_BLOCK. Returns NULL after other errors, or if the client may not inspect the key,
+/// the key had no holder, or the server did not reply in time.
+///
+/// The struct belongs to the thread, and is valid until its next error or until it starts to exit.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_last_holder() -> *const fairlock_held_lock {
+    let holder = HAS_HOLDER
+        .get()
+        .then(|| HOLDER.try_with(|last| last.borrow().locks.as_ptr()));
+    holder
+        .and_then(std::result::Result::ok)
+        .unwrap_or(ptr::null())
+}
+
+/// Returns the request's last position in the queue, starting at 1, if this thread's last error is
+/// FAIRLOCK_WAIT_TIMEOUT. Returns 0 after other errors, or if the client may not inspect the key,
+/// the server did not reply in time, or the request was not among the first or last 100 waiters.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_last_position() -> u64 {
+    POSITION.get()
 }
 
 #[cfg(test)]

@@ -22,7 +22,8 @@ pub enum fairlock_log_level {
 /// Receives a log message. The strings are valid until it returns.
 ///
 /// `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
-/// "lock_lost", "release_failed", "cluster_mismatch", "cluster_changed", or "log_dropped" if this
+/// "lock_lost", "release_failed", "self_wait",
+/// "cluster_mismatch", "cluster_changed", or "log_dropped" if this
 /// callback was too slow for 1,024 queued messages.
 pub type fairlock_log_callback = Option<
     unsafe extern "C" fn(

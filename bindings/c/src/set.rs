@@ -53,9 +53,10 @@ pub unsafe extern "C" fn fairlock_try_acquire_all(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; the arrays are NULL or have `count` valid elements.
     catch(|| unsafe {
-        let immediate = |client: &Client, keys: Vec<_>, _: &_| Ok(client.try_acquire_all(keys));
+        let unlimited = |client: &Client, keys: Vec<_>, _: &_| Ok(client.acquire_all(keys));
         let keys = read_keys(keys, key_lengths, count);
-        acquire_blocking(Request::new(client, keys, options, immediate), output(lock))
+        let request = Request::new(client, keys, options, unlimited).map(Request::without_waiting);
+        acquire_blocking(request, output(lock))
     })
 }
 

@@ -2,7 +2,7 @@
 
 // The error classes. src/error.rs maps each Rust error to one of these codes.
 
-const { toJSON } = require('./util')
+const { serializable, toJSON } = require('./util')
 
 class FairlockError extends Error {
   static code = 'ERR_INTERNAL'
@@ -84,8 +84,9 @@ function toOptionName(name) {
 }
 
 /** Converts an error that the addon threw or queued to its public class. */
-function fromNative({ code, message, serverCode, reason, keyBytes, isRetryable = false }) {
-  message = message.replace(RUST_OPTION, toOptionName)
+function fromNative(info) {
+  const { code, serverCode, reason, keyBytes, holder, position, isRetryable = false } = info
+  const message = info.message.replace(RUST_OPTION, toOptionName)
   if (code === 'ERR_INVALID_ARG_TYPE') return typeError(message)
   if (code === 'ERR_OUT_OF_RANGE') return rangeError(message)
   const Class = classByCode.get(code) ?? FairlockError
@@ -93,6 +94,8 @@ function fromNative({ code, message, serverCode, reason, keyBytes, isRetryable =
   error.isRetryable = isRetryable
   if (serverCode !== undefined) error.serverCode = serverCode
   if (reason !== undefined) error.reason = reason
+  if (holder !== undefined) error.holder = serializable(holder)
+  if (position !== undefined) error.position = position
   if (keyBytes === undefined) return error
   error.key = Buffer.from(keyBytes).toString()
   // Not enumerable, so that a printed error shows its key only once.

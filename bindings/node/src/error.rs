@@ -1,6 +1,7 @@
 //! Maps Rust errors to the codes from which `lib/errors.js` selects an error class.
 
 use crate::convert::to_bytes;
+use crate::types::HeldLock;
 use fairlock::{Error, ErrorKind, ServerError};
 use napi::JsError;
 use napi::bindgen_prelude::Uint8Array;
@@ -17,6 +18,8 @@ pub(crate) struct ErrorInfo {
     pub reason: Option<&'static str>,
     pub key_bytes: Option<Uint8Array>,
     pub is_retryable: bool,
+    pub holder: Option<HeldLock>,
+    pub position: Option<f64>,
 }
 
 impl ErrorInfo {
@@ -28,6 +31,8 @@ impl ErrorInfo {
             reason: None,
             key_bytes: None,
             is_retryable: false,
+            holder: None,
+            position: None,
         }
     }
 
@@ -79,6 +84,8 @@ impl From<Error> for ErrorInfo {
             reason,
             key_bytes: error.key_bytes().map(to_bytes),
             is_retryable: error.is_retryable(),
+            holder: error.holder().cloned().map(HeldLock::from),
+            position: error.position().map(|position| position as f64),
         }
     }
 }

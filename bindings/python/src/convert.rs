@@ -91,7 +91,7 @@ pub(crate) fn status(status: Status) -> impl Value {
     )
 }
 
-fn held_lock(lock: HeldLock) -> impl Value {
+pub(crate) fn held_lock(lock: HeldLock) -> impl Value {
     (
         lock.key_bytes,
         // The fields are grouped because PyO3 converts tuples of at most 12.

@@ -1,5 +1,6 @@
 //! Converts Rust errors and panics to the exceptions in `fairlock._errors`.
 
+use crate::convert;
 use fairlock::{ErrorKind, ServerError};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -28,6 +29,10 @@ pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
         exception.setattr("is_retryable", error.is_retryable())?;
         exception.setattr("key", error.key())?;
         exception.setattr("key_bytes", error.key_bytes())?;
+        if *error.kind() == ErrorKind::WaitTimeout {
+            exception.setattr("_holder", error.holder().cloned().map(convert::held_lock))?;
+            exception.setattr("position", error.position())?;
+        }
         attribute.map_or(Ok(()), |(name, value)| exception.setattr(name, value))
     })
 }

@@ -24,6 +24,10 @@ pub enum Reply<'a> {
     TimedOut {
         /// The lock's key.
         key: KeyRef<'a>,
+        /// The request's last position in the queue, starting at 1, if the server reports it.
+        position: Option<u64>,
+        /// The oldest holder, if the server reports it.
+        holder: Option<Holder<'a>>,
         /// The request's tag.
         tag: Option<Tag>,
     },
@@ -76,6 +80,23 @@ pub enum Reply<'a> {
     Held {
         /// The lock and its holder.
         holder: Holder<'a>,
+        /// The request's tag.
+        tag: Option<Tag>,
+    },
+    /// `i`: one wait of a possible deadlock that the inspected key is part of.
+    DeadlockRow {
+        /// The key that the client waits for, which may differ from the inspected one.
+        key: KeyRef<'a>,
+        /// The time spent in the queue.
+        waited: Millis,
+        /// The waiting client's name.
+        name: NameRef<'a>,
+        /// The waiting client's address.
+        address: &'a str,
+        /// The name of the client that it waits for.
+        blocker_name: NameRef<'a>,
+        /// The address of the client that it waits for.
+        blocker_address: &'a str,
         /// The request's tag.
         tag: Option<Tag>,
     },
@@ -403,10 +424,22 @@ impl<'a> Reply<'a> {
                 token: Token::parse(fields.next()?)?,
                 tag: tag(fields)?,
             },
-            b'T' => Reply::TimedOut {
-                key: key(fields)?,
-                tag: tag(fields)?,
-            },
+            b'T' => {
+                let key = key(fields)?;
+                Reply::TimedOut {
+                    key,
+                    position: match fields.next_with_prefix("position=") {
+                        Some(position) => Some(parse_u64(position)?),
+                        None => None,
+                    },
+                    holder: match fields.next_with_prefix("held") {
+                        Some(b"") => Some(Holder::parse_details(key, fields)?),
+                        Some(_) => return None,
+                        None => None,
+                    },
+                    tag: tag(fields)?,
+                }
+            }
             b'R' => Reply::Released {
                 key: key(fields)?,
                 ok: one_of(fields, b"ok", b"stale")?,
@@ -445,6 +478,15 @@ impl<'a> Reply<'a> {
                     }
                 }
             }
+            b'i' => Reply::DeadlockRow {
+                key: key(fields)?,
+                waited: Millis::parse(fields.next()?)?,
+                name: NameRef::parse(fields.next()?).ok()?,
+                address: text(fields.next()?)?,
+                blocker_name: NameRef::parse(fields.next()?).ok()?,
+                blocker_address: text(fields.next()?)?,
+                tag: tag(fields)?,
+            },
             b'w' => Reply::WaiterRow {
                 key: key(fields)?,
                 position: number(fields)?,
@@ -541,7 +583,20 @@ impl<'a> Reply<'a> {
                 .field(key)
                 .field(token)
                 .optional(tag),
-            Reply::TimedOut { key, tag } => LineWriter::new(out, b'T').field(key).optional(tag),
+            Reply::TimedOut {
+                key,
+                position,
+                holder,
+                tag,
+            } => {
+                let line = LineWriter::new(out, b'T')
+                    .field(key)
+                    .optional(position.map(|position| Named("position", position)));
+                match holder {
+                    Some(holder) => holder.encode_details(line.field("held")).optional(tag),
+                    None => line.optional(tag),
+                }
+            }
             Reply::Released { key, ok, tag } => LineWriter::new(out, b'R')
                 .field(key)
                 .field(if ok { "ok" } else { "stale" })
@@ -568,6 +623,22 @@ impl<'a> Reply<'a> {
                 let line = LineWriter::new(out, b'I').field(holder.key).field("held");
                 holder.encode_details(line).optional(tag)
             }
+            Reply::DeadlockRow {
+                key,
+                waited,
+                name,
+                address,
+                blocker_name,
+                blocker_address,
+                tag,
+            } => LineWriter::new(out, b'i')
+                .field(key)
+                .field(waited)
+                .field(name.encoded())
+                .field(address)
+                .field(blocker_name.encoded())
+                .field(blocker_address)
+                .optional(tag),
             Reply::WaiterRow {
                 key,
                 position,

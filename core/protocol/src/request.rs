@@ -28,6 +28,8 @@ pub enum Request<'a> {
         mode: Mode,
         /// Published with the grant.
         value: Option<ValueRef<'a>>,
+        /// Whether the client is a candidate in an election. Its wait is never part of a deadlock.
+        campaign: bool,
         /// Echoed in the reply.
         tag: Option<Tag>,
     },
@@ -204,6 +206,7 @@ impl<'a> Request<'a> {
                 release_after_disconnect,
                 mode,
                 value,
+                campaign,
                 tag,
             } => LineWriter::new(out, b'A')
                 .field(key)
@@ -213,6 +216,7 @@ impl<'a> Request<'a> {
                 .optional(release_after_disconnect.map(|time| Named(AFTER_DISCONNECT, time)))
                 .optional(mode.field())
                 .optional(value.map(ValueRef::field))
+                .optional(campaign.then_some(Named("campaign", "1")))
                 .optional(tag),
             Request::Release {
                 key,
@@ -472,6 +476,14 @@ const INVALID_AFTER_DISCONNECT: FieldError = FieldError(
     "release_after_disconnect must be 0.001 to 31536000 seconds, with at most 3 decimal places",
 );
 
+/// Parses an optional field whose only value is 1.
+fn flag(value: Option<&[u8]>, invalid: &'static str) -> Result<bool, FieldError> {
+    match value {
+        None | Some(b"1") => Ok(value.is_some()),
+        Some(_) => Err(syntax(invalid)),
+    }
+}
+
 fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
     const INVALID_MIN_HOLD: FieldError = FieldError(
         ErrorCode::Lease,
@@ -479,7 +491,7 @@ fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
     );
     let (key, lease, wait) = (key(fields)?, lease(fields)?, wait(fields)?);
     let unknown = "unknown field, expected min_hold, release_after_disconnect, mode, limit, \
-                   weight, value or a tag";
+                   weight, value, campaign or a tag";
     let names = [
         "min_hold",
         AFTER_DISCONNECT,
@@ -487,8 +499,9 @@ fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
         "limit",
         "weight",
         "value",
+"campaign",
     ];
-    let [min_hold, after_disconnect, mode, limit, weight, value] = options(fields, names, unknown)?;
+    let [min_hold, after_disconnect, mode, limit, weight, value, campaign] = options(fields, names, unknown)?;
     Ok(Request::Acquire {
         key,
         lease,
@@ -505,6 +518,7 @@ fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
             |value| ValueRef::parse(value).ok(),
             syntax("value must be 1 to 512 bytes, escaped like a key"),
         )?,
+        campaign: flag(campaign, "campaign must be 1")?,
         tag: tag(fields)?,
     })
 }
@@ -529,13 +543,10 @@ fn renew<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
 fn release<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
     let (key, token) = (key(fields)?, token(fields)?);
     let [force] = options(fields, ["force"], "unknown field, expected force or a tag")?;
-    if force.is_some_and(|value| value != b"1") {
-        return Err(syntax("force must be 1"));
-    }
     Ok(Request::Release {
         key,
         token,
-        force: force.is_some(),
+        force: flag(force, "force must be 1")?,
         tag: tag(fields)?,
     })
 }

@@ -274,6 +274,10 @@ fn replies_round_trip() {
         "A order:42 123695058124800001 #7.1",
         "T café%20bar",
         "T k #7",
+        "T k position=2",
+        "T k held 7 1.5 0 - a:1 age=3 #7",
+        "T k position=2 held 7 1.5 1 worker a:1 mode=shared holders=2 age=3 #7",
+        "i k 5.5 worker a:1 - b:1 #7",
         "R k ok",
         "R k stale #7",
         "K k ok #7",
@@ -342,6 +346,10 @@ fn malformed_replies_are_rejected() {
         "A k -1",
         "T",
         "T k 7",
+        "T k position=x",
+        "T k held",
+        "T k helds 7 1.5 0 - a:1 age=3",
+        "i k 5.5 worker a:1",
         "R k",
         "R k no",
         "R k ok ok",
@@ -668,7 +676,8 @@ fn longest_row_fits_in_a_line() {
     let grant = format!("age={int}.001 user={user} state=released");
     let weights = format!("limit={int} weight={int} holders={int} held_weight={long}");
     let options = format!("{weights} value={value} {grant} #{long}.{int}");
-    let line = format!("I {key} held {long} {int}.001 {long} {name} {address} {options}");
+    let line =
+        format!("T {key} position={int} held {long} {int}.001 {long} {name} {address} {options}");
     assert!(Reply::parse(line.as_bytes()).is_some());
     assert!(line.len() < limits::LINE_BYTES);
 }

@@ -6,7 +6,7 @@ use super::handle::Handle;
 use super::lock::Lock;
 use super::session::{AcquireOptions, Command, Outcome};
 use super::validate;
-use crate::error::{Error, ErrorKind, LostReason};
+use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Mode, Permits, Token, Value, Wait};
 use std::fmt;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl Acquire<Lock> {
     /// Waits for the lock until `deadline`, replacing any [`wait`](Self::wait).
     ///
     /// If the deadline has passed, the call makes one attempt, and fails with
-    /// [`WaitTimeout`](ErrorKind::WaitTimeout) if the key is held.
+    /// [`WaitTimeout`](crate::ErrorKind::WaitTimeout) if the key is held.
     pub fn deadline(mut self, deadline: Instant) -> Self {
         self.waiting = Waiting::Deadline(deadline);
         self
@@ -108,7 +108,7 @@ impl Acquire<Lock> {
     /// # Errors
     ///
     /// The errors of [`Client::acquire`](crate::Client::acquire), the error of `body`, or else
-    /// [`LockLost`](ErrorKind::LockLost) if the lock was lost before `body` finished. `body` does not
+    /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost before `body` finished. `body` does not
     /// start if the lock is lost by the time that this future is polled.
     ///
     /// # Examples
@@ -182,7 +182,7 @@ impl<T: Send + 'static> Acquire<T> {
     ///
     /// The request waits until the permits in use, plus its own, fit this limit. Other requests can
     /// have other limits. While the key is in use as a lock, the request is
-    /// [refused](ErrorKind::Refused) with the code `conflict`. Permits are held concurrently, so
+    /// [refused](crate::ErrorKind::Refused) with the code `conflict`. Permits are held concurrently, so
     /// their tokens cannot fence a single resource.
     ///
     /// ```
@@ -395,9 +395,10 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
                     }
                     Some(Lock::new(handle.clone(), lock, key, token, &others))
                 }
-                _ => None,
+                Outcome::NotAcquired(error) => return convert(None).ok_or(error),
+                other => unreachable!("acquire returned {other:?}"),
             };
-            convert(lock).ok_or_else(|| Error::new(ErrorKind::WaitTimeout, "lock is already held"))
+            Ok(convert(lock).expect("a grant never fails the call"))
         })
         .with_discard(discard)
     }

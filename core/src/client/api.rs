@@ -350,7 +350,14 @@ impl Client {
         Call::new(self.handle(), command, |outcome, handle| match outcome {
             Outcome::Key(mut state) => {
                 if let KeyState::Held(held) = &mut state {
-                    handle.namespace.strip(&mut held.key_bytes);
+                    let namespace = &handle.namespace;
+                    namespace.strip(&mut held.key_bytes);
+                    // A key outside the namespace would be mistaken for one inside it.
+                    held.deadlock
+                        .retain(|wait| wait.key_bytes.starts_with(namespace.as_bytes()));
+                    for wait in &mut held.deadlock {
+                        namespace.strip(&mut wait.key_bytes);
+                    }
                 }
                 state
             }
@@ -600,6 +607,13 @@ impl Client {
     #[must_use]
     pub fn namespace(&self) -> &[u8] {
         self.0.config.namespace.as_bytes()
+    }
+
+    /// Returns the name that this process's session sends to the servers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name(&self) -> Vec<u8> {
+        self.0.config.name()
     }
 
     pub(super) fn key(&self, key: impl AsRef<[u8]>) -> Result<Key, Error> {

@@ -96,7 +96,10 @@ impl<T: Send + 'static> Call<T> {
                 let owner = handle.clone();
                 let convert = move |result: Result<Outcome, Error>| {
                     let result = result.and_then(|outcome| (self.convert)(outcome, &owner));
-                    result.map_err(|error| {
+                    result.map_err(|mut error| {
+                        if let Some(holder) = error.holder_mut() {
+                            owner.namespace.strip(&mut holder.key_bytes);
+                        }
                         let key = error.key_bytes().map(<[u8]>::to_vec);
                         let Some(mut key) = key.or(self.key.map(|key| key.decode())) else {
                             return error;

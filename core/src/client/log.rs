@@ -22,7 +22,7 @@ pub struct LogRecord {
     /// The severity.
     pub level: LogLevel,
     /// The kind of event: `connected`, `connect_failed`, `disconnected`, `reconnected`, `failover`,
-    /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `release_failed` or
+    /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `release_failed`, `self_wait` or
     /// `log_dropped`.
     pub event: &'static str,
     /// The key concerned, without the client's namespace.

@@ -47,5 +47,6 @@ pub use election::{Election, Observer};
 pub use lock::Lock;
 pub use log::{LogLevel, LogRecord};
 pub use types::{
-    FollowRedirects, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
+    DeadlockWait, FollowRedirects, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status,
+    Waiter, Waiters,
 };

@@ -45,6 +45,9 @@ pub struct HeldLock {
     pub name: Option<Vec<u8>>,
     /// The holder's `ip:port`, as seen by the server.
     pub address: String,
+    /// The waits of a possible deadlock that the key is part of, for `fairlock inspect`.
+    #[doc(hidden)]
+    pub deadlock: Vec<DeadlockWait>,
 }
 
 impl HeldLock {
@@ -59,6 +62,46 @@ impl HeldLock {
     pub fn value(&self) -> Option<Cow<'_, str>> {
         self.value_bytes.as_deref().map(String::from_utf8_lossy)
     }
+
+    /// Describes the holder for a message, as in `"worker-7" at 10.0.0.5:4242 for 12.3s`. Text from
+    /// the network is escaped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_holder(&self) -> String {
+        let name = match &self.name {
+            Some(name) => format!("{:?}", String::from_utf8_lossy(name)),
+            None => "a client".to_owned(),
+        };
+        let user = (self.user.as_ref()).map_or_else(String::new, |user| format!(" (user {user})"));
+        let (address, age) = (self.address.escape_debug(), self.age.as_secs_f64());
+        let mut text = format!("{name}{user} at {address} for {age:.1}s");
+        if self.state != GrantState::Held {
+            let (state, left) = (self.state.as_str(), self.remaining.as_secs_f64());
+            text += &format!(" ({state}; its minimum hold time ends in {left:.1}s)");
+        }
+        if self.holders > 1 {
+            text += &format!(", and by {} more", self.holders - 1);
+        }
+        text
+    }
+}
+
+/// One wait of a possible deadlock.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct DeadlockWait {
+    /// The requested key.
+    pub key_bytes: Vec<u8>,
+    /// The time spent in the queue.
+    pub waited: Duration,
+    /// The waiting client's name, if it sent one.
+    pub name: Option<Vec<u8>>,
+    /// The waiting client's `ip:port`.
+    pub address: String,
+    /// The name of the client that it waits for, if that sent one.
+    pub blocker_name: Option<Vec<u8>>,
+    /// The `ip:port` of the client that it waits for.
+    pub blocker_address: String,
 }
 
 /// The result of [`Client::inspect`](crate::Client::inspect).

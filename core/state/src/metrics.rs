@@ -238,6 +238,7 @@ impl Counters {
     pub(crate) fn record_reply(&mut self, reply: &Reply<'_>) {
         let outcome = match reply {
             Reply::WaiterRow { .. }
+            | Reply::DeadlockRow { .. }
             | Reply::HolderRow { .. }
             | Reply::LockRow { .. }
             | Reply::MemberRow { .. }

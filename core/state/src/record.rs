@@ -314,6 +314,10 @@ impl Owner {
         Arc::new(Self::new(None, None, NameRef::NONE, &address.to_string()))
     }
 
+    pub(crate) fn serial(&self) -> u32 {
+        self.serial
+    }
+
     pub(crate) fn with_serial(self, serial: u32) -> Self {
         Self { serial, ..self }
     }

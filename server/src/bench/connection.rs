@@ -87,6 +87,7 @@ impl Connection {
             release_after_disconnect: None,
             mode: Default::default(),
             value: None,
+            campaign: false,
             tag: Some(Tag::first(id as u64)),
         });
     }

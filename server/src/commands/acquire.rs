@@ -43,7 +43,7 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
 }
 
 fn acquire_interruptibly(
-    inbox: &Inbox<Result<Option<Lock>, Error>>,
+    inbox: &Inbox<Result<Lock, Error>>,
     arguments: &Acquire,
 ) -> Result<Lock, Failure> {
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
@@ -76,9 +76,7 @@ fn acquire_interruptibly(
                 }
                 return Err(Failure::signal(signal.number));
             }
-            Some(Received::Message(result)) => {
-                return result?.ok_or_else(|| connect::already_held(keys));
-            }
+            Some(Received::Message(result)) => return Ok(result?),
         }
     }
 }

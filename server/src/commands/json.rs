@@ -1,7 +1,7 @@
 //! The `--json` output. Field names are stable. Tokens are strings because they exceed 2^53, above
 //! which many JSON parsers lose precision.
 
-use fairlock::__internal::escape_json;
+use fairlock::__internal::{DeadlockWait, escape_json};
 use fairlock::{HeldLock, Status, Waiter};
 use serde::Serialize;
 use std::io::{self, Write};
@@ -101,7 +101,33 @@ pub(super) enum KeyDetails {
         #[serde(flatten)]
         latest: Lock,
         holders: Vec<Lock>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        deadlock: Vec<DeadlockRow>,
     },
+}
+
+#[derive(Serialize)]
+pub(super) struct DeadlockRow {
+    #[serde(flatten)]
+    key: Key,
+    waited: f64,
+    name: Option<String>,
+    address: String,
+    blocker_name: Option<String>,
+    blocker_address: String,
+}
+
+impl From<&DeadlockWait> for DeadlockRow {
+    fn from(wait: &DeadlockWait) -> DeadlockRow {
+        DeadlockRow {
+            key: wait.key_bytes.as_slice().into(),
+            waited: seconds(wait.waited),
+            name: text(wait.name.as_deref()),
+            address: wait.address.clone(),
+            blocker_name: text(wait.blocker_name.as_deref()),
+            blocker_address: wait.blocker_address.clone(),
+        }
+    }
 }
 
 #[derive(Serialize)]

@@ -4,8 +4,8 @@ use super::json::{self, Inspection, KeyDetails, Queue};
 use crate::arguments::{KeyQuery, Leader};
 use crate::exit::{self, Failure};
 use crate::text::{self, Table};
-use fairlock::__internal::Block;
 use fairlock::__internal::protocol::limits;
+use fairlock::__internal::{Block, DeadlockWait};
 use fairlock::{Client, GrantState, HeldLock, KeyState, Mode, blocking};
 use std::io::{self, BufWriter, Write};
 
@@ -37,6 +37,7 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
                 details: KeyDetails::Held {
                     latest: lock.into(),
                     holders: holders.iter().map(Into::into).collect(),
+                    deadlock: lock.deadlock.iter().map(Into::into).collect(),
                 },
             },
             other => unreachable!("unhandled key state {other:?}"),
@@ -60,6 +61,7 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
             writeln!(out, "{key} is held")?;
             writeln!(out, "mode     {}", describe_mode(&lock))?;
             writeln!(out, "waiters  {}", lock.waiters)?;
+            write_deadlock(&mut out, &lock.deadlock)?;
             for lock in holders {
                 writeln!(out, "\ntoken    {}", lock.token)?;
                 writeln!(out, "age      {}", text::duration(lock.age))?;
@@ -91,6 +93,30 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
         other => unreachable!("unhandled key state {other:?}"),
     }
     Ok(exit::OK)
+}
+
+fn write_deadlock(out: &mut impl Write, waits: &[DeadlockWait]) -> io::Result<()> {
+    let client = |name: &Option<Vec<u8>>, address: &str| {
+        format!(
+            "{} at {}",
+            text::name(name.as_deref()),
+            text::escape(address.as_bytes())
+        )
+    };
+    if !waits.is_empty() {
+        writeln!(out, "\npossible deadlock")?;
+    }
+    for wait in waits {
+        writeln!(
+            out,
+            "  {} has waited {} for {}, blocked by {}",
+            client(&wait.name, &wait.address),
+            text::duration(wait.waited),
+            text::key(&wait.key_bytes),
+            client(&wait.blocker_name, &wait.blocker_address)
+        )?;
+    }
+    Ok(())
 }
 
 /// Formats the mode with the number of holders or of permits in use, such as `shared(3)`.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// A notification from a background thread.
 pub(super) enum Message {
-    Acquired(Result<Option<Lock>, Error>),
+    Acquired(Result<Lock, Error>),
     Lost(LostReason),
     Released(Result<bool, Error>),
     Watchdog(Report),
@@ -174,22 +174,15 @@ impl Supervisor {
         }
     }
 
-    fn acquired(&mut self, result: Result<Option<Lock>, Error>) -> Event {
+    fn acquired(&mut self, result: Result<Lock, Error>) -> Event {
         self.pending = None;
         match result {
-            Ok(Some(lock)) => {
+            Ok(lock) => {
                 let expiry = now().plus(lock.remaining());
                 let lost = self.inbox.sender();
                 lock.on_lost(move |reason| lost.send(Message::Lost(reason)));
                 self.lock = Some(lock);
                 Event::Granted { expiry }
-            }
-            Ok(None) => {
-                let failure = connect::already_held(&self.arguments.keys);
-                self.arguments.acquire.report_failure(&failure);
-                Event::NotAcquired {
-                    code: exit::NOT_ACQUIRED,
-                }
             }
             Err(error) => {
                 if matches!(error.kind(), ErrorKind::Cancelled) {

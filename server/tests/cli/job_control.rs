@@ -133,7 +133,7 @@ fn long_wait_reports_holder() {
         shell.send(&format!("f {command}\n"));
         let line = shell.expect_line("waiting for");
         assert!(
-            line.contains("fairlock: waiting for lock 'two words', held by "),
+            line.contains("fairlock: waiting for lock 'two words' at position 1, held by "),
             "{line}"
         );
         shell.send("\x03");

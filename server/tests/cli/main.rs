@@ -18,3 +18,4 @@ mod startup_errors;
 mod support;
 mod tls;
 mod users;
+mod waits;

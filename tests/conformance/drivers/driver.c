@@ -8,6 +8,7 @@
 
 #include <fairlock.h>
 
+#include <inttypes.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -55,7 +56,14 @@ static void report(const struct operation *operation, const char *text) {
 static void report_status(const struct operation *operation, fairlock_status status) {
     char text[128];
     switch (status) {
-    case FAIRLOCK_WAIT_TIMEOUT: report(operation, "error wait_timeout"); return;
+    case FAIRLOCK_WAIT_TIMEOUT: {
+        const fairlock_held_lock *holder = fairlock_last_holder();
+        if (holder)
+            snprintf(text, sizeof text, "error wait_timeout %s %s %" PRIu64 " %" PRIu64, holder->key, holder->name,
+                     holder->age_ms, fairlock_last_position());
+        report(operation, holder ? text : "error wait_timeout");
+        return;
+    }
     case FAIRLOCK_CONNECTION_FAILED: report(operation, "error connection_failed"); return;
     case FAIRLOCK_INVALID_ARGUMENT: report(operation, "error invalid_argument"); return;
     case FAIRLOCK_REFUSED:

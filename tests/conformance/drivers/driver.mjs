@@ -52,6 +52,10 @@ function formatError (error) {
   if (error instanceof ScopeError) return 'error scope'
   if (error instanceof Refused) return `error refused ${error.serverCode}`
   if (error instanceof LockLost) return `error lock_lost ${error.reason}`
+  if (error instanceof WaitTimeout && error.holder) {
+    const { key, name, ageMs } = JSON.parse(JSON.stringify(error)).holder
+    return `error wait_timeout ${key} ${name} ${ageMs} ${error.position ?? 0}`
+  }
   if (error instanceof WaitTimeout) return 'error wait_timeout'
   if (error instanceof ConnectionFailed) return 'error connection_failed'
   if (error instanceof ReleaseUnconfirmed) return 'error release_unconfirmed'

@@ -181,6 +181,8 @@ def format_error(error: BaseException) -> str:
     match error:
         case ScopeError():
             return "error scope"
+        case fairlock.WaitTimeout(holder=fairlock.HeldLock(key=key, name=holder, age=age)):
+            return f"error wait_timeout {key} {holder} {round(age * 1000)} {error.position or 0}"
         case fairlock.Refused():
             return f"error refused {error.code}"
         case fairlock.LockLost():

@@ -368,7 +368,17 @@ fn format_leader(leader: Option<Leader>) -> String {
 
 fn format_error(error: &Error) -> String {
     let kind = match error.kind() {
-        ErrorKind::WaitTimeout => "wait_timeout",
+        ErrorKind::WaitTimeout => match error.holder() {
+            None => "wait_timeout",
+            Some(holder) => {
+                let name = String::from_utf8_lossy(holder.name.as_deref().unwrap_or_default());
+                let (age, position) = (holder.age.as_millis(), error.position().unwrap_or(0));
+                return format!(
+                    "error wait_timeout {} {name} {age} {position}",
+                    holder.key()
+                );
+            }
+        },
         ErrorKind::ConnectionFailed => "connection_failed",
         ErrorKind::InvalidArgument => "invalid_argument",
         ErrorKind::Refused { .. } => {

@@ -200,6 +200,7 @@ impl Harness {
             release_after_disconnect: input.optional_duration(),
             mode: input.mode(&key),
             value: Value::encode(&b"v 1"[..input.below(4) as usize]).ok(),
+            campaign: false,
         };
         let wait = match input.below(6) {
             0 => Wait::No,

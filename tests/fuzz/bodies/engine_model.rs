@@ -142,6 +142,7 @@ impl Model {
             release_after_disconnect,
             mode,
             value,
+            campaign: _,
         }: GrantTerms,
         wait: Wait,
         tag: Option<Tag>,

@@ -84,6 +84,9 @@ static void try_acquire(void)
     OK(fairlock_try_acquire(client, KEY("k"), NULL, &lock));
     CHECK(lock != NULL);
     CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(client, KEY("k"), NULL, &second));
+    CHECK_STR("k", fairlock_last_holder()->key);
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_try_acquire(NULL, KEY("k"), NULL, &second));
+    CHECK(fairlock_last_holder() == NULL);
     CHECK(second == NULL);
     OK(fairlock_release(second));
     OK(fairlock_release(lock));

@@ -185,7 +185,7 @@ def describe(keys: Keys) -> str:
     return ", ".join(repr(decode(key)) for key in (keys if isinstance(keys, list) else [keys]))
 
 
-def _held_lock(row: tuple[Any, ...]) -> HeldLock:
+def held_lock(row: tuple[Any, ...]) -> HeldLock:
     key, grant, client, *mode, value = row
     text = None if value is None else decode(value)
     return HeldLock(*(decode(key), key, *grant, *client, *mode, text, value))
@@ -194,12 +194,12 @@ def _held_lock(row: tuple[Any, ...]) -> HeldLock:
 def key_state(waiters: int, row: tuple[Any, ...] | None) -> KeyState:
     if row is None:
         return KeyState(held=False, waiters=waiters)
-    lock = _held_lock(row)
+    lock = held_lock(row)
     return KeyState(True, *(getattr(lock, field.name) for field in fields(KeyState)[1:]))
 
 
 def holders(count: int, rows: list[tuple[Any, ...]]) -> Holders:
-    return Holders(count, [_held_lock(row) for row in rows])
+    return Holders(count, [held_lock(row) for row in rows])
 
 
 def leader(row: tuple[Any, ...] | None) -> Leader | None:
@@ -211,4 +211,4 @@ def waiters(count: int, rows: list[tuple[Any, ...]]) -> Waiters:
 
 
 def lock_page(rows: list[tuple[Any, ...]], next_key: bytes | None) -> LockPage:
-    return LockPage([_held_lock(row) for row in rows], next_key)
+    return LockPage([held_lock(row) for row in rows], next_key)

@@ -1,6 +1,9 @@
 """Exception classes. `src/error.rs` instantiates them by name, without calling `__init__`."""
 
-from ._types import LostReason
+from typing import Any
+
+from ._convert import held_lock
+from ._types import HeldLock, LostReason
 
 
 class Error(Exception):
@@ -18,6 +21,24 @@ class Error(Exception):
 
 class WaitTimeout(Error, TimeoutError):
     """The lock was not granted within `wait`, by `deadline`, or at once with `blocking=False`."""
+
+    position: int | None = None
+    """The request's last position in the queue, starting at 1.
+
+    It is `None` if the client may not inspect the key, the server did not reply in time, or the
+    request was not among the first or last 100 waiters.
+    """
+
+    _holder: tuple[Any, ...] | None = None
+
+    @property
+    def holder(self) -> HeldLock | None:
+        """The oldest holder of the key when the wait ended. Its `age` is how long it has held it.
+
+        It is `None` if the client may not inspect the key, the key had no holder, or the server did
+        not reply in time.
+        """
+        return None if self._holder is None else held_lock(self._holder)
 
 
 class WouldDeadlock(Error, RuntimeError):

@@ -3,6 +3,7 @@
 use super::connection::{Connection, Failure};
 use super::pool::Pool;
 use super::time::{Micros, seconds};
+use crate::client::types::HeldLock;
 use crate::error::{Error, ErrorKind};
 use crate::net::ConnectionError;
 use crate::protocol::Key;
@@ -22,10 +23,31 @@ pub(super) fn quote_key(key: &Key) -> String {
     quote(&key.decode())
 }
 
-pub(super) fn wait_timeout(key: &Key, waited: Micros) -> Error {
-    let (key, waited) = (quote_key(key), seconds(waited));
-    let message = format!("timed out after {waited}s waiting for lock {key}");
-    Error::new(ErrorKind::WaitTimeout, message)
+/// Reports a wait that ended without a grant. `waited` is `None` if the request did not wait.
+pub(super) fn wait_timeout(
+    key: &Key,
+    waited: Option<Micros>,
+    holder: Option<HeldLock>,
+    position: Option<u64>,
+) -> Error {
+    let quoted = quote_key(key);
+    let mut message = match waited.map(seconds) {
+        Some(waited) => format!("timed out after {waited}s waiting for lock {quoted}"),
+        None => format!("lock {quoted} is already held"),
+    };
+    if let Some(position) = position {
+        message += &format!(" at position {position}");
+    }
+    if let Some(holder) = &holder {
+        message += if waited.is_some() {
+            ", held by "
+        } else {
+            " by "
+        };
+        message += &holder.describe_holder();
+    }
+    let error = Error::new(ErrorKind::WaitTimeout, message).with_key(key.decode());
+    error.with_wait(holder, position)
 }
 
 pub(super) fn refused(key: Option<&Key>, code: &str, text: &str) -> Error {

@@ -78,7 +78,7 @@ impl Inbound<'_> {
 
     fn handle(&self, identity: &mut Identity, cx: &mut Context) -> Result<(), Failure> {
         let (opcode, key, tag) = match self.reply {
-            Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag } => {
+            Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag, .. } => {
                 (Opcode::Acquire, key, tag)
             }
             Reply::Released { key, tag, .. } => (Opcode::Release, key, tag),
@@ -118,6 +118,7 @@ impl Inbound<'_> {
         match self.reply {
             Reply::Pong { tag } => cx.router.pool.handle_pong(self.slot, tag),
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
+            Reply::DeadlockRow { tag, .. } => self.deliver_row(Opcode::Inspect, tag, cx),
             Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),
             Reply::HolderRow { tag, .. } => self.deliver_row(Opcode::Holders, tag, cx),
             Reply::LockRow { tag, .. } => self.deliver_row(Opcode::List, tag, cx),

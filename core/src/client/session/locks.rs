@@ -4,7 +4,7 @@ use super::lease::Lease;
 use super::time::{Micros, Timers, micros};
 use super::types::{AcquireOptions, CallId, Event, LockId, LockStatus, OperationId, Outcome};
 use crate::error::{Error, LockEnd, LostReason};
-use crate::protocol::{Key, KeyRef, Millis, Tag, Token};
+use crate::protocol::{Key, KeyRef, Millis, Tag, Token, Mode};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +60,9 @@ pub(super) struct Lock {
     pub(super) has_handle: bool,
     /// Whether the application has asked to release the lock.
     pub(super) release_called: bool,
+    /// Whether the session has warned that one of its own requests waits for the lock.
+    pub(super) wait_reported: bool,
+    mode: Mode,
     /// The calls that wait for the lock to end.
     waits: Vec<CallId>,
     /// When automatic renewal stops. `None` if it is disabled.
@@ -94,6 +97,8 @@ impl Lock {
             verification: None,
             has_handle: true,
             release_called: false,
+            wait_reported: false,
+            mode: options.mode,
             waits: Vec::new(),
             renew_until: options.keep_alive.then_some(hold_until),
             maybe_released: false,
@@ -195,6 +200,7 @@ impl Lock {
 pub(super) struct Locks {
     locks: BTreeMap<LockId, Lock>,
     tokens: BTreeSet<(Token, LockId)>,
+    keys: BTreeSet<(Key, LockId)>,
     /// Detached grants that a node may still send in reply to an earlier attempt.
     detached: BTreeSet<Token>,
     timers: Timers<LockId>,
@@ -251,10 +257,38 @@ impl Locks {
         ids.rfind(|id| self.locks[id].key.as_ref() == key)
     }
 
+    /// Returns the oldest lock on `key`, if the locks that have been held since `since` are enough
+    /// to block a request with `mode`. A reader that has to wait is queued behind a writer, which
+    /// waits for the earlier readers.
+    pub(super) fn find_blocking(
+        &self,
+        key: &Key,
+        mode: Mode,
+        since: Micros,
+        now: Micros,
+    ) -> Option<LockId> {
+        let range = (key.clone(), LockId(0))..=(key.clone(), LockId(u64::MAX));
+        let locks = self.keys.range(range).map(|(_, id)| (*id, &self.locks[id]));
+        let mut own = locks.filter(|(_, lock)| lock.acquired_at <= since && lock.is_held(now));
+        let (oldest, lock) = own.next()?;
+        let Some(limit) = mode.limit() else {
+            return Some(oldest);
+        };
+        let mut weight = u64::from(mode.weight());
+        [lock]
+            .into_iter()
+            .chain(own.map(|(_, lock)| lock))
+            .find_map(|lock| {
+                weight += u64::from(lock.mode.weight());
+                (weight > u64::from(limit.get())).then_some(oldest)
+            })
+    }
+
     pub(super) fn insert(&mut self, lock: Lock) -> LockId {
         self.last_id += 1;
         let id = LockId(self.last_id);
         self.tokens.insert((lock.token, id));
+        self.keys.insert((lock.key.clone(), id));
         self.timers.set(id, lock.deadline());
         self.locks.insert(id, lock);
         id
@@ -296,6 +330,7 @@ impl Locks {
     pub(super) fn remove(&mut self, id: LockId) {
         if let Some(lock) = self.locks.remove(&id) {
             self.tokens.remove(&(lock.token, id));
+            self.keys.remove(&(lock.key, id));
             self.timers.set(id, None);
             self.end_waits(lock.waits, LockEnd::Released);
         }

@@ -60,7 +60,7 @@ use connection::{Failure, State};
 use exchange::Trigger;
 use identity::Identity;
 use operation::{Context, Input};
-use ops::acquire::Acquire;
+use ops::acquire::{Acquire, Purpose};
 use ops::attach::Attach;
 use ops::query::{Query, QueryKind};
 use ops::release::Release;
@@ -348,13 +348,17 @@ impl Session {
         match command {
             Command::Connect if cx.router.pool.is_any_up() => cx.complete(call, Ok(Outcome::Done)),
             Command::Connect => query(QueryKind::Connect, cx),
-            Command::Acquire { key, options } => Acquire::start([key], options, retry, call, cx),
+            Command::Acquire { key, options } => {
+                Acquire::start([key], options, Purpose::Lock, retry, call, cx)
+            }
             Command::Campaign { key, options } => {
                 let unlimited = options.wait == Wait::Forever;
                 let retry = if unlimited { retry.forever() } else { retry };
-                Acquire::start([key], options, retry, call, cx);
+                Acquire::start([key], options, Purpose::Campaign, retry, call, cx);
             }
-            Command::AcquireAll { keys, options } => Acquire::start(keys, options, retry, call, cx),
+            Command::AcquireAll { keys, options } => {
+                Acquire::start(keys, options, Purpose::Lock, retry, call, cx)
+            }
             Command::ReleaseLock { lock } => Release::explicit(lock, call, cx),
             Command::FinishLock { lock } => Release::end_scope(lock, call, cx),
             Command::WaitLost { lock } => {

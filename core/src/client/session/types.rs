@@ -185,8 +185,8 @@ pub enum Outcome {
         token: Token,
         others: Vec<(Key, Token)>,
     },
-    /// The lock was not available without waiting.
-    NotAcquired,
+    /// The lock was not available without waiting. The error is for callers that need one.
+    NotAcquired(Error),
     /// The lock was released or renewed.
     Confirmed,
     /// The token did not hold the key.

@@ -7,9 +7,11 @@ mod user;
 
 pub use user::{Credential, Permission, User};
 
+use crate::record::Owner;
 use crate::secret::Secret;
 use crate::socket::SocketId;
 use blake2::{Blake2s256, Digest};
+use fairlock_protocol::KeyRef;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -132,6 +134,12 @@ impl Acl {
     pub(crate) fn claimed_user(&self, auth: &[u8]) -> Option<&Arc<User>> {
         let colon = auth.iter().position(|&byte| byte == b':')?;
         self.users.get(str::from_utf8(&auth[..colon]).ok()?)
+    }
+
+    /// Returns whether the sender of a request may currently inspect `key`.
+    pub(crate) fn can_inspect(&self, owner: &Owner, key: KeyRef<'_>) -> bool {
+        let can = |user: &Arc<User>| user.can(Permission::Inspect, key);
+        (owner.user_name()).is_none_or(|name| self.users.get(name).is_some_and(can))
     }
 
     /// Checks the decoded `auth` field of a hello.

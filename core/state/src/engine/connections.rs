@@ -24,10 +24,12 @@ struct Connection {
     open: bool,
     /// Whether a request on it has turned `release_after_disconnect` on.
     uses_disconnect_timer: bool,
+    sent_hello: bool,
 }
 
 struct Attachment {
     connection: ConnectionId,
+    campaign: bool,
     links: Links,
 }
 
@@ -70,8 +72,8 @@ impl FormerWaiters {
 #[derive(Default)]
 pub(super) struct Connections {
     connections: Slab<Connection>,
-    /// The index of each open connection that has a client ID, by client and generation.
-    by_client: BTreeMap<(ClientIdentity, u32), Slot>,
+    /// The open connections, by client and generation.
+    by_client: BTreeMap<(Option<ClientIdentity>, u32), Slot>,
     /// Indexed by the waiter's slot in the lock table.
     attachments: SparseVec<Attachment>,
     /// Closed connections whose waiters have yet to be detached, with their grace deadlines.
@@ -98,7 +100,9 @@ impl Connections {
             waiters: List::default(),
             open: true,
             uses_disconnect_timer: false,
+            sent_hello: false,
         });
+        self.by_client.insert((None, generation), index);
         ConnectionId { index, generation }
     }
 
@@ -116,9 +120,35 @@ impl Connections {
         debug_assert!(connection.owner.client.is_none(), "a repeated hello");
         let client = owner.identity();
         connection.owner = Arc::new(owner.with_serial(id.generation));
-        self.by_client
-            .extend(client.map(|client| ((client, id.generation), id.index)));
+        connection.sent_hello = true;
+        self.by_client.remove(&(None, id.generation));
+        self.by_client.insert((client, id.generation), id.index);
         true
+    }
+
+    pub(super) fn identified_owner(&self, id: ConnectionId) -> Option<&Owner> {
+        let connection = self.get(id).filter(|connection| connection.sent_hello)?;
+        Some(&connection.owner)
+    }
+
+    /// Returns the indexes of the open connections of `owner`'s client, oldest first. Without a
+    /// client ID, each connection is a client of its own.
+    pub(super) fn indexes_of(&self, owner: &Owner) -> impl Iterator<Item = Slot> {
+        let (first, last) = match owner.client {
+            Some(_) => (0, u32::MAX),
+            None => (owner.serial(), owner.serial()),
+        };
+        let range = (owner.identity(), first)..=(owner.identity(), last);
+        let indexes = self.by_client.range(range).map(|(_, &index)| index);
+        // A grant from before a failover has the serial number of another node's connection.
+        indexes.filter(move |&index| {
+            owner.client.is_some() || *self.connections[index].owner == *owner
+        })
+    }
+
+    /// Returns an exclusive upper bound of the connections' indexes.
+    pub(super) fn end(&self) -> Slot {
+        self.connections.end()
     }
 
     /// Returns the owner of an open connection.
@@ -128,7 +158,7 @@ impl Connections {
 
     /// Returns the open connections of a client, newest first.
     pub(super) fn of_client(&self, client: ClientIdentity) -> impl Iterator<Item = ConnectionId> {
-        let connections = self.by_client.range((client, 0)..=(client, u32::MAX));
+        let connections = self.by_client.range((Some(client), 0)..=(Some(client), u32::MAX));
         connections
             .rev()
             .map(|(&(_, generation), &index)| ConnectionId { index, generation })
@@ -158,9 +188,7 @@ impl Connections {
         } else {
             self.closing.push_back((id.index, grace_end));
         }
-        if let Some(client) = owner.identity() {
-            self.by_client.remove(&(client, id.generation));
-        }
+        self.by_client.remove(&(owner.identity(), id.generation));
         Some(owner)
     }
 
@@ -214,11 +242,17 @@ impl Connections {
     }
 
     /// Moves a waiter to an open connection.
-    pub(super) fn attach(&mut self, waiter: Slot, connection: ConnectionId) {
+    pub(super) fn attach(&mut self, waiter: Slot, connection: ConnectionId, campaign: bool) {
         self.detach(waiter);
         let links = Links::default();
-        self.attachments
-            .insert(waiter, Attachment { connection, links });
+        self.attachments.insert(
+            waiter,
+            Attachment {
+                connection,
+                campaign,
+                links,
+            },
+        );
         let waiters = &mut self.connections[connection.index].waiters;
         waiters.push_back(&mut self.attachments, waiter);
     }
@@ -235,6 +269,18 @@ impl Connections {
     pub(super) fn of_waiter(&self, waiter: Slot) -> Option<ConnectionId> {
         let id = self.attachments.get(waiter)?.connection;
         self.get(id).map(|_| id)
+    }
+
+    /// Returns whether a waiter has an open connection and is not a campaign.
+    pub(super) fn is_blocked(&self, waiter: Slot) -> bool {
+        self.of_waiter(waiter).is_some() && !self.attachments[waiter].campaign
+    }
+
+    /// Returns the waiters of the connection with `index`, in the order of their arrival.
+    pub(super) fn waiters_at(&self, index: Slot) -> impl Iterator<Item = Slot> {
+        let connection = self.connections.get(index);
+        let waiters = connection.map_or(List::default(), |connection| connection.waiters);
+        waiters.iter(&self.attachments)
     }
 
     pub(super) fn waiter_count(&self, id: ConnectionId) -> u32 {
@@ -262,6 +308,7 @@ impl Connections {
             }
         }
         assert_eq!(self.all_waiters().count(), self.attachments.len());
+        assert_eq!(self.by_client.len(), self.open_count());
     }
 
     fn get(&self, id: ConnectionId) -> Option<&Connection> {

@@ -26,6 +26,7 @@
 mod collections;
 mod config;
 mod connections;
+mod deadlocks;
 mod disconnect_timers;
 mod garbage;
 mod observers;
@@ -37,10 +38,12 @@ mod stats;
 mod table;
 mod tokens;
 mod top_keys;
+mod wait_graph;
 mod wheel;
 
 pub use config::EngineConfig;
 pub use connections::ConnectionId;
+pub use deadlocks::{Deadlock, DeadlockWait};
 pub use disconnect_timers::ClosedBy;
 pub use garbage::Garbage;
 pub(crate) use observers::{Observer, Observers};
@@ -59,6 +62,7 @@ use crate::time::Time;
 use bytes::Bytes;
 use collections::{KeyQueue, Slot};
 use connections::Connections;
+use deadlocks::DeadlockDetector;
 use disconnect_timers::DisconnectTimers;
 use fairlock_protocol::{
     ClientId, ClusterId, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
@@ -98,6 +102,8 @@ pub struct GrantTerms {
     pub mode: Mode,
     /// The value that the holder publishes.
     pub value: Option<Value>,
+    /// Whether the request is a campaign, whose wait is never part of a deadlock.
+    pub campaign: bool,
 }
 
 impl From<Millis> for GrantTerms {
@@ -151,6 +157,7 @@ pub struct Engine {
     table: LockTable,
     connections: Connections,
     observers: Observers,
+    deadlocks: DeadlockDetector,
     tokens: TokenAllocator,
     timers: TimingWheel,
     /// The undelivered grants and when to revoke them.
@@ -179,6 +186,7 @@ impl Engine {
             table: LockTable::default(),
             connections: Connections::default(),
             observers: Observers::default(),
+            deadlocks: DeadlockDetector::default(),
             tokens: TokenAllocator::default(),
             timers: TimingWheel::default(),
             revocations: BTreeMap::new(),
@@ -356,13 +364,20 @@ impl Engine {
             value: acquire.terms.value,
         };
         let slot = self.add_request(now, Record::Enqueued(waiter));
-        self.connections.attach(slot, acquire.connection);
+        self.attach_waiter(now, slot, acquire.connection, acquire.terms.campaign);
         self.request_disconnect_timer(
             acquire.connection,
             slot,
             acquire.terms.release_after_disconnect,
         );
         Ok(())
+    }
+
+    fn attach_waiter(&mut self, now: Time, slot: Slot, connection: ConnectionId, campaign: bool) {
+        self.connections.attach(slot, connection, campaign);
+        if !campaign {
+            self.deadlocks.wait_started(now);
+        }
     }
 
     /// Moves an existing request to the connection of its new attempt (Locks 10).
@@ -379,6 +394,7 @@ impl Engine {
             terms:
                 GrantTerms {
                     lease,
+campaign,
                     release_after_disconnect,
                     ..
                 },
@@ -404,7 +420,7 @@ impl Engine {
             State::Waiting(waiter) => {
                 if self.connections.of_waiter(slot) != Some(connection) {
                     self.check_connection_limit(connection)?;
-                    self.connections.attach(slot, connection);
+                    self.attach_waiter(now, slot, connection, campaign);
                     self.set_timer(now, slot, Time::NEVER);
                 }
                 self.commit(
@@ -724,6 +740,11 @@ impl Engine {
     /// Returns the identity of an open connection.
     pub(crate) fn connection_owner(&self, connection: ConnectionId) -> Option<Arc<Owner>> {
         self.connections.owner(connection)
+    }
+
+    /// Returns the owner of an open connection, if it has sent a hello.
+    pub(crate) fn identified_owner(&self, connection: ConnectionId) -> Option<&Owner> {
+        self.connections.identified_owner(connection)
     }
 
     /// Closes a connection, and returns its owner unless it was already closed.
@@ -1130,6 +1151,9 @@ impl Engine {
             connection,
             key: self.table.key(slot).clone(),
             tag: self.table.request(slot).tag(),
+            position: (outcome == Outcome::TimedOut)
+                .then(|| self.table.position(slot))
+                .flatten(),
             outcome,
         });
     }
@@ -1239,6 +1263,7 @@ impl Engine {
         self.redirect_waiters();
         self.tokens = TokenAllocator::default();
         self.inherited = Inherited::default();
+        self.deadlocks = DeadlockDetector::default();
         self.paused = false;
         let timers = (
             take(&mut self.timers),
@@ -1513,6 +1538,28 @@ impl Engine {
     }
 
     // Diagnostics.
+
+    /// Returns when to call [`Self::search_deadlocks`].
+    pub fn next_deadlock_search(&self) -> Option<Time> {
+        self.deadlocks.poll_timeout()
+    }
+
+    /// Continues the search for deadlocks if that is due, and passes new ones to `report`. The work
+    /// is bounded.
+    pub fn search_deadlocks(&mut self, now: Time, report: impl FnMut(Deadlock<'_>)) {
+        self.deadlocks
+            .step(now, &self.table, &self.connections, report);
+    }
+
+    /// Returns the possible deadlocks that were found and have not ended (Locks 7).
+    pub fn deadlocks(&self) -> impl Iterator<Item = Deadlock<'_>> {
+        self.deadlocks.deadlocks(&self.table)
+    }
+
+    /// Returns a possible deadlock in which a client waits for `key`.
+    pub fn deadlock_of(&self, key: KeyRef<'_>) -> Option<Deadlock<'_>> {
+        self.deadlocks.deadlock_of(&self.table, key)
+    }
 
     /// Returns the gauges and counters.
     pub fn stats(&self) -> Stats {

@@ -32,6 +32,8 @@ pub struct Completion {
     pub tag: Option<Tag>,
     /// The result.
     pub outcome: Outcome,
+    /// For [`Outcome::TimedOut`], the last position in the queue, if it was near either end.
+    pub position: Option<u32>,
 }
 
 /// The result of a queued acquire.

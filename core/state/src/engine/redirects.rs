@@ -26,6 +26,7 @@ impl Demotion {
             key: table.key(slot).clone(),
             tag: table.request(slot).tag(),
             outcome: Outcome::Redirected,
+            position: None,
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The node, which connects the sessions, the store and the commit gate to a driver.
 
+mod deadlock_log;
 mod expiry_delay;
 mod peers;
 #[cfg(test)]
@@ -10,7 +11,7 @@ use crate::cluster::auth::NonceSource;
 use crate::cluster::{self, Cluster, LinkId};
 use crate::commit::CommitGate;
 use crate::config::Config;
-use crate::engine::{ConnectionId, Engine};
+use crate::engine::{ConnectionId, Deadlock, Engine};
 use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Input, MAX_READ, Output, SocketId};
 use crate::journal::{Journal, Queue, Recovered};
@@ -24,8 +25,9 @@ use crate::reply::JOURNAL_FAILING;
 use crate::session::{Context, DeferredQueue, Sessions, Sweeper, members};
 use crate::store::Store;
 use crate::time::{Now, Time};
-use crate::view::Status;
+use crate::view::{DeadlockView, Status};
 use blake2::{Blake2s256, Digest};
+use deadlock_log::log_deadlock;
 use expiry_delay::ExpiryDelay;
 use fairlock_protocol::{Millis, Role};
 use peers::PeerSockets;
@@ -241,6 +243,8 @@ impl Node {
     fn handle_timeout(&mut self, now: Now) {
         self.incidents.handle_timeout(now.time);
         self.expire_locks(now);
+        let log = |deadlock: Deadlock<'_>| log_deadlock(now.time, deadlock);
+        self.store.engine.search_deadlocks(now.time, log);
         let catching_up = self.expiry_delay.is_catching_up();
         let (mut cx, sessions, sweeper) = self.split(now);
         sweeper.step(&mut cx, sessions);
@@ -422,6 +426,7 @@ impl Node {
             journal,
             self.next_expiry(),
             self.incidents.poll_timeout(),
+            self.store.engine.next_deadlock_search(),
             self.store.cluster.poll_timeout(),
             self.gate.poll_timeout(&self.store),
             self.sessions.poll_timeout(&self.store),
@@ -533,6 +538,7 @@ impl Node {
             hold_times: engine.hold_times().clone(),
             nodes,
             raft: raft.cloned(),
+            deadlocks: engine.deadlocks().map(DeadlockView::from).collect(),
         }
     }
 

@@ -5,12 +5,12 @@ use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
 use crate::commit::{CommitGate, Delivery, LeaseKind, LeaseReply};
 use crate::config::Config;
-use crate::engine::{ConnectionId, EndCause, EndedGrant, Outcome, RejectReason};
+use crate::engine::{Completion, ConnectionId, EndCause, EndedGrant, Outcome, RejectReason};
 use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Output, SocketId};
 use crate::metrics::{Counters, Limit};
 use crate::record::Owner;
-use crate::reply::Subject;
+use crate::reply::{Subject, holder};
 use crate::store::Store;
 use crate::time::{Now, Time};
 use fairlock_protocol::{Key, KeyRef, Opcode, Reply, Tag};
@@ -58,14 +58,7 @@ impl Context<'_> {
                     self.waiter_timed_out(done.key.as_ref());
                 }
                 let now = Some(self.now.time);
-                self.reply_to_acquire(
-                    socket,
-                    done.connection,
-                    done.key.as_ref(),
-                    done.tag,
-                    done.outcome,
-                    now,
-                );
+self.reply_to_acquire(socket, done, now);
             }
         }
     }
@@ -141,27 +134,44 @@ impl Context<'_> {
     pub(super) fn reply_to_acquire(
         &mut self,
         socket: SocketId,
-        connection: ConnectionId,
-        key: KeyRef<'_>,
-        tag: Option<Tag>,
-        outcome: Outcome,
+        done: Completion,
         dequeued_at: Option<Time>,
     ) {
-        let subject = Subject::new(Opcode::Acquire, key, tag);
-        match outcome {
+        let (connection, tag) = (done.connection, done.tag);
+        let subject = Subject::new(Opcode::Acquire, done.key.as_ref(), tag);
+        match done.outcome {
             Outcome::Granted(grant) => {
                 let kind = LeaseKind::Granted(Delivery { grant, dequeued_at });
-                let reply = LeaseReply {
-                    key: key.to_key(),
-                    tag,
-                    kind,
-                };
-                self.gate.push_lease(self.store, socket, reply);
+                let key = done.key;
+                self.gate.push_lease(self.store, socket, LeaseReply { key, tag, kind });
             }
-            Outcome::TimedOut => self.reply(socket, &Reply::TimedOut { key, tag }),
+            Outcome::TimedOut => self.reply_with_timeout(socket, connection, done.key.as_ref(), done.position, tag),
             Outcome::Rejected(reason) => self.reject(socket, connection, subject, reason),
             Outcome::Redirected => self.redirect(socket, subject),
         }
+    }
+
+    /// Sends `T`, and explains it to a client that sent a hello and may inspect the key (Locks 4).
+    pub(super) fn reply_with_timeout(
+        &mut self,
+        socket: SocketId,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        position: Option<u32>,
+        tag: Option<Tag>,
+    ) {
+        let engine = &self.store.engine;
+        let owner = engine.identified_owner(connection);
+        let explain =
+            engine.is_active() && owner.is_some_and(|owner| self.acl.can_inspect(owner, key));
+        let oldest = explain.then(|| engine.table().holders(self.now.time, key, None).next());
+        let reply = Reply::TimedOut {
+            key,
+            position: position.filter(|_| explain).map(u64::from),
+            holder: oldest.flatten().map(|row| holder(&row)),
+            tag,
+        };
+        self.gate.push(self.store, self.counters, socket, &reply);
     }
 
     pub(super) fn reply_with_leader(&mut self, socket: SocketId, key: KeyRef<'_>, tag: Tag) {

@@ -7,9 +7,7 @@ use super::members;
 use crate::acl::{Permission, User};
 use crate::cluster;
 use crate::commit::{LeaseKind, LeaseReply};
-use crate::engine::{
-    AcquireResult, ClosedBy, ConnectionId, GrantTerms, Observer, Outcome, RejectReason,
-};
+use crate::engine::{AcquireResult, ClosedBy, Completion, ConnectionId, GrantTerms, Observer, Outcome, RejectReason, Deadlock};
 use crate::raft::{NO_QUORUM, Raft};
 use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
@@ -202,7 +200,7 @@ impl Handler {
             // Without an active node, a timeout would wrongly suggest that the key is held.
             let has_active = !cx.store.is_deferring() || cx.store.cluster.is_handing_off();
             if *wait == Millis(0) && has_active {
-                return self.reply(cx, &Reply::TimedOut { key, tag });
+                return cx.reply_with_timeout(self.endpoint.socket, self.connection, key, None, tag);
             }
         }
         if cx.store.is_deferring() {
@@ -280,6 +278,7 @@ impl Handler {
                 release_after_disconnect,
                 mode,
                 value,
+                campaign,
                 tag,
             } => {
                 let terms = GrantTerms {
@@ -288,6 +287,7 @@ impl Handler {
                     release_after_disconnect: release_after_disconnect.unwrap_or_default(),
                     mode,
                     value: value.map(ValueRef::to_value),
+                    campaign,
                 };
                 let result = engine.acquire(now, self.connection, key, terms, wait, tag);
                 cx.reply_to_waiters();
@@ -297,7 +297,8 @@ impl Handler {
                     AcquireResult::Rejected(reason) => Outcome::Rejected(reason),
                     AcquireResult::Queued | AcquireResult::StaleRetry => return,
                 };
-                cx.reply_to_acquire(socket, self.connection, key, tag, outcome, None);
+let done = Completion { connection: self.connection, key: key.to_key(), tag, outcome, position: None };
+cx.reply_to_acquire(socket, done, None);
             }
             Request::Release {
                 key,
@@ -404,6 +405,23 @@ impl Handler {
     }
 
     fn inspect(&self, cx: &mut Context<'_>, key: KeyRef<'_>, tag: Option<Tag>) {
+        let deadlock = cx.store.engine.deadlock_of(key).filter(|_| self.sent_hello);
+        let user = self.user.as_deref();
+        for wait in deadlock.into_iter().flat_map(Deadlock::waits) {
+            if user.is_none_or(|user| user.can(Permission::Inspect, wait.key)) {
+                let row = Reply::DeadlockRow {
+                    key: wait.key,
+                    waited: wait.waited,
+                    name: wait.waiter.name(),
+                    address: wait.waiter.address(),
+                    blocker_name: wait.blocker.name(),
+                    blocker_address: wait.blocker.address(),
+                    tag,
+                };
+                cx.gate
+                    .push(cx.store, cx.counters, self.endpoint.socket, &row);
+            }
+        }
         let table = cx.store.engine.table();
         let reply = match table.inspect(cx.now.time, key) {
             Some(row) => Reply::Held {

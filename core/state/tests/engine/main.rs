@@ -3,6 +3,7 @@
 
 mod attach;
 mod connections;
+mod deadlocks;
 mod disconnects;
 mod endings;
 mod fixture;

@@ -1,5 +1,6 @@
 //! Tests of the admin HTTP endpoint. Browser tests are in `tests/admin`.
 
+mod deadlocks;
 mod endpoints;
 mod exposition;
 mod http;

@@ -5,8 +5,10 @@
 //! are cancelled and unwanted grants are released.
 
 use super::cancel::Cancel;
+use super::query::held_lock;
 use super::release::Release;
 use super::renew::Renew;
+use crate::client::log::LogLevel;
 use crate::client::session::connection::Transmission;
 use crate::client::session::errors;
 use crate::client::session::exchange::{Action, Exchange, RouteState, Trigger};
@@ -24,6 +26,16 @@ use std::sync::Arc;
 /// How long after the end of the wait the client still expects the server's own reply.
 const REPLY_GRACE: Micros = SECOND;
 
+/// How long a request waits for a lock of its own client before a warning is logged (Locks 7).
+const SELF_WAIT_WARNING: Micros = 5 * SECOND;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Lock,
+    /// Waiting is a candidate's normal state, so nobody reports it.
+    Campaign,
+}
+
 /// A grant whose lease may be partly used up. It is renewed before the caller gets it.
 #[derive(Clone, Copy)]
 struct UnconfirmedGrant {
@@ -39,7 +51,10 @@ pub(crate) struct Acquire {
     /// The locks of the set that precede `key`.
     acquired: Vec<LockId>,
     options: AcquireOptions,
+    purpose: Purpose,
     started_at: Micros,
+    /// When to check whether the wait for `key` is a wait for this client. It is checked once.
+    self_check_at: Option<Micros>,
     /// The tag of the current or next transmission.
     tag: Tag,
     last_sent_attempt: Option<u32>,
@@ -55,6 +70,7 @@ impl Acquire {
     pub(crate) fn start(
         keys: impl IntoIterator<Item = Key>,
         options: AcquireOptions,
+        purpose: Purpose,
         retry: RetryConfig,
         call: CallId,
         cx: &mut Context,
@@ -69,7 +85,9 @@ impl Acquire {
             remaining: keys.collect(),
             acquired: Vec::new(),
             options,
+            purpose,
             started_at: cx.now,
+            self_check_at: (purpose == Purpose::Lock).then_some(cx.now + SELF_WAIT_WARNING),
             tag,
             last_sent_attempt: None,
             reached_active: false,
@@ -154,6 +172,7 @@ impl Acquire {
             release_after_disconnect: self.options.release_after_disconnect,
             mode: self.options.mode,
             value: self.options.value.as_ref().map(Value::as_ref),
+            campaign: self.purpose == Purpose::Campaign,
             tag: Some(self.tag),
         };
         exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
@@ -185,7 +204,27 @@ impl Acquire {
         });
     }
 
+    /// Warns if this client has held the key since before the wait, as it does when a scope is
+    /// nested in another for the same key. Many tasks can wait for one lock, so each warns once.
+    fn check_self_wait(&self, wait_start: Micros, cx: &mut Context) {
+        let mode = self.options.mode;
+        if self.unconfirmed.is_none()
+            && let Some(lock) = cx.locks.find_blocking(&self.key, mode, wait_start, cx.now)
+            && cx.locks.update(lock, |lock| {
+                std::mem::replace(&mut lock.wait_reported, true)
+            }) == Some(false)
+        {
+            let message = "a request has waited 5s for a lock that its own client holds; \
+                           locks are not reentrant, so a nested acquire waits for itself";
+            cx.log(LogLevel::Warn, "self_wait", &self.key, message);
+        }
+    }
+
     fn handle_timeout(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+        if let Some(at) = self.self_check_at.take_if(|at| *at <= cx.now) {
+            // If another deadline has passed too, the scheduler calls again.
+            return self.check_self_wait(at - SELF_WAIT_WARNING, cx);
+        }
         if self.expires_at(exchange).is_none_or(|at| cx.now < at) {
             return self.deliver(Trigger::Timeout, exchange, cx);
         }
@@ -247,6 +286,7 @@ impl Acquire {
         });
         self.key = next.clone();
         self.last_sent_attempt = None;
+        self.self_check_at = Some(cx.now + SELF_WAIT_WARNING);
         self.retry.reset();
         exchange.restart_with(next, &mut cx.router);
         self.restart(exchange, cx);
@@ -308,17 +348,14 @@ impl Acquire {
         let error = if !self.reached_active || exchange.state == RouteState::AwaitingAny {
             self.retry.connection_failed(pool, cx.now)
         } else {
-            self.wait_timeout(cx.now)
+            errors::wait_timeout(&self.key, Some(self.waited(cx.now)), None, None)
         };
         self.give_up(Err(error), exchange, cx);
     }
 
-    fn wait_timeout(&self, now: Micros) -> Error {
-        let waited = self
-            .wait_deadline()
-            .unwrap_or(now)
-            .saturating_sub(self.started_at);
-        errors::wait_timeout(&self.key, waited)
+    fn waited(&self, now: Micros) -> Micros {
+        let end = self.wait_deadline().unwrap_or(now);
+        end.saturating_sub(self.started_at)
     }
 
     fn give_up(
@@ -376,10 +413,14 @@ impl Operation for Acquire {
                 }
                 // This grant comes from a node that is no longer active.
                 Reply::Granted { token, .. } => self.release(token, cx),
-                Reply::TimedOut { .. } if current => {
+                Reply::TimedOut {
+                    position, holder, ..
+                } if current => {
+                    let holder = holder.as_ref().map(held_lock);
+                    let error = |waited| errors::wait_timeout(&self.key, waited, holder, position);
                     let result = match self.options.wait {
-                        Wait::No => Ok(Outcome::NotAcquired),
-                        Wait::For(_) | Wait::Forever => Err(self.wait_timeout(cx.now)),
+                        Wait::No => Ok(Outcome::NotAcquired(error(None))),
+                        Wait::For(_) | Wait::Forever => Err(error(Some(self.waited(cx.now)))),
                     };
                     self.give_up(result, exchange, cx);
                 }
@@ -408,6 +449,7 @@ impl Operation for Acquire {
     fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
         earliest([
             self.expires_at(exchange),
+            self.self_check_at,
             self.retry.deadline(exchange, now),
         ])
     }

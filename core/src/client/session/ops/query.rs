@@ -8,7 +8,7 @@ use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::Micros;
 use crate::client::session::types::{CallId, Outcome, Slot};
 use crate::client::types::{
-    HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
+    DeadlockWait, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
 };
 use crate::net::Address;
 use crate::protocol::{
@@ -16,6 +16,7 @@ use crate::protocol::{
 };
 
 const MAX_MEMBER_ROWS: usize = 256;
+const MAX_DEADLOCK_ROWS: usize = 256;
 
 pub(crate) enum QueryKind {
     /// Sends nothing, and completes as soon as a request could be sent.
@@ -57,6 +58,7 @@ pub(crate) struct Query {
     waiters: Vec<Waiter>,
     locks: Vec<HeldLock>,
     members: Vec<Member>,
+    deadlock: Vec<DeadlockWait>,
 }
 
 impl Query {
@@ -80,6 +82,7 @@ impl Query {
             waiters: Vec::new(),
             locks: Vec::new(),
             members: Vec::new(),
+            deadlock: Vec::new(),
         };
         cx.start(exchange, query);
     }
@@ -88,6 +91,7 @@ impl Query {
         self.waiters.clear();
         self.locks.clear();
         self.members.clear();
+        self.deadlock.clear();
         let tag = cx.router.pool.next_tag();
         let encoded_prefix;
         let request = match &self.kind {
@@ -187,6 +191,22 @@ impl Query {
                     address: (*address).to_owned(),
                 });
             }
+            &Reply::DeadlockRow {
+                key,
+                waited,
+                name,
+                address,
+                blocker_name,
+                blocker_address,
+                ..
+            } if self.deadlock.len() < MAX_DEADLOCK_ROWS => self.deadlock.push(DeadlockWait {
+                key_bytes: key.decode(),
+                waited: waited.duration(),
+                name: name.decode(),
+                address: address.to_owned(),
+                blocker_name: blocker_name.decode(),
+                blocker_address: blocker_address.to_owned(),
+            }),
             &Reply::MemberRow {
                 address,
                 id,
@@ -213,7 +233,10 @@ impl Query {
     fn outcome(&mut self, reply: &Reply<'_>, peers: &[Address]) -> Option<Outcome> {
         Some(match reply {
             Reply::Free { waiters, .. } => Outcome::Key(KeyState::Free { waiters: *waiters }),
-            Reply::Held { holder, .. } => Outcome::Key(KeyState::Held(held_lock(holder))),
+            Reply::Held { holder, .. } => Outcome::Key(KeyState::Held(HeldLock {
+                deadlock: std::mem::take(&mut self.deadlock),
+                ..held_lock(holder)
+            })),
             Reply::Waiters { count, .. } => Outcome::Waiters(Waiters {
                 count: *count,
                 first: std::mem::take(&mut self.waiters),
@@ -289,7 +312,7 @@ impl Operation for Query {
     }
 }
 
-fn held_lock(holder: &Holder<'_>) -> HeldLock {
+pub(super) fn held_lock(holder: &Holder<'_>) -> HeldLock {
     HeldLock {
         key_bytes: holder.key.decode(),
         token: holder.token,
@@ -304,5 +327,6 @@ fn held_lock(holder: &Holder<'_>) -> HeldLock {
         waiters: holder.waiters,
         name: holder.name.decode(),
         address: holder.address.to_owned(),
+        deadlock: Vec::new(),
     }
 }

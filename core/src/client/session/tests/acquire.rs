@@ -30,7 +30,7 @@ fn try_acquire_reports_not_acquired() {
     let (index, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 - #1");
     h.reply(index, "T k #1");
-    assert_eq!(h.result(call), Some(Ok(Outcome::NotAcquired)));
+    assert!(matches!(h.result(call), Some(Ok(Outcome::NotAcquired(_)))));
     h.advance(20 * SECOND);
     let all = h.all_lines();
     assert!(all.iter().all(|(_, line)| line.starts_with('P')), "{all:?}");
@@ -531,4 +531,20 @@ fn wait_that_ends_without_active_node_is_no_timeout() {
     h.reply(1, "E A k unavailable #1.1 no quorum");
     h.advance(0);
     assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+}
+
+#[test]
+fn timeout_message_describes_holder() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", wait_ms(300));
+    let (slot, _) = h.all_lines().pop().expect("sent");
+    h.reply(
+        slot,
+        "T k position=2 held 7 4 1 w%0A7 b:1 holders=3 age=12.34 user=app state=released #1",
+    );
+    assert_eq!(
+        h.result(call).unwrap().unwrap_err().to_string(),
+        "timed out after 0.3s waiting for lock \"k\" at position 2, held by \"w\\n7\" (user app) at \
+         b:1 for 12.3s (released; its minimum hold time ends in 4.0s), and by 2 more"
+    );
 }

@@ -48,3 +48,60 @@ fn close_logs_lock_that_was_taken() {
         assert_eq!(logs.count(), warnings);
     }
 }
+
+/// Advances by `seconds` while the server answers pings, and counts the new `self_wait` warnings.
+fn self_waits_after(h: &mut Harness, seconds: u64) -> usize {
+    for _ in 0..seconds {
+        h.advance(SECOND);
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('P') {
+                h.reply(slot, &line);
+            }
+        }
+    }
+    let logs = h.logs.drain(..).filter(|log| log.event == "self_wait");
+    logs.inspect(|log| assert!(log.message.contains(r#"(key "k")"#)))
+        .count()
+}
+
+#[test]
+fn wait_for_own_lock_warns_once() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 600_000, false);
+    for key in ["k", "k", "other"] {
+        h.acquire(key, Wait::Forever);
+    }
+    assert_eq!(self_waits_after(&mut h, 4), 0);
+    assert_eq!(self_waits_after(&mut h, 1), 1);
+    assert_eq!(self_waits_after(&mut h, 20), 0);
+}
+
+#[test]
+fn campaign_for_own_key_does_not_warn() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 600_000, false);
+    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
+        unreachable!()
+    };
+    h.submit(Command::Campaign { key, options });
+    assert_eq!(h.all_lines()[0].1, "A k 30 0 campaign=1 #2");
+    assert_eq!(self_waits_after(&mut h, 20), 0);
+}
+
+#[test]
+fn wait_for_permit_warns_only_if_own_permits_block_it() {
+    for (held, warnings) in [(1, 0), (2, 1)] {
+        let mut h = Harness::connected(&["a:1"]);
+        let mut command = acquire("k", 600_000, Wait::Forever);
+        if let Command::Acquire { options, .. } = &mut command {
+            options.mode = crate::Mode::Permit(crate::protocol::Permits::new(1, 2).unwrap());
+        }
+        for token in 1..=held {
+            h.submit(command.clone());
+            let (slot, line) = h.all_lines().pop().unwrap();
+            h.reply(slot, &format!("A k {token} {}", tag(&line)));
+        }
+        h.submit(command);
+        assert_eq!(self_waits_after(&mut h, 10), warnings);
+    }
+}

@@ -37,6 +37,9 @@ use std::fmt;
 use std::sync::Arc;
 use tombstones::Tombstones;
 
+/// Queues are linked lists, so this bounds the work of finding a waiter's position.
+const MAX_POSITION_STEPS: u32 = 100;
+
 /// The state that belongs to no shard. The seed is set once, and the other fields only increase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Metadata {
@@ -720,6 +723,13 @@ impl LockTable {
         let slot = self.locks.get(lock)?.queue.first()?;
         self.admits(lock, self.requests[slot].mode())
             .then_some(slot)
+    }
+
+    /// Returns a waiter's position, starting at 1, unless it is far from both ends of its queue.
+    pub(super) fn position(&self, slot: Slot) -> Option<u32> {
+        let queue = self.locks[self.requests[slot].lock].queue;
+        let index = queue.index_of(&self.requests, slot, MAX_POSITION_STEPS)?;
+        Some(index + 1)
     }
 
     pub(super) fn find_lock(&self, key: KeyRef<'_>) -> Option<Slot> {

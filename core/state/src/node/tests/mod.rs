@@ -10,3 +10,4 @@ mod observers;
 mod peers;
 mod raft;
 mod sessions;
+mod waits;
