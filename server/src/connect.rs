@@ -179,7 +179,12 @@ impl AcquireOptions {
         done: impl FnOnce(Result<Lock, Error>) + Send + 'static,
     ) -> CancelHandle {
         let keys = keys.iter().map(Key::bytes);
-        let acquire = self.configure(client.acquire_all(keys), mode, renewal, release_after_disconnect);
+        let acquire = self.configure(
+            client.acquire_all(keys),
+            mode,
+            renewal,
+            release_after_disconnect,
+        );
         match self.wait() {
             // Unlike `try_acquire`, this yields an error that names the holder.
             _ if self.no_wait => acquire.deadline(Instant::now()),

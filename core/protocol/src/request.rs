@@ -499,9 +499,17 @@ fn acquire<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
         "limit",
         "weight",
         "value",
-"campaign",
+        "campaign",
     ];
-    let [min_hold, after_disconnect, mode, limit, weight, value, campaign] = options(fields, names, unknown)?;
+    let [
+        min_hold,
+        after_disconnect,
+        mode,
+        limit,
+        weight,
+        value,
+        campaign,
+    ] = options(fields, names, unknown)?;
     Ok(Request::Acquire {
         key,
         lease,

@@ -4,7 +4,7 @@ use super::lease::Lease;
 use super::time::{Micros, Timers, micros};
 use super::types::{AcquireOptions, CallId, Event, LockId, LockStatus, OperationId, Outcome};
 use crate::error::{Error, LockEnd, LostReason};
-use crate::protocol::{Key, KeyRef, Millis, Tag, Token, Mode};
+use crate::protocol::{Key, KeyRef, Millis, Mode, Tag, Token};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

@@ -158,7 +158,9 @@ impl Connections {
 
     /// Returns the open connections of a client, newest first.
     pub(super) fn of_client(&self, client: ClientIdentity) -> impl Iterator<Item = ConnectionId> {
-        let connections = self.by_client.range((Some(client), 0)..=(Some(client), u32::MAX));
+        let connections = self
+            .by_client
+            .range((Some(client), 0)..=(Some(client), u32::MAX));
         connections
             .rev()
             .map(|(&(_, generation), &index)| ConnectionId { index, generation })

@@ -394,7 +394,7 @@ impl Engine {
             terms:
                 GrantTerms {
                     lease,
-campaign,
+                    campaign,
                     release_after_disconnect,
                     ..
                 },

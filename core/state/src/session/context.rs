@@ -58,7 +58,7 @@ impl Context<'_> {
                     self.waiter_timed_out(done.key.as_ref());
                 }
                 let now = Some(self.now.time);
-self.reply_to_acquire(socket, done, now);
+                self.reply_to_acquire(socket, done, now);
             }
         }
     }
@@ -143,9 +143,12 @@ self.reply_to_acquire(socket, done, now);
             Outcome::Granted(grant) => {
                 let kind = LeaseKind::Granted(Delivery { grant, dequeued_at });
                 let key = done.key;
-                self.gate.push_lease(self.store, socket, LeaseReply { key, tag, kind });
+                self.gate
+                    .push_lease(self.store, socket, LeaseReply { key, tag, kind });
             }
-            Outcome::TimedOut => self.reply_with_timeout(socket, connection, done.key.as_ref(), done.position, tag),
+            Outcome::TimedOut => {
+                self.reply_with_timeout(socket, connection, done.key.as_ref(), done.position, tag)
+            }
             Outcome::Rejected(reason) => self.reject(socket, connection, subject, reason),
             Outcome::Redirected => self.redirect(socket, subject),
         }

@@ -7,7 +7,10 @@ use super::members;
 use crate::acl::{Permission, User};
 use crate::cluster;
 use crate::commit::{LeaseKind, LeaseReply};
-use crate::engine::{AcquireResult, ClosedBy, Completion, ConnectionId, GrantTerms, Observer, Outcome, RejectReason, Deadlock};
+use crate::engine::{
+    AcquireResult, ClosedBy, Completion, ConnectionId, Deadlock, GrantTerms, Observer, Outcome,
+    RejectReason,
+};
 use crate::raft::{NO_QUORUM, Raft};
 use crate::record::{Owner, StaleRelease};
 use crate::reply::{Subject, holder};
@@ -200,7 +203,13 @@ impl Handler {
             // Without an active node, a timeout would wrongly suggest that the key is held.
             let has_active = !cx.store.is_deferring() || cx.store.cluster.is_handing_off();
             if *wait == Millis(0) && has_active {
-                return cx.reply_with_timeout(self.endpoint.socket, self.connection, key, None, tag);
+                return cx.reply_with_timeout(
+                    self.endpoint.socket,
+                    self.connection,
+                    key,
+                    None,
+                    tag,
+                );
             }
         }
         if cx.store.is_deferring() {
@@ -297,8 +306,14 @@ impl Handler {
                     AcquireResult::Rejected(reason) => Outcome::Rejected(reason),
                     AcquireResult::Queued | AcquireResult::StaleRetry => return,
                 };
-let done = Completion { connection: self.connection, key: key.to_key(), tag, outcome, position: None };
-cx.reply_to_acquire(socket, done, None);
+                let done = Completion {
+                    connection: self.connection,
+                    key: key.to_key(),
+                    tag,
+                    outcome,
+                    position: None,
+                };
+                cx.reply_to_acquire(socket, done, None);
             }
             Request::Release {
                 key,
