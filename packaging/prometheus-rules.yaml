@@ -152,6 +152,14 @@ groups:
         annotations:
           summary: '{{ $labels.limit }} was reached on {{ $labels.instance }}'
           description: Clients were rejected or disconnected. Find them in the incident `limit reached`, or raise the limit.
+      - alert: FairlockHighMemoryUsage
+        expr: fairlock_memory_used_bytes / fairlock_max_memory_bytes > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: fairlock on {{ $labels.instance }} uses over 80% of max_memory
+          description: New locks will soon fail with `busy`. Find the source with `fairlock locks`, or raise `max_memory`.
       - alert: FairlockHighFdUsage
         expr: process_open_fds{job="fairlock"} / process_max_fds{job="fairlock"} > 0.9
         for: 5m

@@ -608,15 +608,12 @@ export interface ServerOptions {
   tlsCa?: string
   insecure?: boolean
   maxLeaseMs?: number
-  maxKeys?: number
-  maxHolders?: number
-  maxHoldersPerKey?: number
-  maxObservers?: number
-  maxObserversPerConnection?: number
-  maxWaitersPerKey?: number
-  maxWaiters?: number
+  /**
+   * A number of bytes, or a string such as `'256MiB'`. Default: a quarter of the cgroup limit or of
+   * physical memory.
+   */
+  maxMemory?: number | string
   maxConnections?: number
-  maxWaitersPerConnection?: number
   /** A number of bytes, or a string such as `'8MiB'`. */
   maxOutputBuffer?: number | string
   /** A number of bytes, or a string such as `'1GiB'`. */

@@ -24,9 +24,5 @@ patches:
                   - name: FAIRLOCK_CLUSTER_MODE
                     value: raft
                   # Leaves memory for the log, the snapshot and a second table during compaction.
-                  - name: FAIRLOCK_MAX_KEYS
-                    value: "500000"
-                  - name: FAIRLOCK_MAX_HOLDERS
-                    value: "500000"
-                  - name: FAIRLOCK_MAX_WAITERS
-                    value: "500000"
+                  - name: FAIRLOCK_MAX_MEMORY
+                    value: 512MiB

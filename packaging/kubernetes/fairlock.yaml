@@ -163,16 +163,10 @@ spec:
               value: 0.0.0.0:7429
             - name: FAIRLOCK_ADMIN_SECRET_FILE
               value: /run/secrets/fairlock/admin_secret
-            # These limits are sized for the memory limit below, assuming short keys. Change
-            # them together; see "Sizing" in docs/operations.md.
-            - name: FAIRLOCK_MAX_KEYS
-              value: "3000000"
-            - name: FAIRLOCK_MAX_HOLDERS
-              value: "3000000"
-            - name: FAIRLOCK_MAX_OBSERVERS
-              value: "100000"
-            - name: FAIRLOCK_MAX_WAITERS
-              value: "3000000"
+            # These limits are sized for the memory limit below. Change them together; see
+            # "Sizing" in docs/operations.md.
+            - name: FAIRLOCK_MAX_MEMORY
+              value: 768MiB
             - name: FAIRLOCK_MAX_OUTPUT_BUFFER_TOTAL
               value: 256MiB
           ports:

@@ -18,7 +18,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
-    memory::enable_trimming();
+    memory::configure_allocator();
     let (settings, overrides) = options.settings()?;
     init_logging(settings.log_format, settings.log_level);
     for line in overrides {
@@ -50,6 +50,8 @@ async fn run(settings: Settings) -> Result<u8, Failure> {
     let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
     let mut server = Server::builder().settings(settings).start().await?;
+    let node = view(&server);
+    memory::start_trimming(move || Some(node.status()?.stats.memory_used));
     let admin = admin.map(|admin| admin.serve(view(&server))).transpose()?;
     announce(server.address(), admin, &cluster, &auth);
     notify_systemd("READY=1");

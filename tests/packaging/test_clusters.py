@@ -139,11 +139,11 @@ def test_kubernetes_resources_are_consistent():
     drain = float(re.search(r"\[default:\s+([\d.]+)\]", shown)[1])
     assert pod["terminationGracePeriodSeconds"] > 2 * drain
     assert "cpu" not in container["resources"]["limits"]
-    # Worst-case memory use, from "Sizing" and "Limits" in docs/operations.md.
+    # Worst-case memory use, from "Sizing" in docs/operations.md.
     env = {variable["name"]: variable.get("value") for variable in container["env"]}
-    worst_case = 151 * int(env["FAIRLOCK_MAX_KEYS"]) + 101 * int(env["FAIRLOCK_MAX_WAITERS"]) + 1422 * 100_000
-    worst_case += (int(env["FAIRLOCK_MAX_OUTPUT_BUFFER_TOTAL"].removesuffix("MiB")) + 256) << 20
-    assert container["resources"]["limits"]["memory"] == "2Gi" and worst_case < 0.75 * (2 << 30)
+    budget, buffers = (int(env[f"FAIRLOCK_MAX_{name}"].removesuffix("MiB")) for name in ["MEMORY", "OUTPUT_BUFFER_TOTAL"])
+    worst_case = ((2 * budget + buffers) << 20) + 1422 * 100_000
+    assert container["resources"]["limits"]["memory"] == "2Gi" and worst_case < 2 << 30
 
 
 @BOTH_MODES

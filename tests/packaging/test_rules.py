@@ -148,8 +148,12 @@ CASES = {
         + [on("fairlock_leases_expired_total", "0x90", "", "b"), on("fairlock_grants_total", "0x90", "", "b")],
     ),
     "FairlockLimitReached": (
-        [on("fairlock_limits_reached_total", "0+1x90", 'limit="max_keys"')],
+        [on("fairlock_limits_reached_total", "0+1x90", 'limit="max_memory"')],
         [on("fairlock_limits_reached_total", "0+1x90", 'limit="idle_timeout"')],
+    ),
+    "FairlockHighMemoryUsage": (
+        [on("fairlock_memory_used_bytes", "85x90"), on("fairlock_max_memory_bytes", "100x90")],
+        [on("fairlock_memory_used_bytes", "50x90"), on("fairlock_max_memory_bytes", "100x90")],
     ),
     "FairlockHighFdUsage": (
         [on("process_open_fds", "95x90"), on("process_max_fds", "100x90")],

@@ -12,7 +12,7 @@ import { newKey, packageDir } from './helpers.mjs'
 test('starts on a free port, serves, stops', async () => {
   const server = await Server.start({
     listen: '127.0.0.1:0',
-    maxKeys: 10,
+    maxMemory: '1MiB',
     busyPoll: 'off',
     maxOutputBuffer: '1MiB',
   })

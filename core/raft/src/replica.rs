@@ -30,8 +30,9 @@ const FAULT_TIMEOUT_FACTOR: u32 = 2;
 /// A resigning leader is silent for this many failure timeouts, enough for a few elections.
 const RESIGN_TIMEOUT_FACTOR: u32 = 4;
 /// The log may grow this many times larger while a member catches up. Otherwise the member could
-/// need another snapshot whenever it has installed one.
-const CATCH_UP_FACTOR: usize = 8;
+/// need another snapshot whenever it has installed one. The log is in memory, so this also
+/// determines a node's peak size.
+const CATCH_UP_FACTOR: usize = 4;
 
 /// The replica's ends of the channels to the application.
 pub struct Channels {

@@ -8,7 +8,7 @@ use super::listener::{self, Listener};
 use super::password::PasswordWorkers;
 use super::raft::RaftThread;
 use super::secret_file::read_secret;
-use super::settings::{ClusterMode, JournalSync, Settings};
+use super::settings::{ClusterMode, JournalSync, MAX_MEMORY_RANGE, Settings};
 use super::view::ServerView;
 use super::{clock, dial, reload, tls, users};
 use crate::net::Dialer;
@@ -193,6 +193,12 @@ fn log_warnings(settings: &Settings) {
     }
 }
 
+/// A quarter leaves room for a Raft node's peak, and for connections.
+fn default_max_memory() -> u64 {
+    let quarter = crate::sys::memory::available().map_or(256 << 20, |bytes| bytes / 4);
+    quarter.clamp(*MAX_MEMORY_RANGE.start(), *MAX_MEMORY_RANGE.end())
+}
+
 fn node_config(
     settings: &Settings,
     address: SocketAddr,
@@ -203,14 +209,9 @@ fn node_config(
     let bound = (!address.ip().is_unspecified()).then(|| address.to_string());
     Ok(Config {
         engine: EngineConfig {
-            max_keys: settings.max_keys,
-            max_waiters_per_key: settings.max_waiters_per_key,
-            max_waiters: settings.max_waiters,
-            max_waiters_per_connection: settings.max_waiters_per_connection,
-            max_holders_per_key: settings.max_holders_per_key,
-            max_holders: settings.max_holders,
-            max_observers: settings.max_observers,
-            max_observers_per_connection: settings.max_observers_per_connection,
+            max_memory: settings
+                .max_memory
+                .map_or_else(default_max_memory, |size| size.0),
             reconnect_grace: Millis::at_least(settings.reconnect_grace),
             ..EngineConfig::default()
         },

@@ -3,7 +3,8 @@
 use super::error::ServerError;
 use super::password::{validate_hash, verify};
 use super::secret_file::read_credentials;
-use fairlock_protocol::{Key, is_user_name, limits};
+use super::settings::{ByteSize, Value};
+use fairlock_protocol::{Key, Millis, is_user_name, limits};
 use fairlock_state::acl::{Credential, Permission, User};
 use fairlock_state::secret::Secret;
 use serde::Deserialize;
@@ -11,6 +12,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 use toml::Spanned;
 
 /// The settings whose secrets grant full access, by name.
@@ -55,11 +57,12 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, ParseError> {
             return Err(entry.error(secret, format!("same secret as user {other}")));
         }
         let (prefixes, permissions) = (entry.key_prefixes()?, entry.permissions()?);
-        users.push(User::new(
-            name.to_owned(),
-            credential,
-            &permissions,
-            prefixes,
+        let max_memory = entry.limit::<ByteSize>("max_memory", entry.max_memory.as_ref())?;
+        let max_lease = entry.limit::<Duration>("max_lease", entry.max_lease.as_ref())?;
+        let user = User::new(name.to_owned(), credential, &permissions, prefixes);
+        users.push(user.with_limits(
+            max_memory.map(|size| size.0),
+            max_lease.map(Millis::at_least),
         ));
     }
     Ok(users)
@@ -91,6 +94,16 @@ struct Entry {
     secret_hash: Option<Text>,
     key_prefixes: Option<Vec<Text>>,
     permissions: Option<Vec<Text>>,
+    max_memory: Option<Spanned<Quantity>>,
+    max_lease: Option<Spanned<Quantity>>,
+}
+
+/// A size or a duration, written like the setting of the same name.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected a number or a string")]
+enum Quantity {
+    Number(f64),
+    WithUnit(String),
 }
 
 impl Entry {
@@ -172,7 +185,29 @@ impl Entry {
         fields.iter().map(parse).collect()
     }
 
-    fn error(&self, field: &Text, message: impl Display) -> ParseError {
+    fn limit<T: Value + PartialEq>(
+        &self,
+        name: &str,
+        field: Option<&Spanned<Quantity>>,
+    ) -> Result<Option<T>, ParseError> {
+        let Some(field) = field else {
+            return Ok(None);
+        };
+        let value = match field.get_ref() {
+            Quantity::Number(number) => T::read(&number.to_string()),
+            Quantity::WithUnit(text) => T::read(text),
+        };
+        match value {
+            Err(expected) => Err(self.error(field, format!("{name} {expected}"))),
+            // Elsewhere, zero often means no limit.
+            Ok(_) if value == T::read("0") => {
+                Err(self.error(field, format!("{name} must not be 0")))
+            }
+            Ok(value) => Ok(Some(value)),
+        }
+    }
+
+    fn error<T>(&self, field: &Spanned<T>, message: impl Display) -> ParseError {
         ParseError::at(field, format!("user {}: {message}", self.name.get_ref()))
     }
 }
@@ -184,7 +219,7 @@ struct ParseError {
 }
 
 impl ParseError {
-    fn at(field: &Text, message: String) -> Self {
+    fn at<T>(field: &Spanned<T>, message: String) -> Self {
         let offset = field.span().start;
         Self { offset, message }
     }
@@ -224,6 +259,8 @@ mod tests {
             name = "ci"
             secret = "x"
             key_prefixes = ["ci:", "a b"]
+            max_memory = "2MiB"
+            max_lease = 1.5
             [[user]]
             name = "ops"
             secret = "y"
@@ -238,7 +275,8 @@ mod tests {
                 password("x"),
                 &[Permission::Lock],
                 Some(prefixes.into()),
-            ),
+            )
+            .with_limits(Some(2 << 20), Some(Millis(1500))),
             User::new("ops".into(), password("y"), &Permission::ALL, None),
         ];
         assert_eq!(parse(text, &Vec::new()).unwrap(), expected);
@@ -321,6 +359,21 @@ mod tests {
                 "[[user]]\nname = \"a\"\nsecret = \"sesame\"\nprefixes = []",
                 4,
                 "unknown field `prefixes`",
+            ),
+            (
+                &format!("{good}max_memory = \"1MB\""),
+                5,
+                "user a: max_memory must be a number of bytes",
+            ),
+            (
+                &format!("{good}max_lease = 0"),
+                5,
+                "max_lease must not be 0",
+            ),
+            (
+                &format!("{good}max_lease = true"),
+                5,
+                "a number or a string",
             ),
             (&format!("{good}{good}"), 6, "duplicate user a"),
             (

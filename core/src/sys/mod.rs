@@ -7,6 +7,8 @@ pub(crate) mod fork;
 #[cfg(feature = "tls")]
 pub(crate) mod fs;
 #[cfg(feature = "server")]
+pub(crate) mod memory;
+#[cfg(feature = "server")]
 pub(crate) mod server;
 pub(crate) mod socket;
 pub(crate) mod thread;

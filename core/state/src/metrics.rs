@@ -45,20 +45,10 @@ pub struct Counters {
 /// A resource limit. See "Limits" in `docs/operations.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Limit {
-    /// Held keys (`max_keys`).
-    Keys,
-    /// Waiters for one key (`max_waiters_per_key`).
-    WaitersPerKey,
-    /// Waiters for all keys (`max_waiters`).
-    Waiters,
-    /// Waiting or deferred requests of one connection (`max_waiters_per_connection`).
-    WaitersPerConnection,
-    /// Holders of all keys (`max_holders`).
-    Holders,
-    /// Observers of all connections (`max_observers`).
-    Observers,
-    /// Observers of one connection (`max_observers_per_connection`).
-    ObserversPerConnection,
+    /// The memory for locks, waiters and observers (`max_memory`).
+    Memory,
+    /// One user's part of that memory (`max_memory` in the users file).
+    UserMemory,
     /// Total size of the requests waiting for an active node.
     PendingBytes,
     /// Open connections (`max_connections`).
@@ -79,14 +69,9 @@ pub enum Limit {
 
 impl Limit {
     /// All limits, in declaration order.
-    pub const ALL: [Limit; 15] = [
-        Limit::Keys,
-        Limit::WaitersPerKey,
-        Limit::Waiters,
-        Limit::WaitersPerConnection,
-        Limit::Holders,
-        Limit::Observers,
-        Limit::ObserversPerConnection,
+    pub const ALL: [Limit; 10] = [
+        Limit::Memory,
+        Limit::UserMemory,
         Limit::PendingBytes,
         Limit::Connections,
         Limit::OutputBuffer,
@@ -99,13 +84,8 @@ impl Limit {
 
     pub(crate) fn of(reason: RejectReason) -> Option<Limit> {
         Some(match reason {
-            RejectReason::MaxKeys => Limit::Keys,
-            RejectReason::MaxWaitersPerKey => Limit::WaitersPerKey,
-            RejectReason::MaxWaiters => Limit::Waiters,
-            RejectReason::MaxWaitersPerConnection => Limit::WaitersPerConnection,
-            RejectReason::MaxHolders => Limit::Holders,
-            RejectReason::MaxObservers => Limit::Observers,
-            RejectReason::MaxObserversPerConnection => Limit::ObserversPerConnection,
+            RejectReason::MaxMemory(_) => Limit::Memory,
+            RejectReason::UserMaxMemory(_) => Limit::UserMemory,
             RejectReason::Conflict(_)
             | RejectReason::TokensExhausted
             | RejectReason::ShuttingDown
@@ -119,13 +99,8 @@ impl Limit {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Limit::Keys => "max_keys",
-            Limit::WaitersPerKey => "max_waiters_per_key",
-            Limit::Waiters => "max_waiters",
-            Limit::WaitersPerConnection => "max_waiters_per_connection",
-            Limit::Holders => "max_holders",
-            Limit::Observers => "max_observers",
-            Limit::ObserversPerConnection => "max_observers_per_connection",
+            Limit::Memory => "max_memory",
+            Limit::UserMemory => "user_max_memory",
             Limit::PendingBytes => "pending_bytes",
             Limit::Connections => "max_connections",
             Limit::OutputBuffer => "max_output_buffer",

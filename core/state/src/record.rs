@@ -70,6 +70,7 @@ pub enum Record {
     /// A request finished `age` ago, and its attempts below `attempt` are stale.
     DedupInserted {
         request: RequestId,
+        user: Option<UserId>,
         attempt: u32,
         age: Millis,
     },
@@ -90,6 +91,8 @@ pub enum Record {
     Elapsed { micros: u64 },
     /// In Raft mode, the leader stopped serving in order to hand off.
     HandoffStarted,
+    /// The tombstone from a `ReleaseRemembered` was evicted.
+    ReleaseForgotten { token: Token, release: StaleRelease },
 }
 
 impl Record {
@@ -114,6 +117,7 @@ impl Record {
             | Record::DedupInserted { .. }
             | Record::DedupRemoved { .. }
             | Record::TokensReleased { .. }
+            | Record::ReleaseForgotten { .. }
             | Record::ReleaseRemembered { .. } => None,
         }
     }
@@ -222,6 +226,8 @@ pub struct StaleRelease {
     key_digest: [u8; 16],
     only_user: Option<UserId>,
     pub(crate) force: bool,
+    /// The user that the tombstone counts against when one must be evicted.
+    pub(crate) sender: Option<UserId>,
 }
 
 impl StaleRelease {
@@ -232,7 +238,13 @@ impl StaleRelease {
             key_digest: digest(key),
             only_user,
             force,
+            sender: only_user,
         }
+    }
+
+    /// Names the sender even if it is permitted to release other users' grants.
+    pub fn sent_by(self, sender: Option<UserId>) -> Self {
+        Self { sender, ..self }
     }
 
     pub(crate) fn applies_to(&self, key: KeyRef<'_>, owner: &Owner) -> bool {
@@ -383,12 +395,26 @@ mod name {
     use super::*;
 
     pub(super) fn serialize<S: Serializer>(name: &[u8], output: S) -> Result<S::Ok, S::Error> {
-        output.serialize_bytes(name)
+        // Every record of a request repeats the name, and escaping can triple its size.
+        if name.contains(&b'%') {
+            let name = NameRef::parse(name).expect("validated on construction");
+            return output.serialize_bytes(&name.decode().unwrap_or_default());
+        }
+        output.serialize_bytes(if name == NameRef::NONE.encoded() {
+            b""
+        } else {
+            name
+        })
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Box<[u8]>, D::Error> {
-        let name = NameRef::parse(Deserialize::deserialize(input)?).map_err(D::Error::custom)?;
-        Ok(name.encoded().into())
+        let name = <&[u8]>::deserialize(input)?;
+        if name.len() > limits::NAME_BYTES {
+            return Err(D::Error::custom("name is too long"));
+        }
+        let mut field = Vec::with_capacity(name.len().max(1));
+        NameRef::encode(name, &mut field);
+        Ok(field.into())
     }
 }
 

@@ -4,7 +4,7 @@ use crate::nodes::{server, server_with};
 use fairlock::__internal::server::view;
 use fairlock::__internal::state::metrics::Limit;
 use fairlock::server::Secret;
-use fairlock_test_support::{RawClient, TIMEOUT, token, until_waiting};
+use fairlock_test_support::{RawClient, TIMEOUT, token};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -360,57 +360,4 @@ fn handshake_timeout_closes_connection() {
     slow.expect_eof();
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::HandshakeTimeout), 2);
-}
-
-#[test]
-fn limits_are_exact() {
-    let server = server_with(|settings| {
-        settings.max_keys = 3;
-        settings.max_waiters_per_key = 2;
-        settings.max_waiters = 5;
-        settings.max_waiters_per_connection = 4;
-    });
-    let mut client = RawClient::connect(server.address());
-    let token = client.acquire("A a 30 5");
-    client.acquire("A b 30 5");
-    client.acquire("A c 30 5");
-    let reached = || {
-        let node = view(&server).status().expect("server running");
-        let reached = node.counters.limits().filter(|(_, count)| *count > 0);
-        reached.collect::<Vec<_>>()
-    };
-    let mut expected = Vec::new();
-    let mut assert_rejected = |reply: String, start: &str, limit: Limit| {
-        let name = format!("{} reached", limit.as_str());
-        assert!(
-            reply.starts_with(start) && reply.ends_with(&name),
-            "{reply}"
-        );
-        expected.push((limit, 1));
-        expected.sort_by_key(|(limit, _)| *limit as usize);
-        assert_eq!(reached(), expected);
-    };
-    assert_rejected(client.request("A d 30 5 #1"), "E A d busy #1 ", Limit::Keys);
-    client.send_line("A a 30 0\nA a 30 0");
-    assert_rejected(
-        client.request("A a 30 0"),
-        "E A a busy ",
-        Limit::WaitersPerKey,
-    );
-    client.send_line("A b 30 0\nA b 30 0");
-    assert_rejected(
-        client.request("A c 30 0"),
-        "E A c busy ",
-        Limit::WaitersPerConnection,
-    );
-    let mut other = RawClient::connect(server.address());
-    other.send_line("A c 30 0");
-    assert_rejected(other.request("A c 30 0"), "E A c busy ", Limit::Waiters);
-    until_waiting(&mut other, "c", 1);
-    // Releases and handovers still work at the limits.
-    client.send_line(&format!("R a {token}"));
-    let next = fairlock_test_support::token(&client.read_line());
-    assert_eq!(client.read_line(), "R a ok");
-    assert_eq!(client.request("A a 30 -"), "T a");
-    assert!(next > token);
 }

@@ -31,6 +31,8 @@ pub(super) struct StatusBody {
     detached: u64,
     pending: u64,
     connections: u64,
+    memory_used: u64,
+    max_memory: u64,
     cluster_mode: &'static str,
     raft: Option<Raft>,
     nodes: Vec<Node>,
@@ -227,6 +229,8 @@ impl StatusBody {
             detached: node.stats.detached,
             pending: node.deferred,
             connections: node.connections,
+            memory_used: node.stats.memory_used,
+            max_memory: node.stats.max_memory,
             cluster_mode: cluster_mode(node.raft.is_some()),
             raft: node.raft.as_ref().map(|raft| Raft {
                 has_quorum: raft.has_quorum,

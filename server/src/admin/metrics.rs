@@ -221,6 +221,20 @@ impl Metrics {
         ] {
             out.gauge(name, help, value)?;
         }
+        for (name, help, value) in [
+            (
+                "fairlock_memory_used",
+                "Memory that counts towards max_memory.",
+                stats.memory_used,
+            ),
+            (
+                "fairlock_max_memory",
+                "The value of max_memory.",
+                stats.max_memory,
+            ),
+        ] {
+            out.single(name, help, Some(&Unit::Bytes), &ConstGauge::new(value))?;
+        }
         let longest = self.top_keys.queues.first();
         out.gauge(
             "fairlock_longest_queue_requests",

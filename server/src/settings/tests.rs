@@ -85,8 +85,8 @@ fn file_errors_include_location() {
             "f.toml, line 1: listen must be a quoted string",
         ),
         (
-            "max_keys = \"5\"",
-            "f.toml, line 1: max_keys must be an integer, without quotes",
+            "max_handshakes = \"5\"",
+            "f.toml, line 1: max_handshakes must be an integer, without quotes",
         ),
         (
             "ephemeral = 1",
@@ -104,7 +104,7 @@ fn file_errors_include_location() {
         ("data_dir = /var/lib/fairlock", true),
         ("max_output_buffer = 8MiB", true),
         ("journal_sync = batch", true),
-        ("max_keys = 5x", false),
+        ("max_handshakes = 5x", false),
         ("listen = \"127.0.0.1:7450", false),
     ] {
         let message = file(text).expect_err(text);
@@ -116,9 +116,9 @@ fn file_errors_include_location() {
         "max_lease = inf",
         "max_lease = -1",
         "max_lease = 0",
-        "max_keys = -1",
-        "max_keys = 0",
-        "max_keys = 99999999999999999999",
+        "max_handshakes = -1",
+        "max_handshakes = 0",
+        "max_handshakes = 99999999999999999999",
         "listen = \"nowhere\"",
         "listen = \"0.0.0.0:7420\"",
         "listen = ",
@@ -138,18 +138,18 @@ fn precedence() {
         line: 1,
     };
     let settings = merge(vec![
-        at(Source::Argument, "max_keys", "3"),
-        at(Source::Environment, "max_keys", "2"),
-        at(Source::Environment, "max_waiters", "2"),
-        at(in_file(), "max_keys", "1"),
-        at(in_file(), "max_waiters", "1"),
+        at(Source::Argument, "max_handshakes", "3"),
+        at(Source::Environment, "max_handshakes", "2"),
+        at(Source::Environment, "max_lease", "2"),
+        at(in_file(), "max_handshakes", "1"),
+        at(in_file(), "max_lease", "1"),
         at(in_file(), "max_connections", "1"),
     ])
     .expect("they go together");
     assert_eq!(
         (
-            settings.max_keys,
-            settings.max_waiters,
+            settings.max_handshakes,
+            settings.max_lease.as_secs(),
             settings.max_connections
         ),
         (3, 2, 1)
@@ -164,12 +164,12 @@ fn reports_overrides_without_values() {
     };
     let lines = overridden(&[
         at(in_file(1), "listen", "127.0.0.1:1"),
-        at(in_file(2), "max_keys", "1"),
-        at(in_file(3), "max_waiters", "1"),
+        at(in_file(2), "max_handshakes", "1"),
+        at(in_file(3), "sync_standbys", "1"),
         at(in_file(4), "secret", "sesame"),
         at(Source::Environment, "listen", "127.0.0.1:2"),
         at(Source::Argument, "listen", "127.0.0.1:3"),
-        at(Source::Environment, "max_keys", "1"),
+        at(Source::Environment, "max_handshakes", "1"),
         at(Source::Environment, "secret_file", "x"),
     ]);
     assert_eq!(

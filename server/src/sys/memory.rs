@@ -2,16 +2,21 @@
 //!
 //! By default glibc shrinks the heap only from the top, so a server would stay at its peak size. A
 //! low mmap threshold makes it unmap lock table blocks when they are freed. For smaller
-//! allocations, a background thread calls `malloc_trim` after the process has grown.
+//! allocations, a background thread calls `malloc_trim` after the process has grown, after the lock
+//! table has shrunk, and when the node becomes quiet.
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-pub(crate) use glibc::enable_trimming;
+pub(crate) use glibc::{configure_allocator, start_trimming};
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
-pub(crate) fn enable_trimming() {}
+pub(crate) fn configure_allocator() {}
+
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+pub(crate) fn start_trimming(_: impl Fn() -> Option<u64>) {}
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod glibc {
+    use rustix::time::{ClockId, clock_gettime};
     use std::time::{Duration, Instant};
 
     const MMAP_THRESHOLD: libc::c_int = 32 << 10;
@@ -19,42 +24,55 @@ mod glibc {
     /// Trim when growth exceeds both this many bytes and `1 / GROWTH_DIVISOR` of the resident size.
     const MIN_GROWTH: u64 = 2 << 20;
     const GROWTH_DIVISOR: u64 = 8;
-    /// `malloc_trim` blocks allocation, so sleep this many times as long as the last call took.
+    /// Trim when the table has lost half of its size, and at least this many bytes.
+    const MIN_SHRINKAGE: u64 = 8 << 20;
+    /// The node is quiet if it uses less CPU time than this between two checks.
+    const QUIET_CPU_TIME: Duration = Duration::from_millis(100);
+    /// `malloc_trim` blocks allocation, so ignore growth this many times as long as the last call
+    /// took.
     const BACKOFF_FACTOR: u32 = 1000;
 
     /// Must be called before other threads start.
-    pub(crate) fn enable_trimming() {
+    pub(crate) fn configure_allocator() {
         // SAFETY: `mallopt` only sets an allocator parameter, and no other thread is running.
         unsafe {
             libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD);
         }
+    }
+
+    /// `table_bytes` returns the memory that counts towards `max_memory`.
+    pub(crate) fn start_trimming(table_bytes: impl Fn() -> Option<u64> + Send + 'static) {
         // Trimming is best effort.
         let _ = std::thread::Builder::new()
             .name("memory".into())
-            .stack_size(64 << 10)
-            .spawn(trim_loop);
+            .spawn(move || trim_loop(table_bytes));
     }
 
-    fn trim_loop() {
-        let Some(mut baseline) = resident() else {
-            return;
-        };
-        let mut delay = CHECK_INTERVAL;
+    fn trim_loop(table_bytes: impl Fn() -> Option<u64>) -> Option<()> {
+        // Recovery has just freed the contents of the files, so the node starts out as busy.
+        let (mut baseline, mut table_peak, mut was_busy) = (resident()?, 0, true);
+        let (mut last_cpu_time, mut backoff_end) = (cpu_time()?, Instant::now());
         loop {
-            std::thread::sleep(delay);
-            delay = CHECK_INTERVAL;
-            let Some(now) = resident() else { return };
-            baseline = baseline.min(now);
-            if now - baseline > MIN_GROWTH.max(now / GROWTH_DIVISOR) {
-                let start = Instant::now();
+            std::thread::sleep(CHECK_INTERVAL);
+            let (size, table, start) = (resident()?, table_bytes().unwrap_or(0), Instant::now());
+            (baseline, table_peak) = (baseline.min(size), table_peak.max(table));
+            let is_busy = cpu_time()? - last_cpu_time >= QUIET_CPU_TIME;
+            let grew = size - baseline > MIN_GROWTH.max(size / GROWTH_DIVISOR);
+            let shrank = table_peak - table > MIN_SHRINKAGE.max(table);
+            if (grew && start >= backoff_end) || shrank || (was_busy && !is_busy) {
                 // SAFETY: `malloc_trim` is thread-safe and releases only unused pages.
                 unsafe {
                     libc::malloc_trim(0);
                 }
-                delay = delay.max(start.elapsed() * BACKOFF_FACTOR);
-                baseline = resident().unwrap_or(now);
+                backoff_end = start + start.elapsed() * BACKOFF_FACTOR;
+                (baseline, table_peak) = (resident()?, table);
             }
+            (was_busy, last_cpu_time) = (is_busy, cpu_time()?);
         }
+    }
+
+    fn cpu_time() -> Option<Duration> {
+        clock_gettime(ClockId::ProcessCPUTime).try_into().ok()
     }
 
     /// Resident anonymous memory, in bytes.

@@ -147,7 +147,7 @@ fn rejects_invalid_arguments() {
     invalid(&["--secret", "x"], "--secret");
     for value in ["-1", "NaN", "inf", "0", "1e300", "abc", ""] {
         invalid(&["--max-lease", value], "--max-lease");
-        invalid(&["serve", "--max-keys", value], "--max-keys");
+        invalid(&["serve", "--max-handshakes", value], "--max-handshakes");
     }
     invalid(&["--listen", "nowhere"], "--listen");
     invalid(&["--listen", "0.0.0.0:0", "--ephemeral"], "--listen");
@@ -178,8 +178,8 @@ fn setting_errors_name_their_source() {
             "line 2: unknown setting lisen; did you mean listen?",
         ),
         (
-            "max_keys = \"5\"",
-            "line 1: max_keys must be an integer, without quotes",
+            "max_handshakes = \"5\"",
+            "line 1: max_handshakes must be an integer, without quotes",
         ),
         (
             "ephemeral = \"yes\"",
@@ -206,11 +206,11 @@ fn setting_errors_name_their_source() {
         assert_eq!(outcome.err.lines().count(), 1, "{text}: {outcome:?}");
     }
     let mut command = fairlock(["--ephemeral"]);
-    command.env("FAIRLOCK_MAX_WAITERS", "many");
+    command.env("FAIRLOCK_MAX_MEMORY", "many");
     let outcome = outcome(command);
     assert_eq!(outcome.code, 64);
     assert!(
-        outcome.err.contains("FAIRLOCK_MAX_WAITERS is `many`: "),
+        outcome.err.contains("FAIRLOCK_MAX_MEMORY is `many`: "),
         "{outcome:?}"
     );
 }
@@ -233,9 +233,9 @@ fn errors_name_the_env_variable() {
         ),
         (
             &[],
-            "FAIRLOCK_MAX_KEYS",
+            "FAIRLOCK_MAX_HANDSHAKES",
             invalid_utf8,
-            "FAIRLOCK_MAX_KEYS is not valid UTF-8",
+            "FAIRLOCK_MAX_HANDSHAKES is not valid UTF-8",
         ),
     ] {
         let mut command = fairlock(args);

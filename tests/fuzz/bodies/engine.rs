@@ -99,15 +99,9 @@ struct Harness {
 impl Harness {
     fn new(input: &mut Input<'_>) -> Self {
         let config = EngineConfig {
-            max_keys: 4,
-            max_holders: 8,
-            max_holders_per_key: 4,
-            max_waiters_per_key: 5,
-            max_waiters: 9,
-            max_waiters_per_connection: 3,
+            max_memory: 20 << 10,
             reconnect_grace: Millis(30),
             dedup_retention: Millis(400),
-            max_dedup_entries: 3,
             ..EngineConfig::default()
         };
         let mut engine = Engine::new(config.clone(), input.below(256));
@@ -417,6 +411,7 @@ impl Harness {
             check_exclusion(&self.engine, model.now, key);
         }
         assert_eq!(stats.dedup_entries, model.dedup.len() as u64);
+        assert_eq!(stats.memory_used, model.memory_used());
         assert_eq!(stats.term, model.term);
         self.engine.check_invariants();
     }

@@ -49,6 +49,8 @@ pub(crate) struct Request {
     /// When its client's disconnect timer started, while that is running.
     disconnected_at: Option<Time>,
     waiter: u64,
+    /// The connection of the latest attempt, even if it is closed.
+    owner: Option<ConnectionId>,
 }
 
 impl Request {
@@ -165,6 +167,7 @@ impl Model {
             grace_end: Time::NEVER,
             token: None,
             waiter: self.last_waiter + 1,
+            owner: Some(connection),
         };
         if let Some(id) = new.id() {
             let existing = self.position(|r| r.key == *key && r.id() == Some(id));
@@ -182,19 +185,16 @@ impl Model {
                 self.finish(index, Event::Expired);
             }
         }
-        let keys: BTreeSet<_> = self.requests.iter().map(|r| &r.key).collect();
         if let Some(last) = self.requests.iter().rfind(|r| r.key == *key)
             && last.mode.limit().is_some() != mode.limit().is_some()
         {
             return Reply::Rejected(RejectReason::Conflict(last.mode));
         }
-        if !keys.contains(key) && keys.len() >= self.config.max_keys as usize {
-            return Reply::Rejected(RejectReason::MaxKeys);
+        let has_turn = self.has_turn(&new, self.requests.len());
+        if (has_turn || wait != Wait::No) && self.memory_used() >= self.config.max_memory {
+            return Reply::Rejected(RejectReason::MaxMemory(self.config.max_memory));
         }
-        if mode != Mode::Exclusive && self.holders().count() >= self.config.max_holders as usize {
-            return Reply::Rejected(RejectReason::MaxHolders);
-        }
-        if self.has_turn(&new, self.requests.len()) {
+        if has_turn {
             let Some(token) = self.next_token() else {
                 return Reply::Rejected(RejectReason::TokensExhausted);
             };
@@ -210,16 +210,6 @@ impl Model {
             Wait::For(wait) => new.deadline = self.now.after(wait),
             Wait::Forever => {}
         }
-        let queued = self.waiters().filter(|r| r.key == *key).count();
-        if queued >= self.config.max_waiters_per_key as usize {
-            return Reply::Rejected(RejectReason::MaxWaitersPerKey);
-        }
-        if self.waiters().count() >= self.config.max_waiters as usize {
-            return Reply::Rejected(RejectReason::MaxWaiters);
-        }
-        if self.connection_is_full(&new) {
-            return Reply::Rejected(RejectReason::MaxWaitersPerConnection);
-        }
         self.last_waiter += 1;
         self.use_timer(&new);
         self.requests.push(new);
@@ -227,11 +217,8 @@ impl Model {
     }
 
     fn retry(&mut self, index: usize, new: &Request) -> Reply {
-        let full = self.connection_is_full(new);
         let old = &mut self.requests[index];
-        if old.token.is_none() && old.connection != new.connection && full {
-            return Reply::Rejected(RejectReason::MaxWaitersPerConnection);
-        }
+        old.owner = new.owner;
         (old.connection, old.tag) = (new.connection, new.tag);
         if old.token.is_none() {
             old.release_after_disconnect = None;
@@ -423,8 +410,7 @@ impl Model {
             }
             _ => count == 0,
         };
-        fits && count < self.config.max_holders_per_key
-            && earlier.clone().all(|r| r.token.is_some())
+        fits && earlier.clone().all(|r| r.token.is_some())
     }
 
     /// Grants a key to its oldest waiter, as long as that is attached and has its turn.
@@ -466,9 +452,15 @@ impl Model {
         self.connections.iter().find(|open| open.0 == connection)?.1
     }
 
-    fn connection_is_full(&self, new: &Request) -> bool {
-        let waiters = self.waiters().filter(|r| r.connection == new.connection);
-        waiters.count() >= self.config.max_waiters_per_connection as usize
+    /// Adds up the table under "Sizing" in `docs/operations.md`.
+    pub(crate) fn memory_used(&self) -> u64 {
+        let charge = |r: &Request| {
+            let length = r.key.bytes().len() + r.value.as_ref().map_or(0, |v| v.bytes().len());
+            3 * length + if r.mode == Mode::Exclusive { 512 } else { 1024 }
+        };
+        let requests: usize = self.requests.iter().map(charge).sum();
+        let owners: BTreeSet<_> = self.requests.iter().map(|r| r.owner).collect();
+        (requests + 1024 * owners.len() + 256 * self.dedup.len()) as u64
     }
 
     fn finished_attempt(&self, id: (ClientId, u64)) -> u32 {
@@ -485,7 +477,7 @@ impl Model {
         let attempt = attempt.max(self.finished_attempt(id));
         self.dedup.retain(|entry| entry.0 != id);
         self.dedup.push((id, attempt, self.now));
-        if self.dedup.len() > self.config.max_dedup_entries as usize {
+        if 256 * self.dedup.len() as u64 > self.config.max_memory / 16 {
             self.dedup.remove(0);
         }
     }

@@ -165,11 +165,21 @@ impl Process {
     /// Returns the resident set size in bytes.
     #[must_use]
     pub fn rss(&self) -> u64 {
+        self.status_bytes("VmRSS:")
+    }
+
+    /// Returns the highest resident set size so far, in bytes.
+    #[must_use]
+    pub fn peak_rss(&self) -> u64 {
+        self.status_bytes("VmHWM:")
+    }
+
+    fn status_bytes(&self, field: &str) -> u64 {
         let status = self.proc("status");
         let line = status
             .lines()
-            .find_map(|line| line.strip_prefix("VmRSS:"))
-            .expect("VmRSS field");
+            .find_map(|line| line.strip_prefix(field))
+            .expect(field);
         let kib: u64 = line
             .trim()
             .trim_end_matches(" kB")

@@ -5,9 +5,13 @@ use super::{SettingError, Settings};
 use crate::protocol::{Millis, limits};
 use fairlock_state::cluster::{ClusterConfig, Membership, MembershipError, Timing};
 use fairlock_state::secret::Secret;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 const YEAR: Duration = Duration::from_millis(limits::TIME_MAX_MS);
+
+/// The upper bound keeps the number of requests within the lock table's 32-bit slots.
+pub(in crate::server) const MAX_MEMORY_RANGE: RangeInclusive<u64> = 64 << 10..=1 << 40;
 
 impl Settings {
     /// Validates the settings without reading files or resolving host names.
@@ -81,26 +85,18 @@ impl Settings {
             }
         }
         for (name, value) in [
-            ("max_keys", self.max_keys),
-            ("max_waiters_per_key", self.max_waiters_per_key),
-            ("max_waiters", self.max_waiters),
             ("max_connections", self.max_connections),
             ("max_handshakes", self.max_handshakes),
-            ("max_holders_per_key", self.max_holders_per_key),
-            ("max_holders", self.max_holders),
-            ("max_observers", self.max_observers),
-            (
-                "max_observers_per_connection",
-                self.max_observers_per_connection,
-            ),
-            (
-                "max_waiters_per_connection",
-                self.max_waiters_per_connection,
-            ),
         ] {
             if value == 0 || value > 1_000_000_000 {
                 return Err(self.invalid(name, "must be between 1 and 1000000000"));
             }
+        }
+        if self
+            .max_memory
+            .is_some_and(|size| !MAX_MEMORY_RANGE.contains(&size.0))
+        {
+            return Err(self.invalid("max_memory", "must be between 64KiB and 1024GiB"));
         }
         if self.max_output_buffer.0 < 64 << 10 || self.max_output_buffer.0 > 1 << 30 {
             return Err(self.invalid("max_output_buffer", "must be between 64KiB and 1GiB"));

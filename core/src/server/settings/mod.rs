@@ -10,7 +10,9 @@ mod check;
 mod tests;
 mod values;
 
+pub(super) use check::MAX_MEMORY_RANGE;
 pub(crate) use check::check_secret;
+pub(super) use values::Value;
 pub use values::{
     BusyPoll, ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, SettingKind,
     split_duration,
@@ -21,12 +23,11 @@ use crate::protocol::limits;
 use fairlock_state::secret::Secret;
 use std::path::PathBuf;
 use std::time::Duration;
-use values::Value;
 
 /// The description of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// The name in the configuration file, such as `max_keys`.
+    /// The name in the configuration file, such as `max_memory`.
     pub name: &'static str,
     /// The help text.
     pub help: &'static str,
@@ -128,24 +129,11 @@ settings! {
     insecure: bool = false,
     /// Longest lease that a client may request.
     max_lease: Duration = Duration::from_millis(limits::DEFAULT_MAX_LEASE_MS),
-    /// Maximum number of held keys.
-    max_keys: u32 = 10_000_000,
-    /// Maximum number of waiters for one key.
-    max_waiters_per_key: u32 = 100_000,
-    /// Maximum number of waiters across all keys.
-    max_waiters: u32 = 10_000_000,
+    /// Budget for locks, waiters and observers, beyond which new ones are rejected. The process can
+    /// need twice as much, or three times in Raft mode.
+    max_memory: Option<ByteSize> = None,
     /// Maximum number of client connections. Reduced if the open file limit is lower.
     max_connections: u32 = 100_000,
-    /// Maximum number of waiting requests on one connection.
-    max_waiters_per_connection: u32 = 100_000,
-    /// Maximum number of holders of one key. Further shared locks and permits wait.
-    max_holders_per_key: u32 = 100_000,
-    /// Number of holders across all keys at which shared locks and permits are rejected.
-    max_holders: u32 = 10_000_000,
-    /// Maximum number of election observers.
-    max_observers: u32 = 1_000_000,
-    /// Maximum number of election observers on one connection.
-    max_observers_per_connection: u32 = 10_000,
     /// Maximum size of unsent replies for one client. A client that exceeds it is disconnected.
     max_output_buffer: ByteSize = ByteSize(8 << 20),
     /// Maximum size of unsent replies for all clients. Once half is used, clients with more than an

@@ -77,8 +77,8 @@ fn parses_values() {
 fn parse_error_names_setting_and_value() {
     let mut settings = Settings::default();
     for (name, text) in [
-        ("max_keys", "many"),
-        ("max_keys", "-1"),
+        ("max_handshakes", "many"),
+        ("max_handshakes", "-1"),
         ("max_lease", "NaN"),
         ("max_lease", "-1"),
         ("max_lease", "inf"),
@@ -111,8 +111,12 @@ fn rejects_invalid_settings() {
             "advertise",
             refused(|s| s.advertise = Some("nowhere".into())),
         ),
+        (
+            "max_memory",
+            refused(|s| s.max_memory = Some(ByteSize(256))),
+        ),
         ("max_lease", refused(|s| s.max_lease = Duration::ZERO)),
-        ("max_keys", refused(|s| s.max_keys = 0)),
+        ("max_handshakes", refused(|s| s.max_handshakes = 0)),
         (
             "max_output_buffer",
             refused(|s| s.max_output_buffer = ByteSize(1)),

@@ -41,7 +41,7 @@ pub enum BusyPoll {
 }
 
 /// A type that a setting can have.
-pub(super) trait Value: Sized {
+pub(in crate::server) trait Value: Sized {
     const KIND: SettingKind;
     /// Parses a value. The error describes the expected format.
     fn read(text: &str) -> Result<Self, &'static str>;

@@ -4,7 +4,7 @@ use crate::engine::LockTable;
 use crate::record::UserId;
 use crate::secret::Secret;
 use blake2::{Blake2s256, Digest};
-use fairlock_protocol::{ClientId, Key, KeyRef, Request};
+use fairlock_protocol::{ClientId, Key, KeyRef, Millis, Request};
 use std::num::NonZeroU64;
 
 /// An operation that a user may perform on its keys (`docs/semantics.md`, Authorization 3).
@@ -52,6 +52,8 @@ pub struct User {
     credential: Credential,
     permissions: [bool; Permission::ALL.len()],
     key_prefixes: Option<Vec<Key>>,
+    max_memory: Option<u64>,
+    max_lease: Option<Millis>,
 }
 
 impl User {
@@ -70,7 +72,28 @@ impl User {
             credential,
             permissions: Permission::ALL.map(|permission| permissions.contains(&permission)),
             key_prefixes,
+            max_memory: None,
+            max_lease: None,
         }
+    }
+
+    /// Sets the user's own limits. The node's limits apply as well.
+    pub fn with_limits(self, max_memory: Option<u64>, max_lease: Option<Millis>) -> Self {
+        Self {
+            max_memory,
+            max_lease,
+            ..self
+        }
+    }
+
+    /// Returns the user's memory limit on a node that has the limit `node` (Limits 8).
+    pub(crate) fn max_memory(&self, node: u64) -> Option<u64> {
+        self.max_memory
+            .or((!self.is_unrestricted()).then_some(node / 2))
+    }
+
+    pub(crate) fn max_lease(&self) -> Option<Millis> {
+        self.max_lease
     }
 
     /// Returns the user's name.

@@ -25,6 +25,7 @@ struct Connection {
     /// Whether a request on it has turned `release_after_disconnect` on.
     uses_disconnect_timer: bool,
     sent_hello: bool,
+    user_max_memory: Option<(UserId, u64)>,
 }
 
 struct Attachment {
@@ -101,6 +102,7 @@ impl Connections {
             open: true,
             uses_disconnect_timer: false,
             sent_hello: false,
+            user_max_memory: None,
         });
         self.by_client.insert((None, generation), index);
         ConnectionId { index, generation }
@@ -149,6 +151,16 @@ impl Connections {
     /// Returns an exclusive upper bound of the connections' indexes.
     pub(super) fn end(&self) -> Slot {
         self.connections.end()
+    }
+
+    pub(super) fn set_user_max_memory(&mut self, id: ConnectionId, limit: Option<(UserId, u64)>) {
+        if let Some(connection) = self.get_mut(id) {
+            connection.user_max_memory = limit;
+        }
+    }
+
+    pub(super) fn user_max_memory(&self, id: ConnectionId) -> Option<(UserId, u64)> {
+        self.get(id)?.user_max_memory
     }
 
     /// Returns the owner of an open connection.

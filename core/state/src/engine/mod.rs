@@ -29,6 +29,7 @@ mod connections;
 mod deadlocks;
 mod disconnect_timers;
 mod garbage;
+mod memory;
 mod observers;
 mod outcome;
 mod paging;
@@ -46,6 +47,7 @@ pub use connections::ConnectionId;
 pub use deadlocks::{Deadlock, DeadlockWait};
 pub use disconnect_timers::ClosedBy;
 pub use garbage::Garbage;
+pub(crate) use memory::MemoryUsage;
 pub(crate) use observers::{Observer, Observers};
 pub use outcome::{AcquireResult, Completion, EndCause, EndedGrant, Outcome, RejectReason};
 pub use paging::ListCursor;
@@ -79,6 +81,10 @@ use wheel::{TimingWheel, tick_of};
 // The capacities that the output buffers keep once they are drained.
 const RETAINED_COMPLETIONS: usize = 1024;
 const RETAINED_RECORD_BYTES: usize = 256 << 10;
+
+/// More than one, so that a cache shrinks after a merge or after `max_memory` was lowered. Each
+/// eviction is a record, because the nodes may have different limits.
+const EVICTIONS_PER_INSERT: usize = 2;
 
 /// How a promotion treats the existing leases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -274,45 +280,41 @@ impl Engine {
         {
             return Err(RejectReason::Conflict(used));
         }
-        if lock.is_none() && self.table.locks().len() >= self.config.max_keys as usize {
-            return Err(RejectReason::MaxKeys);
-        }
-        if mode != Mode::Exclusive
-            && self.table.holder_counts().total() >= u64::from(self.config.max_holders)
-        {
-            return Err(RejectReason::MaxHolders);
-        }
         match lock.filter(|&lock| self.must_wait(lock, mode)) {
             None => self.grant_at_once(now, acquire).map(AcquireResult::Granted),
             Some(_) if acquire.wait == Wait::No => {
-                self.remember_attempt(now, id, attempt);
+                self.remember_attempt(now, acquire.owner.user, id, attempt);
                 Ok(AcquireResult::WouldBlock)
             }
-            Some(lock) => self
-                .enqueue(now, acquire, lock)
-                .map(|()| AcquireResult::Queued),
+            Some(_) => self.enqueue(now, acquire).map(|()| AcquireResult::Queued),
         }
     }
 
     /// Returns whether a new request has to queue. It never overtakes a waiter (Locks 3).
     fn must_wait(&self, lock: Slot, mode: Mode) -> bool {
-        !self.table.locks()[lock].queue.is_empty()
-            || !self.table.admits(lock, mode)
-            || self.is_full(lock)
+        !self.table.locks()[lock].queue.is_empty() || !self.table.admits(lock, mode)
     }
 
-    /// Returns the first waiter of a lock, if its turn has come.
-    fn grantable_waiter(&self, lock: Slot) -> Option<Slot> {
-        self.table
-            .grantable_waiter(lock)
-            .filter(|_| !self.is_full(lock))
+    /// Checks that a connection may add a holder, a waiter or an observer (Limits 8). Usage can
+    /// therefore exceed a limit by the last request that was admitted.
+    pub(crate) fn check_memory(&self, connection: ConnectionId) -> Result<(), RejectReason> {
+        if let Some((user, limit)) = self.connections.user_max_memory(connection)
+            && self.table.memory_of(user) + self.observers.memory().of(user) >= limit
+        {
+            return Err(RejectReason::UserMaxMemory(limit));
+        }
+        if self.memory_used() >= self.config.max_memory {
+            return Err(RejectReason::MaxMemory(self.config.max_memory));
+        }
+        Ok(())
     }
 
-    fn is_full(&self, lock: Slot) -> bool {
-        self.table.locks()[lock].holders.len() >= self.config.max_holders_per_key
+    fn memory_used(&self) -> u64 {
+        self.table.memory_used() + self.observers.memory().total()
     }
 
     fn grant_at_once(&mut self, now: Time, acquire: Acquire<'_>) -> Result<GrantId, RejectReason> {
+        self.check_memory(acquire.connection)?;
         let token = self.allocate_token(now)?;
         let grant = Grant {
             key: acquire.key.to_key(),
@@ -337,20 +339,14 @@ impl Engine {
         Ok(GrantId { token, slot })
     }
 
-    fn enqueue(&mut self, now: Time, acquire: Acquire<'_>, lock: Slot) -> Result<(), RejectReason> {
-        if self.table.locks()[lock].queue.len() >= self.config.max_waiters_per_key {
-            return Err(RejectReason::MaxWaitersPerKey);
-        }
-        if self.table.waiting() >= self.config.max_waiters as usize {
-            return Err(RejectReason::MaxWaiters);
-        }
-        self.check_connection_limit(acquire.connection)?;
+    fn enqueue(&mut self, now: Time, acquire: Acquire<'_>) -> Result<(), RejectReason> {
+        self.check_memory(acquire.connection)?;
         let waiter = Waiter {
             key: acquire.key.to_key(),
             id: self
                 .table
                 .next_waiter_id()
-                .ok_or(RejectReason::MaxWaiters)?,
+                .ok_or(RejectReason::TokensExhausted)?,
             owner: acquire.owner,
             tag: acquire.tag,
             lease: acquire.terms.lease,
@@ -419,7 +415,6 @@ impl Engine {
             }
             State::Waiting(waiter) => {
                 if self.connections.of_waiter(slot) != Some(connection) {
-                    self.check_connection_limit(connection)?;
                     self.attach_waiter(now, slot, connection, campaign);
                     self.set_timer(now, slot, Time::NEVER);
                 }
@@ -436,7 +431,7 @@ impl Engine {
                 self.disconnect_timers.remove(slot);
                 self.request_disconnect_timer(connection, slot, release_after_disconnect);
                 let lock = self.table.request(slot).lock;
-                if self.grantable_waiter(lock) != Some(slot) {
+                if self.table.grantable_waiter(lock) != Some(slot) {
                     return Ok(AcquireResult::Queued);
                 }
                 // The key was reserved for this waiter (Locks 8).
@@ -446,13 +441,6 @@ impl Engine {
                     .inspect_err(|_| self.finish(now, slot, EndedBy::Node))
             }
         }
-    }
-
-    fn check_connection_limit(&self, connection: ConnectionId) -> Result<(), RejectReason> {
-        if self.connections.waiter_count(connection) >= self.config.max_waiters_per_connection {
-            return Err(RejectReason::MaxWaitersPerConnection);
-        }
-        Ok(())
     }
 
     /// Releases a grant. Returns false if `token` does not hold `key` (Locks 5 and 6).
@@ -643,8 +631,8 @@ impl Engine {
         tag: Tag,
     ) -> bool {
         let owner = self.connections.owner(connection);
-        let id = owner.and_then(|owner| owner.request_id(Some(tag)));
-        let Some(id) = id.filter(|_| self.is_active()) else {
+        let id = owner.and_then(|owner| Some((owner.user, owner.request_id(Some(tag))?)));
+        let Some((user, id)) = id.filter(|_| self.is_active()) else {
             return false;
         };
         let lock = self.table.find_lock(key);
@@ -655,7 +643,7 @@ impl Engine {
             }
             self.finish(now, slot, EndedBy::Client);
         }
-        self.remember_attempt(now, Some(id), tag.attempt);
+        self.remember_attempt(now, user, Some(id), tag.attempt);
         existing.is_some()
     }
 
@@ -745,6 +733,11 @@ impl Engine {
     /// Returns the owner of an open connection, if it has sent a hello.
     pub(crate) fn identified_owner(&self, connection: ConnectionId) -> Option<&Owner> {
         self.connections.identified_owner(connection)
+    }
+
+    /// Limits the requests of a connection by the memory that its user has on all connections.
+    pub fn set_user_max_memory(&mut self, connection: ConnectionId, limit: Option<(UserId, u64)>) {
+        self.connections.set_user_max_memory(connection, limit);
     }
 
     /// Closes a connection, and returns its owner unless it was already closed.
@@ -1006,7 +999,7 @@ impl Engine {
         self.disconnect_timers.remove(slot);
         self.commit(now, Record::Retained { key, token, reason });
         self.set_timer(now, slot, Time::NEVER);
-        self.remember_attempt(now, id, attempt);
+        self.remember_attempt(now, self.table.owner(slot).user, id, attempt);
     }
 
     /// Cancels the revocation of a grant that ends, and counts it unless it has ended before.
@@ -1032,6 +1025,7 @@ impl Engine {
     fn remove_request(&mut self, now: Time, slot: Slot, by: EndedBy) {
         let request = self.table.request(slot);
         let (id, attempt) = (self.table.request_id(slot), request.attempt);
+        let user = self.table.owner(slot).user;
         let released = by == EndedBy::Client || request.retained == Some(EndReason::Released);
         let key = self.table.key(slot).clone();
         let record = match request.state() {
@@ -1046,13 +1040,13 @@ impl Engine {
         self.disconnect_timers.remove(slot);
         self.connections.detach(slot);
         self.commit(now, record);
-        self.remember_attempt(now, id, attempt);
+        self.remember_attempt(now, user, id, attempt);
     }
 
     /// Grants a key from the head of its queue, up to the first waiter that is incompatible or
     /// detached (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
     fn serve_queue(&mut self, now: Time, lock: Slot) {
-        while let Some(slot) = self.grantable_waiter(lock)
+        while let Some(slot) = self.table.grantable_waiter(lock)
             && let Some(connection) = self.connections.of_waiter(slot)
         {
             match self.grant_to_waiter(now, slot) {
@@ -1069,7 +1063,7 @@ impl Engine {
     }
 
     fn serve_queue_later(&mut self, lock: Slot) {
-        if let Some(waiter) = self.grantable_waiter(lock) {
+        if let Some(waiter) = self.table.grantable_waiter(lock) {
             self.stalled.push(self.table.key(waiter));
         }
     }
@@ -1114,28 +1108,34 @@ impl Engine {
     }
 
     /// Marks the attempts of a finished request that precede `attempt` as stale.
-    fn remember_attempt(&mut self, now: Time, id: Option<RequestId>, attempt: u32) {
-        let capacity = self.config.max_dedup_entries as usize;
-        let Some(request) = id.filter(|_| attempt > 0 && capacity > 0) else {
+    fn remember_attempt(
+        &mut self,
+        now: Time,
+        user: Option<UserId>,
+        id: Option<RequestId>,
+        attempt: u32,
+    ) {
+        let Some(request) = id.filter(|_| attempt > 0) else {
             return;
         };
         let previous = self.table.finished_attempt(request);
-        if previous.is_none()
-            && self.table.dedup_len() >= capacity
-            && let Some((_, request)) = self.next_dedup_expiry()
-        {
-            self.commit(now, Record::DedupRemoved { request });
-            self.counters.dedup_evictions += 1;
-        }
         let attempt = attempt.max(previous.unwrap_or(0));
         self.commit(
             now,
             Record::DedupInserted {
                 request,
+                user,
                 attempt,
                 age: Millis(0),
             },
         );
+        let capacity = memory::history_capacity(self.config.max_memory);
+        for _ in 0..EVICTIONS_PER_INSERT {
+            if let Some(request) = self.table.excess_dedup_entry(capacity) {
+                self.commit(now, Record::DedupRemoved { request });
+                self.counters.dedup_evictions += 1;
+            }
+        }
     }
 
     /// Replies to a waiter if it has an open connection, and detaches it.
@@ -1420,7 +1420,7 @@ impl Engine {
                 self.commit(now, record);
             }
             Record::ReleaseRemembered { token, release } => {
-                self.remember_release(now, token, release)
+                self.add_stale_tombstone(now, token, release);
             }
             _ => {}
         }
@@ -1432,7 +1432,7 @@ impl Engine {
         let attempt = foreign.tag.map_or(0, |tag| tag.attempt);
         let tombstone = self.table.tombstones().find(key, token, &foreign.owner);
         if tombstone.is_some_and(|tombstone| tombstone.frees_key(foreign.min_hold)) {
-            return self.remember_attempt(now, id, attempt);
+            return self.remember_attempt(now, foreign.owner.user, id, attempt);
         }
         if let Some(own) = self.table.grant_id(key, token) {
             return self.merge_same_grant(now, own, foreign);
@@ -1530,11 +1530,26 @@ impl Engine {
 
     /// Remembers a stale release, in case another node has the grant (Clustering 14).
     pub fn remember_release(&mut self, now: Time, token: Token, release: StaleRelease) {
+        if !self.add_stale_tombstone(now, token, release) {
+            return;
+        }
+        let capacity = memory::history_capacity(self.config.max_memory);
+        for _ in 0..EVICTIONS_PER_INSERT {
+            if let Some((token, release)) = self.table.tombstones().excess_stale(capacity) {
+                self.commit(now, Record::ReleaseForgotten { token, release });
+            }
+        }
+    }
+
+    /// Returns whether the tombstone was needed.
+    fn add_stale_tombstone(&mut self, now: Time, token: Token, release: StaleRelease) -> bool {
         let tombstones = self.table.tombstones();
         let known = tombstones.has_run(token, token) || tombstones.has_stale(token, release);
-        if self.is_active() && !known && !self.tokens.is_unissued(token) {
+        let needed = self.is_active() && !known && !self.tokens.is_unissued(token);
+        if needed {
             self.commit(now, Record::ReleaseRemembered { token, release });
         }
+        needed
     }
 
     // Diagnostics.
@@ -1572,6 +1587,8 @@ impl Engine {
             detached: (self.table.waiting() - self.connections.attached_count()) as u64,
             connections: self.connections.open_count() as u64,
             dedup_entries: self.table.dedup_len() as u64,
+            memory_used: self.memory_used(),
+            max_memory: self.config.max_memory,
             term: self.term(),
             ..self.counters
         }
@@ -1610,7 +1627,7 @@ impl Engine {
                 "{key:?} would expire late"
             );
             timers += usize::from(self.timers.is_set(slot));
-            let grantable = self.grantable_waiter(request.lock) == Some(slot)
+            let grantable = self.table.grantable_waiter(request.lock) == Some(slot)
                 && self.connections.of_waiter(slot).is_some();
             assert!(
                 !grantable || self.stalled.contains(key),

@@ -3,8 +3,9 @@
 //! An observer names the leader that its client knows, so it needs no history and is not replicated.
 
 use super::collections::KeyQueue;
-use super::{ConnectionId, EngineConfig, LockTable, RejectReason};
-use crate::record::Record;
+use super::memory::{MemoryUsage, observer_bytes};
+use super::{ConnectionId, LockTable};
+use crate::record::{Record, UserId};
 use fairlock_protocol::{Key, KeyRef, Tag, Token};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,6 +13,7 @@ use std::ops::Bound;
 /// A pending observe request.
 pub(crate) struct Observer {
     pub(crate) connection: ConnectionId,
+    pub(crate) user: Option<UserId>,
     pub(crate) key: Key,
     pub(crate) tag: Tag,
     /// The token of the leader that the client knows.
@@ -32,11 +34,16 @@ pub(crate) struct Observers {
     /// Set if the leaders of all observed keys from this bound on may have changed.
     unchecked: Option<Bound<Key>>,
     len: usize,
+    memory: MemoryUsage,
 }
 
 impl Observers {
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    pub(super) fn memory(&self) -> &MemoryUsage {
+        &self.memory
     }
 
     pub(crate) fn count_of(&self, connection: ConnectionId) -> usize {
@@ -48,24 +55,15 @@ impl Observers {
     }
 
     /// Adds an observer that knows the current leader. Remove its earlier attempt first.
-    pub(crate) fn insert(
-        &mut self,
-        observer: Observer,
-        config: &EngineConfig,
-    ) -> Result<(), RejectReason> {
+    pub(crate) fn insert(&mut self, observer: Observer) {
         let (connection, number) = (observer.connection, observer.tag.number);
-        if self.count_of(connection) >= config.max_observers_per_connection as usize {
-            return Err(RejectReason::MaxObserversPerConnection);
-        }
-        if self.len >= config.max_observers as usize {
-            return Err(RejectReason::MaxObservers);
-        }
+        self.memory
+            .add(observer.user, observer_bytes(&observer.key));
         let entries = self.by_key.entry(observer.key.clone()).or_default();
         entries.insert((observer.known, connection, number));
         let observers = self.by_connection.entry(connection).or_default();
         observers.insert((observer.key.clone(), number), observer);
         self.len += 1;
-        Ok(())
     }
 
     pub(crate) fn remove(
@@ -85,6 +83,8 @@ impl Observers {
             self.by_key.remove(&observer.key);
         }
         self.len -= 1;
+        self.memory
+            .remove(observer.user, observer_bytes(&observer.key));
         Some(observer)
     }
 

@@ -94,20 +94,10 @@ pub enum EndCause {
 /// The reason why an acquire or an observer failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RejectReason {
-    /// `max_keys` is reached.
-    MaxKeys,
-    /// `max_waiters_per_key` is reached.
-    MaxWaitersPerKey,
-    /// `max_waiters` is reached.
-    MaxWaiters,
-    /// `max_waiters_per_connection` is reached.
-    MaxWaitersPerConnection,
-    /// `max_holders` is reached.
-    MaxHolders,
-    /// `max_observers` is reached.
-    MaxObservers,
-    /// `max_observers_per_connection` is reached.
-    MaxObserversPerConnection,
+    /// The node's `max_memory` of this many bytes is reached.
+    MaxMemory(u64),
+    /// The user's `max_memory` of this many bytes is reached.
+    UserMaxMemory(u64),
     /// The key, or an earlier attempt of the request, has this conflicting mode.
     Conflict(Mode),
     /// The node has no term with unused tokens.
@@ -122,13 +112,7 @@ impl RejectReason {
     /// Returns the code of the error reply.
     pub const fn code(self) -> ErrorCode {
         match self {
-            Self::MaxKeys
-            | Self::MaxWaitersPerKey
-            | Self::MaxWaiters
-            | Self::MaxWaitersPerConnection
-            | Self::MaxHolders
-            | Self::MaxObservers
-            | Self::MaxObserversPerConnection => ErrorCode::Busy,
+            Self::MaxMemory(_) | Self::UserMaxMemory(_) => ErrorCode::Busy,
             Self::Conflict(_) => ErrorCode::Conflict,
             Self::TokensExhausted => ErrorCode::Internal,
             Self::ShuttingDown => ErrorCode::Unavailable,
@@ -139,13 +123,8 @@ impl RejectReason {
     /// Returns the text of the error reply.
     pub const fn text(self) -> &'static str {
         match self {
-            Self::MaxKeys => "max_keys reached",
-            Self::MaxWaitersPerKey => "max_waiters_per_key reached",
-            Self::MaxWaiters => "max_waiters reached",
-            Self::MaxWaitersPerConnection => "max_waiters_per_connection reached",
-            Self::MaxHolders => "max_holders reached",
-            Self::MaxObservers => "max_observers reached",
-            Self::MaxObserversPerConnection => "max_observers_per_connection reached",
+            Self::MaxMemory(_) => "max_memory reached",
+            Self::UserMaxMemory(_) => "user's max_memory reached",
             Self::Conflict(_) => "key is in use in another mode",
             Self::TokensExhausted => "fencing tokens exhausted for this term",
             Self::ShuttingDown => "server is shutting down",

@@ -47,6 +47,10 @@ pub struct Stats {
     pub connections: u64,
     /// Entries in the deduplication cache.
     pub dedup_entries: u64,
+    /// The bytes that count towards `max_memory`.
+    pub memory_used: u64,
+    /// The node's `max_memory`.
+    pub max_memory: u64,
     /// The current term.
     pub term: u32,
     /// Total grants.

@@ -198,6 +198,9 @@ impl Context<'_> {
         }
         let text = match reason {
             RejectReason::Conflict(mode) => &format!("{}: {mode}", reason.text()),
+            RejectReason::MaxMemory(limit) | RejectReason::UserMaxMemory(limit) => {
+                &format!("{}: {limit} bytes", reason.text())
+            }
             _ => reason.text(),
         };
         self.reply(socket, &subject.error(reason.code(), text));

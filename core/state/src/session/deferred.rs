@@ -1,19 +1,29 @@
 //! Requests that wait for a node to become active (Clustering 11).
 
+use crate::engine::MemoryUsage;
 use crate::metrics::Limit;
+use crate::record::UserId;
 use crate::socket::SocketId;
 use crate::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
 
-const MAX_BYTES: usize = 256 << 20;
+/// The queue may use this fraction of the node's `max_memory`, and of each user's.
+const MEMORY_DIVISOR: u64 = 4;
 /// The approximate memory used per request, in addition to its line.
 const OVERHEAD_BYTES: usize = 250;
 
 pub(super) struct DeferredRequest {
     pub(super) socket: SocketId,
+    pub(super) user: Option<UserId>,
     pub(super) line: Box<[u8]>,
     pub(super) received: Time,
     pub(super) deadline: Time,
+}
+
+impl DeferredRequest {
+    fn bytes(&self) -> u64 {
+        (self.line.len() + OVERHEAD_BYTES) as u64
+    }
 }
 
 /// The deferred requests of all connections, in arrival order.
@@ -22,7 +32,7 @@ pub(crate) struct DeferredQueue {
     requests: BTreeMap<u64, DeferredRequest>,
     by_deadline: BTreeSet<(Time, u64)>,
     by_socket: BTreeMap<SocketId, BTreeSet<u64>>,
-    bytes: usize,
+    memory: MemoryUsage,
     last_id: u64,
 }
 
@@ -39,19 +49,19 @@ impl DeferredQueue {
     pub(super) fn push(
         &mut self,
         request: DeferredRequest,
-        max_per_socket: u32,
+        max_memory: u64,
+        user_max_memory: Option<(UserId, u64)>,
     ) -> Result<(), (Limit, String)> {
-        let bytes = self.bytes + request.line.len() + OVERHEAD_BYTES;
-        if bytes > MAX_BYTES {
-            let text = format!("no active node, and pending requests exceed {MAX_BYTES} bytes");
-            return Err((Limit::PendingBytes, text));
+        let own = user_max_memory.map(|(user, limit)| (self.memory.of(user), limit));
+        for (used, limit) in own.into_iter().chain([(self.memory.total(), max_memory)]) {
+            let limit = limit / MEMORY_DIVISOR;
+            if used >= limit {
+                let text = format!("no active node, and pending requests exceed {limit} bytes");
+                return Err((Limit::PendingBytes, text));
+            }
         }
+        self.memory.add(request.user, request.bytes());
         let ids = self.by_socket.entry(request.socket).or_default();
-        if ids.len() >= max_per_socket as usize {
-            let text = format!("max_waiters_per_connection reached: {max_per_socket}");
-            return Err((Limit::WaitersPerConnection, text));
-        }
-        self.bytes = bytes;
         self.last_id += 1;
         ids.insert(self.last_id);
         self.by_deadline.insert((request.deadline, self.last_id));
@@ -84,7 +94,7 @@ impl DeferredQueue {
 
     fn remove(&mut self, id: u64) -> Option<DeferredRequest> {
         let request = self.requests.remove(&id)?;
-        self.bytes -= request.line.len() + OVERHEAD_BYTES;
+        self.memory.remove(request.user, request.bytes());
         self.by_deadline.remove(&(request.deadline, id));
         if let Some(ids) = self.by_socket.get_mut(&request.socket) {
             ids.remove(&id);

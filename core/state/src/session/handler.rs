@@ -12,7 +12,7 @@ use crate::engine::{
     RejectReason,
 };
 use crate::raft::{NO_QUORUM, Raft};
-use crate::record::{Owner, StaleRelease};
+use crate::record::{Owner, StaleRelease, UserId};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
 use fairlock_protocol::{
@@ -62,7 +62,7 @@ impl Handler {
     ) -> Self {
         let connection = cx.store.engine.connect(&endpoint.remote.to_string());
         cx.sockets.insert(connection, endpoint.socket);
-        Self {
+        let handler = Self {
             endpoint,
             connection,
             user,
@@ -70,7 +70,19 @@ impl Handler {
             has_client_id: false,
             reported_cluster: None,
             listings: VecDeque::new(),
-        }
+        };
+        handler.apply_memory_limit(cx);
+        handler
+    }
+
+    fn user_max_memory(&self, cx: &Context<'_>) -> Option<(UserId, u64)> {
+        let user = self.user.as_deref()?;
+        Some((user.id(), user.max_memory(cx.config.engine.max_memory)?))
+    }
+
+    fn apply_memory_limit(&self, cx: &mut Context<'_>) {
+        let limit = self.user_max_memory(cx);
+        cx.store.engine.set_user_max_memory(self.connection, limit);
     }
 
     /// Detaches the connection's waiters and drops its deferred requests.
@@ -172,12 +184,16 @@ impl Handler {
         };
         let deferred = DeferredRequest {
             socket: self.endpoint.socket,
+            user: self.user.as_deref().map(User::id),
             line: line.into(),
             received: cx.now.time,
             deadline: cx.now.time.after(timeout),
         };
-        let max_waiting = cx.config.engine.max_waiters_per_connection;
-        match cx.deferred.push(deferred, max_waiting) {
+        let user_limit = self.user_max_memory(cx);
+        match cx
+            .deferred
+            .push(deferred, cx.config.engine.max_memory, user_limit)
+        {
             Ok(()) => cx.counters.deferred += 1,
             Err((limit, text)) => {
                 cx.record_limit(limit, self.owner(cx), Subject::of(request).key());
@@ -259,10 +275,13 @@ impl Handler {
                 } if time > lease => ("min_hold", time),
                 _ => ("lease", lease),
             };
-            if longest > cx.config.max_lease {
-                let [limit, got] =
-                    [cx.config.max_lease, longest].map(|ms| ms.duration().as_secs_f64());
-                let text = format!("{field} exceeds max_lease of {limit} seconds, got {got}");
+            let (name, limit) = match self.user.as_deref().and_then(User::max_lease) {
+                Some(limit) if limit < cx.config.max_lease => ("the user's max_lease", limit),
+                _ => ("max_lease", cx.config.max_lease),
+            };
+            if longest > limit {
+                let [limit, got] = [limit, longest].map(|ms| ms.duration().as_secs_f64());
+                let text = format!("{field} exceeds {name} of {limit} seconds, got {got}");
                 return self.reply(cx, &subject.error(ErrorCode::Lease, &text));
             }
             if cx.store.journal.rejects_grants() {
@@ -410,7 +429,7 @@ impl Handler {
                 .release(cx.now.time, self.connection, key, token)
         };
         if !ok && cx.store.cluster.can_merge() {
-            let release = StaleRelease::new(key, only_user, force);
+            let release = StaleRelease::new(key, only_user, force).sent_by(user.map(User::id));
             cx.store
                 .engine
                 .remember_release(cx.now.time, token, release);
@@ -469,24 +488,25 @@ impl Handler {
             .leader(key)
             .map(|leader| leader.token);
         let observers = cx.store.engine.observers_mut();
-        observers.remove(connection, key, tag.number);
+        let is_retry = observers.remove(connection, key, tag.number).is_some();
         if known != Some(leader) {
             return cx.reply_with_leader(socket, key, tag);
         }
-        let observer = Observer {
-            connection,
-            key: key.to_key(),
-            tag,
-            known: leader,
-        };
-        if let Err(reason) = observers.insert(observer, &cx.config.engine) {
-            cx.reject(
+        if !is_retry && let Err(reason) = cx.store.engine.check_memory(connection) {
+            return cx.reject(
                 socket,
                 connection,
                 Subject::new(Opcode::Observe, key, Some(tag)),
                 reason,
             );
         }
+        cx.store.engine.observers_mut().insert(Observer {
+            connection,
+            user: self.user.as_deref().map(User::id),
+            key: key.to_key(),
+            tag,
+            known: leader,
+        });
     }
 
     fn status(&self, cx: &mut Context<'_>) {
@@ -561,6 +581,7 @@ impl Handler {
                     cx.record_denial(self.connection, subject.key(), text);
                     self.reply(cx, &subject.error(ErrorCode::Denied, text));
                 }
+                self.apply_memory_limit(cx);
                 cx.reply_to_waiters();
                 UserChange::Updated { examined }
             }

@@ -1,7 +1,6 @@
 //! Granting, queueing, leases and limits.
 
 use crate::fixture::*;
-use fairlock_protocol::ErrorCode;
 
 #[test]
 fn grants_only_free_keys() {
@@ -142,37 +141,4 @@ fn mass_expiry_respects_budget() {
         assert_eq!(f.completions().len(), 100);
     }
     f.engine.check_invariants();
-}
-
-#[test]
-fn limits_reject_new_requests() {
-    let (mut f, [a, b]) = setup_with(|config| {
-        config.max_keys = 3;
-        config.max_waiters_per_key = 2;
-        config.max_waiters = 4;
-        config.max_waiters_per_connection = 3;
-    });
-    f.request_many(a, 3);
-    for (from, name, limit) in [
-        (a, "k3", Some("max_keys")),
-        (b, "k0", None),
-        (b, "k0", None),
-        (b, "k0", Some("max_waiters_per_key")),
-        (b, "k1", None),
-        (b, "k1", Some("max_waiters_per_connection")),
-        (a, "k1", None),
-        (a, "k2", Some("max_waiters")),
-    ] {
-        f.engine.take_records();
-        match f.request(from, name, None) {
-            Rejected(reason) => {
-                assert_eq!(reason.text(), format!("{} reached", limit.unwrap()));
-                assert_eq!(reason.code(), ErrorCode::Busy);
-                assert!(!f.engine.has_records());
-            }
-            result => assert_eq!((result, limit), (Queued, None)),
-        }
-    }
-    f.release_holder("k2");
-    f.hold(a, "k3");
 }

@@ -9,6 +9,7 @@ mod endings;
 mod fixture;
 mod fuzz;
 mod locks;
+mod memory;
 mod merge;
 mod min_hold;
 mod modes;

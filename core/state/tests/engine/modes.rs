@@ -257,18 +257,6 @@ fn retry_needs_compatible_holders() {
 }
 
 #[test]
-fn full_key_queues_readers() {
-    let (mut f, [a, b]) = setup_with(|config| config.max_holders_per_key = 2);
-    let [first, _] = [a, a].map(|from| granted(request(&mut f, from, Shared, None)));
-    assert_eq!(
-        [b, a].map(|from| request(&mut f, from, Shared, None)),
-        [Queued; 2]
-    );
-    f.release("k", first);
-    f.expect_grant(b);
-}
-
-#[test]
 fn keys_take_turns_granting_readers() {
     let (mut f, [a, b]) = setup_with(|config| config.cleanup_batch_size = 10);
     for (from, name) in [(a, "j"), (b, "k")] {

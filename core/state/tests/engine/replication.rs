@@ -185,14 +185,28 @@ fn inconsistent_records_are_rejected() {
 
 #[test]
 fn fields_cannot_inject_lines() {
+    let name = NameRef::parse(b"n").unwrap();
+    let owner = Owner::new(None, None, name, "far:1").into();
     let mut payload = Vec::new();
-    Record::Granted(foreign(1, "k", 1)).encode(&mut payload);
-    // A byte of the key, of the name and of the address.
-    for byte in *b"k-:" {
+    Record::Granted(Grant {
+        owner,
+        ..foreign(1, "k", 1)
+    })
+    .encode(&mut payload);
+    let with_newline = |byte| {
         let mut damaged = payload.clone();
         *damaged.iter_mut().find(|b| **b == byte).unwrap() = b'\n';
-        assert!(decode(&damaged).eq([Err(RecordError::Malformed)]));
-    }
+        decode(&damaged).next().unwrap()
+    };
+    // Keys and names are stored unescaped, and escaped for replies. Addresses are never escaped.
+    let [Ok(Record::Granted(in_key)), Ok(Record::Granted(in_name))] =
+        [b'k', b'n'].map(with_newline)
+    else {
+        panic!("keys and names can contain any byte");
+    };
+    assert_eq!(*in_key.key.encoded(), *b"%0A");
+    assert_eq!(in_name.owner.name().encoded(), b"%0A");
+    assert_eq!(with_newline(b':'), Err(RecordError::Malformed));
 }
 
 #[test]

@@ -60,18 +60,6 @@ fn every_outcome_is_deduplicated() {
 }
 
 #[test]
-fn dedup_evicts_oldest() {
-    let (mut f, [a]) = setup_with(|config| config.max_dedup_entries = 3);
-    for number in [1, 2, 3, 1, 4] {
-        f.cancel(a, "k", tag(number, 1));
-    }
-    let stats = f.engine.stats();
-    assert_eq!((stats.dedup_entries, stats.dedup_evictions), (3, 1));
-    let dropped = [1, 2, 3, 4].map(|number| f.request(a, "k", tag(number, 0)) == StaleRetry);
-    assert_eq!(dropped, [true, false, true, true]);
-}
-
-#[test]
 fn cancel_removes_only_own_waiter() {
     let (mut f, [a, b, c]) = setup();
     let anonymous = f.engine.connect("host:0");
@@ -99,18 +87,14 @@ fn cancel_releases_up_to_its_attempt() {
 }
 
 #[test]
-fn retry_moves_waiter_within_limit() {
-    let (mut f, [a, b]) = setup_with(|config| config.max_waiters_per_connection = 1);
+fn retry_moves_waiter() {
+    let (mut f, [a, b]) = setup();
     let other = f.connect(2);
     f.hold(a, "k");
     f.queue(b, "k", tag(1, 0));
     f.queue(b, "k", tag(1, 1));
     f.queue(other, "k", tag(1, 2));
     f.queue(b, "k", tag(2, 0));
-    assert_eq!(
-        f.request(b, "k", tag(1, 3)),
-        Rejected(RejectReason::MaxWaitersPerConnection)
-    );
     f.disconnect(b, &[]);
     f.advance(GRACE);
     f.release_holder("k");

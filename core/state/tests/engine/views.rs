@@ -151,6 +151,8 @@ fn counters_and_histograms() {
         },
         keys: 1,
         connections: 2,
+        memory_used: 1551,
+        max_memory: 4 << 30,
         term: 1,
         granted: 3,
         granted_to_waiters: 1,

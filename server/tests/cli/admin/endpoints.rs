@@ -69,7 +69,7 @@ fn counters_match_requests() {
         ("fairlock_request_errors_total{code=\"lease\"}".into(), 1.0),
         ("fairlock_request_errors_total{code=\"busy\"}".into(), 0.0),
         (
-            "fairlock_limits_reached_total{limit=\"max_keys\"}".into(),
+            "fairlock_limits_reached_total{limit=\"max_memory\"}".into(),
             0.0,
         ),
         ("fairlock_grants_total".into(), 3.0),

@@ -32,64 +32,20 @@ impl AdminServer {
 }
 
 #[test]
-fn request_limits() {
-    for (limit, held, fill, above) in [
-        ("max_keys", "", "A a 30 -\nA b 30 -", "A c 30 -"),
-        (
-            "max_holders",
-            "A a 30 - limit=3",
-            "A a 30 - limit=3",
-            "A a 30 - limit=3",
-        ),
-        ("max_observers", "", "O a - #1\nO b - #2", "O a - #3"),
-        (
-            "max_observers_per_connection",
-            "",
-            "O a - #1\nO a - #2\nO a - #2.1",
-            "O a - #3",
-        ),
-        (
-            "max_waiters_per_key",
-            "A a 30 -",
-            "A a 30 0\nA a 30 0",
-            "A a 30 0",
-        ),
-        (
-            "max_waiters",
-            "A a 30 -\nA b 30 -\nA c 30 -",
-            "A a 30 0\nA b 30 0",
-            "A c 30 0",
-        ),
-        (
-            "max_waiters_per_connection",
-            "A a 30 -\nA b 30 -",
-            "A a 30 0\nA b 30 0",
-            "A b 30 0",
-        ),
-    ] {
-        let server = AdminServer::limited(limit, "2");
-        let (mut holder, mut client) = (server.client(), server.client());
-        for line in held.lines() {
-            assert!(holder.request(line).starts_with("A "), "{limit}");
-        }
-        client.send_line(fill);
-        if matches!(limit, "max_keys" | "max_holders") {
-            assert!(fill.lines().all(|_| client.read_line().starts_with("A ")));
-        }
-        assert_eq!(
-            client.request("P"),
-            "P",
-            "{limit}: requests within the limit are accepted"
-        );
-        assert_eq!(server.reached(), [], "{limit}");
-        let (subject, tag) = (&above[..3], above.find(" #").map_or("", |at| &above[at..]));
-        assert_eq!(
-            client.request(above),
-            format!("E {subject} busy{tag} {limit} reached")
-        );
-        server.assert_reached_once(limit);
-        assert_eq!(client.request("P"), "P");
-    }
+fn memory_limit() {
+    let server = AdminServer::limited("max_memory", "64KiB");
+    let mut client = server.client();
+    let mut replies = (0..1000).map(|number| client.request(&format!("A k{number} 600 -")));
+    let error = replies.find(|reply| !reply.starts_with("A "));
+    let error = error.expect("a request is rejected");
+    assert!(
+        error.ends_with(" busy max_memory reached: 65536 bytes"),
+        "{error}"
+    );
+    server.assert_reached_once("max_memory");
+    let scrape = server.scrape();
+    assert_eq!(scrape.value("fairlock_max_memory_bytes"), 65_536.0);
+    assert!((65_536.0..66_500.0).contains(&scrape.value("fairlock_memory_used_bytes")));
 }
 
 #[test]

@@ -133,16 +133,16 @@ fn matcher_detects_missing_series() {
     for (text, exists) in [
         ("sum(fairlock_role{role=\"active\"}) < 1", true),
         (
-            "fairlock_limits_reached_total{limit!~\"max_keys|max_waiters\"}",
+            "fairlock_limits_reached_total{limit!~\"max_memory|max_connections\"}",
             true,
         ),
         ("rate(fairlock_wait_seconds_bucket[5m])", true),
         ("fairlock_role{role=\"acting\"}", false),
         (
-            "fairlock_limits_reached_total{limit=~\"max_keys|max_locks\"}",
+            "fairlock_limits_reached_total{limit=~\"max_memory|max_locks\"}",
             false,
         ),
-        ("fairlock_limits_reached{limit=\"max_keys\"}", false),
+        ("fairlock_limits_reached{limit=\"max_memory\"}", false),
         ("fairlock_wait_seconds", false),
         ("process_start_time", false),
     ] {

@@ -9,7 +9,7 @@ const DEPTH: usize = 100_000;
 
 /// Checks that the waiter behind those requests is granted next, and no sooner than `grace`.
 fn deep_queue(label: &str, hello: &str, grace: Duration) {
-    let node = Node::with_metrics(&["--max-waiters-per-key", "200000"]);
+    let node = Node::with_metrics(&[]);
     let mut holder = node.connect();
     let held = holder.acquire("A k 600 5");
     let before = node.rss();

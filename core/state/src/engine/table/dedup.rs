@@ -2,13 +2,15 @@
 
 use super::hasher::SeededHasher;
 use crate::engine::collections::{HashIndex, Slab, Slot};
-use crate::record::RequestId;
+use crate::engine::memory::EvictionOrder;
+use crate::record::{RequestId, UserId};
 use crate::time::Time;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy)]
 pub(crate) struct DedupEntry {
     pub(crate) request: RequestId,
+    pub(crate) user: Option<UserId>,
     pub(crate) attempt: u32,
     pub(crate) inserted: Time,
 }
@@ -19,6 +21,7 @@ pub(super) struct DedupCache {
     index: HashIndex,
     /// Ordered by time, then by the sequence number that is stored with each entry.
     by_age: BTreeSet<(Time, u64, Slot)>,
+    eviction: EvictionOrder<(Time, u64, Slot)>,
     sequence: u64,
 }
 
@@ -37,13 +40,21 @@ impl DedupCache {
             .map(|&(_, _, slot)| self.entries[slot].0)
     }
 
+    /// Returns the entry to evict, if there are more than `capacity`.
+    pub(super) fn excess(&self, capacity: usize) -> Option<RequestId> {
+        let &(.., slot) = self.eviction.next().filter(|_| self.len() > capacity)?;
+        Some(self.entries[slot].0.request)
+    }
+
     /// Inserts an entry, replacing any previous one for the same request.
     pub(super) fn insert(&mut self, hasher: SeededHasher, entry: DedupEntry) {
         self.remove(hasher, entry.request);
         self.sequence += 1;
         let slot = self.entries.insert((entry, self.sequence));
         self.index.insert(hasher.request(entry.request), slot);
-        self.by_age.insert((entry.inserted, self.sequence, slot));
+        let age = (entry.inserted, self.sequence, slot);
+        self.by_age.insert(age);
+        self.eviction.insert(entry.user, age);
     }
 
     pub(super) fn remove(
@@ -54,7 +65,9 @@ impl DedupCache {
         let slot = self.find(hasher, request)?;
         let (entry, sequence) = self.entries.remove(slot);
         self.index.remove(hasher.request(request), slot);
-        self.by_age.remove(&(entry.inserted, sequence, slot));
+        let age = (entry.inserted, sequence, slot);
+        self.by_age.remove(&age);
+        self.eviction.remove(entry.user, &age);
         Some(entry)
     }
 

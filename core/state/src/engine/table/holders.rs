@@ -26,7 +26,7 @@ pub(crate) enum Holders {
     #[default]
     None,
     One(Slot),
-    /// Has had several holders, and still has at least one.
+    /// At least two, whose charges towards `max_memory` cover the index.
     Many(Box<Index>),
 }
 
@@ -125,9 +125,13 @@ impl Holders {
 
     /// Removes a member, whose attributes must not have changed.
     pub(super) fn remove(&mut self, slot: Slot, key_of: impl Fn(Slot) -> HolderKey) {
-        match self {
-            Self::Many(index) if index.by_token.len() > 1 => index.remove(key_of(slot)),
-            _ => *self = Self::None,
+        let Self::Many(index) = self else {
+            *self = Self::None;
+            return;
+        };
+        index.remove(key_of(slot));
+        if let (1, Some(&last)) = (index.by_token.len(), index.by_token.values().next()) {
+            *self = Self::One(last);
         }
     }
 
@@ -185,7 +189,7 @@ impl Holders {
     }
 
     /// Returns whether a member with `mode` is beside holders that only a merge can have added
-    /// (Shared locks and semaphores 9).
+    /// (Shared locks and semaphores 8).
     pub(super) fn contest(&self, mode: Mode) -> bool {
         let Self::Many(index) = self else {
             return false;
@@ -230,7 +234,7 @@ impl Holders {
             for &slot in index.by_token.values() {
                 rebuilt.insert(slot, key_of(slot));
             }
-            assert!(!index.by_token.is_empty());
+            assert!(index.by_token.len() > 1);
             assert_eq!(index.by_token, rebuilt.by_token);
             assert_eq!(index.by_request, rebuilt.by_request);
             assert_eq!(index.usage, rebuilt.usage);

@@ -17,10 +17,11 @@ pub(super) use position::SnapshotPosition;
 pub use rows::{GrantId, LockRow, QueueCursor, WaiterRow};
 
 use super::collections::{HashIndex, List, SHARDS, Slab, Slot, shard_of};
+use super::memory::{HISTORY_ENTRY_BYTES, MemoryUsage, request_bytes};
 use super::stats::HolderCounts;
 use super::tokens::{TERM_END, term_of};
 use crate::record::RecordError::{self, Inconsistent};
-use crate::record::{EndReason, Grant, Owner, Record, RequestId, Waiter, WaiterId};
+use crate::record::{EndReason, Grant, Owner, Record, RequestId, UserId, Waiter, WaiterId};
 use crate::time::Time;
 use clock::LogClock;
 use dedup::{DedupCache, DedupEntry};
@@ -72,6 +73,8 @@ pub struct LockTable {
     waiters_by_request: HashIndex,
     held: usize,
     holder_counts: HolderCounts,
+    /// The charges for `requests`.
+    memory: MemoryUsage,
 }
 
 // Changes.
@@ -143,6 +146,9 @@ impl LockTable {
             Record::ReleaseRemembered { token, release } => {
                 self.tombstones.insert_stale(token, release)
             }
+            Record::ReleaseForgotten { token, release } => {
+                ensure(self.tombstones.remove_stale(token, release))?
+            }
             Record::Expired { key, token } => self.remove(&key, State::Holding(token))?,
             Record::Dequeued { key, waiter } => self.remove(&key, State::Waiting(waiter))?,
             Record::GrantRetried {
@@ -167,6 +173,7 @@ impl LockTable {
             }
             Record::DedupInserted {
                 request,
+                user,
                 attempt,
                 age,
             } => {
@@ -175,6 +182,7 @@ impl LockTable {
                     self.hasher(),
                     DedupEntry {
                         request,
+                        user,
                         attempt,
                         inserted,
                     },
@@ -291,6 +299,7 @@ impl LockTable {
         request.owner = self.owners.intern(self.hasher(), owner);
         let slot = self.requests.insert(request);
         self.values.extend(value.map(|value| (slot, value)));
+        self.memory.add(self.owner(slot).user, self.charge(slot));
         self.link(slot);
         slot
     }
@@ -301,6 +310,7 @@ impl LockTable {
         let lock = self.find_hashed(hash, key.as_ref()).ok_or(Inconsistent)?;
         let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
         self.unlink(slot);
+        self.memory.remove(self.owner(slot).user, self.charge(slot));
         self.min_holds.remove(slot);
         self.values.remove(&slot);
         self.owners.release(self.requests.remove(slot).owner);
@@ -313,6 +323,9 @@ impl LockTable {
 
     fn retry(&mut self, slot: Slot, owner: Arc<Owner>, attempt: u32) -> Result<(), RecordError> {
         ensure(self.request_id(slot).is_some() && self.owner(slot).client == owner.client)?;
+        let charge = self.charge(slot);
+        self.memory.remove(self.owner(slot).user, charge);
+        self.memory.add(owner.user, charge);
         let owner = self.owners.intern(self.hasher(), owner);
         let request = &mut self.requests[slot];
         request.attempt = attempt;
@@ -582,6 +595,11 @@ impl LockTable {
         self.owners
             .check_invariants(self.requests.iter().map(|(_, request)| request.owner));
         self.dedup.check_invariants(self.hasher());
+        let mut memory = MemoryUsage::default();
+        for (slot, _) in self.requests.iter() {
+            memory.add(self.owner(slot).user, self.charge(slot));
+        }
+        assert_eq!(self.memory, memory);
     }
 }
 
@@ -755,6 +773,30 @@ impl LockTable {
         self.dedup.len()
     }
 
+    /// Returns the deduplication entry to evict, if there are more than `capacity`.
+    pub(super) fn excess_dedup_entry(&self, capacity: usize) -> Option<RequestId> {
+        self.dedup.excess(capacity)
+    }
+
+    /// Returns the bytes that count towards `max_memory`.
+    pub(super) fn memory_used(&self) -> u64 {
+        let history = self.dedup.len() + self.tombstones.stale_len();
+        self.memory.total() + self.owners.memory().total() + history as u64 * HISTORY_ENTRY_BYTES
+    }
+
+    /// Returns the bytes of a user's holders and waiters. Its history is evicted instead of limited.
+    pub(super) fn memory_of(&self, user: UserId) -> u64 {
+        self.memory.of(user) + self.owners.memory().of(user)
+    }
+
+    fn charge(&self, slot: Slot) -> u64 {
+        request_bytes(
+            self.key(slot),
+            self.requests[slot].mode(),
+            self.values.get(&slot),
+        )
+    }
+
     pub(super) fn oldest_dedup_entry(&self) -> Option<DedupEntry> {
         let mut entry = self.dedup.oldest()?;
         entry.inserted = self.to_local(entry.inserted);
@@ -800,7 +842,8 @@ impl LockTable {
             | Record::HandoffStarted => return None,
             Record::Elapsed { .. } => SnapshotPosition::START,
             Record::TokensReleased { first, .. } => SnapshotPosition::Released(*first),
-            Record::ReleaseRemembered { token, release } => {
+            Record::ReleaseRemembered { token, release }
+            | Record::ReleaseForgotten { token, release } => {
                 SnapshotPosition::StaleRelease(*token, *release)
             }
             Record::DedupInserted { request, .. } | Record::DedupRemoved { request } => {
@@ -881,6 +924,7 @@ impl LockTable {
         (dedup.into_iter().flatten())
             .map(move |entry| Record::DedupInserted {
                 request: entry.request,
+                user: entry.user,
                 attempt: entry.attempt,
                 age: now.since(self.to_local(entry.inserted)),
             })

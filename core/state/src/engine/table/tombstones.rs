@@ -1,15 +1,17 @@
 //! The releases that a merge must not undo (Clustering 14).
 //!
-//! Both sets only grow, so merging them is a union. Each has two generations: when the newer one is
-//! full, it replaces the older one. That depends only on the records, so all replicas agree.
+//! Merging is a union. The runs have two generations: when the newer one is full, it replaces the
+//! older one. That depends only on the records, so all replicas agree. A run spans the grants of
+//! many users, whereas a stale release has a sender, so the engine evicts those one by one.
 
 use super::position::SnapshotPosition;
+use crate::engine::memory::EvictionOrder;
 use crate::record::{Owner, Record, StaleRelease};
 use fairlock_protocol::{KeyRef, Millis, Token};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem::take;
 
-/// The number of entries in a full generation.
+/// The number of runs in a full generation.
 const GENERATION: usize = 100_000;
 
 /// The effect of a tombstone on its grant.
@@ -30,8 +32,10 @@ pub(crate) struct Tombstones {
     /// The first and last token of each run of released grants. Tokens are consecutive, so only a
     /// new term or a grant that is held or has expired ends a run.
     released: [BTreeMap<Token, Token>; 2],
-    /// Any user can add these, so they have their own limit.
-    stale: [BTreeSet<(Token, StaleRelease)>; 2],
+    /// Each with a sequence number for its age. A snapshot renumbers them in token order.
+    stale: BTreeMap<(Token, StaleRelease), u64>,
+    eviction: EvictionOrder<(u64, Token, StaleRelease)>,
+    sequence: u64,
 }
 
 impl Tombstones {
@@ -59,11 +63,31 @@ impl Tombstones {
     }
 
     pub(super) fn insert_stale(&mut self, token: Token, release: StaleRelease) {
-        let [older, newer] = &mut self.stale;
-        newer.insert((token, release));
-        if newer.len() == GENERATION {
-            *older = take(newer);
-        }
+        self.remove_stale(token, release);
+        self.sequence += 1;
+        self.stale.insert((token, release), self.sequence);
+        self.eviction
+            .insert(release.sender, (self.sequence, token, release));
+    }
+
+    /// Returns whether the tombstone existed.
+    pub(super) fn remove_stale(&mut self, token: Token, release: StaleRelease) -> bool {
+        let Some(sequence) = self.stale.remove(&(token, release)) else {
+            return false;
+        };
+        self.eviction
+            .remove(release.sender, &(sequence, token, release));
+        true
+    }
+
+    pub(super) fn stale_len(&self) -> usize {
+        self.stale.len()
+    }
+
+    /// Returns the stale release to evict, if there are more than `capacity`.
+    pub(crate) fn excess_stale(&self, capacity: usize) -> Option<(Token, StaleRelease)> {
+        let &(_, token, release) = self.eviction.next()?;
+        (self.stale.len() > capacity).then_some((token, release))
     }
 
     pub(crate) fn has_run(&self, first: Token, last: Token) -> bool {
@@ -74,7 +98,7 @@ impl Tombstones {
     }
 
     pub(crate) fn has_stale(&self, token: Token, release: StaleRelease) -> bool {
-        self.stale.iter().any(|set| set.contains(&(token, release)))
+        self.stale.contains_key(&(token, release))
     }
 
     /// Returns the strongest release of a grant by a client that was permitted to release it.
@@ -82,11 +106,10 @@ impl Tombstones {
         if self.has_run(token, token) {
             return Some(Tombstone { force: true });
         }
-        let stale = self.stale.iter().flat_map(|set| {
-            set.range((token, StaleRelease::default())..)
-                .take_while(|entry| entry.0 == token)
-        });
-        stale
+        self.stale
+            .range((token, StaleRelease::default())..)
+            .map(|(entry, _)| entry)
+            .take_while(|entry| entry.0 == token)
             .filter(|(_, release)| release.applies_to(key, owner))
             .map(|&(_, StaleRelease { force, .. })| Tombstone { force })
             .max()
@@ -103,8 +126,7 @@ impl Tombstones {
         };
         let runs = runs.into_iter().flat_map(|token| self.runs_from(token));
         let stale = stale.unwrap_or((lowest, StaleRelease::default()));
-        let stale =
-            BTreeSet::from_iter(self.stale.iter().flat_map(|set| set.range(stale..))).into_iter();
+        let stale = self.stale.range(stale..).map(|(entry, _)| entry);
         runs.map(|(first, last)| Record::TokensReleased { first, last })
             .chain(stale.map(|&(token, release)| Record::ReleaseRemembered { token, release }))
     }
@@ -127,10 +149,10 @@ impl Tombstones {
         })
     }
 
-    /// Returns the records that rebuild both generations.
+    /// Returns the records that rebuild the tombstones.
     pub(super) fn records(&self) -> impl Iterator<Item = Record> {
         let runs = self.released.iter().flatten();
-        let stale = self.stale.iter().flatten();
+        let stale = self.stale.keys();
         runs.map(|(&first, &last)| Record::TokensReleased { first, last })
             .chain(stale.map(|&(token, release)| Record::ReleaseRemembered { token, release }))
     }
@@ -163,14 +185,12 @@ mod tests {
 
     #[test]
     fn evicts_by_age() {
-        let (mut set, release) = (Tombstones::default(), StaleRelease::default());
+        let mut set = Tombstones::default();
         for n in (1..=2 * GENERATION).rev() {
             set.insert_run(token(2 * n), token(2 * n));
-            set.insert_stale(token(2 * n), release);
         }
         for (n, kept) in [(1, true), (GENERATION, true), (GENERATION + 1, false)] {
             assert_eq!(set.has_run(token(2 * n), token(2 * n)), kept);
-            assert_eq!(set.has_stale(token(2 * n), release), kept);
         }
     }
 }

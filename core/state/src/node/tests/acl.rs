@@ -1,8 +1,10 @@
 use super::harness::{Harness, Pair, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::journal::Queue;
+use crate::metrics::Limit;
 use crate::secret::Secret;
 use crate::{Input, SocketId};
+use fairlock_protocol::{Millis, Opcode};
 
 const REJECTED: &str = "E H - auth wrong or missing secret";
 
@@ -221,4 +223,92 @@ fn remembered_releases_are_authorized() {
         let reply = pair.nodes[0].request(root, &format!("I {key}"));
         assert_prefix(&reply, &format!("I {key} {state} "));
     }
+}
+
+/// Sends requests, in which `{}` stands for a number, and returns the first error.
+fn fill(server: &mut Harness, client: SocketId, request: &str) -> String {
+    let lines = (1..=200).map(|number| request.replace("{}", &number.to_string()));
+    let replies = server.request(client, &Vec::from_iter(lines).join("\n"));
+    let error = replies.lines().find(|reply| reply.starts_with("E "));
+    error.expect("a request is rejected").to_owned()
+}
+
+#[test]
+fn restricted_user_gets_half_of_max_memory() {
+    for request in [
+        "A k{} 30 -",
+        "A k 30 0",
+        "A k 30 - mode=shared",
+        "O k - #{}",
+    ] {
+        let mut server = Harness::start(|config| {
+            let app = user("app", "pw", &[Permission::Lock, Permission::Inspect]);
+            config.users = Some(vec![user("root", "pw", &Permission::ALL), app]);
+            config.engine.max_memory = 65_536;
+        });
+        let [app, second, root] =
+            ["app", "app", "root"].map(|name| login(&mut server, &format!("auth={name}:pw")));
+        let own = " user's max_memory reached: 32768 bytes";
+        assert!(fill(&mut server, app, request).ends_with(own), "{request}");
+        assert!(server.request(second, "A other 30 -").ends_with(own));
+        server.acquire(root, "A other 30 -");
+        let reply = fill(&mut server, root, "A root{} 30 -");
+        assert!(
+            reply.ends_with(" busy max_memory reached: 65536 bytes"),
+            "{reply}"
+        );
+        let hits = |limit| server.counters().limit(limit);
+        assert!(hits(Limit::UserMemory) > 0 && hits(Limit::Memory) > 0);
+    }
+}
+
+#[test]
+fn observers_are_charged_until_they_end() {
+    let mut server = Harness::start(|config| config.engine.max_memory = 65_536);
+    let client = server.connect();
+    fill(&mut server, client, "O k - #{}");
+    assert_eq!(server.request(client, "O k - #1.1"), "");
+    server.input(Input::Closed(client));
+    assert_eq!(server.node.engine().stats().memory_used, 0);
+}
+
+#[test]
+fn reload_changes_user_limits() {
+    let mut server = start();
+    let app = login(&mut server, "auth=app:pw");
+    let token = server.acquire(app, "A k 30 -");
+    let limited = |bytes| {
+        let app = user("app", "pw", &[Permission::Lock]);
+        Input::UsersReloaded(vec![app.with_limits(Some(bytes), Some(Millis(10_000)))])
+    };
+    server.input(limited(1000));
+    let reply = server.request(app, "A j 10 -");
+    assert_eq!(reply, "E A j busy user's max_memory reached: 1000 bytes");
+    server.input(limited(100_000));
+    server.acquire(app, "A j 10 -");
+    for request in [
+        "A i 11 -".to_owned(),
+        "A i 1 - min_hold=11".to_owned(),
+        format!("K k {token} 11"),
+        format!("{} k {token} 11", Opcode::Attach.as_byte() as char),
+    ] {
+        let reply = server.request(app, &request);
+        let text = " exceeds the user's max_lease of 10 seconds, got 11";
+        assert!(reply.ends_with(text), "{reply}");
+    }
+}
+
+#[test]
+fn deferred_requests_are_bounded_per_user() {
+    let Pair {
+        nodes: [mut server, _],
+        ..
+    } = Pair::new(|config| {
+        let users = ["a", "b"].map(|name| user(name, "pw", &[Permission::Lock]));
+        config.users = Some(users.into());
+        config.engine.max_memory = 65_536;
+    });
+    let [a, b] = ["auth=a:pw", "auth=b:pw"].map(|auth| login(&mut server, auth));
+    assert!(fill(&mut server, a, "A k 30 0").ends_with(" exceed 8192 bytes"));
+    assert_eq!(server.request(b, "A k 30 0"), "");
 }

@@ -127,7 +127,7 @@ fn deferred_requests_are_bounded() {
         ..
     } = Pair::new(|config| {
         config.failover_wait_timeout = Millis(300);
-        config.engine.max_waiters_per_connection = 3;
+        config.engine.max_memory = 3000;
     });
     let client = server.connect();
     let reply = server.request(client, "A a 30 0\nA b 30 0.2\nA c 30 -\nI d");

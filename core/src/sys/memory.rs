@@ -1,0 +1,72 @@
+//! The amount of memory that this process may use.
+
+use std::fs;
+use std::path::Path;
+
+/// Returns the cgroup's limit or the physical memory, whichever is lower, if either is known.
+pub(crate) fn available() -> Option<u64> {
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limit = cgroup_limit(&groups, Path::new("/sys/fs/cgroup"));
+    limit.into_iter().chain(physical()).min()
+}
+
+/// Returns the lowest limit of the listed groups and their ancestors. A container may see only its
+/// own group, mounted at `root`, so missing directories are skipped.
+fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
+    let limit_of = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let (mount, file) = match controllers {
+            "" => ("", "memory.max"),
+            "memory" => ("memory", "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        let read = |group| fs::read_to_string(root.join(mount).join(group).join(file)).ok();
+        // A group without a limit has `max`, or in version 1 a huge number.
+        let limits = Path::new(group).ancestors().filter_map(read);
+        limits.filter_map(|text| text.trim().parse().ok()).min()
+    };
+    groups.lines().filter_map(limit_of).min()
+}
+
+#[cfg(unix)]
+fn physical() -> Option<u64> {
+    // SAFETY: `sysconf` has no preconditions.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    Some(u64::try_from(pages).ok()? * rustix::param::page_size() as u64)
+}
+
+#[cfg(windows)]
+fn physical() -> Option<u64> {
+    use windows_sys::Win32::System::SystemInformation::{GlobalMemoryStatusEx, MEMORYSTATUSEX};
+    let mut status = MEMORYSTATUSEX {
+        dwLength: size_of::<MEMORYSTATUSEX>() as u32,
+        ..MEMORYSTATUSEX::default()
+    };
+    // SAFETY: `status` is writable, and `dwLength` is its size.
+    (unsafe { GlobalMemoryStatusEx(&mut status) } != 0).then_some(status.ullTotalPhys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fairlock_test_support::TempDir;
+
+    #[test]
+    fn finds_lowest_cgroup_limit() {
+        let root = TempDir::new("cgroup");
+        for directory in ["pod/app", "memory"] {
+            fs::create_dir_all(root.join(directory)).unwrap();
+        }
+        root.write("pod/memory.max", "2000\n");
+        root.write("pod/app/memory.max", "max\n");
+        root.write("memory/memory.limit_in_bytes", "1000\n");
+        for (groups, limit) in [
+            ("0::/pod/app\n", Some(2000)),
+            ("0::/\n", None),
+            ("5:cpu:/pod\n4:memory:/docker/hidden\n0::/\n", Some(1000)),
+        ] {
+            assert_eq!(cgroup_limit(groups, root.path()), limit, "{groups}");
+        }
+        assert!(available().is_some_and(|bytes| bytes > 1 << 20));
+    }
+}

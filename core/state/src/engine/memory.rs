@@ -1,0 +1,114 @@
+//! What counts towards `max_memory` (Limits 8).
+//!
+//! A charge covers the copies of an item in the table, in a snapshot and in the log. It depends
+//! only on the item, not on the allocator or on what it shares with others, so replicas agree and
+//! no user can change another's usage. `tests/processes/examples/memory.rs` measures the result.
+
+use crate::record::UserId;
+use fairlock_protocol::{Key, Mode, Value};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A holder or waiter, with its indexes, its timer and the owner that each of its records repeats.
+/// It allows for the longest client name, so that a retry cannot raise the charge.
+const REQUEST_BYTES: u64 = 512;
+/// A key with several holders, or with an observer, has B-trees of its own.
+const INDEX_BYTES: u64 = 512;
+const COPIES: u64 = 3;
+/// The table's copy of the identity of a connection that has requests.
+pub(super) const OWNER_BYTES: u64 = 1024;
+/// A deduplication entry, or the tombstone of a stale release.
+pub(super) const HISTORY_ENTRY_BYTES: u64 = 256;
+/// Each of those two kinds may use this fraction of `max_memory`.
+const HISTORY_DIVISOR: u64 = 16;
+
+/// Returns the charge for a request. A waiter's charge does not change when it is granted.
+pub(super) fn request_bytes(key: &Key, mode: Mode, value: Option<&Value>) -> u64 {
+    let length = key.bytes().len() + value.map_or(0, |value| value.bytes().len());
+    let index = INDEX_BYTES * u64::from(mode != Mode::Exclusive);
+    REQUEST_BYTES + index + COPIES * length as u64
+}
+
+pub(super) fn observer_bytes(key: &Key) -> u64 {
+    request_bytes(key, Mode::Shared, None)
+}
+
+/// Returns how many deduplication entries are kept, and how many tombstones of stale releases.
+pub(super) fn history_capacity(max_memory: u64) -> usize {
+    usize::try_from(max_memory / HISTORY_DIVISOR / HISTORY_ENTRY_BYTES).unwrap_or(usize::MAX)
+}
+
+/// Bytes in use, in total and by each user.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub(crate) struct MemoryUsage {
+    total: u64,
+    by_user: BTreeMap<UserId, u64>,
+}
+
+impl MemoryUsage {
+    pub(crate) fn total(&self) -> u64 {
+        self.total
+    }
+
+    pub(crate) fn of(&self, user: UserId) -> u64 {
+        self.by_user.get(&user).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn add(&mut self, user: Option<UserId>, bytes: u64) {
+        self.total += bytes;
+        if let Some(user) = user {
+            *self.by_user.entry(user).or_default() += bytes;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, user: Option<UserId>, bytes: u64) {
+        self.total -= bytes;
+        if let Some(user) = user {
+            let used = self.by_user.get_mut(&user).expect("the bytes were added");
+            *used -= bytes;
+            if *used == 0 {
+                self.by_user.remove(&user);
+            }
+        }
+    }
+}
+
+/// Chooses what a full cache evicts: the oldest entry of the user that has the most. A flood
+/// therefore displaces its own entries. `K` identifies an entry, and is ordered by age.
+pub(super) struct EvictionOrder<K> {
+    by_user: BTreeMap<Option<UserId>, BTreeSet<K>>,
+    by_count: BTreeSet<(usize, Option<UserId>)>,
+}
+
+impl<K> Default for EvictionOrder<K> {
+    fn default() -> Self {
+        Self {
+            by_user: BTreeMap::new(),
+            by_count: BTreeSet::new(),
+        }
+    }
+}
+
+impl<K: Ord> EvictionOrder<K> {
+    pub(super) fn insert(&mut self, user: Option<UserId>, entry: K) {
+        let entries = self.by_user.entry(user).or_default();
+        self.by_count.remove(&(entries.len(), user));
+        entries.insert(entry);
+        self.by_count.insert((entries.len(), user));
+    }
+
+    pub(super) fn remove(&mut self, user: Option<UserId>, entry: &K) {
+        let entries = self.by_user.get_mut(&user).expect("the entry was inserted");
+        self.by_count.remove(&(entries.len(), user));
+        let removed = entries.remove(entry);
+        debug_assert!(removed);
+        if entries.is_empty() {
+            self.by_user.remove(&user);
+        } else {
+            self.by_count.insert((entries.len(), user));
+        }
+    }
+
+    pub(super) fn next(&self) -> Option<&K> {
+        self.by_user[&self.by_count.last()?.1].first()
+    }
+}

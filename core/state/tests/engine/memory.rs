@@ -1,0 +1,109 @@
+//! `max_memory` (Limits 8). The model in `tests/fuzz` checks the charges.
+
+use crate::fixture::*;
+
+/// Allows 16 deduplication entries and 16 tombstones of stale releases.
+const MAX_MEMORY: u64 = 64 << 10;
+
+fn limited<const N: usize>() -> (Fixture, [ConnectionId; N]) {
+    setup_with(|config| config.max_memory = MAX_MEMORY)
+}
+
+fn stale_release(f: &mut Fixture, sender: u8, counter: u64) {
+    let release = StaleRelease::new(key("k"), None, false).sent_by(user(sender));
+    let token = foreign(sender, "k", counter).token;
+    f.engine.remember_release(f.now, token, release);
+}
+
+fn stale_counters(f: &Fixture) -> Vec<u64> {
+    let counter = |record| match record {
+        Record::ReleaseRemembered { token, .. } => Some(token.get() & 0xffff),
+        _ => None,
+    };
+    f.contents().into_iter().filter_map(counter).collect()
+}
+
+#[test]
+fn only_new_requests_are_rejected() {
+    let (mut f, [a, b]) = limited();
+    let held = granted(f.request(a, "k", tag(1, 0)));
+    f.queue(b, "k", tag(1, 0));
+    f.queue(b, "k", tag(2, 0));
+    f.request_many(a, 1000);
+    let full = f.engine.stats();
+    assert!((MAX_MEMORY..MAX_MEMORY + 1024).contains(&full.memory_used));
+
+    f.engine.take_records();
+    for name in ["k", "new"] {
+        let busy = Rejected(RejectReason::MaxMemory(MAX_MEMORY));
+        assert_eq!(f.request(b, name, None), busy);
+    }
+    assert_eq!(f.try_acquire(b, "k"), WouldBlock);
+    assert!(!f.engine.has_records());
+
+    // New connections add owners, so the node stays full while the requests below end.
+    let [a, b] = [1, 2].map(|client| f.connect(client));
+    assert_eq!(f.request(a, "k", tag(1, 1)), Granted(held));
+    f.queue(b, "k", tag(1, 1));
+    assert!(f.renew("k", held, LEASE));
+    let (token, lease) = (f.row("k0").token, Millis(LEASE));
+    let attached = f.engine.attach(f.now, b, key("k0"), token, lease, None);
+    assert!(matches!(attached, Ok(Some(_))));
+    assert!(f.engine.stats().memory_used > MAX_MEMORY + 1024);
+    assert!(f.release("k", held));
+    f.expect_grant(b);
+    assert!(f.cancel(b, "k", tag(2, 0)));
+
+    f.advance(1_000_000);
+    assert_eq!(f.engine.stats().memory_used, 0);
+    f.hold(a, "new");
+}
+
+#[test]
+fn replication_and_merges_exceed_the_limit() {
+    let ((mut large, [a]), (mut small, [b])) = (setup(), limited());
+    large.request_many(a, 1000);
+    (1..=100).for_each(|counter| stale_release(&mut large, 1, counter));
+    small.engine.install(LockTable::default());
+    large.replicate_to(&mut small);
+    assert_eq!(small.contents(), large.contents());
+    assert_eq!(
+        small.engine.stats().memory_used,
+        large.engine.stats().memory_used
+    );
+
+    small.promote(Leases::Restart);
+    let release = StaleRelease::default();
+    let token = foreign(2, "k", 101).token;
+    (small.engine).merge(small.now, Record::ReleaseRemembered { token, release });
+    small.merge(&foreign(2, "merged", 200));
+    assert_eq!(small.engine.stats().held, 1001);
+    assert_eq!(stale_counters(&small).len(), 101);
+    assert!(matches!(small.try_acquire(b, "new"), Rejected(_)));
+}
+
+#[test]
+fn dedup_evicts_oldest_of_largest_user() {
+    let (mut f, [a, flooder]) = limited();
+    f.cancel(a, "k", tag(1, 1));
+    for number in (1..=15).chain([1]).chain(16..=20) {
+        f.cancel(flooder, "k", tag(number, 1));
+    }
+    let stats = f.engine.stats();
+    assert_eq!((stats.dedup_entries, stats.dedup_evictions), (16, 5));
+    assert_eq!(f.standby().contents(), f.contents());
+    assert_eq!(f.request(a, "k", tag(1, 0)), StaleRetry);
+    let dropped = [1, 2, 6, 7].map(|n| f.request(flooder, "k", tag(n, 0)) == StaleRetry);
+    assert_eq!(dropped, [true, false, false, true]);
+}
+
+#[test]
+fn tombstones_evict_oldest_of_largest_user() {
+    let (mut f, []) = limited();
+    stale_release(&mut f, 1, 200);
+    for counter in (1..=100).rev() {
+        stale_release(&mut f, 2, counter);
+    }
+    assert_eq!(stale_counters(&f), Vec::from_iter((1..=15).chain([200])));
+    assert_eq!(f.standby().contents(), f.contents());
+}
