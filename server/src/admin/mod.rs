@@ -17,6 +17,10 @@ use fairlock::server::Settings;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
+/// A burst of connections can fill the default of 128. A probe then waits a second for TCP to
+/// retransmit, which is a common probe timeout.
+const BACKLOG: i32 = 1024;
+
 /// The admin listener. It is bound before the server starts, so that a port conflict fails early.
 pub(crate) struct Admin {
     listener: TcpListener,
@@ -33,8 +37,9 @@ impl Admin {
         let secret =
             load_admin_secret(settings).map_err(|error| Failure::new(exit::FAILED, error))?;
         let listener = TcpListener::bind(&*addresses).map_err(|error| bind_error(first, &error))?;
-        listener
-            .set_nonblocking(true)
+        socket2::SockRef::from(&listener)
+            .listen(BACKLOG)
+            .and_then(|()| listener.set_nonblocking(true))
             .map_err(|error| bind_error(first, &error))?;
         let name = settings.admin.as_deref().unwrap_or_default();
         let auth = Auth::new(secret, name);
