@@ -357,6 +357,8 @@ fn resumed_node_waits_for_merge() -> Result {
     world.run_for(2 * SECOND)?;
     world.inject(Fault::Start(0));
     world.run_for(SECOND)?;
+    // Node 1 would step down if it learned of the failover (Clustering 15).
+    world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
     world.inject(Fault::Pause(1, 3 * SECOND));
     world.run_for(2 * SECOND)?;
     assert_eq!(world.serving(), [0]);
@@ -366,6 +368,7 @@ fn resumed_node_waits_for_merge() -> Result {
     // Node 0 has the higher priority and was promoted later, but only node 1 has the lock.
     assert_eq!(world.serving(), [1]);
     acquire(world, 1)?;
+    world.inject(Fault::Heal);
     assert_served_with_lock(world, 3000)
 }
 
