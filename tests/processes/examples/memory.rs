@@ -11,7 +11,7 @@
 //! fails if a bound in "Sizing" in `docs/operations.md` is exceeded.
 
 use clap::{Parser, ValueEnum};
-use fairlock_test_support::{Cluster, RawClient};
+use fairlock_test_support::{Cluster, RawClient, field};
 use std::ops::Range;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -20,6 +20,7 @@ const MIB: u64 = 1 << 20;
 const NODES: usize = 3;
 const BATCH: usize = 200;
 const MAX_IDLE_MIB: u64 = 64;
+const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Parser)]
@@ -136,6 +137,20 @@ impl Run {
         }
     }
 
+    /// Allows more time than the tests do, because the table is large.
+    fn until_synced(&self) {
+        let start = Instant::now();
+        loop {
+            let status = self.cluster.status(0);
+            let standbys = field(&status, "standbys").matches(':').count();
+            if field(&status, "role") == "active" && standbys == NODES - 1 {
+                return;
+            }
+            assert!(start.elapsed() < SYNC_TIMEOUT, "{status}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
     fn peak(&self) -> u64 {
         let peaks = (0..NODES).map(|index| self.cluster.node(index).peak_rss());
         peaks.max().unwrap_or(0)
@@ -151,12 +166,12 @@ impl Run {
         self.repeat(1, Workload::request);
         self.cluster.start_node(NODES - 1);
         self.repeat(1, Workload::request);
-        self.cluster.until_synced(0);
+        self.until_synced();
         let syncing = self.peak();
 
         (0..NODES).for_each(|index| self.cluster.kill(index));
         (0..NODES).for_each(|index| self.cluster.start_node(index));
-        self.cluster.until_synced(0);
+        self.until_synced();
         self.client = connect(&self.cluster);
         self.repeat(1, |workload, number| format!("C {}", workload.key(number)));
         [serving, syncing, self.peak()]
