@@ -90,7 +90,9 @@ impl Workload {
     }
 
     pub(crate) fn next_step(&self) -> Micros {
-        self.next_step
+        // With `release_after_disconnect`, the validity advances without any other event.
+        let validity = self.locks.values().map(|lock| lock.valid_until);
+        validity.fold(self.next_step, Micros::min)
     }
 
     pub(crate) fn step(&mut self, cx: &mut Context, session: &mut Session) {
