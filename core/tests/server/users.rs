@@ -133,6 +133,7 @@ fn grants_belong_to_users() {
     let mut same_user = hello(&server, "a", '3');
     assert_eq!(same_user.request(&renew), "K k ok");
     assert_eq!(same_user.request(&release), "R k ok");
+    assert_eq!(holder.read_line(), format!("! ended k {token}"));
     assert_eq!(other.request(&release), "R k stale");
 
     let token = holder.acquire("A k 30 - #2");
