@@ -313,7 +313,7 @@ impl Workload {
             }
             Call::Release(lock) => session.drop_lock(lock, self.clock.read(cx.now)),
             Call::Observe(known) => {
-                // An observer outlasts any outage (Elections 3).
+                // An observer outlasts any outage (Elections 2).
                 may_fail &= known.is_none();
                 if let Ok(Outcome::Leader(leader)) = &result {
                     self.leader = Some(leader.as_ref().map(|leader| leader.token));
