@@ -708,7 +708,10 @@ fn shorten_help(subcommand: clap::Command) -> clap::Command {
     subcommand.mut_args(|option| {
         let id = option.get_id();
         let is_connection = connection.get_arguments().any(|one| one.get_id() == id);
-        let hide = (is_serve || is_connection) && !COMMON_OPTIONS.contains(&id.as_str());
+        // Such a long name would move every description to a line of its own.
+        let is_wide = id.as_str() == "release_after_disconnect";
+        let hide =
+            is_wide || ((is_serve || is_connection) && !COMMON_OPTIONS.contains(&id.as_str()));
         let heading = (is_connection && !is_serve).then_some("Connection options");
         option.hide_short_help(hide).help_heading(heading)
     })
