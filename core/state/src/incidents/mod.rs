@@ -4,6 +4,8 @@
 //! A client can cause incidents at any rate. The log and the history are therefore shared out by
 //! kind, and within a kind by *source*, so that a flood displaces only its own kind and source.
 
+#[cfg(test)]
+mod tests;
 mod timeouts;
 
 pub(crate) use timeouts::TimeoutStreaks;

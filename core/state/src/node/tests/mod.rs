@@ -4,6 +4,7 @@ mod acl;
 mod gate;
 mod harness;
 mod holders;
+mod incidents;
 mod merge;
 mod modes;
 mod observers;

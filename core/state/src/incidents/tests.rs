@@ -1,0 +1,75 @@
+use super::*;
+use IncidentKind::{Denied, Expired, ForcedRelease, LoginFailed};
+use fairlock_protocol::NameRef;
+
+fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Incident {
+    let name = NameRef::parse(name.as_bytes()).expect("a name");
+    Incident {
+        key: Key::encode(key.as_bytes()).ok(),
+        client: Some(Arc::new(Owner::new(None, None, name, address))),
+        ..Incident::new(Time(1), kind)
+    }
+}
+
+fn count(incidents: &Incidents, prefix: &str) -> usize {
+    let filter = IncidentFilter {
+        prefix: Some(prefix.into()),
+        ..IncidentFilter::default()
+    };
+    incidents.latest(&filter, usize::MAX).len()
+}
+
+fn omitted(incidents: &Incidents, kind: IncidentKind) -> u64 {
+    incidents.kinds[kind as usize].omitted
+}
+
+#[test]
+fn keeps_the_latest_of_many_sources() {
+    let mut incidents = Incidents::new(1);
+    for n in 0..CAPACITY + 500 {
+        // The last 50 have one source.
+        let name = format!("app-{}", n.min(CAPACITY + 450));
+        incidents.record(incident(Expired, "k", &name, "a:1"));
+    }
+    let kept = incidents.latest(&IncidentFilter::default(), usize::MAX);
+    assert!(kept.iter().map(|(id, _)| *id).eq((501..=10_500).rev()));
+    assert_eq!(incidents.kinds[0].sources.len(), CAPACITY - 49);
+}
+
+#[test]
+fn flood_displaces_only_itself() {
+    type Flood = fn(usize) -> Incident;
+    let floods: [Flood; 3] = [
+        |n| incident(Expired, "flood", "batch", &format!("a:{n}")),
+        |n| incident(Denied, "flood", &format!("name-{n}"), &format!("b:{n}")),
+        |n| incident(LoginFailed, "flood", "app", &format!("host-{n}:1")),
+    ];
+    for flood in floods {
+        let mut incidents = Incidents::new(1);
+        for _ in 0..3 {
+            for kind in [Expired, Denied] {
+                let before = omitted(&incidents, kind);
+                incidents.record(incident(kind, "quiet", "app", "a:1"));
+                assert_eq!(omitted(&incidents, kind), before, "it is logged");
+            }
+            (0..CAPACITY).for_each(|n| incidents.record(flood(n)));
+        }
+        assert_eq!(count(&incidents, "quiet"), 6);
+        assert_eq!(count(&incidents, "flood"), CAPACITY - 6);
+        assert!(omitted(&incidents, flood(0).kind) >= 3 * CAPACITY as u64 - 100);
+    }
+}
+
+#[test]
+fn logs_every_forced_release_and_summarizes_the_rest() {
+    let mut incidents = Incidents::new(1);
+    (0..2000).for_each(|_| incidents.record(incident(ForcedRelease, "k", "app", "a:1")));
+    assert_eq!(incidents.poll_timeout(), None);
+    (0..2000).for_each(|_| incidents.record(incident(Expired, "k", "app", "a:1")));
+    let due = incidents.poll_timeout().expect("a summary");
+    incidents.handle_timeout(Time(due.0 - 1));
+    assert_eq!(omitted(&incidents, Expired), 1900);
+    incidents.handle_timeout(due);
+    assert_eq!(omitted(&incidents, Expired), 0);
+    assert_eq!(incidents.poll_timeout(), None);
+}

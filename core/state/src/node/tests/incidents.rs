@@ -1,0 +1,172 @@
+use super::harness::{Harness, Pair, assert_prefix};
+use crate::acl::{Credential, Permission, User};
+use crate::incidents::IncidentFilter;
+use crate::record::Owner;
+use crate::secret::Secret;
+use crate::{Input, SocketId};
+use fairlock_protocol::{Key, Millis, Role};
+
+/// Starts a node with the shared secret `root`, and the user `app`, which may lock `app*`.
+fn start(credential: fn(Secret) -> Credential) -> Harness {
+    let prefixes = Some(vec![Key::encode(b"app").expect("a key")]);
+    let credential = credential(Secret::new("pw"));
+    let user = User::new("app".to_owned(), credential, &[Permission::Lock], prefixes);
+    Harness::start(|config| {
+        config.secret = Some(Secret::new("root"));
+        config.users = Some(vec![user]);
+    })
+}
+
+fn login(server: &mut Harness, name: &str, auth: &str) -> SocketId {
+    let client = server.connect_from("10.0.0.2:1");
+    server.request(client, &format!("H 1 name={name} auth={auth}"));
+    while let Some(check) = server.checks.pop() {
+        let (id, valid) = (check.id, check.password == check.hash);
+        server.input(Input::PasswordChecked { id, valid });
+    }
+    client
+}
+
+/// Describes the incidents, oldest first, and omits the first: the node's first role.
+fn history(server: &Harness) -> Vec<String> {
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("UTF-8");
+    let describe = |owner: &Owner| {
+        let name = owner.name().decode().map(text).unwrap_or_default();
+        format!("{}/{name}", owner.user_name().unwrap_or_default())
+    };
+    let incidents = server.node.incidents();
+    let latest = incidents.latest(&IncidentFilter::default(), usize::MAX);
+    let lines = latest.into_iter().rev().skip(1).map(|(_, incident)| {
+        let fields = [
+            Some(incident.kind.as_str().to_owned()),
+            incident.key.as_ref().map(Key::decode).map(text),
+            incident.client.as_deref().map(describe),
+            incident.by.as_deref().map(describe),
+            incident.reason.as_deref().map(str::to_owned),
+        ];
+        fields.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    });
+    lines.collect()
+}
+
+#[test]
+fn forced_releases_name_both_clients() {
+    let mut server = start(Credential::Password);
+    let app = login(&mut server, "worker", "app:pw");
+    let [cron, operator] = ["cron", "operator"].map(|name| login(&mut server, name, "root"));
+    for (holder, request) in [
+        // Passing a token on within one user is routine.
+        (cron, "R app0 TOKEN"),
+        (cron, "R app1 TOKEN force=1"),
+        (app, "R app2 TOKEN"),
+        (app, "R app3 1 force=1"),
+        (cron, "D app4 TOKEN 30"),
+        (app, "D app5 TOKEN 30"),
+    ] {
+        let token = server.acquire(holder, &format!("A {} 30 -", &request[2..6]));
+        let reply = server.request(operator, &request.replace("TOKEN", &token.to_string()));
+        assert_prefix(&reply, &request[..7]);
+    }
+    let expected = [
+        "forced_release app1 /cron /operator",
+        "forced_release app2 app/worker /operator",
+        "forced_release app5 app/worker /operator attached",
+    ];
+    assert_eq!(history(&server), expected);
+}
+
+#[test]
+fn failed_logins_name_only_known_users() {
+    for credential in [Credential::Password, Credential::Hash] {
+        let mut server = start(credential);
+        for auth in ["app:wrong", "pw:app", "rot"] {
+            login(&mut server, "worker", auth);
+        }
+        let client = server.connect();
+        server.request(client, "A root 30 -");
+        login(&mut server, "worker", "app:pw");
+        server.input(Input::UsersReloaded(Vec::new()));
+        let expected = [
+            "login_failed app/worker wrong or missing secret",
+            "login_failed /worker wrong or missing secret",
+            "login_failed /worker wrong or missing secret",
+            "login_failed / no hello",
+            "login_failed app/worker credentials revoked",
+        ];
+        assert_eq!(history(&server), expected);
+    }
+}
+
+#[test]
+fn refusals_name_the_client() {
+    let mut server = start(Credential::Password);
+    let holder = login(&mut server, "cron", "root");
+    server.acquire(holder, "A app1 600 -");
+    let app = login(&mut server, "worker", "app:pw");
+    server.request(app, "A payroll 30 -\nA app1 30 0");
+    let credential = Credential::Password(Secret::new("pw"));
+    let restricted = User::new("app".to_owned(), credential, &[], None);
+    server.input(Input::UsersReloaded(vec![restricted]));
+    login(&mut server, "frozen", &format!("root id={:032}", 1));
+    server.advance(300_000);
+    let expected = [
+        "denied payroll app/worker no permission to lock this key",
+        "denied app1 app/worker no permission to lock this key",
+        "limit_reached /frozen idle_timeout",
+    ];
+    assert_eq!(history(&server), expected);
+}
+
+#[test]
+fn both_sides_record_a_split_brain_but_not_a_handoff() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(5000);
+    pair.isolate(0);
+    pair.run(5000);
+    pair.blocked.clear();
+    pair.run(5000);
+    pair.nodes[0].input(Input::Shutdown);
+    pair.run(5000);
+    assert_eq!(pair.nodes[1].node.role(), Role::Active);
+    let [winner, loser] = pair.nodes.each_ref().map(history);
+    for changes in [&winner, &loser] {
+        let splits = changes.iter().filter(|line| *line == "split_brain");
+        assert_eq!(splits.count(), 1, "{changes:?}");
+    }
+    let stepped_down = "role_changed active to standby: another node is also active";
+    assert!(loser.iter().any(|line| line == stepped_down), "{loser:?}");
+}
+
+#[test]
+fn timeout_streak_needs_one_holder_that_is_no_leader() {
+    let mut server = Harness::start(|_| {});
+    let [holder, waiter] = ["holder", "waiter"].map(|name| login(&mut server, name, "-"));
+    let longest = |server: &Harness| server.node.longest_timeout_streak(server.now.time);
+    server.acquire(holder, "A leader 3600 - value=a");
+    server.acquire(holder, "A polled 3600 -");
+    for _ in 0..10 {
+        server.request(holder, "A busy 9 -");
+        server.request(waiter, "A leader 30 5 value=b\nA polled 30 -\nA busy 30 5");
+        server.advance(10_000);
+        assert_eq!(longest(&server), Millis(0));
+    }
+    let mut token = 0;
+    for key in ["abandoned", "stuck"] {
+        token = server.acquire(holder, &format!("A {key} 3600 -"));
+        server.advance(900_000);
+        assert_eq!(longest(&server), Millis(0));
+        for _ in 0..10 {
+            server.request(waiter, &format!("A {key} 30 5"));
+            server.advance(10_000);
+        }
+        assert!(longest(&server).0.abs_diff(90_000) < 100);
+    }
+    server.request(holder, &format!("R stuck {token}"));
+    assert_eq!(longest(&server), Millis(0));
+    let mut reported = history(&server);
+    reported.retain(|line| line.starts_with("timeouts"));
+    assert_eq!(
+        reported,
+        ["timeouts abandoned /holder", "timeouts stuck /holder"]
+    );
+}
