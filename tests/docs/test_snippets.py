@@ -31,6 +31,7 @@ PAGES = [
     "docs/protocol.md",
     "docs/recipes.md",
     "docs/semantics.md",
+    "docs/troubleshooting.md",
 ]
 EXAMPLES = {
     "c": "examples/c/*.c",
