@@ -1,6 +1,6 @@
 // Browser tests of the admin page. The HTTP API is tested in server/tests/cli/admin.
 import assert from 'node:assert/strict'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import os from 'node:os'
 import path from 'node:path'
 import { after, before, test } from 'node:test'
@@ -48,6 +48,23 @@ async function open(server, within = context, url = server.page) {
 }
 const text = (page, id) => page.locator(`#${id}`).innerText()
 const waitForText = (page, id, expected) => page.waitForFunction(([id, expected]) => document.getElementById(id).innerText.includes(expected), [id, expected])
+
+// Checks the layout at desktop and phone width, in both colour schemes, and saves it.
+async function screenshots(page, name) {
+  for (const [device, size] of [['phone', { width: 375, height: 800 }], ['screen', { width: 1180, height: 900 }]]) {
+    for (const colorScheme of ['dark', 'light']) {
+      await page.setViewportSize(size)
+      await page.emulateMedia({ colorScheme })
+      const wide = await page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth)
+      assert.ok(wide <= 0, `${device}: ${wide} too wide`)
+      const search = await page.locator('#search').boundingBox()
+      assert.ok(search.y < size.height / 2, `${device}: the search is at ${search.y}`)
+      const background = await page.evaluate(() => getComputedStyle(document.body).backgroundColor.match(/\d+/g).map(Number))
+      assert.equal(background.every((part) => part > 128), colorScheme === 'light')
+      await page.screenshot({ path: path.join(process.env.FAIRLOCK_SCREENSHOTS, `admin-${name}-${device}-${colorScheme}.png`), fullPage: true })
+    }
+  }
+}
 const tile = (page, name) => page.locator('.tile', { hasText: name }).locator('.value')
 
 test('shows live locks and queues', { timeout: TIMEOUT }, async (t) => {
@@ -74,14 +91,93 @@ test('shows live locks and queues', { timeout: TIMEOUT }, async (t) => {
   await page.fill('#prefix', 'order:')
   await page.keyboard.press('Enter')
   await waitForText(page, 'found', '3 locks, as of')
-  await page.locator('#locks button', { hasText: 'order:2' }).click()
+  assert.deepEqual(await page.locator('#locks a').allInnerTexts(), ['order:1', 'order:2', 'order:3'])
+  await page.locator('#locks a', { hasText: 'order:2' }).click()
   await waitForText(page, 'waiters', 'billing on host-2')
   waiter.close()
   await waitForText(page, 'waiters', 'No waiters.')
-  await page.locator('#close').click()
-  assert.equal(await page.locator('#queue').isHidden(), true)
+  await page.locator('#queue').getByText('Overview').click()
+  await page.locator('#queue').waitFor({ state: 'hidden' })
+  // The charts survive a reload.
+  const samples = () => page.evaluate(() => history.length)
+  const before = await samples()
+  await page.reload()
+  await waitForText(page, 'live', 'live')
+  assert.ok(before > 1 && await samples() > before)
   assert.deepEqual(problems, [])
   holder.close()
+})
+
+test('a key has a URL with its holders, queue and incidents', { timeout: TIMEOUT }, async (t) => {
+  const dir = mkdtempSync(path.join(os.tmpdir(), 'fairlock-users-'))
+  t.after(() => rmSync(dir, { recursive: true }))
+  writeFileSync(path.join(dir, 'users'), '[[user]]\nname = "billing"\nsecret = "pw"\nkey_prefixes = ["gpu"]\n')
+  const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0', '--users-file', path.join(dir, 'users')], { FAIRLOCK_SECRET: 'root' })
+  t.after(() => server.kill())
+  const [crashed, trainer, operator] = await Promise.all([['crashed', 'billing:pw'], ['trainer', 'billing:pw'], ['on-call', 'root']]
+    .map(([name, auth]) => Client.connect(server.address, name, auth)))
+  const key = 'gpu#0&1+2'
+  await crashed.request(`A ${key} 0.05 -`)
+  const token = (await trainer.request(`A ${key} 600 0`)).split(' ')[2]
+  await operator.request(`R ${key} ${token} force=1`)
+  const retained = (await trainer.request(`A ${key} 600 - min_hold=600 limit=4 weight=3`)).split(' ')[2]
+  await trainer.request(`R ${key} ${retained}`)
+  operator.send(`A ${key} 600 0 limit=4 weight=2`)
+  await trainer.request('A payroll 600 -')
+
+  const { page, problems } = await open(server, context, `${server.page}#key=${encodeURIComponent(key)}`)
+  await waitForText(page, 'waiters', 'on-call')
+  assert.match(await text(page, 'holders'), /trainer\s+user billing, 127[^]*released\s+kept by min_hold[^]*weight 3, limit 4/)
+  await waitForText(page, 'incidents', 'lease expired')
+  assert.match(await text(page, 'incidents'), /released by force\s+by on-call \(127[^]*trainer[^]*lease expired[^]*crashed\s+user billing/)
+  assert.doesNotMatch(await text(page, 'incidents'), /payroll/)
+  await screenshots(page, 'key')
+
+  // A search also finds the incidents of keys that are not held.
+  await page.fill('#prefix', 'pay')
+  await page.keyboard.press('Enter')
+  await waitForText(page, 'incidents', 'request denied')
+  assert.doesNotMatch(await text(page, 'incidents'), /gpu/)
+  await page.goBack()
+  await waitForText(page, 'incidents', 'released by force')
+  await page.selectOption('#kind', 'expired')
+  await page.waitForFunction(() => document.querySelectorAll('#incidents tr').length === 1)
+  await waitForText(page, 'incidents', 'lease expired')
+  assert.deepEqual(problems, [])
+})
+
+test('shows a deadlock until it ends', { timeout: TIMEOUT }, async (t) => {
+  const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'])
+  t.after(() => server.kill())
+  const [refund, transfer] = await Promise.all(['refund', 'transfer'].map((name) => Client.connect(server.address, name)))
+  await refund.acquire('account:1')
+  await transfer.acquire('account:2')
+  refund.enqueue('account:2')
+  transfer.enqueue('account:1')
+  const { page, problems } = await open(server)
+  await waitForText(page, 'banners', 'Possible deadlock')
+  assert.match(await text(page, 'banners'), /refund \(127\S+ waits for account:2, blocked by transfer/)
+  await screenshots(page, 'deadlock')
+  await page.locator('#banners').getByText('account:1').click()
+  await waitForText(page, 'holders', 'refund')
+  transfer.close()
+  await page.locator('.banner').waitFor({ state: 'detached' })
+  assert.deepEqual(problems, [])
+})
+
+test('shows a split brain, during and after', { timeout: TIMEOUT }, async (t) => {
+  const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'])
+  t.after(() => server.kill())
+  const { page } = await open(server)
+  // The node's own tests cause real partitions.
+  const status = await (await page.request.get(`${server.page}status.json`)).json()
+  const node = (address) => ({ address, local: address === 'a:1', up: true, role: 'active', term: 1, synced: true, lag: null })
+  for (const [change, expected] of [[{ nodes: [node('a:1'), node('b:1')] }, 'Several nodes are active: a:1, b:1'], [{ since_split_brain: 60 }, 'Two nodes were active']]) {
+    await page.route('**/status.json', (route) => route.fulfill({ json: { ...status, ...change } }))
+    await page.locator('.banner.critical', { hasText: expected }).waitFor()
+  }
+  await page.route('**/status.json', (route) => route.fulfill({ json: { ...status, since_split_brain: 3600 } }))
+  await page.locator('.banner').waitFor({ state: 'detached' })
 })
 
 test('pages through the holders of a semaphore', { timeout: TIMEOUT }, async (t) => {
@@ -94,8 +190,8 @@ test('pages through the holders of a semaphore', { timeout: TIMEOUT }, async (t)
   const { page, problems } = await open(server)
   await page.locator('#search button').click()
   await waitForText(page, 'locks', '51 holders')
-  await page.locator('#locks button').click()
-  await waitForText(page, 'waiters', 'permit (limit 51)')
+  await page.locator('#locks a').click()
+  await waitForText(page, 'waiters', 'weight 1, limit 51')
   assert.equal(await page.locator('#holders tr').count(), 50)
   await page.getByText('Next page').click()
   await waitForText(page, 'holders', '<i>51</i>')
@@ -118,7 +214,7 @@ test('renders hostile keys and names as text', { timeout: TIMEOUT }, async (t) =
   const shown = HOSTILE.map((key) => key.replace(/[\0\r\n\u202e]/g, (char) => `\\u{${char.codePointAt(0).toString(16)}}`))
   const elided = shown.map((key) => key.length > 100 ? `${key.slice(0, 79)}…${key.slice(-20)}` : key)
   const inList = (id) => page.waitForFunction(([id, keys]) => {
-    const texts = [...document.querySelectorAll(`#${id} button.key`)].map((button) => button.textContent)
+    const texts = [...document.querySelectorAll(`#${id} a.key`)].map((link) => link.textContent)
     return keys.every((key) => texts.includes(key))
   }, [id, elided])
   await inList('oldest')
@@ -126,9 +222,10 @@ test('renders hostile keys and names as text', { timeout: TIMEOUT }, async (t) =
   await page.locator('#search button').click()
   await inList('locks')
   for (const [at, key] of shown.entries()) {
-    await page.locator('#locks button.key').getByText(elided[at], { exact: true }).click()
+    await page.locator('#locks a.key').getByText(elided[at], { exact: true }).click()
     await page.waitForFunction((key) => document.getElementById('queue-key').textContent === key, key)
     await waitForText(page, 'queue-count', '1 request')
+    await page.goBack()
   }
   const found = await page.evaluate(() => ({
     injected: window.injected, images: document.images.length, scripts: document.scripts.length,
@@ -159,7 +256,7 @@ test('escapes keys unambiguously', { timeout: TIMEOUT }, async (t) => {
   const { page } = await open(server)
   const expected = ['\\u{202e}x', '\\\\u{202e}x', 'hex ff00', '\\\\hex{ff00}', '\\hex{ff00}'].sort()
   await page.waitForFunction((expected) => {
-    const texts = [...document.querySelectorAll('#oldest button.key')].map((button) => button.textContent).sort()
+    const texts = [...document.querySelectorAll('#oldest a.key')].map((link) => link.textContent).sort()
     return JSON.stringify(texts) === JSON.stringify(expected)
   }, expected)
 })
@@ -239,16 +336,22 @@ test('shows the quorum in Raft mode', { timeout: TIMEOUT }, async (t) => {
   const { page, problems } = await open(nodes[0])
   await waitForText(page, 'cluster-hint', 'Raft mode, 3 voters: 2 of 2 standbys synced.')
   await Promise.all([nodes[1].kill(), nodes[2].kill()])
-  await waitForText(page, 'cluster-hint', 'quorum')
+  await waitForText(page, 'live', 'no quorum')
+  assert.match(await page.locator('.banner.critical').innerText(), /^No quorum/)
+  assert.doesNotMatch(await text(page, 'nodes'), /syncing|entries/)
+  await waitForText(page, 'incidents', 'active to standby')
+  await screenshots(page, 'no-quorum')
   assert.deepEqual(problems, [])
 })
 
 test('shows a cluster at each viewport size and colour scheme', { timeout: 2 * TIMEOUT }, async (t) => {
-  const addresses = await freeAddresses(3)
+  // Separate hosts, as in production, with the same two ports on each.
+  const [port, adminPort] = (await freeAddresses(2)).map((address) => address.split(':')[1])
+  const hosts = ['127.0.0.1', '127.0.0.2', '127.0.0.3'], addresses = hosts.map((host) => `${host}:${port}`)
   const nodes = []
   t.after(() => Promise.all(nodes.map((node) => node.kill())))
-  for (const address of addresses) {
-    nodes.push(await Server.start(['--peers', addresses.join(), '--node', address, '--admin', '127.0.0.1:0']))
+  for (const host of hosts) {
+    nodes.push(await Server.start(['--peers', addresses.join(), '--node', `${host}:${port}`, '--admin', `${host}:${adminPort}`]))
   }
   const { page, problems } = await open(nodes[0])
   await waitForText(page, 'cluster-hint', '2 of 2 standbys synced.')
@@ -256,26 +359,18 @@ test('shows a cluster at each viewport size and colour scheme', { timeout: 2 * T
   t.after(stop)
   // Wait until the charts have data.
   await page.waitForFunction(() => (document.querySelector('.tile path.line').getAttribute('d') ?? '').split('L').length > 12)
-  const dir = process.env.FAIRLOCK_SCREENSHOTS
-  for (const [device, size] of [['screen', { width: 1180, height: 900 }], ['phone', { width: 375, height: 800 }]]) {
-    for (const colorScheme of ['light', 'dark']) {
-      await page.setViewportSize(size)
-      await page.emulateMedia({ colorScheme })
-      const wide = await page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth)
-      assert.ok(wide <= 0, `${device}: ${wide} too wide`)
-      const background = await page.evaluate(() => getComputedStyle(document.body).backgroundColor.match(/\d+/g).map(Number))
-      assert.equal(background.every((part) => part > 128), colorScheme === 'light')
-      await page.screenshot({ path: path.join(dir, `admin-${device}-${colorScheme}.png`), fullPage: true })
-    }
-  }
+  await screenshots(page, 'overview')
   await nodes[2].kill()
   await page.waitForFunction(() => [...document.querySelectorAll('#nodes tr')].some((row) => row.innerText.includes('down')))
   await waitForText(page, 'cluster-hint', '1 of 2 standbys synced.')
+  await waitForText(page, 'banners', `Cannot reach ${addresses[2]}`)
   assert.deepEqual(problems, [])
   const { page: other } = await open(nodes[1])
   await waitForText(other, 'role', 'standby')
   await waitForText(other, 'cluster-hint', `${addresses[0]} is active.`)
   assert.match(await other.locator('.tile', { hasText: 'Requests waiting' }).innerText(), /replicated/)
+  await other.locator('#banners').getByText(addresses[0]).click()
+  await waitForText(other, 'role', 'active')
 })
 
 // Starts clients that contend for a few keys. Returns a function that stops them.
@@ -286,7 +381,7 @@ async function load(address) {
   const keeper = await Client.connect(address, 'backup@db-1')
   clients.push(keeper)
   await keeper.acquire('backup:db-1')
-  await keeper.acquire('leader:scheduler', 30)
+  await keeper.acquire('cache:rebuild', 1)
   const worker = async (number) => {
     const client = await Client.connect(address, `worker-${number}@app-${number % 3}`)
     clients.push(client)

@@ -29,14 +29,14 @@ export class Server {
 }
 
 export class Client {
-  static async connect(address, name) {
+  static async connect(address, name, auth) {
     const client = new Client()
     const port = Number(address.split(':').pop())
     client.socket = net.connect(port, '127.0.0.1')
     // receive() reports a closed connection as undefined.
     client.socket.on('error', () => {})
     client.lines = createInterface({ input: client.socket })[Symbol.asyncIterator]()
-    await client.request(`H 1 name=${encode(Buffer.from(name))}`)
+    await client.request(`H 1 name=${encode(Buffer.from(name))}${auth ? ` auth=${auth}` : ''}`)
     return client
   }
 

@@ -125,6 +125,10 @@ CASES = {
         [on("fairlock_tls_certificate_not_after_seconds", f"{7 * 86400}x90")],
         [on("fairlock_tls_certificate_not_after_seconds", f"{8 * 86400}x90")],
     ),
+    "FairlockPossibleDeadlock": (
+        [on("fairlock_possible_deadlocks", "1x90")],
+        [on("fairlock_possible_deadlocks", "0x79 1x10")],
+    ),
     "FairlockLongHeldLock": (
         [active("1x90"), on("fairlock_oldest_hold_seconds", "90000x90")],
         [active("0x90"), on("fairlock_oldest_hold_seconds", "90000x90")],

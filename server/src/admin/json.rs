@@ -6,7 +6,7 @@ use fairlock::__internal::server::{HoldersView, IncidentView, LocksView, QueueVi
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::Outcome;
 use fairlock::__internal::state::record::Owner;
-use fairlock::__internal::state::view::{LockView, NodeView, Status, WaiterView};
+use fairlock::__internal::state::view::{DeadlockView, LockView, NodeView, Status, WaiterView};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -38,6 +38,7 @@ pub(super) struct StatusBody {
     nodes: Vec<Node>,
     /// The time since this node last detected a split brain.
     since_split_brain: Option<f64>,
+    deadlocks: Vec<Deadlock>,
     totals: Totals,
     histograms: Histograms,
     longest_queues: Vec<QueueLength>,
@@ -65,6 +66,24 @@ struct Raft {
     term: u64,
     commit_index: u64,
     snapshot_index: u64,
+}
+
+/// A possible deadlock. Each blocker is the next waiter.
+#[derive(Serialize)]
+struct Deadlock {
+    waits: Vec<DeadlockWait>,
+}
+
+/// The fields of `deadlock` in `fairlock inspect --json`.
+#[derive(Serialize)]
+struct DeadlockWait {
+    #[serde(flatten)]
+    key: Key,
+    waited: f64,
+    name: Option<String>,
+    address: String,
+    blocker_name: Option<String>,
+    blocker_address: String,
 }
 
 /// Counters since startup.
@@ -241,6 +260,7 @@ impl StatusBody {
             }),
             nodes: node.nodes.iter().map(Node::from).collect(),
             since_split_brain: since_split_brain.map(seconds),
+            deadlocks: node.deadlocks.iter().map(Deadlock::from).collect(),
             totals: Totals::new(node),
             histograms: Histograms {
                 wait: Buckets::from(&node.wait_times),
@@ -292,6 +312,22 @@ impl From<&NodeView> for Node {
             term: node.term,
             synced: node.synced,
             lag: node.lag,
+        }
+    }
+}
+
+impl From<&DeadlockView> for Deadlock {
+    fn from(deadlock: &DeadlockView) -> Deadlock {
+        let waits = deadlock.waits.iter().map(|wait| DeadlockWait {
+            key: wait.key.as_slice().into(),
+            waited: seconds(wait.waited),
+            name: text(wait.name.as_deref()),
+            address: wait.address.clone(),
+            blocker_name: text(wait.blocker_name.as_deref()),
+            blocker_address: wait.blocker_address.clone(),
+        });
+        Deadlock {
+            waits: waits.collect(),
         }
     }
 }
