@@ -469,6 +469,33 @@ export interface LogRecord {
   message: string
 }
 
+/**
+ * A message on the `fairlock:locks` diagnostics channel. An acquire is reported, and later its
+ * release, if the channel has a subscriber when it starts. If 512 records are waiting, further ones
+ * are counted in `log_dropped`. See docs/semantics.md, "Configuration and logging".
+ */
+export interface LockLogRecord {
+  level: 'debug'
+  event: 'acquire' | 'release'
+  key: string
+  keyBytes: Uint8Array
+  /** Absent if the lock was not granted. */
+  token?: bigint
+  /** The wait of an acquire, or the hold time of a release. */
+  durationMs: number
+  /** The first five belong to an acquire, and the others to a release. */
+  outcome:
+    | 'granted'
+    | 'not_acquired'
+    | 'timeout'
+    | 'cancelled'
+    | 'failed'
+    | 'released'
+    | 'detached'
+    | LostReason
+  message: string
+}
+
 /** The result of {@link Client.inspect}. The fields are those of {@link HeldLock}. */
 export type KeyState =
   | ({ held: true } & Omit<HeldLock, 'key' | 'keyBytes'>)

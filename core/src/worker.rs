@@ -25,7 +25,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a blocked callback can delay closing a client, or a blocked logger can delay exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 /// A record holds at most a key, an address and a message about them, so this is a few megabytes.
-const MAX_QUEUED_LOGS: usize = 1024;
+pub(crate) const MAX_QUEUED_LOGS: usize = 1024;
 
 pub(crate) type Action = Box<dyn FnOnce() + Send>;
 
@@ -37,6 +37,11 @@ pub(crate) fn run(action: Action) {
 /// Runs `emit` on the log thread, or drops it if too many records are waiting or the thread cannot
 /// start.
 pub(crate) fn log(emit: impl FnOnce() + Send + 'static) {
+    log_within(MAX_QUEUED_LOGS, emit);
+}
+
+/// Like [`log`], but drops the record if `limit` are waiting.
+pub(crate) fn log_within(limit: usize, emit: impl FnOnce() + Send + 'static) {
     extern "C" fn flush_at_exit() {
         wait_until_idle(&[&LOGS], Instant::now() + FLUSH_TIMEOUT);
     }
@@ -44,7 +49,7 @@ pub(crate) fn log(emit: impl FnOnce() + Send + 'static) {
     if !REGISTERED.swap(true, Ordering::Relaxed) {
         thread::at_exit(flush_at_exit);
     }
-    let is_full = LOGS.lock().actions.len() >= MAX_QUEUED_LOGS;
+    let is_full = LOGS.lock().actions.len() >= limit;
     if is_full || LOGS.try_push(Box::new(emit)).is_err() {
         LOGS.lock().dropped += 1;
     }

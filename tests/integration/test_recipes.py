@@ -16,6 +16,13 @@ import accounts
 import fairlock
 import psycopg
 import pytest
+import telemetry
+from opentelemetry import metrics, trace
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 RECIPES = Path(accounts.__file__).resolve().parent
 urlopen = build_opener(ProxyHandler({})).open
@@ -249,3 +256,38 @@ def test_haproxy_across_failover(sandbox):
         with client:
             lock.renew()
             assert lock.release()
+
+
+def test_telemetry(client, caplog):
+    exporter, reader, provider = InMemorySpanExporter(), InMemoryMetricReader(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    trace.set_tracer_provider(provider)
+    metrics.set_meter_provider(MeterProvider(metric_readers=[reader]))
+    telemetry.install()
+
+    with client.lock("order:1") as lock, pytest.raises(fairlock.WaitTimeout):
+        client.acquire("order:1", wait=0.2)
+    client.acquire("order:2", lease=0.5).wait_lost()
+    eventually(lambda: len(exporter.get_finished_spans()) >= 5)
+
+    spans = exporter.get_finished_spans()
+    assert [(s.name, s.attributes["fairlock.outcome"], s.status.is_ok) for s in spans] == [
+        ("fairlock.wait", "granted", True),
+        ("fairlock.wait", "timeout", False),
+        ("fairlock.hold", "released", True),
+        ("fairlock.wait", "granted", True),
+        ("fairlock.hold", "expired", False),
+    ]
+    _, timeout, hold, *_ = spans
+    assert hold.attributes["fairlock.key"] == "order:1"
+    assert hold.attributes["fairlock.token"] == str(lock.token)
+    assert 0.2e9 <= timeout.end_time - timeout.start_time <= hold.end_time - hold.start_time
+
+    points = {
+        (metric.name, *point.attributes.values()): point
+        for metric in reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+        for point in metric.data.data_points
+    }
+    assert points["fairlock.wait", "order", "granted"].count == 2
+    assert 0.2 <= points["fairlock.hold", "order", "released"].sum < 60
+    assert [record.fairlock_event for record in caplog.records] == ["lock_lost"]

@@ -92,7 +92,7 @@
 /** Initializes a fairlock_client_options with the defaults. */
 #define FAIRLOCK_CLIENT_OPTIONS_INIT \
   { sizeof(fairlock_client_options), NULL, NULL, NULL, 0, 0, 0, 0, NULL, NULL, NULL, NULL, NULL, \
-    NULL, NULL }
+    NULL, NULL, 0 }
 
 /** Initializes a fairlock_options with the defaults. */
 #define FAIRLOCK_OPTIONS_INIT { sizeof(fairlock_options), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, NULL, NULL }
@@ -244,7 +244,7 @@ typedef enum fairlock_status {
  */
 typedef enum fairlock_log_level {
   /**
-   * Routine activity, such as a connection attempt.
+   * Routine activity, such as a connection attempt, an acquire or a release.
    */
   FAIRLOCK_LOG_DEBUG = 1,
   /**
@@ -368,17 +368,51 @@ typedef struct fairlock_held_lock {
 } fairlock_held_lock;
 
 /**
- * Receives a log message. The strings are valid until it returns.
- *
- * `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
- * "lock_lost", "release_failed", "self_wait",
- * "cluster_mismatch", "cluster_changed", or "log_dropped" if this
- * callback was too slow for 1,024 queued messages.
+ * A log record. Later versions may add fields at the end.
  */
-typedef void (*fairlock_log_callback)(void *data,
-                                      enum fairlock_log_level level,
-                                      const char *event,
-                                      const char *message);
+typedef struct fairlock_log_record {
+  /**
+   * The severity.
+   */
+  enum fairlock_log_level level;
+  /**
+   * One of "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
+   * "lock_lost", "release_failed", "self_wait", "cluster_mismatch", "cluster_changed", or
+   * "log_dropped" if the callback was too slow for 1,024 queued messages. `log_locks` adds
+   * "acquire" and "release".
+   */
+  const char *event;
+  /**
+   * A description that includes the key or server.
+   */
+  const char *message;
+  /**
+   * The key concerned, without the namespace and followed by a NUL, or NULL.
+   */
+  const char *key;
+  /**
+   * The length of the key in bytes, without the NUL.
+   */
+  size_t key_length;
+  /**
+   * The token of a "release" or of a successful "acquire", or else 0.
+   */
+  uint64_t token;
+  /**
+   * The wait of an "acquire" or the hold time of a "release", or else 0.
+   */
+  double duration_ms;
+  /**
+   * For "acquire": "granted", "not_acquired", "timeout", "cancelled" or "failed". For "release":
+   * "released", "detached", "expired", "taken", "unconfirmed" or "closed". Otherwise "".
+   */
+  const char *outcome;
+} fairlock_log_record;
+
+/**
+ * Receives a log record. The record and its strings are valid until the callback returns.
+ */
+typedef void (*fairlock_log_callback)(void *data, const struct fairlock_log_record *record);
 
 /**
  * Options for fairlock_client_open(). Initialize them with FAIRLOCK_CLIENT_OPTIONS_INIT, or set
@@ -453,6 +487,11 @@ typedef struct fairlock_client_options {
    * be running on another thread, and this must stay valid until it returns.
    */
   void *on_log_data;
+  /**
+   * If nonzero, `on_log` also receives a debug record for every acquire and release, with the
+   * wait or the hold time. They are dropped once 512 records are waiting.
+   */
+  uint64_t log_locks;
 } fairlock_client_options;
 
 /**

@@ -2,8 +2,9 @@
 
 use crate::callback::{UserData, WaitGroup};
 use crate::types::nul_terminated;
-use fairlock::{ClientBuilder, LogLevel};
+use fairlock::{ClientBuilder, LogLevel, Token};
 use std::ffi::{c_char, c_void};
+use std::ptr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 #[repr(C)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum fairlock_log_level {
-    /// Routine activity, such as a connection attempt.
+    /// Routine activity, such as a connection attempt, an acquire or a release.
     FAIRLOCK_LOG_DEBUG = 1,
     /// A reconnect or a change of active node.
     FAIRLOCK_LOG_INFO = 2,
@@ -19,20 +20,34 @@ pub enum fairlock_log_level {
     FAIRLOCK_LOG_WARN = 3,
 }
 
-/// Receives a log message. The strings are valid until it returns.
-///
-/// `event` is "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
-/// "lock_lost", "release_failed", "self_wait",
-/// "cluster_mismatch", "cluster_changed", or "log_dropped" if this
-/// callback was too slow for 1,024 queued messages.
-pub type fairlock_log_callback = Option<
-    unsafe extern "C" fn(
-        data: *mut c_void,
-        level: fairlock_log_level,
-        event: *const c_char,
-        message: *const c_char,
-    ),
->;
+/// A log record. Later versions may add fields at the end.
+#[repr(C)]
+pub struct fairlock_log_record {
+    /// The severity.
+    pub level: fairlock_log_level,
+    /// One of "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
+    /// "lock_lost", "release_failed", "self_wait", "cluster_mismatch", "cluster_changed", or
+    /// "log_dropped" if the callback was too slow for 1,024 queued messages. `log_locks` adds
+    /// "acquire" and "release".
+    pub event: *const c_char,
+    /// A description that includes the key or server.
+    pub message: *const c_char,
+    /// The key concerned, without the namespace and followed by a NUL, or NULL.
+    pub key: *const c_char,
+    /// The length of the key in bytes, without the NUL.
+    pub key_length: usize,
+    /// The token of a "release" or of a successful "acquire", or else 0.
+    pub token: u64,
+    /// The wait of an "acquire" or the hold time of a "release", or else 0.
+    pub duration_ms: f64,
+    /// For "acquire": "granted", "not_acquired", "timeout", "cancelled" or "failed". For "release":
+    /// "released", "detached", "expired", "taken", "unconfirmed" or "closed". Otherwise "".
+    pub outcome: *const c_char,
+}
+
+/// Receives a log record. The record and its strings are valid until the callback returns.
+pub type fairlock_log_callback =
+    Option<unsafe extern "C" fn(data: *mut c_void, record: *const fairlock_log_record)>;
 
 /// Forwards a client's log records to C until it is stopped.
 #[derive(Clone)]
@@ -67,12 +82,23 @@ impl Logger {
             };
             let event = nul_terminated(record.event);
             let message = nul_terminated(&record.message);
-            let (event, message) = (event.as_ptr().cast(), message.as_ptr().cast());
+            let key = record.key.as_ref().map(nul_terminated);
+            let outcome = nul_terminated(record.outcome.unwrap_or_default());
+            let record = fairlock_log_record {
+                level,
+                event: event.as_ptr().cast(),
+                message: message.as_ptr().cast(),
+                key: key.as_ref().map_or(ptr::null(), |key| key.as_ptr().cast()),
+                key_length: record.key.as_ref().map_or(0, Vec::len),
+                token: record.token.map_or(0, Token::get),
+                duration_ms: record.duration.unwrap_or_default().as_secs_f64() * 1e3,
+                outcome: outcome.as_ptr().cast(),
+            };
             self.callbacks.add().run(|| {
                 if !self.stopped.load(SeqCst) {
                     // SAFETY: `data` is valid as long as `on_log_data` requires. Closing stops the
                     // logger and then, unless it runs in a callback, waits for `callbacks`.
-                    unsafe { callback(data.get(), level, event, message) };
+                    unsafe { callback(data.get(), &record) };
                 }
             });
         })

@@ -75,6 +75,9 @@ pub struct fairlock_client_options {
     /// The `data` argument of `on_log`. If the client is closed from a callback, `on_log` may still
     /// be running on another thread, and this must stay valid until it returns.
     pub on_log_data: *mut c_void,
+    /// If nonzero, `on_log` also receives a debug record for every acquire and release, with the
+    /// wait or the hold time. They are dropped once 512 records are waiting.
+    pub log_locks: u64,
 }
 
 /// Options for acquiring a lock. Initialize them with FAIRLOCK_OPTIONS_INIT, or set `size` and zero
@@ -152,6 +155,7 @@ pub(crate) unsafe fn client_builder(
     let data = UserData(options.on_log_data);
     let mut builder = logger
         .install(Client::builder(), options.on_log, data)
+        .log_locks(options.log_locks != 0)
         .follow_redirects(match options.follow_redirects {
             FAIRLOCK_FOLLOW_ANY => FollowRedirects::Any,
             FAIRLOCK_FOLLOW_LISTED => FollowRedirects::Listed,

@@ -5,7 +5,7 @@ const { throwIfAborted } = require('./abort')
 const { Election } = require('./election')
 const { convertErrors, typeError } = require('./errors')
 const { Lock, RENEW_OPTIONS } = require('./lock')
-const { flushLogs } = require('./log')
+const { flushLogs, logsLocks } = require('./log')
 const native = require('./native')
 const { call, getQueue } = require('./queue')
 const { asyncDispose, customInspect, formatObject, internal, serializable } = require('./util')
@@ -101,7 +101,7 @@ class Client {
     key = validateKey(key)
     const { onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
     const timeLeft = validate.timeLeft(options)
-    const start = (id) => this.#native.acquire(id, key, options, timeLeft, scoped)
+    const start = (id) => this.#native.acquire(id, key, options, timeLeft, scoped, logsLocks())
     return new Lock(internal, await call(start, signal), onLost)
   }
 
@@ -116,7 +116,8 @@ class Client {
   async #tryAcquire(validateKey, key, options = {}) {
     key = validateKey(key)
     const { onLost, signal } = validate.options(options, TRY_ACQUIRE_OPTIONS)
-    const nativeLock = await call((id) => this.#native.tryAcquire(id, key, options), signal)
+    const start = (id) => this.#native.tryAcquire(id, key, options, logsLocks())
+    const nativeLock = await call(start, signal)
     return nativeLock && new Lock(internal, nativeLock, onLost)
   }
 
@@ -124,8 +125,8 @@ class Client {
     validate.bytes(key, 'key')
     token = validate.token(token)
     const { onLost, signal } = validate.options(options, ATTACH_OPTIONS)
-    const nativeLock = await call((id) => this.#native.attach(id, key, token, options), signal)
-    return new Lock(internal, nativeLock, onLost)
+    const start = (id) => this.#native.attach(id, key, token, options, logsLocks())
+    return new Lock(internal, await call(start, signal), onLost)
   }
 
   withLock(key, options, body) {

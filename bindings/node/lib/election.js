@@ -2,6 +2,7 @@
 
 const { typeError } = require('./errors')
 const { Lock } = require('./lock')
+const { logsLocks } = require('./log')
 const { call } = require('./queue')
 const { internal, serializable } = require('./util')
 const validate = require('./validate')
@@ -33,7 +34,8 @@ class Election {
     validate.bytes(value, 'value')
     const { onLost, signal } = validate.options(options, CAMPAIGN_OPTIONS)
     const timeLeft = validate.timeLeft(options)
-    const start = (id) => this.#client.campaign(id, this.#key, value, options, timeLeft)
+    const start = (id) =>
+      this.#client.campaign(id, this.#key, value, options, timeLeft, logsLocks())
     return new Lock(internal, await call(start, signal), onLost)
   }
 

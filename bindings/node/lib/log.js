@@ -1,7 +1,12 @@
 'use strict'
 
 const { setImmediate, setTimeout } = require('node:timers')
-const channel = require('node:diagnostics_channel').channel('fairlock')
+const diagnostics = require('node:diagnostics_channel')
+
+const channel = diagnostics.channel('fairlock')
+/** Acquires and releases have their own channel, so that only its subscribers pay for them. */
+const locksChannel = diagnostics.channel('fairlock:locks')
+const logsLocks = () => locksChannel.hasSubscribers
 
 /** A loss is queued just after its log record. The delay lets it overtake a slow subscriber. */
 const DELAY_MS = 10
@@ -27,6 +32,7 @@ function flushLogs(queue, exiting) {
 
 /** Publishes a log record. Without a subscriber, problems with a lock become process warnings. */
 function publish(record, exiting) {
+  if (record.outcome !== undefined) return locksChannel.publish(record)
   if (channel.hasSubscribers) return channel.publish(record)
   if (record.level !== 'warn' || record.key === undefined) return
   const warning = new Error(record.message)
@@ -37,4 +43,4 @@ function publish(record, exiting) {
   else process.emitWarning(warning)
 }
 
-module.exports = { flushLogs, scheduleLogs }
+module.exports = { flushLogs, logsLocks, scheduleLogs }

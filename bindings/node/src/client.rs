@@ -65,6 +65,7 @@ impl Client {
         options: AcquireOptions,
         time_left_ms: Option<f64>,
         scoped: bool,
+        log: bool,
     ) -> Result<()> {
         let mut acquire = options.apply_with_wait(
             time_left_ms,
@@ -77,12 +78,19 @@ impl Client {
         if scoped && options.keep_alive.is_none() {
             acquire = acquire.scoped();
         }
-        self.queue.submit(id, acquire.into(), self.wrap_lock());
+        self.queue
+            .submit(id, acquire.log_locks(log).into(), self.wrap_lock());
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn try_acquire(&self, id: CallId, keys: Keys<'_>, options: AcquireOptions) -> Result<()> {
+    pub fn try_acquire(
+        &self,
+        id: CallId,
+        keys: Keys<'_>,
+        options: AcquireOptions,
+        log: bool,
+    ) -> Result<()> {
         let acquire = options.apply(match &keys {
             Keys::A(text) => self.inner.try_acquire(text),
             Keys::B(bytes) => self.inner.try_acquire(&bytes[..]),
@@ -90,7 +98,9 @@ impl Client {
         })?;
         let wrap = self.wrap_lock();
         self.queue
-            .submit(id, acquire.into(), |lock: Option<_>| lock.map(wrap));
+            .submit(id, acquire.log_locks(log).into(), |lock: Option<_>| {
+                lock.map(wrap)
+            });
         Ok(())
     }
 
@@ -101,6 +111,7 @@ impl Client {
         key: Key<'_>,
         token: BigInt,
         options: AcquireOptions,
+        log: bool,
     ) -> Result<()> {
         let attach = options.apply(
             self.inner
@@ -110,7 +121,9 @@ impl Client {
         let wrap = self.wrap_lock();
         let guard = |lock| UndeliveredAttach(Some(lock));
         self.queue
-            .submit_guarded(id, attach.into(), guard, |mut lock| lock.0.take().map(wrap));
+            .submit_guarded(id, attach.log_locks(log).into(), guard, |mut lock| {
+                lock.0.take().map(wrap)
+            });
         Ok(())
     }
 
@@ -122,11 +135,13 @@ impl Client {
         value: Key<'_>,
         options: AcquireOptions,
         time_left_ms: Option<f64>,
+        log: bool,
     ) -> Result<()> {
         let election = self.inner.election(key_bytes(&key));
         let campaign =
             options.apply_with_wait(time_left_ms, election.campaign(key_bytes(&value)))?;
-        self.queue.submit(id, campaign.into(), self.wrap_lock());
+        self.queue
+            .submit(id, campaign.log_locks(log).into(), self.wrap_lock());
         Ok(())
     }
 
@@ -297,7 +312,7 @@ impl AcquireOptions {
 
 fn build_client(options: ClientOptions, queue: CompletionQueue) -> Result<fairlock::Client> {
     let mut builder =
-        fairlock::Client::builder().on_log_inline(move |record| queue.log(record.into()));
+        fairlock::Client::builder().on_log_inline(move |record| queue.log_from_client(record));
     builder = match options.servers {
         None => builder,
         Some(Either::A(server)) => builder.servers(server),

@@ -200,9 +200,17 @@ impl CompletionQueue {
         self.shared.locks.insert(lock, 0);
     }
 
+    pub(crate) fn log_from_client(&self, record: &fairlock::LogRecord) {
+        self.log_within(record.queue_limit(MAX_QUEUED_LOGS), record.into());
+    }
+
     pub(crate) fn log(&self, record: LogRecord) {
+        self.log_within(MAX_QUEUED_LOGS, record);
+    }
+
+    fn log_within(&self, limit: usize, record: LogRecord) {
         let mut state = self.state();
-        if state.logs.len() == MAX_QUEUED_LOGS {
+        if state.logs.len() >= limit {
             state.dropped_logs += 1;
             return;
         }

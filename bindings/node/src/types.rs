@@ -109,6 +109,9 @@ pub(crate) struct LogRecord {
     pub key_bytes: Option<Uint8Array>,
     pub server: Option<String>,
     pub message: String,
+    pub token: Option<BigInt>,
+    pub duration_ms: Option<f64>,
+    pub outcome: Option<&'static str>,
 }
 
 impl From<fairlock::KeyState> for KeyState {
@@ -246,6 +249,9 @@ impl LogRecord {
             key_bytes: key.map(to_bytes),
             server: None,
             message,
+            token: None,
+            duration_ms: None,
+            outcome: None,
         }
     }
 }
@@ -263,6 +269,9 @@ impl From<&fairlock::LogRecord> for LogRecord {
             key_bytes: record.key.clone().map(to_bytes),
             server: record.server.clone(),
             message: record.message.clone(),
+            token: record.token.map(|token| token.get().into()),
+            duration_ms: record.duration.map(|time| time.as_secs_f64() * 1e3),
+            outcome: record.outcome,
         }
     }
 }

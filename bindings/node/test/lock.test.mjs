@@ -381,6 +381,28 @@ test('a loss is reported before its log record, in the context of the acquire', 
   assert.deepEqual(events, ['request', 'taken', 'lock_lost'])
 })
 
+test('fairlock:locks reports the acquires that start while it has a subscriber', async (t) => {
+  const [client, key, records] = [newClient(t, server), newKey(), []]
+  const early = await client.acquire(key)
+  const onLog = (record) => record.key === key && records.push(record)
+  subscribe('fairlock:locks', onLog)
+  t.after(() => unsubscribe('fairlock:locks', onLog))
+  await client.tryAcquire(key)
+  const attached = await client.attach(key, early.detach())
+  await sleep(60)
+  await attached.release()
+  await client.withLock(key, () => {})
+  await (await client.election(key).campaign('v')).resign()
+  await eventually(() => records.length >= 7)
+  const cycle = ['acquire granted', 'release released']
+  assert.deepEqual(
+    records.map(({ event, outcome }) => `${event} ${outcome}`),
+    ['acquire not_acquired', ...cycle, ...cycle, ...cycle],
+  )
+  assert.deepEqual([records[0].token, records[2].token], [undefined, attached.token])
+  assert.ok(records[2].durationMs >= 50 && records[2].durationMs < 50_000)
+})
+
 test('onLost runs after acquire resolves', async (t) => {
   const client = newClient(t, server)
   await client.status()

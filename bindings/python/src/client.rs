@@ -133,6 +133,7 @@ enum Keys<'py> {
 #[derive(FromPyObject)]
 struct Options {
     scoped: bool,
+    log_locks: bool,
     shared: bool,
     limit: Option<u32>,
     weight: Option<u32>,
@@ -174,6 +175,7 @@ impl Options {
         if let Some(weight) = self.weight {
             acquire = acquire.weight(weight);
         }
+        acquire = acquire.log_locks(self.log_locks);
         Ok(acquire)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::queue::{Completer, CompletionQueue};
 use fairlock::__internal::PerProcess;
-use fairlock::{LogLevel, LogRecord};
+use fairlock::{LogLevel, LogRecord, Token};
 use pyo3::prelude::*;
 use std::mem;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,8 +15,16 @@ const DEBUG: u8 = 10;
 const INFO: u8 = 20;
 const WARNING: u8 = 30;
 
-/// `(level, message, event, key, server)`
-type Record = (u8, String, &'static str, Option<Vec<u8>>, Option<String>);
+/// `(level, message, event, key, server, timing)`
+type Record = (
+    u8,
+    String,
+    &'static str,
+    Option<Vec<u8>>,
+    Option<String>,
+    // The token, the duration in seconds and the outcome.
+    (Option<u64>, Option<f64>, Option<&'static str>),
+);
 
 #[derive(Default)]
 struct Buffer {
@@ -47,8 +55,12 @@ pub(crate) fn push(record: &LogRecord) {
         LogLevel::Warn => WARNING,
     };
     let mut buffer = buffer();
-    if buffer.records.len() < MAX_RECORDS {
-        buffer.records.push((level, message, event, key, server));
+    if buffer.records.len() < record.queue_limit(MAX_RECORDS) {
+        let seconds = record.duration.map(|duration| duration.as_secs_f64());
+        let timing = (record.token.map(Token::get), seconds, record.outcome);
+        buffer
+            .records
+            .push((level, message, event, key, server, timing));
     } else {
         buffer.dropped += 1;
     }

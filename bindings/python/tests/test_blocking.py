@@ -357,6 +357,27 @@ def test_blocked_log_handler_does_not_delay_on_lost(client: fairlock.Client) -> 
         resume.set()
 
 
+def test_debug_level_enables_lock_records(
+    client: fairlock.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    def records() -> list[dict[str, Any]]:
+        return [vars(r) for r in caplog.records if vars(r).get("fairlock_key") == "timed"]
+
+    scope = client.lock("timed")
+    with scope:
+        caplog.set_level(logging.DEBUG, "fairlock")
+    with scope as lock:
+        time.sleep(0.05)
+    until(lambda: len(records()) >= 2)
+    assert [
+        (r["fairlock_event"], r["fairlock_outcome"], r["fairlock_token"]) for r in records()
+    ] == [
+        ("acquire", "granted", lock.token),
+        ("release", "released", lock.token),
+    ]
+    assert 0.05 <= records()[1]["fairlock_duration"] < 50
+
+
 def test_callbacks_share_one_thread(address: str) -> None:
     def callback_threads() -> int:
         return [thread.name for thread in threading.enumerate()].count("fairlock-callbacks")

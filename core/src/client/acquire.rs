@@ -30,6 +30,7 @@ pub struct Acquire<T = Lock> {
     attach: Option<Token>,
     keep_alive: bool,
     scoped: bool,
+    log: bool,
     campaign: bool,
     shared: bool,
     limit: Option<u32>,
@@ -141,6 +142,7 @@ impl<T: Send + 'static> Acquire<T> {
         convert: fn(Option<Lock>) -> Option<T>,
     ) -> Self {
         Self {
+            log: handle.as_ref().is_ok_and(|handle| handle.logs_locks()),
             handle,
             keys,
             shared: false,
@@ -240,6 +242,13 @@ impl<T: Send + 'static> Acquire<T> {
     #[doc(hidden)]
     pub fn scoped(mut self) -> Self {
         self.scoped = true;
+        self
+    }
+
+    /// Overrides `ClientBuilder::log_locks`, for bindings whose log level can change at any time.
+    #[doc(hidden)]
+    pub fn log_locks(mut self, enabled: bool) -> Self {
+        self.log = enabled;
         self
     }
 
@@ -348,6 +357,7 @@ impl<T: Send + 'static> Acquire<T> {
                 .map(|delay| validate::duration("release_after_disconnect", delay))
                 .transpose()?,
             max_hold: max_hold.transpose()?,
+            log: self.log,
         };
         if self.max_hold.is_some() && !keep_alive {
             return Err(Error::invalid_argument("max_hold requires keep_alive"));

@@ -23,7 +23,7 @@ pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> O
     let callback = Arc::new(DropGuard(Some(callback)));
     Arc::new(move |record| {
         let (callback, record) = (callback.clone(), record.clone());
-        worker::log(move || {
+        worker::log_within(record.queue_limit(worker::MAX_QUEUED_LOGS), move || {
             let Some(callback) = &callback.0 else { return };
             callback(&record);
             match worker::take_dropped_logs() {

@@ -53,6 +53,8 @@ pub(super) struct Config {
     name: Option<Vec<u8>>,
     pub(super) namespace: Namespace,
     pub(super) on_log: Option<OnLog>,
+    /// `None` follows the level of `tracing`.
+    pub(super) log_locks: Option<bool>,
     pub(super) secret: Option<Vec<u8>>,
     pub(super) connect_timeout: Duration,
     pub(super) retry_for: Duration,
@@ -91,6 +93,8 @@ pub(super) struct Options {
     pub(super) name: Option<Vec<u8>>,
     pub(super) namespace: Option<Vec<u8>>,
     pub(super) on_log: Option<OnLog>,
+    /// `None` follows the level of `tracing`.
+    pub(super) log_locks: Option<bool>,
     pub(super) secret: Option<Vec<u8>>,
     pub(super) secret_file: Option<PathBuf>,
     pub(super) connect_timeout: Option<Duration>,
@@ -160,6 +164,7 @@ impl Options {
         Ok(Config {
             servers: servers.addresses,
             namespace: Namespace::new(namespace)?,
+            log_locks: self.log_locks.or(self.on_log.as_ref().map(|_| false)),
             on_log: self.on_log,
             name: self.name,
             secret,

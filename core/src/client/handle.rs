@@ -2,6 +2,7 @@
 
 use super::callback::OnLost;
 use super::config::Config;
+use super::log::LogRecord;
 use super::namespace::Namespace;
 use super::session::{self, CallId, Command, LockId, LockStatus, Session};
 use super::state::{Completion, Shared};
@@ -22,6 +23,7 @@ const MAX_IN_FLIGHT_FOR_DIRECT_WRITE: usize = 4;
 pub(super) struct Handle {
     shared: Arc<Shared>,
     pub(super) namespace: Namespace,
+    log_locks: Option<bool>,
 }
 
 impl Handle {
@@ -32,7 +34,16 @@ impl Handle {
             Error::new(ErrorKind::ConnectionFailed, message).with_source(error)
         })?;
         let namespace = config.namespace.clone();
-        Ok(Arc::new(Self { shared, namespace }))
+        Ok(Arc::new(Self {
+            shared,
+            namespace,
+            log_locks: config.log_locks,
+        }))
+    }
+
+    /// Returns whether an acquire that starts now is logged, and with it the release.
+    pub(super) fn logs_locks(&self) -> bool {
+        self.log_locks.unwrap_or_else(LogRecord::traces_debug)
     }
 
     pub(super) fn is_inherited(&self) -> bool {

@@ -154,3 +154,64 @@ fn close_and_exit_deliver_log_records() {
         assert_eq!(&first, b"!", "close: {close}");
     }
 }
+
+#[test]
+fn debug_records_leave_room_for_warnings() {
+    forked(|| {
+        let server = server();
+        let (gate, (sender, events)) = (Arc::new(Mutex::new(())), channel());
+        let closed = gate.lock().unwrap();
+        let logger_gate = gate.clone();
+        let builder = Client::builder().servers(server.address().to_string());
+        let builder = builder.log_locks(true).on_log(move |record| {
+            drop(logger_gate.lock());
+            _ = sender.send(record.event);
+        });
+        let client = builder.build().unwrap();
+        for _ in 0..600 {
+            drop(client.acquire("k").block().unwrap());
+        }
+        lose(&client, drop);
+        drop(closed);
+        let mut seen = Vec::new();
+        while seen.last() != Some(&"lock_lost") {
+            seen.push(events.recv_timeout(TIMEOUT).unwrap());
+        }
+        assert!(seen.contains(&"log_dropped"));
+    });
+}
+
+#[test]
+fn tracing_enables_acquire_and_release_events() {
+    #[derive(Clone, Default)]
+    struct Output(Arc<Mutex<String>>);
+
+    impl Write for Output {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            *self.0.lock().unwrap() += &String::from_utf8_lossy(bytes);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    forked(|| {
+        let (server, output) = (server(), Output::default());
+        let client = client(&server);
+        let early = client.acquire("early").block().unwrap();
+        let writer = output.clone();
+        tracing_subscriber::fmt()
+            .with_max_level(tracing::Level::DEBUG)
+            .with_writer(move || writer.clone())
+            .init();
+        drop(early);
+        let token = client.acquire("k").block().unwrap().token();
+        let logged = |text: &str| output.0.lock().unwrap().contains(text);
+        let fields = |event| format!("event=\"{event}\" key=\"k\" token={token} seconds=");
+        fairlock_test_support::wait_for("a release", || logged(&fields("release")).then_some(()));
+        assert!(logged(&fields("acquire")) && logged("outcome=\"granted\""));
+        assert!(!logged("event=\"release\" key=\"early\""));
+    });
+}

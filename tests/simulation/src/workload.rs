@@ -422,5 +422,6 @@ fn random_options(cx: &mut Context, long: bool) -> AcquireOptions {
         min_hold: None,
         release_after_disconnect: None,
         max_hold: None,
+        log: false,
     }
 }

@@ -495,9 +495,9 @@ static void block_on_lost(void *gate, fairlock_lost_reason reason)
     pass_gate(gate);
 }
 
-static void block_on_log(void *gate, fairlock_log_level level, const char *event, const char *text)
+static void block_on_log(void *gate, const fairlock_log_record *record)
 {
-    (void)level, (void)event, (void)text;
+    (void)record;
     pass_gate(gate);
 }
 

@@ -469,13 +469,43 @@ static void queries(void)
     OK(fairlock_server_stop(server));
 }
 
-static void count_lost_locks(void *data, fairlock_log_level level, const char *event,
-                             const char *message)
+static void count_lost_locks(void *data, const fairlock_log_record *record)
 {
-    if (strcmp(event, "lock_lost") == 0) {
-        CHECK(level == FAIRLOCK_LOG_WARN && strstr(message, "app:k") != NULL);
+    CHECK_STR("", record->outcome);
+    if (strcmp(record->event, "lock_lost") == 0) {
+        CHECK(record->level == FAIRLOCK_LOG_WARN && strstr(record->message, "app:k") != NULL);
+        CHECK_STR("k", record->key);
         event_signal(data);
     }
+}
+
+static void count_timings(void *data, const fairlock_log_record *record)
+{
+    if (record->key != NULL) {
+        int is_acquire = strcmp(record->event, "acquire") == 0;
+        CHECK_STR(is_acquire ? "granted" : "released", record->outcome);
+        CHECK(record->level == FAIRLOCK_LOG_DEBUG && record->key_length == 1 && record->token != 0);
+        CHECK(!is_acquire || record->duration_ms > 0);
+        event_signal(data);
+    }
+}
+
+static void logs_acquire_and_release(void)
+{
+    fairlock_server *server = start_server();
+    struct event logged = EVENT_INIT;
+    fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    fairlock_client *client;
+    fairlock_lock *lock;
+    options.on_log = count_timings;
+    options.on_log_data = &logged;
+    options.log_locks = 1;
+    OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+    OK(fairlock_release(lock));
+    event_wait(&logged, 2);
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
 }
 
 static void attach_in_namespace(void)
@@ -635,6 +665,7 @@ int main(int argc, char **argv)
         TEST(detach),
         TEST(attach_in_namespace),
         TEST(min_hold),
+        TEST(logs_acquire_and_release),
         TEST(permits_in_a_set),
         TEST(election),
         TEST(queries),

@@ -88,11 +88,14 @@ class _Runner:
 
 def _forward_log() -> None:
     records, dropped = _native.drain_log()
-    for level, message, event, key, server in records:
+    for level, message, event, key, server, (token, duration, outcome) in records:
         extra = {
             "fairlock_event": event,
             "fairlock_key": None if key is None else _convert.decode(key),
             "fairlock_server": server,
+            "fairlock_token": token,
+            "fairlock_duration": duration,
+            "fairlock_outcome": outcome,
         }
         _logger.log(level, message, extra=extra)
     if dropped:

@@ -4,6 +4,7 @@ Each `TypedDict` lists a method's options, for both type checkers and the check 
 `BaseClient.__init__`, `Client.acquire` and `Client.lock` document them.
 """
 
+import logging
 import math
 import sys
 import time
@@ -20,6 +21,8 @@ elif TYPE_CHECKING:
     from typing_extensions import Unpack as Unpack
 else:
     Unpack = list  # At run time, it only has to accept a subscript.
+
+_logger = logging.getLogger("fairlock")
 
 
 class ClientOptions(TypedDict, total=False):
@@ -137,6 +140,11 @@ class Options:
     on_lost: OnLost | None = None
     reentrant: bool = False
     raise_on_lost: bool = True
+
+    @property
+    def log_locks(self) -> bool:
+        """Whether to log this acquire and its release. A scope asks again on each entry."""
+        return _logger.isEnabledFor(logging.DEBUG)
 
     def time_left(self) -> float | None:
         """Return the seconds until the deadline, if any. Python's clock may differ from Rust's."""

@@ -65,6 +65,8 @@ pub(super) struct Exchange {
     pub(super) redirects: u32,
     /// Set when an attempt ends that the active node is known to have queued.
     pub(super) accepted: bool,
+    /// The start of an acquire or attach whose result is to be logged.
+    pub(super) logged_since: Option<Micros>,
     key: Option<Key>,
     opcode: Opcode,
     urgent: bool,
@@ -93,6 +95,7 @@ impl Exchange {
             state: RouteState::AwaitingAny,
             redirects: 0,
             accepted: false,
+            logged_since: None,
             key,
             opcode,
             urgent: true,
@@ -238,7 +241,10 @@ impl Exchange {
     /// Starts over with a request for another key.
     pub(super) fn restart_with(&mut self, key: Key, router: &mut Router) {
         self.reset(router);
-        *self = Exchange::new(self.id, self.call, self.opcode, Some(key));
+        *self = Exchange {
+            logged_since: self.logged_since,
+            ..Exchange::new(self.id, self.call, self.opcode, Some(key))
+        };
     }
 
     fn unregister(&self, sent: &Transmission, router: &mut Router) {

@@ -63,6 +63,8 @@ pub(super) struct Lock {
     /// Whether the session has warned that one of its own requests waits for the lock.
     pub(super) wait_reported: bool,
     mode: Mode,
+    /// Whether the acquire was logged, and the end of the hold has not been.
+    pub(super) logs_release: bool,
     /// The calls that wait for the lock to end.
     waits: Vec<CallId>,
     /// When automatic renewal stops. `None` if it is disabled.
@@ -99,6 +101,7 @@ impl Lock {
             release_called: false,
             wait_reported: false,
             mode: options.mode,
+            logs_release: false,
             waits: Vec::new(),
             renew_until: options.keep_alive.then_some(hold_until),
             maybe_released: false,

@@ -164,6 +164,7 @@ impl Session {
             cx.check_expiry(lock);
             cx.stop_renewals(lock, Error::cancelled);
             Renew::for_detach(lock, cx);
+            cx.log_release(lock, "detached");
             cx.locks.detach(lock);
         }
     }

@@ -12,10 +12,11 @@ use super::scheduler::{Scheduler, Task};
 use super::time::Micros;
 use super::types::{CallId, Event, LockId, OperationId, Outcome};
 use crate::client::log::{LogLevel, LogRecord};
-use crate::error::{Error, LostReason};
-use crate::protocol::{Key, Opcode, Reply};
+use crate::error::{Error, ErrorKind, LostReason};
+use crate::protocol::{Key, Opcode, Reply, Token};
 use std::collections::VecDeque;
 use std::fmt::Display;
+use std::time::Duration;
 
 pub(super) enum Input<'a> {
     Trigger(Trigger),
@@ -142,13 +143,42 @@ impl Context {
         key: &Key,
         message: impl Display,
     ) {
-        self.events.push_back(Event::Log(LogRecord {
-            level,
-            event,
-            key: Some(key.decode()),
-            server: None,
-            message: format!("{message} (key {})", quote_key(key)),
-        }));
+        let record = key_record(level, event, key, message);
+        self.events.push_back(Event::Log(record));
+    }
+
+    /// Logs the result of an acquire or attach that started at `since`. A set that was granted has a
+    /// record for each key.
+    fn log_acquire(&mut self, key: &Key, since: Micros, result: &Result<Outcome, Error>) {
+        let waited = self.now.saturating_sub(since);
+        let outcome = match result.as_ref().map_err(Error::kind) {
+            Ok(&Outcome::Acquired { lock, .. }) => {
+                for id in self.locks.members(lock) {
+                    self.events.extend(self.locks.update(id, |lock| {
+                        lock.logs_release = true;
+                        timing("acquire", "granted", &lock.key, Some(lock.token), waited)
+                    }));
+                }
+                return;
+            }
+            Ok(_) => "not_acquired",
+            Err(ErrorKind::WaitTimeout) => "timeout",
+            Err(ErrorKind::Cancelled | ErrorKind::Closed) => "cancelled",
+            Err(_) => "failed",
+        };
+        self.events
+            .push_back(timing("acquire", outcome, key, None, waited));
+    }
+
+    /// Logs the end of a hold, at most once and only if its acquire was logged.
+    pub(super) fn log_release(&mut self, id: LockId, outcome: &'static str) {
+        if self.locks.get(id).is_some_and(|lock| lock.logs_release) {
+            self.events.extend(self.locks.update(id, |lock| {
+                lock.logs_release = false;
+                let held = self.now.saturating_sub(lock.acquired_at);
+                timing("release", outcome, &lock.key, Some(lock.token), held)
+            }));
+        }
     }
 
     /// Ends the running operation and completes its call, if it has one.
@@ -156,6 +186,9 @@ impl Context {
         exchange.reset(&mut self.router);
         exchange.state = RouteState::Finished;
         if let Some(call) = exchange.call.take() {
+            if let Some((since, key)) = exchange.logged_since.zip(exchange.key()) {
+                self.log_acquire(key, since, &result);
+            }
             let result = result.map_err(|error| match exchange.key() {
                 Some(key) if error.key_bytes().is_none() => error.with_key(key.decode()),
                 _ => error,
@@ -215,6 +248,7 @@ impl Context {
         self.log(level, "lock_lost", &key, Error::lost(reason));
         for member in self.locks.members(id) {
             if self.locks.state(member) == Some(LockState::Held) {
+                self.log_release(member, reason.as_str());
                 let needs_release = member != id || reason != LostReason::Taken;
                 self.locks.update(member, |lock| {
                     lock.state = LockState::Lost {
@@ -234,4 +268,29 @@ impl Context {
             self.dispatch(acquire, Input::Abort(error));
         }
     }
+}
+
+fn key_record(level: LogLevel, event: &'static str, key: &Key, message: impl Display) -> LogRecord {
+    LogRecord {
+        key: Some(key.decode()),
+        ..LogRecord::new(level, event, format!("{message} (key {})", quote_key(key)))
+    }
+}
+
+/// Returns the record of a wait or a hold that took `time`.
+fn timing(
+    event: &'static str,
+    outcome: &'static str,
+    key: &Key,
+    token: Option<Token>,
+    time: Micros,
+) -> Event {
+    let duration = Duration::from_micros(time);
+    let message = format!("{event}: {outcome} after {duration:?}");
+    Event::Log(LogRecord {
+        token,
+        duration: Some(duration),
+        outcome: Some(outcome),
+        ..key_record(LogLevel::Debug, event, key, message)
+    })
 }

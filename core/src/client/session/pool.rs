@@ -675,11 +675,8 @@ impl Pool {
 
     fn log(&mut self, level: LogLevel, event: &'static str, server: &Address, message: &str) {
         self.events.push_back(Event::Log(LogRecord {
-            level,
-            event,
-            key: None,
             server: Some(server.to_string()),
-            message: format!("{message} (server {server})"),
+            ..LogRecord::new(level, event, format!("{message} (server {server})"))
         }));
     }
 
@@ -689,13 +686,8 @@ impl Pool {
     }
 
     fn warn(&mut self, event: &'static str, message: String) {
-        self.events.push_back(Event::Log(LogRecord {
-            level: LogLevel::Warn,
-            event,
-            key: None,
-            server: None,
-            message,
-        }));
+        let record = LogRecord::new(LogLevel::Warn, event, message);
+        self.events.push_back(Event::Log(record));
     }
 
     /// Resets the open connection in `slot` and schedules its reconnect.

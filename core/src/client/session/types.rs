@@ -71,6 +71,8 @@ pub struct AcquireOptions {
     pub release_after_disconnect: Option<Millis>,
     /// Stops automatic renewal this long after the grant.
     pub max_hold: Option<Millis>,
+    /// Whether to log the result of the call and the end of the hold.
+    pub log: bool,
 }
 
 /// A call to the session. Each variant names its [`Outcome`].

@@ -79,6 +79,7 @@ impl Acquire {
         let key = keys.next().expect("a set is not empty");
         let tag = cx.router.pool.next_tag();
         let mut exchange = cx.new_exchange(Some(call), Opcode::Acquire, Some(&key));
+        exchange.logged_since = options.log.then_some(cx.now);
         exchange.reserve_tag(tag, &mut cx.router);
         let acquire = Acquire {
             key,

@@ -34,6 +34,7 @@ impl Attach {
     ) {
         let tag = cx.router.pool.next_tag();
         let mut exchange = cx.new_exchange(Some(call), Opcode::Attach, Some(&key));
+        exchange.logged_since = options.log.then_some(cx.now);
         exchange.reserve_tag(tag, &mut cx.router);
         let attach = Attach {
             key,

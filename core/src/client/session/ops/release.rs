@@ -131,6 +131,7 @@ impl Release {
     }
 
     fn for_lock(id: LockId, call: Option<CallId>, ends_scope: bool, cx: &mut Context) {
+        cx.log_release(id, "released");
         let release = cx.locks.update(id, |lock| {
             lock.state = LockState::Releasing;
             Release {

@@ -429,6 +429,7 @@ fn max_hold_stops_keep_alive() {
     let call = h.submit(Command::Acquire {
         key: Key::encode(b"k").expect("a key"),
         options: AcquireOptions {
+            log: false,
             mode: Default::default(),
             value: None,
             lease: Millis(3000),

@@ -105,3 +105,51 @@ fn wait_for_permit_warns_only_if_own_permits_block_it() {
         assert_eq!(self_waits_after(&mut h, 10), warnings);
     }
 }
+
+impl Harness {
+    /// Describes the `acquire` and `release` records. A missing token is 0.
+    pub(super) fn timings(&self) -> Vec<String> {
+        let describe = |record: &crate::LogRecord| {
+            let (outcome, duration) = record.outcome.zip(record.duration)?;
+            assert_eq!(record.level, LogLevel::Debug);
+            let (event, key) = (record.event, record.key.as_ref()?.escape_ascii());
+            let token = record.token.map_or(0, Token::get);
+            Some(format!("{event} {key} {outcome} {token} {duration:?}"))
+        };
+        self.logs.iter().filter_map(describe).collect()
+    }
+}
+
+#[test]
+fn logs_the_wait_of_an_acquire_that_fails() {
+    for (wait, reply, outcome) in [
+        (Wait::No, Some("T k"), "not_acquired"),
+        (wait_ms(50), Some("T k"), "timeout"),
+        (Wait::Forever, Some("E A k conflict"), "failed"),
+        (Wait::Forever, None, "cancelled"),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let Command::Acquire { key, mut options } = acquire("k", 30_000, wait) else {
+            unreachable!()
+        };
+        options.log = true;
+        let call = h.submit(Command::Acquire { key, options });
+        let (slot, line) = h.all_lines().pop().unwrap();
+        h.advance(50 * MS);
+        match reply {
+            Some("T k") => h.reply(slot, &format!("T k {}", tag(&line))),
+            Some(error) => h.reply(slot, &format!("{error} {} text", tag(&line))),
+            None => h.cancel(call),
+        }
+        assert_eq!(h.timings(), [format!("acquire k {outcome} 0 50ms")]);
+    }
+}
+
+#[test]
+fn logs_no_acquire_or_release_by_default() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.logs.clear();
+    let lock = h.hold("k", 30_000, false).lock;
+    h.submit(Command::ReleaseLock { lock });
+    assert_eq!(h.logs, []);
+}

@@ -332,6 +332,7 @@ fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
             min_hold: None,
             release_after_disconnect: None,
             max_hold: None,
+            log: false,
         },
     }
 }

@@ -179,6 +179,7 @@ impl Simulation {
                 min_hold: None,
                 release_after_disconnect: None,
                 max_hold: None,
+                log: false,
             },
         };
         let call = self.sessions[client].submit(command, self.now);

@@ -106,3 +106,46 @@ fn observer_survives_outage() {
     h.cancel(call);
     assert_eq!(h.line(slot), format!("C e {}", tag(&line)));
 }
+
+#[test]
+fn each_logged_key_has_one_acquire_and_one_release() {
+    type End = fn(&mut Harness, LockId);
+    let ends: [(&str, End); 5] = [
+        ("released", |h, lock| {
+            _ = h.submit(Command::ReleaseLock { lock })
+        }),
+        ("released", |h, lock| h.session.drop_lock(lock, h.now)),
+        ("detached", |h, lock| h.session.detach_lock(lock, h.now)),
+        ("closed", |h, _| _ = h.submit(Command::Close)),
+        ("taken", |h, lock| {
+            h.submit(Command::RenewLock { lock, lease: None });
+            h.respond("K b", "K b stale");
+        }),
+    ];
+    for (outcome, end) in ends {
+        let mut h = Harness::connected(&["a:1"]);
+        let Command::Acquire { key, mut options } = acquire("a", 30_000, Wait::Forever) else {
+            unreachable!()
+        };
+        options.log = true;
+        let keys = vec![key, Key::encode(b"b").unwrap()];
+        let call = h.submit(Command::AcquireAll { keys, options });
+        h.advance(10 * MS);
+        h.respond("A a", "A a 1");
+        h.advance(20 * MS);
+        h.respond("A b", "A b 2");
+        let lock = h.grant(call).lock;
+        h.advance(100 * MS);
+        end(&mut h, lock);
+        h.submit(Command::Close);
+        assert_eq!(
+            h.timings(),
+            [
+                "acquire a granted 1 30ms".to_owned(),
+                "acquire b granted 2 30ms".to_owned(),
+                format!("release a {outcome} 1 120ms"),
+                format!("release b {outcome} 2 100ms"),
+            ]
+        );
+    }
+}
