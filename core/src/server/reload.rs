@@ -4,6 +4,7 @@
 
 use super::clock;
 use super::command::{Command, CommandSender};
+use super::error::ServerError;
 use super::users::{self, ServerSecrets};
 use crate::net::tls::Acceptor;
 use crate::sys::fs::FileFingerprints;
@@ -92,24 +93,32 @@ pub(super) async fn watch_users(
         let path = path.clone();
         spawn_blocking(move || FileFingerprints::of([&path]))
     };
+    // An I/O error, such as a lack of file descriptors, can end without a change to the file.
+    let mut unreadable = false;
     loop {
         let forced = next_check(&mut requests).await;
         let mut current = fingerprint().await?;
-        if !forced && current == loaded {
+        let changed = forced || current != loaded;
+        if !changed && !unreadable {
             continue;
         }
-        while !forced && current != loaded {
+        let result = loop {
             loaded = current;
             sleep(SETTLE_TIME).await;
+            let (path, secrets) = (path.clone(), secrets.clone());
+            let result = spawn_blocking(move || users::read(&path, &secrets)).await?;
             current = fingerprint().await?;
-        }
-        loaded = current;
-        let (path, secrets) = (path.clone(), secrets.clone());
-        match spawn_blocking(move || users::read(&path, &secrets)).await? {
+            if current == loaded {
+                break result;
+            }
+        };
+        unreadable = matches!(result, Err(ServerError::UsersFile { line: None, .. }));
+        match result {
             Ok(users) => drop(commands.send(Command::UsersReloaded(users))),
-            Err(error) => {
+            Err(error) if changed => {
                 tracing::error!(%error, "users reload failed, keeping the previous users");
             }
+            Err(_) => {}
         }
     }
 }
