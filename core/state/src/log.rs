@@ -23,6 +23,16 @@ pub struct Position {
     pub index: u64,
 }
 
+impl Position {
+    /// Returns whether this position is part of a history whose terms end at `term_ends`.
+    pub(crate) fn is_within(self, mut term_ends: impl Iterator<Item = Position>) -> bool {
+        self.index == 0
+            || term_ends.any(|end| {
+                (end.term, end.node) == (self.term, self.node) && end.index >= self.index
+            })
+    }
+}
+
 /// The records of one step of the active node. They are written and applied atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
@@ -98,10 +108,18 @@ impl Log {
 
     /// Returns whether `position` is known to be part of this log's history, even if it was evicted.
     pub fn contains(&self, position: Position) -> bool {
-        let reaches = |end: &Position| {
-            (end.term, end.node) == (position.term, position.node) && end.index >= position.index
-        };
-        position.index == 0 || reaches(&self.last()) || self.term_ends.iter().any(reaches)
+        position.is_within(self.history())
+    }
+
+    /// Returns the last position of each recent term.
+    pub(crate) fn history(&self) -> impl Iterator<Item = Position> {
+        std::iter::once(self.last()).chain(self.term_ends.iter().copied())
+    }
+
+    /// Returns the entry at `index` if it is in the backlog.
+    pub(crate) fn entry(&self, index: u64) -> Option<&Entry> {
+        let offset = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
+        self.backlog.get(offset).map(|(_, entry)| entry)
     }
 
     /// Returns the entries after `position` with their creation times, or `None` if `position` was

@@ -38,7 +38,7 @@ cases! {
         // Settings
         OneNode TwoNodes FourNodes Ephemeral JournalOff JournalWrite JournalSync SyncStandbys
         // Faults
-        TornWrite DiskWiped DiskRestored ContradictoryPeers FaultDuringMerge
+        TornWrite DiskWiped DiskRestored ContradictoryPeers FaultDuringMerge RivalsBridged
         // Nodes
         TermAdvance SplitBrain Merge IncrementalResync LocksRecovered JournalFailure FatalError
         // Checks that applied

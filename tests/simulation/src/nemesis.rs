@@ -124,12 +124,20 @@ impl<'a> Nemesis<'a> {
         self.heal(|_| Ok(()))
     }
 
-    /// Heals all links at once, one direction first, or one at a time. `meanwhile` runs once.
+    /// Heals all links at once, one direction first, one at a time, or those between the active
+    /// nodes last. `meanwhile` runs once.
     fn heal(&mut self, meanwhile: fn(&mut Self) -> Result) -> Result {
         let mut links = self.world.network().impaired_links();
         self.rng.shuffle(&mut links);
         let (ascending, mut max_gap) = (self.rng.bool(), 1);
-        match self.rng.u8(..3) {
+        let mut last_gap = 0..2500 * MS;
+        let serving: Vec<_> = self.world.serving().into_iter().map(Host::Node).collect();
+        match self.rng.u8(..4) {
+            3 if serving.len() > 1 && self.nodes > serving.len() => {
+                self.world.hit(Case::RivalsBridged);
+                links.retain(|(from, to)| !(serving.contains(from) && serving.contains(to)));
+                last_gap = 0..12 * SECOND;
+            }
             0 => {
                 self.world.inject(Fault::Heal);
                 links.clear();
@@ -146,7 +154,7 @@ impl<'a> Nemesis<'a> {
         }
         meanwhile(self)?;
         if !self.world.network().impaired_links().is_empty() {
-            self.wait(0..2500 * MS)?;
+            self.wait(last_gap)?;
         }
         self.world.inject(Fault::Heal);
         Ok(())

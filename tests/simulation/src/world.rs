@@ -322,6 +322,10 @@ impl World {
                 self.next_check = now + CHECK_INTERVAL;
                 self.cx.checker.tick(now);
                 self.cx.checker.serving(now, &self.serving());
+                if !self.cx.plan.config.raft {
+                    let rivals = self.connected_rivals();
+                    self.cx.checker.connected_rivals(now, rivals);
+                }
                 if now >= self.next_audit {
                     self.audit();
                 }
@@ -334,6 +338,20 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Returns the pairs of serving nodes with intact links to each other or to a running node.
+    fn connected_rivals(&self) -> Vec<[usize; 2]> {
+        let intact = |from, to| self.cx.network.impairment(Host::Node(from), Host::Node(to)) == 0;
+        let linked = |a, b| a == b || (intact(a, b) && intact(b, a));
+        let running = || (0..self.servers.len()).filter(|node| self.node(*node).is_some());
+        let serving = self.serving();
+        let pairs = serving
+            .iter()
+            .flat_map(|a| serving.iter().map(|b| [*a, *b]));
+        pairs
+            .filter(|&[a, b]| a < b && running().any(|via| linked(a, via) && linked(via, b)))
+            .collect()
     }
 
     fn impair(&mut self, from: Host, to: Host, delay: Micros, case: Case) {

@@ -93,6 +93,27 @@ fn release_on_either_side_survives_merge() -> Result {
 }
 
 #[test]
+fn split_brain_ends_through_a_standby() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    let links = [(1, 2), (2, 1)].map(|(from, to)| (Host::Node(from), Host::Node(to)));
+    for (from, to) in links {
+        world.inject(Fault::Cut(from, to));
+    }
+    split(world)?;
+    let token = acquire(world, 1)?;
+    for (from, to) in links {
+        world.inject(Fault::HealLink(from, to));
+    }
+    world.run_for(3 * SECOND)?;
+    assert_served_with_lock(world, 10_000)?;
+    assert!(release(world, 1, token)?.starts_with("M R key "));
+    assert_eq!(release(world, 0, token)?, "R key ok");
+    heal(world)?;
+    assert_eq!(held(world), [0, 0]);
+    Ok(())
+}
+
+#[test]
 fn remembered_release_needs_key_and_permission() -> Result {
     let mut plan = Plan::scripted(2);
     let user = |name: &str, permissions| {

@@ -1,6 +1,7 @@
 //! The frames that follow the peer handshake: a little-endian `u32` length, then a postcard body.
 
-use super::membership::MAX_NODES;
+use super::membership::{MAX_NODES, NodeId};
+use super::merge::MergeMessage;
 use super::message::Message;
 use crate::log::{Entry, Position};
 use crate::time::Time;
@@ -35,17 +36,11 @@ pub(super) enum Frame {
         round: u64,
         position: Position,
     },
-    /// Active to standby: the standby has diverged, and must send its table from `offset` on.
-    MergeRequest {
-        round: u64,
-        offset: usize,
-    },
-    /// Standby to active: part of its table. The answer is a `MergeRequest` for offset `next`, or
-    /// `SyncStart` after the last part.
+    /// Between a diverged standby and the active node. Any other receiver relays it to `to`.
     Merge {
-        request: SyncRequest,
-        records: Bytes,
-        next: Option<usize>,
+        from: NodeId,
+        to: NodeId,
+        message: MergeMessage,
     },
 }
 
@@ -56,6 +51,8 @@ pub(super) struct SyncRequest {
     pub(super) position: Position,
     /// Requests a snapshot even if `position` is in the backlog.
     pub(super) snapshot: bool,
+    /// Whether a merge could add grants to the active node.
+    pub(super) has_grants: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -61,6 +61,8 @@ pub struct Heartbeat {
     pub promotion_term: u32,
     /// The active node and its incarnation, if that is the sender or in direct contact with it.
     pub active: Option<(NodeId, u64)>,
+    /// Whether `active` is instead another peer's report. Such a report is not passed on again.
+    pub secondhand: bool,
     /// The sender's replica.
     pub replica: ReplicaStatus,
     /// Whether that replica is still the one that the sender recovered from its journal.
@@ -97,6 +99,17 @@ pub enum HandoffStep {
     Abort,
 }
 
+/// The two ends of a probe that passes through a third node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct RelayedProbe {
+    /// The node that started the probe.
+    pub origin: NodeId,
+    /// The node that is probed.
+    pub target: NodeId,
+    /// The attempt.
+    pub round: u64,
+}
+
 /// An election message. The requester picks a new `round` for each attempt, and replies echo it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Message {
@@ -122,6 +135,11 @@ pub enum Message {
         /// The attempt.
         round: u64,
     },
+    /// An active node asks whether `target`, which it cannot reach, is active too. The receiver
+    /// relays the probe, as in SWIM.
+    IndirectProbe(RelayedProbe),
+    /// The target of an indirect probe is active. The reply returns through the same relay.
+    IndirectReply(RelayedProbe),
     /// Answers a probe, or follows the entries sent for a catch-up request.
     Reply {
         /// The attempt.

@@ -7,7 +7,8 @@
 //! |---|---|
 //! | `link`, `auth`, `handshake`, `frame`, `outbox` | Peer connections |
 //! | `admission` | Detection of conflicting names and peer lists |
-//! | `progress`, `replica` | Replication and merges, on the active node and on a standby |
+//! | `progress`, `replica` | Replication, on the active node and on a standby |
+//! | `merge` | Both sides of the merge after a split brain |
 //! | `terms` | Terms reported by clients, and counter exhaustion |
 //!
 //! Client requests do not pass through here. A single node is a cluster without peers.
@@ -21,6 +22,7 @@ pub mod handshake;
 mod io;
 mod link;
 pub mod membership;
+mod merge;
 pub mod message;
 mod outbox;
 mod progress;
@@ -37,7 +39,6 @@ pub use membership::{MAX_NODES, Membership, MembershipError, NodeId};
 use crate::engine::{Engine, Leases, Term, TermError};
 use crate::log::{Entry, Log, Position};
 use crate::log_rate_limited;
-use crate::record;
 use crate::time::Time;
 use admission::Admission;
 use auth::NonceSource;
@@ -46,15 +47,13 @@ use fairlock_protocol::{ClusterId, Millis, Role};
 use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
 use handshake::{HandshakeError, PeerHandshake, Responder};
 use link::{Incoming, Link};
+use merge::{MergeMessage, MergePart, MergeReceiver};
 use message::{Message, NodeState, ReplicaStatus};
 use progress::Progress;
 use replica::{Applied, Replica};
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, VecDeque};
 use terms::{ClientTerms, Reservation, node_of, term_of};
-
-/// Bounds the work of completing a merge. The standby repeats its last frame if more are left.
-const MERGE_RELEASES_PER_STEP: usize = 65_536;
 
 /// This node's part in the cluster.
 ///
@@ -67,6 +66,8 @@ pub struct Cluster {
     nonces: NonceSource,
     /// Empty unless this node is active.
     standbys: BTreeMap<NodeId, Progress>,
+    /// The unfinished merges of other nodes. Empty unless this node is active.
+    merges: BTreeMap<NodeId, MergeReceiver>,
     replica: Replica,
     client_terms: ClientTerms,
     reservation: Reservation,
@@ -118,6 +119,7 @@ impl Cluster {
                 .collect(),
             nonces,
             standbys: BTreeMap::new(),
+            merges: BTreeMap::new(),
             replica: Replica::new(cx, incarnation, &config),
             client_terms: ClientTerms::new(disk_term.max(cx.now.wall)),
             reservation: Reservation::default(),
@@ -247,12 +249,13 @@ impl Cluster {
     /// Seals pending records and queues a bounded amount of replication traffic.
     pub fn flush(&mut self, cx: &mut Context<'_>) {
         self.seal(cx);
+        self.finish_merges(cx);
         self.run_election(cx);
         self.next_flush = Time::NEVER;
         if cx.engine.is_active() {
             self.flush_active(cx);
-        } else if let Some(source) = self.replica.source()
-            && let Some(outbox) = self.links.get_mut(&source).and_then(Link::outbox)
+        } else if let Some(peer) = self.replica.route(self.election.relay())
+            && let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox)
         {
             self.next_flush = self.replica.send(cx, outbox).unwrap_or(Time::NEVER);
         }
@@ -489,6 +492,9 @@ impl Cluster {
                 None => log_rate_limited!(cx.now.time, error, "terms exhausted"),
             }
         }
+        let merges = self.merges.values();
+        let deadlines = merges.filter_map(|merge| merge.poll_timeout(cx.now.time));
+        self.next_flush = deadlines.min().unwrap_or(Time::NEVER);
         let urgent = self.config.sync_standbys > 0 || !serving;
         for (peer, progress) in &mut self.standbys {
             if let Some(outbox) = self.links.get_mut(peer).and_then(Link::outbox) {
@@ -550,11 +556,11 @@ impl Cluster {
                 self.run_election(cx);
                 self.dispatch(cx, Event::Received(peer, message));
             }
-            Frame::SyncRequest(request) | Frame::Merge { request, .. }
+            Frame::SyncRequest(request)
                 if self.standbys.get(&peer).map(Progress::round) == Some(request.round) => {}
             Frame::SyncRequest(request) if cx.engine.is_active() => {
-                let diverged = !cx.log.contains(request.position);
-                self.answer_standby(cx, peer, request, diverged.then_some(0));
+                self.standbys.remove(&peer);
+                self.answer_standby(cx, peer, peer, request);
             }
             Frame::Ack { round, position } => {
                 if let Some(progress) = self.standbys.get_mut(&peer) {
@@ -574,19 +580,15 @@ impl Cluster {
             {
                 applied = self.replica.catch_up(cx, append)
             }
-            // A suspended node must not extend its log, because its successor would miss the entry.
-            Frame::Merge {
-                request,
-                records,
-                next,
-            } if self.election.node_state() == NodeState::Active => {
-                let accepted = self.merge(cx, request.position, &records, next.is_none());
-                if accepted {
-                    self.answer_standby(cx, peer, request, next);
-                }
+            Frame::Merge { from, to, message } if to == self.own_id() => {
+                self.handle_merge(cx, from, peer, message)
             }
-            Frame::MergeRequest { round, offset } if from_source => {
-                self.replica.merge_from(cx.now.time, round, offset)
+            // The sender restarts its merge if the frame is dropped here.
+            Frame::Merge { from, to, .. } if from == peer => {
+                let outbox = self.links.get_mut(&to).and_then(Link::outbox);
+                if let Some(outbox) = outbox.filter(|outbox| outbox.has_room()) {
+                    outbox.push(&frame);
+                }
             }
             // The frame was meant for a role that this node no longer has.
             _ => {}
@@ -604,33 +606,87 @@ impl Cluster {
         }
     }
 
-    /// Requests the standby's table from `merge_offset` on, or else starts replicating to it.
+    /// Handles a merge message from `peer`. It arrived from `via`, which is `peer` or a relay.
+    fn handle_merge(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: NodeId,
+        via: NodeId,
+        message: MergeMessage,
+    ) {
+        match message {
+            _ if !self.links.contains_key(&peer) => {}
+            MergeMessage::Offer(request) if cx.engine.is_active() => {
+                self.answer_standby(cx, peer, via, request)
+            }
+            MergeMessage::Part(part) => {
+                let round = part.round;
+                let reply = match self.merge_part(cx, peer, &part) {
+                    Some(parts) => MergeMessage::Ack { round, parts },
+                    None => MergeMessage::Abort { round },
+                };
+                self.send_merge(peer, via, reply);
+            }
+            _ if self.replica.source() == Some(peer) => self.replica.handle_merge(cx, message),
+            _ => {}
+        }
+    }
+
+    /// Requests a merge from a standby that has diverged, and accepts any other.
     fn answer_standby(
         &mut self,
         cx: &Context<'_>,
         peer: NodeId,
+        via: NodeId,
         request: SyncRequest,
-        merge_offset: Option<usize>,
     ) {
-        self.standbys.remove(&peer);
-        if let Some(offset) = merge_offset {
+        if cx.log.contains(request.position) {
+            return self.accept_standby(cx, peer, via, request);
+        }
+        // A standby that cannot receive the request must not delay the clients.
+        if self.links.get_mut(&via).and_then(Link::outbox).is_none() {
+            return;
+        }
+        let (now, round) = (cx.now.time, request.round);
+        let previous = self.merges.get(&peer);
+        if previous.is_none_or(|merge| merge.request().round != round) {
+            let timeout = self.config.timing.failure_timeout;
+            let merge = MergeReceiver::new(now, request, via, timeout, previous);
+            self.merges.insert(peer, merge);
+        }
+        let history = cx.log.history().collect();
+        self.send_merge(peer, via, MergeMessage::Request { round, history });
+    }
+
+    /// Confirms that this node has a standby's grants, and replicates to it unless it is relayed.
+    fn accept_standby(
+        &mut self,
+        cx: &Context<'_>,
+        peer: NodeId,
+        via: NodeId,
+        request: SyncRequest,
+    ) {
+        self.merges.remove(&peer);
+        if via != peer {
             let round = request.round;
-            self.send(peer, &Frame::MergeRequest { round, offset });
+            self.send_merge(peer, via, MergeMessage::Done { round });
         } else if let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox) {
             self.standbys
                 .insert(peer, Progress::start(request, cx.log, outbox));
         }
     }
 
-    /// Merges part of the table of a standby whose log ends at `end`. Returns whether to
-    /// acknowledge it.
-    fn merge(&mut self, cx: &mut Context<'_>, end: Position, records: &[u8], last: bool) -> bool {
+    /// Merges a part, and returns the number merged so far. Returns `None` if it cannot.
+    fn merge_part(&mut self, cx: &mut Context<'_>, peer: NodeId, part: &MergePart) -> Option<u64> {
+        // A suspended node must not extend its log, because its successor would miss the entry.
+        let active = self.election.node_state() == NodeState::Active;
+        let merge = self.merges.get_mut(&peer);
+        let merge = merge.filter(|merge| active && merge.expects(part))?;
         let now = cx.now.time;
-        let valid = record::decode(records)
-            .try_for_each(|record| record.map(|record| cx.engine.merge(now, record)))
-            .inspect_err(|error| log_rate_limited!(now, warn, %error, "merge failed"))
-            .is_ok();
-        let done = valid && (!last || cx.engine.finish_merge(now, MERGE_RELEASES_PER_STEP));
+        let merged = merge
+            .merge(cx, part)
+            .inspect_err(|error| log_rate_limited!(now, warn, %error, "merge failed"));
+        let (end, parts) = (merge.request().position, merge.parts());
         self.seal(cx);
         // If both nodes issued tokens in the current term, only a higher one exceeds them all.
         let (term, highest) = (cx.engine.term(), cx.engine.table().highest_token());
@@ -641,7 +697,30 @@ impl Cluster {
         if issuers.any(|(used, node)| used == term && node != self.own_id().0) {
             self.dispatch(cx, Event::TermSeen(term + 1));
         }
-        done && cx.engine.is_active()
+        merged.ok().map(|()| parts)
+    }
+
+    /// Applies a bounded number of merged releases, and accepts the standbys that have none left.
+    fn finish_merges(&mut self, cx: &mut Context<'_>) {
+        if self.merges.is_empty() || self.election.node_state() != NodeState::Active {
+            return;
+        }
+        let merges = self.merges.iter_mut();
+        let finished: Vec<_> = merges
+            .filter_map(|(peer, merge)| {
+                let standby = (*peer, merge.via(), merge.request());
+                merge.sweep(cx).then_some(standby)
+            })
+            .collect();
+        self.seal(cx);
+        for (peer, via, request) in finished {
+            self.accept_standby(cx, peer, via, request);
+        }
+    }
+
+    fn send_merge(&mut self, to: NodeId, via: NodeId, message: MergeMessage) {
+        let from = self.own_id();
+        self.send(via, &Frame::Merge { from, to, message });
     }
 
     fn send(&mut self, peer: NodeId, frame: &Frame) {
@@ -686,6 +765,8 @@ impl Cluster {
     fn poll_local_event(&mut self, cx: &Context<'_>) -> Option<Event> {
         let serving_term = self.election.serving_term();
         let status = replica_status(cx.log, self.replica.is_synced());
+        let mut merges = self.merges.values();
+        let merging = merges.any(|merge| merge.defers_requests(cx.now.time));
         if serving_term.is_some_and(|term| term < cx.engine.term()) {
             Some(Event::TermOpened(cx.engine.term()))
         } else if cx.engine.highest_term() > self.table_term {
@@ -702,6 +783,9 @@ impl Cluster {
             })
         } else if self.journal_failed != self.election.is_journal_failed() {
             Some(Event::JournalFailed(self.journal_failed))
+        } else if merging != self.election.is_merging() {
+            // This is last, so that the terms of the merged tokens are known before serving resumes.
+            Some(Event::Merging(merging))
         } else {
             None
         }
@@ -787,6 +871,7 @@ impl Cluster {
         self.seal(cx);
         cx.engine.demote();
         self.standbys.clear();
+        self.merges.clear();
     }
 
     fn token_term(&self, number: u32) -> Term {

@@ -125,6 +125,7 @@ impl Progress {
                 round: self.round,
                 position: self.sent,
                 snapshot: true,
+                has_grants: false,
             };
             *self = Self::start(request, cx.log, outbox);
             return true;

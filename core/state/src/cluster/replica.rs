@@ -5,25 +5,23 @@
 //!
 //! A table that is not part of the active node's history is merged into that node first, so the
 //! snapshot that replaces it has its grants and tombstones (Clustering 13). Every round starts the
-//! merge again, which covers lost frames and a change of active node.
+//! merge again, which covers lost frames and a change of active node. A node that cannot reach the
+//! active node merges through a peer, but does not replicate.
 
 use super::config::ClusterConfig;
 use super::frame::{Append, Frame, SyncRequest, SyncStart};
 use super::io::{Context, Output};
 use super::membership::NodeId;
+use super::merge::{MAX_PART_BYTES, MergeMessage, MergeSender, RETRY_INTERVAL};
 use super::outbox::Outbox;
 use crate::engine::{Engine, SnapshotLoader};
 use crate::log::Position;
-use crate::record::{Record, RecordError};
+use crate::record::RecordError;
 use crate::time::Time;
 use fairlock_protocol::{ClusterId, Millis};
 
-/// How often an unanswered request is repeated. The active node ignores duplicates.
-const RETRY_INTERVAL: Millis = Millis(250);
 /// Batches acknowledgements that no reply is waiting for. Each costs the active node a read.
 pub(super) const ACK_INTERVAL: Millis = Millis(5);
-/// Small enough to cross a slow link before it is repeated.
-const MAX_MERGE_BYTES: usize = 32 << 10;
 
 /// How far the local table can be trusted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,9 +40,9 @@ enum Condition {
 
 enum State {
     Requesting,
-    Merging {
-        offset: usize,
-    },
+    Merging(MergeSender),
+    /// The source has this node's grants, but is reachable only through a relay.
+    Merged,
     Loading {
         loader: Box<SnapshotLoader>,
         position: Position,
@@ -59,7 +57,10 @@ enum State {
 
 /// Keeps the engine and the log in step with the active node.
 pub(super) struct Replica {
+    id: NodeId,
     source: Option<NodeId>,
+    /// The peer that relays this round's messages, if the source is unreachable.
+    relay: Option<NodeId>,
     state: State,
     condition: Condition,
     round: u64,
@@ -81,7 +82,9 @@ impl Replica {
     pub(super) fn new(cx: &Context<'_>, first_round: u64, config: &ClusterConfig) -> Self {
         let recovered = cx.engine.table().held() > 0;
         Self {
+            id: config.membership.own_id(),
             source: None,
+            relay: None,
             state: State::Requesting,
             condition: if recovered {
                 Condition::Recovered
@@ -93,7 +96,7 @@ impl Replica {
                 0 => ACK_INTERVAL,
                 _ => Millis(0),
             },
-            merge_bytes: config.snapshot_chunk_bytes.clamp(1, MAX_MERGE_BYTES),
+            merge_bytes: config.snapshot_chunk_bytes.clamp(1, MAX_PART_BYTES),
             failure_timeout: config.timing.failure_timeout,
             confirm_by: None,
             unconfirmed: false,
@@ -160,18 +163,48 @@ impl Replica {
         self.unconfirmed = true;
     }
 
-    /// Handles the source's request for the next part of the table.
-    pub(super) fn merge_from(&mut self, now: Time, round: u64, offset: usize) {
-        let advances = match self.state {
-            State::Requesting => true,
-            State::Merging { offset: current } => offset > current,
-            _ => false,
-        };
-        if round == self.round && advances {
-            self.state = State::Merging { offset };
-            self.confirm_by = self.confirm_by.and(Some(now.after(self.failure_timeout)));
-            self.next_send = Time(0);
+    /// Returns the peer to send to. `relay` can reach the source, if this node cannot.
+    pub(super) fn route(&mut self, relay: Option<NodeId>) -> Option<NodeId> {
+        // Once replication has started, there is nothing to merge, and entries may be in flight.
+        if self.is_before_start() && self.relay != relay {
+            self.relay = relay;
+            self.restart();
         }
+        self.source.map(|source| self.relay.unwrap_or(source))
+    }
+
+    /// Handles the source's side of a merge.
+    pub(super) fn handle_merge(&mut self, cx: &Context<'_>, message: MergeMessage) {
+        let (now, current) = (cx.now.time, self.round);
+        match (message, &mut self.state) {
+            (MergeMessage::Request { round, history }, State::Requesting) if round == current => {
+                let recovered = self.condition == Condition::Recovered;
+                self.state = State::Merging(MergeSender::new(cx, history, recovered));
+            }
+            (MergeMessage::Ack { round, parts }, State::Merging(sender)) if round == current => {
+                if sender.acknowledge(parts) {
+                    self.confirm_by = self.confirm_by.and(Some(now.after(self.failure_timeout)));
+                }
+            }
+            (MergeMessage::Abort { round }, State::Merging(_)) if round == current => {
+                self.restart();
+                self.next_send = now.after(RETRY_INTERVAL);
+            }
+            (MergeMessage::Done { round }, State::Requesting | State::Merging(_))
+                if round == current =>
+            {
+                (self.confirm_by, self.unconfirmed) = (None, false);
+                self.state = State::Merged;
+            }
+            _ => {}
+        }
+    }
+
+    fn is_before_start(&self) -> bool {
+        matches!(
+            self.state,
+            State::Requesting | State::Merging(_) | State::Merged
+        )
     }
 
     /// Handles the answer to a request. `active` is the sender's address.
@@ -220,7 +253,7 @@ impl Replica {
     pub(super) fn append(&mut self, cx: &mut Context<'_>, append: Append) -> Applied {
         match &mut self.state {
             // Left over from an earlier round.
-            State::Requesting | State::Merging { .. } => Ok(None),
+            State::Requesting | State::Merging(_) | State::Merged => Ok(None),
             State::Loading { loader, position } if append.previous == *position => {
                 *position = append.entry.position;
                 loader.apply(
@@ -241,7 +274,10 @@ impl Replica {
         if append.previous != cx.log.last() || self.condition == Condition::Inconsistent {
             return Ok(None);
         }
-        if matches!(self.state, State::Merging { .. } | State::Loading { .. }) {
+        if matches!(
+            self.state,
+            State::Merging(_) | State::Merged | State::Loading { .. }
+        ) {
             // The source may not have this entry.
             self.restart();
         }
@@ -258,13 +294,26 @@ impl Replica {
     /// Queues the request or acknowledgement that is due, and returns when to call again.
     pub(super) fn send(&mut self, cx: &Context<'_>, outbox: &mut Outbox) -> Option<Time> {
         let (now, round, position) = (cx.now.time, self.round, cx.log.last());
+        let (from, to) = (self.id, self.source?);
+        let merge = |message| Frame::Merge { from, to, message };
         match &mut self.state {
-            State::Loading { .. } | State::CatchingUp { .. } => None,
+            State::Merged | State::Loading { .. } | State::CatchingUp { .. } => None,
             State::Streaming { acknowledged } if *acknowledged == Some(position) => None,
             _ if !outbox.has_room() => None,
+            State::Merging(sender) => {
+                if now >= sender.next_send() {
+                    let part = sender.next_part(cx, round, self.merge_bytes);
+                    outbox.push(&merge(MergeMessage::Part(part)));
+                }
+                Some(sender.next_send())
+            }
             _ if now < self.next_send => Some(self.next_send),
-            State::Requesting | State::Merging { .. } => {
-                outbox.push(&self.request(cx));
+            State::Requesting => {
+                let request = self.request(cx);
+                outbox.push(&match self.relay {
+                    Some(_) => merge(MergeMessage::Offer(request)),
+                    None => Frame::SyncRequest(request),
+                });
                 self.next_send = now.after(RETRY_INTERVAL);
                 Some(self.next_send)
             }
@@ -277,32 +326,13 @@ impl Replica {
         }
     }
 
-    /// Returns the request to replicate, with the part of the table that the source asked for.
-    fn request(&self, cx: &Context<'_>) -> Frame {
+    fn request(&self, cx: &Context<'_>) -> SyncRequest {
         let recovered = self.condition == Condition::Recovered;
-        let request = SyncRequest {
+        SyncRequest {
             round: self.round,
             position: cx.log.last(),
             snapshot: recovered || self.condition == Condition::Inconsistent,
-        };
-        let State::Merging { offset } = self.state else {
-            return Frame::SyncRequest(request);
-        };
-        let all = cx.engine.table().merge_records(cx.now.time, offset);
-        let mut rest = all.filter(|(_, record)| match record {
-            Record::Granted(grant) => !recovered || grant.retained.is_some(),
-            _ => true,
-        });
-        let mut records = Vec::new();
-        while records.len() < self.merge_bytes
-            && let Some((_, record)) = rest.next()
-        {
-            record.encode(&mut records);
-        }
-        Frame::Merge {
-            request,
-            records: records.into(),
-            next: rest.next().map(|(offset, _)| offset),
+            has_grants: !recovered && cx.engine.table().held() > 0,
         }
     }
 

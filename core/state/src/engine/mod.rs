@@ -1500,13 +1500,16 @@ impl Engine {
         }
     }
 
-    /// Ends up to `limit` grants that have tombstones, and returns whether those were all. Takes
-    /// time linear in the size of the table.
+    /// Ends the grants that have tombstones among `limit` slots of the table, from `start` on.
+    /// Returns where to continue, or `None` at the end of the table.
     ///
     /// Their waiters are served by [`Self::handle_timeout`], so a paused engine issues no token.
-    pub fn finish_merge(&mut self, now: Time, limit: usize) -> bool {
+    pub fn finish_merge(&mut self, now: Time, start: usize, limit: usize) -> Option<usize> {
         let table = &self.table;
-        let released = table.requests().iter().filter_map(|(slot, request)| {
+        let slots = table.requests().end() as usize;
+        let end = start.saturating_add(limit).min(slots);
+        let released = (start as Slot..end as Slot).filter_map(|slot| {
+            let request = table.requests().get(slot)?;
             let grant = table.grant_at(slot).filter(|_| self.is_active())?;
             let (key, owner) = (table.key(slot).as_ref(), table.owner(slot));
             let tombstone = table.tombstones().find(key, grant.token, owner)?;
@@ -1514,7 +1517,7 @@ impl Engine {
             (frees_key || request.retained != Some(EndReason::Released))
                 .then_some((grant, frees_key))
         });
-        let released: Vec<_> = released.take(limit).collect();
+        let released: Vec<_> = released.collect();
         for &(grant, frees_key) in &released {
             let lock = self.table.request(grant.slot).lock;
             self.report_end(now, grant.slot, EndCause::ReleasedInMerge);
@@ -1525,7 +1528,7 @@ impl Engine {
             }
             self.serve_queue_later(lock);
         }
-        released.len() < limit
+        (end < slots).then_some(end)
     }
 
     /// Remembers a stale release, in case another node has the grant (Clustering 14).

@@ -72,6 +72,6 @@ fn merge_reports_superseded_and_released_grants() {
     let (first, last) = (retried.token, retried.token);
     f.engine
         .merge(f.now, Record::TokensReleased { first, last });
-    assert!(f.engine.finish_merge(f.now, usize::MAX));
+    assert_eq!(f.engine.finish_merge(f.now, 0, usize::MAX), None);
     assert_eq!(f.ended(), [(retried.token, EndCause::ReleasedInMerge)]);
 }

@@ -171,7 +171,7 @@ impl Fixture {
 
     pub(crate) fn merge(&mut self, grant: &Grant) {
         self.engine.merge(self.now, Record::Granted(grant.clone()));
-        assert!(self.engine.finish_merge(self.now, usize::MAX));
+        assert_eq!(self.engine.finish_merge(self.now, 0, usize::MAX), None);
         self.engine.check_invariants();
     }
 

@@ -88,8 +88,9 @@ fn merged_release_waits_while_paused() {
     f.engine.set_paused(true);
     f.engine
         .merge(f.now, Record::TokensReleased { first, last });
-    assert!(!f.engine.finish_merge(f.now, 1));
-    assert!(f.engine.finish_merge(f.now, 2));
+    assert_eq!(f.engine.finish_merge(f.now, 0, 1), Some(1));
+    assert_eq!(f.engine.stats().held, 1);
+    assert_eq!(f.engine.finish_merge(f.now, 1, 2), None);
     f.advance(1);
     assert_eq!(f.engine.stats().held, 0);
     f.engine.set_paused(false);

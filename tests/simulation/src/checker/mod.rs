@@ -17,7 +17,7 @@ mod tokens;
 use crate::coverage::{Case, Coverage};
 use crate::history::{Connection, FaultEvent, Hold, Traffic};
 use crate::plan::Plan;
-use crate::time::{MS, Micros, NEVER, seconds};
+use crate::time::{MS, Micros, NEVER, SECOND, seconds};
 use crate::workload::{CANDIDATE, ELECTION, is_long};
 use attaches::Attaches;
 use counter::Counters;
@@ -33,12 +33,16 @@ use fifo::{FAILOVER_GRACE, Fifo, RECONNECT_GRACE};
 use holders::Holders;
 use model::Model;
 use replies::{Blocker, Pending, Replies};
+use std::collections::BTreeMap;
 use std::fmt;
 use survivors::Survivors;
 use tokens::Tokens;
 
 /// The duration of a renewal that only verifies a lock.
 const VERIFICATION: Millis = Millis(1);
+
+/// Covers a dial that was in progress when the links healed, and one lost probe.
+const RIVAL_TIMEOUT: Micros = 4 * SECOND;
 
 /// A property that holds unless the faults excuse it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -121,6 +125,7 @@ pub(crate) struct Checker {
     endings: Endings,
     attaches: Attaches,
     counters: Counters,
+    rivals_since: BTreeMap<[usize; 2], Micros>,
     ever_settled: bool,
     coverage: Coverage,
     violation: Option<Violation>,
@@ -141,6 +146,7 @@ impl Checker {
             endings: Endings::default(),
             attaches: Attaches::default(),
             counters: Counters::default(),
+            rivals_since: BTreeMap::new(),
             ever_settled: false,
             coverage: Coverage::default(),
             violation: None,
@@ -234,6 +240,21 @@ impl Checker {
                 Property::SingleActive,
                 format!("nodes {nodes:?} are serving"),
             );
+        }
+    }
+
+    /// Checks the pairs of serving nodes that are connected directly or through a third node. No
+    /// partition excuses those for long.
+    pub(crate) fn connected_rivals(&mut self, now: Micros, mut pairs: Vec<[usize; 2]>) {
+        if !self.model.is_quiet(now) {
+            pairs.clear();
+        }
+        self.rivals_since.retain(|pair, _| pairs.contains(pair));
+        for pair in pairs {
+            if now > *self.rivals_since.entry(pair).or_insert(now) + RIVAL_TIMEOUT {
+                let message = format!("nodes {pair:?} are connected, but both keep serving");
+                self.fail(now, Property::SingleActive, message);
+            }
         }
     }
 

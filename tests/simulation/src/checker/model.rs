@@ -197,15 +197,18 @@ impl Model {
         }
     }
 
-    pub(super) fn tick(&mut self, now: Micros) {
+    /// Returns whether the nodes have had time to recover from every fault except a partition.
+    pub(super) fn is_quiet(&self, now: Micros) -> bool {
         let faulty =
             |node: &NodeModel| node.paused || node.stopping || now < node.journal_healthy_at;
-        let quiet = now >= self.settles_at + self.replication_lag;
+        now >= self.settles_at + self.replication_lag && !self.nodes.iter().any(faulty)
+    }
+
+    pub(super) fn tick(&mut self, now: Micros) {
         if self.is_settled()
-            || !quiet
+            || !self.is_quiet(now)
             || self.partitioned
             || self.running() < self.quorum
-            || self.nodes.iter().any(faulty)
         {
             return;
         }

@@ -7,7 +7,7 @@ use super::handoff::Outgoing;
 use super::normalize::{Normalize, Normalizer};
 use super::peers::Peer;
 use crate::cluster::membership::{NodeId, NodeSet};
-use crate::cluster::message::{Heartbeat, Message, NodeState};
+use crate::cluster::message::{Heartbeat, Message, NodeState, RelayedProbe};
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
@@ -28,6 +28,8 @@ pub(super) struct Active {
     leadership_check: Option<Probe>,
     /// The active node that outranks this one, and the probe that confirms it.
     split_brain: Option<(NodeId, Probe)>,
+    /// The probe of a higher-priority active node that only a peer can reach.
+    indirect_probe: Option<Probe>,
     /// The peers that have not answered their latest probe.
     unanswered: NodeSet,
     /// The peers whose grants this node may lack, and until when it waits for them to merge.
@@ -60,6 +62,7 @@ impl Active {
             failed_successors: NodeSet::default(),
             leadership_check: None,
             split_brain: None,
+            indirect_probe: None,
             unanswered: NodeSet::default(),
             pending_merges: Some(expected_merges(cx)),
             shutdown_deadline: None,
@@ -98,6 +101,7 @@ impl Active {
             cx.now >= *deadline || !cx.live_peers().any(is_pending)
         });
         self.split_brain = None;
+        self.probe_indirect_rival(cx);
         self.advance_term(cx);
         self.hand_off(cx)
     }
@@ -156,6 +160,34 @@ impl Active {
             .then_some(Demotion::SteppedDown(rival))
     }
 
+    /// Probes a higher-priority active node through a peer that follows it. The peer's report is
+    /// not enough: it may be outdated, and the merge needs a path in both directions.
+    fn probe_indirect_rival(&mut self, cx: &mut Context) {
+        self.indirect_probe
+            .take_if(|probe| cx.now >= probe.deadline);
+        if self.indirect_probe.is_none()
+            && !cx.excluded
+            && let Some(target) = cx.peers.indirect_active(cx.now, cx.id)
+            && target < cx.id
+            && let Some(relay) = cx.peers.witness_of(cx.now, target).map(|peer| peer.id)
+        {
+            let (origin, round, deadline) = (cx.id, cx.new_round(), cx.failure_deadline());
+            self.indirect_probe = Some(Probe { round, deadline });
+            let probe = RelayedProbe {
+                origin,
+                target,
+                round,
+            };
+            cx.send(relay, Message::IndirectProbe(probe));
+        }
+    }
+
+    /// Returns whether a reply answers the current indirect probe in time.
+    pub(super) fn awaits_indirect_reply(&self, now: Time, round: u64) -> bool {
+        self.indirect_probe
+            .is_some_and(|probe| probe.round == round && now < probe.deadline)
+    }
+
     /// Starts persisting a new term if a higher one is in use elsewhere.
     fn advance_term(&mut self, cx: &mut Context) {
         let elapsed = |interval| {
@@ -163,7 +195,7 @@ impl Active {
                 .is_none_or(|at| cx.now >= at.after(interval))
         };
         // Two nodes could raise their terms forever: the two sides of a handoff, or two active
-        // nodes that are only connected through a third.
+        // nodes that a third can hear, but not connect.
         let held_back = self.is_handing_off() || !elapsed(cx.timing.heartbeat_interval);
         if held_back || self.advancing_to.is_some() || !cx.disk.is_healthy() {
             return;
@@ -267,7 +299,7 @@ impl Active {
             round,
             deadline: cx.failure_deadline(),
         });
-        self.split_brain = None;
+        (self.split_brain, self.indirect_probe) = (None, None);
         for peer in cx.peers.iter() {
             self.unanswered.insert(peer.id);
         }
@@ -326,7 +358,7 @@ impl Active {
 
     pub(super) fn mode(&self, cx: &Context) -> ServingMode {
         let suspended = self.node_state() == NodeState::Suspended;
-        let incomplete = self.split_brain.is_some() || self.pending_merges.is_some();
+        let incomplete = self.split_brain.is_some() || self.pending_merges.is_some() || cx.merging;
         if suspended || incomplete || cx.terms.used() > self.term {
             ServingMode::Freeze
         } else {
@@ -348,6 +380,7 @@ impl Active {
             self.handoff.map(|handoff| handoff.deadline()),
             self.leadership_check.map(|check| check.deadline),
             self.split_brain.map(|(_, probe)| probe.deadline),
+            self.indirect_probe.map(|probe| probe.deadline),
             self.pending_merges.map(|(_, deadline)| deadline),
             self.shutdown_deadline,
             after_advance(cx.timing.heartbeat_interval),
@@ -408,7 +441,8 @@ impl Normalize for Active {
             handoff.normalize(n);
         }
         let split_brain = self.split_brain.as_mut().map(|(_, probe)| probe);
-        for probe in self.leadership_check.iter_mut().chain(split_brain) {
+        let probes = self.leadership_check.iter_mut().chain(split_brain);
+        for probe in probes.chain(&mut self.indirect_probe) {
             n.deadlines([&mut probe.deadline]);
             n.round(n.own, &mut probe.round);
         }

@@ -25,6 +25,8 @@ pub(super) struct Context {
     pub(super) disk: DiskHealth,
     /// Whether a configuration conflict keeps this node from serving.
     pub(super) excluded: bool,
+    /// Whether a peer is merging grants that this node may lack.
+    pub(super) merging: bool,
     pub(super) replica: ReplicaStatus,
     pub(super) has_journal: bool,
     /// The replica that was recovered from the journal, if any.
@@ -110,6 +112,7 @@ impl Context {
             client_reported_term: self.terms.reported(),
             promotion_term: 0,
             active: None,
+            secondhand: false,
             replica: self.replica,
             recovered: self.recovered == Some(self.replica),
             eligible: self.disk.is_healthy() && !self.excluded && state != NodeState::Leaving,

@@ -31,6 +31,8 @@ pub enum Event {
     Frozen(Position),
     /// A configuration conflict began or ended. Meanwhile, the node cannot serve or be promoted.
     Excluded(bool),
+    /// This active node started or stopped waiting for the grants of a diverged peer.
+    Merging(bool),
     /// A graceful shutdown was requested.
     Shutdown,
     /// The node is leaving and its last client has disconnected.

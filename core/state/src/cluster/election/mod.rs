@@ -12,7 +12,8 @@
 //! ```
 //!
 //! There are no votes and no quorum. Each node decides from its peers' latest heartbeats, so both
-//! sides of a partition elect an active node, and one of them steps down when the partition heals.
+//! sides of a partition elect an active node, and one of them steps down as soon as the two can reach
+//! each other, directly or through a standby.
 //!
 //! The rules are level-triggered: an event only updates the state, and then every rule is evaluated
 //! again. A lost, late or duplicate message can delay a transition but not prevent it.
@@ -39,7 +40,7 @@ pub use event::{Effect, Event, LinkEvent, Notice, PromotionReason, ServingMode};
 pub use timing::Timing;
 
 use super::membership::NodeId;
-use super::message::{HandoffStep, Heartbeat, Message, NodeState, ReplicaStatus};
+use super::message::{HandoffStep, Heartbeat, Message, NodeState, RelayedProbe, ReplicaStatus};
 use crate::log::Position;
 use crate::time::{Now, Time};
 use active::{Active, Demotion};
@@ -131,6 +132,7 @@ impl Election {
             recovered: (replica.position != Position::default()).then_some(replica),
             no_election_until: now.time,
             excluded: false,
+            merging: false,
             // Replies addressed to an earlier process must not match.
             last_round: incarnation,
             effects: VecDeque::new(),
@@ -184,6 +186,7 @@ impl Election {
                 }
             }
             Event::Excluded(excluded) => self.set_excluded(excluded),
+            Event::Merging(merging) => self.cx.merging = merging,
             Event::Shutdown => self.shut_down(),
             Event::Drained => {
                 if matches!(self.state, State::Leaving { .. }) {
@@ -299,6 +302,17 @@ impl Election {
         self.cx.disk.journal_failed
     }
 
+    /// Returns the value of the last [`Event::Merging`].
+    pub fn is_merging(&self) -> bool {
+        self.cx.merging
+    }
+
+    /// Returns a peer that can reach the active node, if this node cannot.
+    pub fn relay(&self) -> Option<NodeId> {
+        let active = self.active().filter(|active| !self.cx.is_alive(*active))?;
+        Some(self.cx.peers.witness_of(self.cx.now, active)?.id)
+    }
+
     /// Returns the replica status that this node reports to its peers.
     pub fn replica(&self) -> ReplicaStatus {
         self.cx.replica
@@ -357,6 +371,32 @@ impl Election {
             }
             (Message::Reply { round }, State::Active(active)) => active.handle_reply(from, round),
             (Message::Reply { .. }, _) => {}
+            (Message::IndirectProbe(probe), _) => self.handle_indirect_probe(from, probe),
+            (Message::IndirectReply(probe), _) => self.handle_indirect_reply(from, probe),
+        }
+    }
+
+    fn handle_indirect_probe(&mut self, from: NodeId, probe: RelayedProbe) {
+        let serving = self.node_state() == NodeState::Active && !self.cx.excluded;
+        if probe.target == self.cx.id {
+            if serving {
+                self.cx.send(from, Message::IndirectReply(probe));
+            }
+        } else if probe.origin == from {
+            self.cx.send(probe.target, Message::IndirectProbe(probe));
+        }
+    }
+
+    fn handle_indirect_reply(&mut self, from: NodeId, probe: RelayedProbe) {
+        if probe.origin == self.cx.id {
+            if let State::Active(active) = self.state
+                && active.awaits_indirect_reply(self.cx.now, probe.round)
+            {
+                let demotion = Demotion::SteppedDown(probe.target);
+                self.demote(demotion, active.is_shutting_down());
+            }
+        } else if probe.target == from {
+            self.cx.send(probe.origin, Message::IndirectReply(probe));
         }
     }
 
@@ -610,6 +650,7 @@ impl Election {
     }
 
     fn heartbeat(&self) -> Heartbeat {
+        let own = self.cx.heartbeat(self.node_state());
         let active = match self.state {
             State::Active(active) => return active.heartbeat(&self.cx),
             // Forwarding indirect reports would let standbys keep a failed node alive forever.
@@ -621,12 +662,21 @@ impl Election {
                 .live_peers()
                 .find(|peer| peer.id == active && peer.is_active())
                 .map(|peer| (active, peer.status.incarnation)),
+            // A node that has stepped down does forward one, once. Its former standbys may reach
+            // no other node, and would replace it.
+            State::Following { active, .. }
+                if !own.is_authoritative() && own.replica.position != Position::default() =>
+            {
+                let witness = self.cx.peers.witness_of(self.cx.now, active);
+                return Heartbeat {
+                    active: witness.and_then(|peer| peer.status.active),
+                    secondhand: witness.is_some(),
+                    ..own
+                };
+            }
             _ => None,
         };
-        Heartbeat {
-            active,
-            ..self.cx.heartbeat(self.node_state())
-        }
+        Heartbeat { active, ..own }
     }
 
     fn send_heartbeats(&mut self) {

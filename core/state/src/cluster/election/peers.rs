@@ -98,6 +98,15 @@ impl Peers {
             .map(|peer| peer.id)
     }
 
+    /// Returns a live peer that is in direct contact with the active node `active`, preferring one
+    /// that this node is connected to.
+    pub(super) fn witness_of(&self, now: Time, active: NodeId) -> Option<&Peer> {
+        self.alive(now)
+            .filter(|peer| peer.id != active && !peer.status.secondhand)
+            .filter(|peer| peer.status.active.is_some_and(|(id, _)| id == active))
+            .min_by_key(|peer| !peer.detector.is_connected())
+    }
+
     /// Returns an active node that only a peer can reach. In Redis Sentinel's terms, it is
     /// subjectively but not objectively down, so one broken link does not cause a failover.
     pub(super) fn indirect_active(&self, now: Time, own: NodeId) -> Option<NodeId> {

@@ -8,10 +8,7 @@ const PEER: Responder = Responder {
     incarnation: 2,
     standing: Standing::Member,
 };
-const FRAME: Frame = Frame::MergeRequest {
-    round: 1,
-    offset: 2,
-};
+const FRAME: Frame = Frame::Election(Message::Probe { round: 1 });
 
 fn config(own: &str) -> ClusterConfig {
     ClusterConfig {

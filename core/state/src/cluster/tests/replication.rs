@@ -199,3 +199,24 @@ fn full_outbox_pauses_replication() {
     );
     assert_eq!(pair.progress.poll_timeout(), None);
 }
+
+#[test]
+fn merge_is_pipelined_up_to_a_window() {
+    let mut loser = Host::active(1, 1);
+    for n in 0..100 {
+        loser.acquire(&format!("k{n}"));
+    }
+    let mut sender = merge::MergeSender::new(&loser.cx(), Vec::new(), false);
+    let mut burst = |sender: &mut merge::MergeSender| {
+        let mut parts = 0;
+        while sender.next_send() <= loser.now.after(Millis(1)) {
+            loser.sleep(1);
+            sender.next_part(&loser.cx(), 0, 1);
+            parts += 1;
+        }
+        parts
+    };
+    assert_eq!(burst(&mut sender), 32);
+    assert!(sender.acknowledge(10) && !sender.acknowledge(10) && !sender.acknowledge(33));
+    assert_eq!(burst(&mut sender), 10);
+}

@@ -445,22 +445,26 @@ impl LockTable {
         grants.map(move |grant| self.to_grant(now, grant))
     }
 
-    /// Returns the records that merge this table into another, from `offset` on, each with its own
-    /// offset. Offsets are valid until the table changes.
-    pub fn merge_records(&self, now: Time, offset: usize) -> impl Iterator<Item = (usize, Record)> {
+    /// Returns the records that merge this table into another, from `offset` on. Every offset has
+    /// an item, so that the caller can bound its work. Offsets are valid until the table changes.
+    pub fn merge_records(&self, now: Time, offset: usize) -> impl Iterator<Item = Option<Record>> {
         let slots = self.requests.end() as usize;
-        let grants = (offset..slots).filter_map(move |offset| {
+        let grants = (offset..slots).map(move |offset| {
             let slot = offset as Slot;
-            let request = self.requests.get(slot)?;
-            let unexpired = self.deadline(slot).max(self.min_hold_end(slot)) > now;
-            // A retained grant has no tombstone yet.
-            let grant = self
-                .grant_at(slot)
-                .filter(|_| unexpired || request.retained.is_some())?;
-            Some((offset, Record::Granted(self.to_grant(now, grant))))
+            let token = self.requests.get(slot)?.token()?;
+            self.merge_record(now, GrantId { token, slot })
         });
-        let tombstones = (slots..).zip(self.tombstones.records());
+        let tombstones = self.tombstones.records().map(Some);
         grants.chain(tombstones.skip(offset.saturating_sub(slots)))
+    }
+
+    /// Returns the record that merges a grant into another table, unless the grant has expired.
+    pub(crate) fn merge_record(&self, now: Time, grant: GrantId) -> Option<Record> {
+        let request = &self.requests[grant.slot];
+        let unexpired = self.deadline(grant.slot).max(self.min_hold_end(grant.slot)) > now;
+        // A retained grant has no tombstone yet.
+        (unexpired || request.retained.is_some())
+            .then(|| Record::Granted(self.to_grant(now, grant)))
     }
 
     /// Describes the holder with the highest token, or returns `None` if the key is free.

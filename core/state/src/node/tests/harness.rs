@@ -239,6 +239,20 @@ impl<const N: usize> Group<N> {
         self.blocked = (0..N).flat_map(|n| [(node, n), (n, node)]).collect();
     }
 
+    /// Resets the connections between two nodes, and discards the bytes in flight.
+    pub(super) fn reset(&mut self, a: usize, b: usize) {
+        let between = |[(from, _), (to, _)]: &[(usize, SocketId); 2]| {
+            [(a, b), (b, a)].contains(&(*from, *to))
+        };
+        let (reset, kept): (Vec<_>, _) = self.links.iter().copied().partition(between);
+        self.links = kept;
+        for [(node, socket), _] in reset {
+            if !self.nodes[node].socket(socket).closed {
+                self.nodes[node].input(Input::Closed(socket));
+            }
+        }
+    }
+
     pub(super) fn run(&mut self, millis: u64) {
         for from in (0..millis).flat_map(|_| 0..N) {
             while let Some((socket, address)) = self.nodes[from].dials.pop() {

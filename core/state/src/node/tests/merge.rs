@@ -8,7 +8,7 @@ use fairlock_protocol::Role;
 /// Long enough for a failover, or for links to recover.
 const SETTLE: u64 = 4000;
 
-/// Starts a cluster whose merges take one round trip per record.
+/// Starts a cluster whose merges take a millisecond per record.
 fn start<const N: usize>() -> Group<N> {
     let mut group = Group::new(|config| config.cluster.snapshot_chunk_bytes = 1);
     group.run(500);
@@ -35,11 +35,7 @@ fn held(server: &Harness) -> Vec<u64> {
 /// Heals a partition, and returns once node 0 has some of the grants of node 1.
 fn start_merge<const N: usize>(group: &mut Group<N>) {
     group.blocked.retain(|&(from, to)| from.max(to) > 1);
-    let started = (0..SETTLE).any(|_| {
-        group.run(1);
-        !held(&group.nodes[0]).is_empty()
-    });
-    assert!(started);
+    run_until(group, |group| !held(&group.nodes[0]).is_empty());
 }
 
 /// Isolates node 0, and returns the tokens that node 1 then grants.
@@ -62,6 +58,125 @@ fn diverged_standby_merges() {
     group.run(SETTLE);
     assert_eq!(held(&group.nodes[0]), tokens[1..]);
     assert_eq!(held(&group.nodes[2]), tokens[1..]);
+}
+
+#[test]
+fn loser_merges_through_a_standby() {
+    let mut group = start::<3>();
+    let released = acquire(&mut group.nodes[0], "released");
+    group.run(10);
+    group.isolate(1);
+    group.run(SETTLE);
+    request(&mut group.nodes[1], &format!("R released {released}"));
+    let token = acquire(&mut group.nodes[1], "k");
+    let client = group.nodes[1].connect();
+    group.nodes[1].request(client, "A k 30 0");
+
+    group.blocked = vec![(0, 1), (1, 0)];
+    group.run(SETTLE);
+    assert_eq!(held(&group.nodes[0]), [token]);
+    assert_eq!(group.nodes[1].read(client), "M A k a:1");
+    let roles = group.nodes.each_ref().map(|server| server.node.role());
+    assert_eq!(roles, [Role::Active, Role::Standby, Role::Standby]);
+
+    // Node 1 still has the grant, which must not return when it merges again.
+    request(&mut group.nodes[0], &format!("R k {token}"));
+    group.blocked.clear();
+    group.run(SETTLE);
+    assert!(group.nodes.iter().all(|server| held(server).is_empty()));
+}
+
+#[test]
+fn relayed_merge_survives_reconnection_of_far_link() {
+    let mut group = start::<3>();
+    group.isolate(1);
+    group.run(SETTLE);
+    let keys = (0..100).map(|n| format!("k{n}"));
+    let tokens: Vec<_> = keys.map(|key| acquire(&mut group.nodes[1], &key)).collect();
+    group.blocked = vec![(0, 1), (1, 0)];
+    run_until(&mut group, |group| !held(&group.nodes[0]).is_empty());
+    group.reset(2, 0);
+    group.run(SETTLE);
+    assert_eq!(held(&group.nodes[0]), tokens);
+    assert_eq!(request(&mut group.nodes[1], "I k0"), "M I k0 a:1");
+}
+
+/// Runs until `condition` holds, and returns the number of milliseconds.
+#[track_caller]
+fn run_until<const N: usize>(group: &mut Group<N>, condition: impl Fn(&Group<N>) -> bool) -> u64 {
+    let elapsed = (1..SETTLE).find(|_| {
+        group.run(1);
+        condition(group)
+    });
+    elapsed.expect("the condition holds in time")
+}
+
+#[test]
+fn changes_merge_before_the_rest_of_the_table() {
+    let mut pair = start::<2>();
+    let client = pair.nodes[0].connect();
+    for n in 0..2000 {
+        pair.nodes[0].acquire(client, &format!("A shared{n} 600 -"));
+    }
+    let [released, attached] = ["released", "attached"].map(|key| acquire(&mut pair.nodes[0], key));
+    let renewed = pair.nodes[0].acquire(client, "A renewed 5 -");
+    pair.run(10);
+    pair.isolate(0);
+    pair.run(SETTLE);
+    let loser = &mut pair.nodes[1];
+    let granted = acquire(loser, "granted");
+    let changes =
+        format!("R released {released}\nK renewed {renewed} 600\nD attached {attached} 600");
+    let replies = request(loser, &changes);
+    assert!(
+        !replies.contains("stale") && !replies.contains("E "),
+        "{replies}"
+    );
+    pair.run(2000);
+    assert!(!held(&pair.nodes[0]).contains(&renewed));
+
+    // From the loser's first message on, the winner answers only with the changes.
+    pair.blocked.clear();
+    run_until(&mut pair, |pair| pair.nodes[1].node.role() != Role::Active);
+    pair.run(1);
+    let lines = format!("K granted {granted} 600\nK renewed {renewed} 600\nK attached {attached} 600");
+    assert_eq!(pair.nodes[0].request(client, &lines), "");
+    pair.run(300);
+    assert_eq!(
+        pair.nodes[0].read(client),
+        "K granted ok\nK renewed ok\nK attached stale"
+    );
+    assert_eq!(held(&pair.nodes[0]), held(&pair.nodes[1]));
+    assert_eq!(
+        pair.nodes[1].node.status().active,
+        None,
+        "merge is unfinished"
+    );
+}
+
+#[test]
+fn changes_beyond_the_backlog_are_merged() {
+    let mut pair = Pair::new(|config| config.backlog_bytes = 500);
+    pair.run(500);
+    pair.isolate(0);
+    pair.run(SETTLE);
+    let keys = (0..100).map(|n| format!("k{n}"));
+    let tokens: Vec<_> = keys.map(|key| acquire(&mut pair.nodes[1], &key)).collect();
+    start_merge(&mut pair);
+    assert_eq!(held(&pair.nodes[0]), tokens);
+}
+
+#[test]
+fn stalled_merge_delays_winner_for_one_failure_timeout() {
+    let (mut pair, _) = split::<2>();
+    start_merge(&mut pair);
+    pair.isolate(0);
+    let client = pair.nodes[0].connect();
+    pair.nodes[0].request(client, "A other 30 0");
+    pair.run(900);
+    assert_eq!(pair.nodes[0].read(client), "");
+    pair.run(100);
+    assert_prefix(&pair.nodes[0].read(client), "A other ");
 }
 
 #[test]

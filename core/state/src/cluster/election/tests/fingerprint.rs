@@ -61,6 +61,9 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
 fn normalize_round(message: &mut Message, receiver: NodeId, n: &Normalizer<'_>) {
     match message {
         Message::Heartbeat(_) => {}
+        Message::IndirectProbe(probe) | Message::IndirectReply(probe) => {
+            n.round(probe.origin, &mut probe.round)
+        }
         Message::Reply { round }
         | Message::Handoff {
             round,

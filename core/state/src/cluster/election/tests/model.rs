@@ -97,6 +97,21 @@ fn partition_and_crash() {
 }
 
 #[test]
+fn split_brain_across_a_standby() {
+    let mut world = converged();
+    world.apply(Step::Node(Isolate, 0));
+    while world.serving() != [0, 1] {
+        world.apply(world.ready_steps()[0]);
+    }
+    world.apply(Step::Heal);
+    world.apply(Step::Link(Partition, 0, 1));
+    let budget = Budget::faults(1)
+        .node(1, &[Crash, Shutdown])
+        .link(1, &[Reset, Lose]);
+    check(&world, budget.reorderings(0));
+}
+
+#[test]
 fn grants_during_faults() {
     let budget = Budget::faults(1)
         .node(2, &[Grant])

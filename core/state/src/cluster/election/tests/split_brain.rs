@@ -25,11 +25,65 @@ fn winner_freezes_until_term_is_persisted() {
     assert_eq!(s.until_serving(0), 0);
 }
 
-#[test]
-fn indirect_rivals_stop_advancing() {
-    let mut s = Scenario::split(3);
+/// Nodes 0 and 1 are active, and node 2 has just been connected to both.
+fn bridged(size: usize) -> Scenario {
+    let mut s = Scenario::split(size);
     s.step(Step::Heal);
-    s.link(Partition, 0, 1);
+    for other in (1..size).filter(|other| *other != 2) {
+        s.link(Partition, 0, other);
+    }
+    s
+}
+
+#[test]
+fn steps_down_for_rival_behind_standby() {
+    let mut s = bridged(3);
+    let highest = s.term(0).max(s.term(1));
+    assert!(s.until_serving(0) <= 250);
+    s.run(500);
+    let term = s.term(0);
+    assert!(term > highest);
+    s.always(20_000, |s| {
+        let redirects = [1, 2].map(|node| s.mode(node)) == [ServingMode::Redirect(id(0)); 2];
+        redirects && s.world.serving() == [0] && s.term(0) == term
+    });
+    assert_eq!(s.election(1).relay(), Some(id(2)));
+    s.assert_converges();
+}
+
+#[test]
+fn losers_standby_does_not_take_over() {
+    let mut s = bridged(4);
+    s.link(Partition, 2, 3);
+    let promotions = s.promotions();
+    s.run(20_000);
+    assert_eq!((s.world.serving(), s.promotions()), (vec![0], promotions));
+    assert_eq!(s.mode(3), ServingMode::Redirect(id(0)));
+
+    // The forwarded report does not outlive the active node.
+    s.node(Crash, 0);
+    assert!(s.until(|s| s.is_active(2)) < 250);
+}
+
+#[test]
+fn outdated_report_demotes_no_node() {
+    let mut s = Scenario::converged(3);
+    let report = s.election(2).heartbeat();
+    s.node(Isolate, 0);
+    s.until(|s| s.world.serving() == [0, 1]);
+    s.node(Crash, 0);
+    s.run(5000);
+    for _ in 0..30 {
+        s.inject_heartbeat(2, 1, report);
+        s.always(100, |s| s.world.serving() == [1]);
+    }
+}
+
+#[test]
+fn rivals_without_a_path_stop_advancing() {
+    let mut s = bridged(3);
+    s.until(|s| s.world.link(1, 2).state.connection.is_some());
+    s.link(Block, 2, 1);
     s.run(2000);
     let terms = (s.term(0), s.term(1));
     assert!(terms.0 > terms.1);
