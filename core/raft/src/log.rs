@@ -29,26 +29,27 @@ struct Job {
 pub(crate) struct Log {
     contents: Arc<Mutex<LogContents>>,
     jobs: mpsc::Sender<Job>,
-    /// When the running write began.
-    writing_since: Arc<Mutex<Option<Instant>>>,
+    /// When the running write counts as slow, or the time since which every write has been.
+    slow_from: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Log {
-    pub(crate) fn new(writer: LogWriter, contents: LogContents) -> Self {
+    /// Starts the writer. A write is slow if it takes `slow_after` or longer.
+    pub(crate) fn new(writer: LogWriter, contents: LogContents, slow_after: Duration) -> Self {
         let (jobs, receiver) = mpsc::channel(MAX_PENDING_JOBS);
-        let writing_since = Arc::<Mutex<_>>::default();
-        tokio::spawn(write_jobs(writer, receiver, writing_since.clone()));
+        let slow_from = Arc::<Mutex<_>>::default();
+        tokio::spawn(write_jobs(writer, receiver, slow_from.clone(), slow_after));
         let contents = Arc::new(Mutex::new(contents));
         Self {
             contents,
             jobs,
-            writing_since,
+            slow_from,
         }
     }
 
-    /// Returns how long the running write has taken so far, or zero if there is none.
-    pub(crate) fn write_age(&self) -> Duration {
-        lock(&self.writing_since).map_or(Duration::ZERO, |time| time.elapsed())
+    /// Returns whether a write is or was slow, and no later one has finished in time.
+    pub(crate) fn is_slow(&self) -> bool {
+        lock(&self.slow_from).is_some_and(|time| time <= Instant::now())
     }
 
     /// Returns once a write has failed.
@@ -113,21 +114,31 @@ impl Log {
 async fn write_jobs(
     mut writer: LogWriter,
     mut receiver: mpsc::Receiver<Job>,
-    writing_since: Arc<Mutex<Option<Instant>>>,
+    slow_from: Arc<Mutex<Option<Instant>>>,
+    slow_after: Duration,
 ) {
-    let mut jobs = Vec::new();
-    while receiver.recv_many(&mut jobs, MAX_PENDING_JOBS).await > 0 {
+    let (mut jobs, mut was_slow) = (Vec::new(), false);
+    loop {
+        // Without jobs, an empty write shows whether a slow disk has recovered.
+        let probes = was_slow && receiver.is_empty() && !receiver.is_closed();
+        if !probes && receiver.recv_many(&mut jobs, MAX_PENDING_JOBS).await == 0 {
+            return;
+        }
         // A replacement includes all earlier writes.
         let replacement = jobs.iter().rposition(|job| job.replace);
         let needed = jobs[replacement.unwrap_or(0)..].iter_mut();
         let writes: Vec<_> = needed.flat_map(|job| job.writes.drain(..)).collect();
-        *lock(&writing_since) = Some(Instant::now());
+        let deadline = Instant::now() + slow_after;
+        lock(&slow_from).get_or_insert(deadline);
         let task = tokio::task::spawn_blocking(move || match replacement {
             Some(_) => writer.replace(&writes).map(|()| writer),
             None => writer.append(&writes).map(|()| writer),
         });
         let result = task.await.unwrap_or_else(|panic| Err(panic.into()));
-        *lock(&writing_since) = None;
+        was_slow = Instant::now() >= deadline;
+        if !was_slow {
+            *lock(&slow_from) = None;
+        }
         for job in jobs.drain(..) {
             (job.done)(match &result {
                 Ok(_) => Ok(()),

@@ -78,7 +78,7 @@ impl RaftNode {
                 .map_err(io::Error::other)?,
         );
         let started_empty = storage.log.entries.is_empty() && storage.machine.snapshot.is_none();
-        let log = Log::new(storage.writer, storage.log);
+        let log = Log::new(storage.writer, storage.log, config.failure_timeout);
         let machine = Machine::new(storage.files.clone(), storage.machine, host.clone());
         let network = Network {
             id: storage.id,
@@ -261,8 +261,8 @@ impl RaftNode {
                 progress: progress(id),
             }
         });
-        let fault = if !recent(self.log.write_age()) {
-            Some("a write to the Raft log has stalled")
+        let fault = if self.log.is_slow() {
+            Some("writes to the Raft log are slow or have stalled")
         } else {
             (has_quorum && !connected).then_some("cannot connect to a majority of the voters")
         };

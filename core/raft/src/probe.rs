@@ -20,6 +20,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const PADDING_BYTES: usize = 1500;
 /// A probe counts for this many failure timeouts, so that a single one may time out.
 const VALIDITY_FACTOR: u32 = 2;
+/// A member that is down fails every probe.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The term and the index of a membership entry.
 type Version = (u64, u64);
@@ -32,7 +34,8 @@ pub(crate) struct Report {
     pub(crate) advertise: String,
     /// Whether its own probes reach a majority.
     pub(crate) connected: bool,
-    /// Whether it must not be chosen as a successor, because it failed as one or as the leader.
+    /// Whether it must not be chosen as a successor, because it failed as one or as the leader, or
+    /// because its disk is slow.
     pub(crate) backing_off: bool,
     /// Its committed membership, if that lacks the receiver.
     excludes_receiver: Option<Version>,
@@ -114,7 +117,7 @@ fn report_to(node: &RaftNode, receiver: u64) -> Report {
         id: node.network.id,
         advertise: node.config().advertise.clone(),
         connected,
-        backing_off: lock(&node.backoff).is_active(),
+        backing_off: lock(&node.backoff).is_active() || node.log.is_slow(),
         excludes_receiver: version(committed).filter(|_| committed.get_node(&receiver).is_none()),
     }
 }
@@ -153,9 +156,13 @@ pub(crate) async fn run(node: &Arc<RaftNode>) {
 }
 
 async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
+    let mut logged_at: Option<Instant> = None;
     loop {
-        if let Err(error) = probe_until_error(&node, id, &address).await {
-            tracing::debug!(peer = address, %error, "probe failed");
+        if let Err(error) = probe_until_error(&node, id, &address).await
+            && logged_at.is_none_or(|time| time.elapsed() >= LOG_INTERVAL)
+        {
+            logged_at = Some(Instant::now());
+            tracing::debug!(peer = address, error = error.to_string(), "probe failed");
         }
         sleep(node.config().heartbeat_interval).await;
     }

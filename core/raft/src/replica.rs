@@ -120,8 +120,10 @@ impl Replica {
                 }
             } else if let Some(epoch) = self.commit(Command::Begin).await? {
                 self.deliver().await;
+                tracing::debug!(epoch, term = self.status.term, "epoch began");
                 self.send(Event::BecameLeader { epoch }).await;
                 self.lead(epoch).await?;
+                tracing::debug!(epoch, "epoch ended");
                 self.refresh().await?;
                 self.send(Event::SteppedDown).await;
             }
@@ -264,6 +266,7 @@ impl Replica {
         let node = self.node.clone();
         let timeout = node.config().failure_timeout;
         let deadline = Instant::now() + timeout;
+        tracing::debug!(peer = successor.address, "transferring the leadership");
         let started = node.raft.trigger().transfer_leader(successor.id).await;
         started.map_err(io::Error::other)?;
         if self.is_removed() {
@@ -332,11 +335,14 @@ impl Replica {
             node.purge_log(status.snapshot_index).await?;
         }
         if status != self.status {
+            log_changes(&self.status, &status);
             self.status = status.clone();
             self.send(Event::Status(status)).await;
         }
         lock(&node.backoff).update(self.leads_quorum());
-        self.faulty_since = (self.leads_quorum() && self.status.fault.is_some())
+        // A slow leader still commits, but a slow follower acknowledges too late to count.
+        let tolerated = node.log.is_slow() && !self.others_form_majority();
+        self.faulty_since = (self.leads_quorum() && self.status.fault.is_some() && !tolerated)
             .then(|| self.faulty_since.unwrap_or_else(Instant::now));
         let mut progress = self
             .status
@@ -376,6 +382,12 @@ impl Replica {
         self.status.has_quorum && self.status.leader.is_none()
     }
 
+    fn others_form_majority(&self) -> bool {
+        let voters = || self.status.members.iter().filter(|member| member.is_voter);
+        let synced = voters().filter(|member| !member.is_self && member.is_synced());
+        synced.count() * 2 > voters().count()
+    }
+
     fn is_unfit(&self) -> bool {
         let limit = self.node.config().failure_timeout * FAULT_TIMEOUT_FACTOR;
         self.faulty_since
@@ -395,5 +407,32 @@ impl Replica {
     async fn send(&self, event: Event) {
         // The application closes the channel only when it stops the replica.
         let _ = self.events.send(event).await;
+    }
+}
+
+/// Logs what has changed, except for the indexes that change with every entry.
+fn log_changes(old: &Status, new: &Status) {
+    if !tracing::enabled!(tracing::Level::DEBUG) {
+        return;
+    }
+    let own = |status: &Status| (status.term, status.has_quorum, status.synced, status.fault);
+    if own(old) != own(new) || old.leader != new.leader {
+        let (term, has_quorum, synced, fault) = own(new);
+        let leader = new.leader.as_deref();
+        tracing::debug!(term, has_quorum, synced, fault, leader, "status changed");
+    }
+    if old.snapshot_index != new.snapshot_index {
+        tracing::debug!(index = new.snapshot_index, "snapshot stored");
+    }
+    let summary = |member: &MemberStatus| {
+        let alive = member.progress.map(|progress| progress.alive);
+        (member.is_voter, alive, alive.map(|_| member.is_synced()))
+    };
+    for member in new.members.iter().filter(|member| !member.is_self) {
+        let previous = old.members.iter().find(|old| old.id == member.id);
+        if previous.map(summary) != Some(summary(member)) {
+            let (peer, id, (voter, alive, synced)) = (&member.address, member.id, summary(member));
+            tracing::debug!(peer, id, voter, alive, synced, "peer status changed");
+        }
     }
 }

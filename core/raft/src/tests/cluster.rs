@@ -130,9 +130,46 @@ async fn hanging_fsync_is_a_fault() {
     let fault = world.nodes[0].app.status.fault;
     clock.abort();
     world.nodes[0].files.set_hanging(false);
-    assert_eq!(fault, Some("a write to the Raft log has stalled"));
+    assert_eq!(
+        fault,
+        Some("writes to the Raft log are slow or have stalled")
+    );
     world.settle(0, 1).await;
     assert_eq!(world.nodes[0].app.status.fault, None);
+}
+
+// Virtual time does not advance during a write, so these two tests use real time.
+#[tokio::test]
+async fn leader_with_slow_disk_hands_off_until_it_recovers() {
+    let mut world = World::running(3, 0).await;
+    let slow = Duration::from_millis(1500);
+    world.nodes[0].files.set_fsync_time(slow);
+    world.until(|world| world.leader() > Some(0)).await;
+    for _ in 0..100 {
+        world.run_for(40).await;
+        assert!(world.nodes[0].app.status.fault.is_some());
+        assert_ne!(world.leader(), Some(0));
+    }
+    // The fault ends even if nothing is proposed.
+    world.nodes.iter_mut().for_each(|node| node.app.idle = true);
+    world.run_for(4000).await;
+    world.nodes[0].files.set_fsync_time(Duration::ZERO);
+    world
+        .until(|world| world.nodes[0].app.status.fault.is_none())
+        .await;
+}
+
+#[tokio::test]
+async fn slow_leader_stays_if_the_majority_needs_it() {
+    let mut world = World::running(3, 0).await;
+    let (epoch, length) = (world.nodes[0].app.epoch, world.committed.len());
+    world.kill(2).await;
+    let slow = Duration::from_millis(2500);
+    world.nodes[0].files.set_fsync_time(slow);
+    world
+        .until(|world| world.committed.len() > length + 3)
+        .await;
+    assert_eq!(world.nodes[0].app.epoch, epoch);
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@ use fastrand::Rng;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 pub(super) type Contents = BTreeMap<String, Vec<u8>>;
 
@@ -44,6 +45,7 @@ struct State {
     failing_file: Option<&'static str>,
     uncreatable_file: Option<&'static str>,
     hanging: bool,
+    fsync_time: Duration,
 }
 
 #[derive(Clone, Default)]
@@ -82,6 +84,11 @@ impl MemoryDisk {
     /// Makes fsyncs block, or lets them continue.
     pub(super) fn set_hanging(&self, hanging: bool) {
         lock(&self.0).hanging = hanging;
+    }
+
+    /// Makes every fsync take this much real time.
+    pub(super) fn set_fsync_time(&self, time: Duration) {
+        lock(&self.0).fsync_time = time;
     }
 
     /// Makes all writes fail after this many more operations, as if the process had been killed.
@@ -174,8 +181,10 @@ impl File for MemoryFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        let fsync_time = lock(&self.0.0).fsync_time;
+        std::thread::sleep(fsync_time);
         while lock(&self.0.0).hanging {
-            std::thread::sleep(std::time::Duration::from_millis(1));
+            std::thread::sleep(Duration::from_millis(1));
         }
         self.0.execute(|state| {
             let inode = &mut state.inodes[self.1];

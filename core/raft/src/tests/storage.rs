@@ -15,7 +15,14 @@ fn open(files: &Arc<MemoryDisk>) -> (Log, Machine) {
     let storage = Storage::recover(files.clone(), "a", 1).unwrap();
     let host = Arc::new(TestHost::default());
     let machine = Machine::new(storage.files, storage.machine, host);
-    (Log::new(storage.writer, storage.log), machine)
+    (
+        Log::new(
+            storage.writer,
+            storage.log,
+            std::time::Duration::from_secs(60),
+        ),
+        machine,
+    )
 }
 
 fn append(bytes: usize) -> Command {
