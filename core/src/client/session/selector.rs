@@ -82,6 +82,8 @@ pub(super) struct Selector {
     has_granted: bool,
     /// Set while the first choice waits, to the end of the wait if it has one.
     waiting: Option<Option<Micros>>,
+    /// When the first brief wait ends or has ended.
+    brief_wait_end: Option<Micros>,
 }
 
 impl Selector {
@@ -92,6 +94,13 @@ impl Selector {
     /// Returns when to call [`update`](Self::update), even if no server has changed.
     pub(super) fn deadline(&self) -> Option<Micros> {
         self.waiting.flatten()
+    }
+
+    /// Returns the earliest deadline for an acquire with this `wait`. The brief wait must not use
+    /// up a short one, which would then fail without an attempt.
+    pub(super) fn earliest_deadline(&self, wait: Micros) -> Micros {
+        self.brief_wait_end
+            .map_or(0, |end| end + wait.min(BRIEF_WAIT))
     }
 
     pub(super) fn record_grant(&mut self) {
@@ -112,6 +121,10 @@ impl Selector {
             }
             _ => self.choose(servers, addresses, now),
         }
+        self.brief_wait_end = match self.deadline() {
+            Some(deadline) => self.brief_wait_end.or(Some(deadline)),
+            None => self.brief_wait_end.map(|end| end.min(now)),
+        };
         let current = self.current.as_ref();
         if let Some(server) = servers
             .iter()

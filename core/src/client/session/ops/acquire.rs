@@ -55,6 +55,8 @@ pub(crate) struct Acquire {
     started_at: Micros,
     /// When to check whether the wait for `key` is a wait for this client. It is checked once.
     self_check_at: Option<Micros>,
+    /// The wait does not end before this, so that it outlasts the choice of a cluster.
+    earliest_deadline: Micros,
     /// The tag of the current or next transmission.
     tag: Tag,
     last_sent_attempt: Option<u32>,
@@ -89,6 +91,7 @@ impl Acquire {
             purpose,
             started_at: cx.now,
             self_check_at: (purpose == Purpose::Lock).then_some(cx.now + SELF_WAIT_WARNING),
+            earliest_deadline: 0,
             tag,
             last_sent_attempt: None,
             reached_active: false,
@@ -101,8 +104,16 @@ impl Acquire {
 
     fn wait_deadline(&self) -> Option<Micros> {
         match self.options.wait {
-            Wait::For(wait) => Some(self.started_at + micros(wait)),
+            Wait::For(wait) => Some((self.started_at + micros(wait)).max(self.earliest_deadline)),
             Wait::Forever | Wait::No => None,
+        }
+    }
+
+    fn update_deadline(&mut self, cx: &Context) {
+        if let Wait::For(wait) = self.options.wait
+            && self.last_sent_attempt.is_none()
+        {
+            self.earliest_deadline = cx.router.pool.selector.earliest_deadline(micros(wait));
         }
     }
 
@@ -131,6 +142,7 @@ impl Acquire {
     }
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
+        self.update_deadline(cx);
         // The abandoned attempt may still arrive. A higher number lets the server discard it.
         if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
             self.tag.attempt = self.tag.attempt.saturating_add(1);
@@ -226,6 +238,7 @@ impl Acquire {
             // If another deadline has passed too, the scheduler calls again.
             return self.check_self_wait(at - SELF_WAIT_WARNING, cx);
         }
+        self.update_deadline(cx);
         if self.expires_at(exchange).is_none_or(|at| cx.now < at) {
             return self.deliver(Trigger::Timeout, exchange, cx);
         }
