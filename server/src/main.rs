@@ -10,6 +10,7 @@ mod demo;
 mod exit;
 mod hash_secret;
 mod inbox;
+mod logging;
 mod manual;
 mod run;
 mod serve;

@@ -2,6 +2,7 @@
 
 use crate::admin::Admin;
 use crate::exit::{self, Failure, report};
+use crate::logging;
 use crate::settings::Given;
 use crate::suggest;
 use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals};
@@ -9,18 +10,15 @@ use crate::sys::{self, memory};
 use crate::text;
 use fairlock::__internal::server::view;
 use fairlock::__internal::server::warn_if_world_accessible;
-use fairlock::__internal::{escape_json, escape_line};
 use fairlock::Server;
-use fairlock::server::{ClientAuth, LogFormat, LogLevel, Settings};
+use fairlock::server::{ClientAuth, Settings};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::prelude::*;
 
 pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     memory::configure_allocator();
     let (settings, overrides) = options.settings()?;
-    init_logging(settings.log_format, settings.log_level);
+    logging::init(settings.log_format, settings.log_level);
     for line in overrides {
         tracing::info!("{line}");
     }
@@ -148,64 +146,9 @@ fn notify_systemd(state: &str) {
     }
 }
 
-fn init_logging(format: LogFormat, level: LogLevel) {
-    let level = match level {
-        LogLevel::Error => tracing::Level::ERROR,
-        LogLevel::Warn => tracing::Level::WARN,
-        LogLevel::Info => tracing::Level::INFO,
-    };
-    let log = tracing_subscriber::fmt()
-        .with_writer(move || LogWriter(format, io::stderr()))
-        .with_ansi(false)
-        .with_target(false)
-        // Reporting a failed write to stderr on stderr would panic.
-        .log_internal_errors(false)
-        .with_max_level(level);
-    // Openraft logs every message and every failed call. The node logs what concerns operators.
-    let targets = Targets::new()
-        .with_default(level)
-        .with_target("openraft", LevelFilter::OFF);
-    match format {
-        LogFormat::Text => log.finish().with(targets).init(),
-        LogFormat::Json => log.json().flatten_event(true).finish().with(targets).init(),
-    }
-}
-
-/// Escapes whole events, so that no field can forge a line or manipulate a terminal.
-struct LogWriter<W>(LogFormat, W);
-
-impl<W: Write> Write for LogWriter<W> {
-    /// The subscriber passes each event in one call.
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let line = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
-        let line = match self.0 {
-            LogFormat::Text => escape_line(&line),
-            LogFormat::Json => escape_json(&line),
-        };
-        self.1.write_all((line + "\n").as_bytes())?;
-        Ok(event.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.1.flush()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn log_events_are_single_printable_lines() {
-        for (format, expected) in [
-            (LogFormat::Text, "a\\u{a}\\u{9b}\\u{202e}\n"),
-            (LogFormat::Json, "a\\u000a\\u009b\\u202e\n"),
-        ] {
-            let mut log = LogWriter(format, Vec::new());
-            log.write_all("a\n\u{9b}\u{202e}\n".as_bytes()).unwrap();
-            assert_eq!(log.1, expected.as_bytes());
-        }
-    }
 
     #[test]
     fn example_includes_auth_options() {

@@ -192,6 +192,6 @@ settings! {
     busy_poll: BusyPoll = BusyPoll::Auto,
     /// Format of the log on standard error: `text` or `json`. Ignored by embedded servers.
     log_format: LogFormat = LogFormat::Text,
-    /// Minimum log level: `error`, `warn` or `info`. Ignored by embedded servers.
+    /// Minimum log level: `error`, `warn`, `info` or `debug`. Ignored by embedded servers.
     log_level: LogLevel = LogLevel::Info,
 }

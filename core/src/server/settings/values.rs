@@ -244,13 +244,15 @@ choice! {
 
 choice! {
     /// The minimum log level.
-    LogLevel: "must be `error`, `warn` or `info`",
+    LogLevel: "must be `error`, `warn`, `info` or `debug`",
     /// Failed operations.
     Error = "error",
     /// Also conditions that need attention, such as a failover.
     Warn = "warn",
     /// Also routine events, such as role changes and reloads.
     Info = "info",
+    /// Also the steps of elections and replication, and every client connection.
+    Debug = "debug",
 }
 
 choice! {

@@ -9,6 +9,7 @@
 //! | `admission` | Detection of conflicting names and peer lists |
 //! | `progress`, `replica` | Replication, on the active node and on a standby |
 //! | `merge` | Both sides of the merge after a split brain |
+//! | `trace` | The election's debug log |
 //! | `terms` | Terms reported by clients, and counter exhaustion |
 //!
 //! Client requests do not pass through here. A single node is a cluster without peers.
@@ -30,6 +31,7 @@ mod replica;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 pub use config::ClusterConfig;
 pub use election::{ServingMode, Timing};
@@ -54,6 +56,7 @@ use replica::{Applied, Replica};
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, VecDeque};
 use terms::{ClientTerms, Reservation, node_of, term_of};
+use trace::ElectionTrace;
 
 /// This node's part in the cluster.
 ///
@@ -78,6 +81,7 @@ pub struct Cluster {
     announced_mode: ServingMode,
     logged_role: Role,
     role_reason: Option<&'static str>,
+    trace: ElectionTrace,
     /// The process was paused, and this node has not served since.
     was_paused: bool,
     last_tick: Time,
@@ -128,6 +132,7 @@ impl Cluster {
             announced_mode: ServingMode::Defer,
             logged_role: Role::Starting,
             role_reason: None,
+            trace: ElectionTrace::default(),
             was_paused: false,
             last_tick: cx.now.time,
             next_tick: Time::NEVER,
@@ -653,6 +658,15 @@ impl Cluster {
             let timeout = self.config.timing.failure_timeout;
             let merge = MergeReceiver::new(now, request, via, timeout, previous);
             self.merges.insert(peer, merge);
+            let relay = (via != peer).then(|| self.address(via));
+            let (peer, Position { term, index, .. }) = (self.address(peer), request.position);
+            tracing::debug!(
+                peer,
+                relay,
+                term,
+                index,
+                "requesting a merge from a standby"
+            );
         }
         let history = cx.log.history().collect();
         self.send_merge(peer, via, MergeMessage::Request { round, history });
@@ -666,7 +680,11 @@ impl Cluster {
         via: NodeId,
         request: SyncRequest,
     ) {
-        self.merges.remove(&peer);
+        if let Some(parts) = self.merges.remove(&peer).map(|merge| merge.parts()) {
+            tracing::debug!(peer = self.address(peer), parts, "merge finished");
+        }
+        let (index, last) = (request.position.index, cx.log.last().index);
+        tracing::debug!(peer = self.address(peer), index, last, "standby accepted");
         if via != peer {
             let round = request.round;
             self.send_merge(peer, via, MergeMessage::Done { round });
@@ -737,6 +755,11 @@ impl Cluster {
 
     fn dispatch(&mut self, cx: &mut Context<'_>, event: Event) {
         self.election.handle(cx.now, event);
+        if tracing::enabled!(tracing::Level::DEBUG) {
+            let members = &self.config.membership;
+            self.trace
+                .event(cx.now.time, members, event, &self.election);
+        }
         self.run_election(cx);
     }
 
@@ -753,6 +776,9 @@ impl Cluster {
         }
         let mode = self.mode();
         if std::mem::replace(&mut self.announced_mode, mode) != mode {
+            let (redirects_to, merging) = (self.active(), self.election.is_merging());
+            let active = redirects_to.map(|node| self.address(node));
+            tracing::debug!(?mode, active, merging, "serving mode changed");
             self.outputs.push_back(Output::Mode(mode));
         }
         let dials = self.links.values().filter_map(Link::poll_timeout);
@@ -793,6 +819,7 @@ impl Cluster {
 
     fn execute(&mut self, cx: &mut Context<'_>, effect: Effect) {
         let now = cx.now.time;
+        trace::effect(&self.config.membership, effect);
         match effect {
             Effect::Send(peer, message) => self.send(peer, &Frame::Election(message)),
             Effect::Dial(peer) => {

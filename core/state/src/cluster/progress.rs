@@ -121,6 +121,7 @@ impl Progress {
         }
 
         let Some(entries) = cx.log.entries_after(self.sent) else {
+            tracing::debug!(index = self.sent.index, "standby fell behind the backlog");
             let request = SyncRequest {
                 round: self.round,
                 position: self.sent,

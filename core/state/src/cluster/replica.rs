@@ -179,6 +179,7 @@ impl Replica {
         match (message, &mut self.state) {
             (MergeMessage::Request { round, history }, State::Requesting) if round == current => {
                 let recovered = self.condition == Condition::Recovered;
+                tracing::debug!(recovered, "merging into the active node");
                 self.state = State::Merging(MergeSender::new(cx, history, recovered));
             }
             (MergeMessage::Ack { round, parts }, State::Merging(sender)) if round == current => {
@@ -187,6 +188,7 @@ impl Replica {
                 }
             }
             (MergeMessage::Abort { round }, State::Merging(_)) if round == current => {
+                tracing::debug!("the active node missed part of the merge, restarting");
                 self.restart();
                 self.next_send = now.after(RETRY_INTERVAL);
             }
@@ -194,6 +196,7 @@ impl Replica {
                 if round == current =>
             {
                 (self.confirm_by, self.unconfirmed) = (None, false);
+                tracing::debug!("the active node confirmed this node's grants through a relay");
                 self.state = State::Merged;
             }
             _ => {}
@@ -221,7 +224,9 @@ impl Replica {
                 "replacing recovered locks with the active node's state"
             );
         }
-        if start.snapshot {
+        let (index, last, snapshot) = (cx.log.last().index, start.last.index, start.snapshot);
+        tracing::debug!(active, index, last, snapshot, "replication started");
+        if snapshot {
             self.state = State::Loading {
                 loader: Box::default(),
                 position: start.last,
@@ -343,6 +348,7 @@ impl Replica {
     }
 
     fn start_streaming(&mut self) {
+        tracing::debug!("replica is synced");
         self.state = State::Streaming { acknowledged: None };
         self.condition = Condition::Synced;
         self.next_send = Time(0);

@@ -155,6 +155,7 @@ impl Session {
         if !matches!(self.phase, Phase::Connecting) {
             return;
         }
+        tracing::debug!(address = %self.endpoint.remote, "connection accepted");
         self.enter(cx, Phase::AwaitingFirstLine);
         if !self.is_excess() {
             self.slot = Slot::Unauthenticated;
@@ -453,6 +454,10 @@ impl Session {
 
     /// Sends `error` and closes the connection without executing further requests.
     pub(super) fn fail(&mut self, cx: &mut Context<'_>, error: &Reply<'_>) {
+        // Only the code is logged, because the rest can echo a line that has a secret.
+        if let Reply::Error { code, .. } = error {
+            tracing::debug!(address = %self.endpoint.remote, code, "closing connection after an error");
+        }
         cx.reply(self.endpoint.socket, error);
         self.enter(cx, Phase::Flushing);
     }
@@ -509,6 +514,7 @@ impl Session {
     }
 
     pub(super) fn closed(&mut self, cx: &mut Context<'_>) {
+        tracing::debug!(address = %self.endpoint.remote, eof = self.eof, "connection closed");
         self.enter(cx, Phase::Closed);
     }
 

@@ -110,6 +110,12 @@ impl Handler {
         let name = hello.name.unwrap_or(NameRef::NONE);
         let login = user.map(|user| (user.id(), user.name()));
         cx.store.engine.hello(self.connection, client, login, name);
+        tracing::debug!(
+            address = %self.endpoint.remote,
+            user = user.map(User::name),
+            name = %name.encoded().escape_ascii(),
+            "client identified"
+        );
         // `seen` cannot be verified and advances the tokens of every key (Authorization 8).
         if let Some(seen) = hello.seen
             && user.is_none_or(User::is_unrestricted)

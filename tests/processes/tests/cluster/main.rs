@@ -23,6 +23,7 @@ mod failover;
 mod handoff;
 mod identity;
 mod journals;
+mod logs;
 mod membership;
 mod modes;
 mod partitions;

@@ -139,7 +139,8 @@ fn changes_merge_before_the_rest_of_the_table() {
     pair.blocked.clear();
     run_until(&mut pair, |pair| pair.nodes[1].node.role() != Role::Active);
     pair.run(1);
-    let lines = format!("K granted {granted} 600\nK renewed {renewed} 600\nK attached {attached} 600");
+    let lines =
+        format!("K granted {granted} 600\nK renewed {renewed} 600\nK attached {attached} 600");
     assert_eq!(pair.nodes[0].request(client, &lines), "");
     pair.run(300);
     assert_eq!(

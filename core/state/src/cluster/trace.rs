@@ -1,0 +1,87 @@
+//! The election's debug log. It omits what repeats while nothing changes: heartbeats and dials.
+
+use super::election::{Effect, Election, Event, LinkEvent};
+use super::membership::{Membership, NodeId};
+use super::message::{Message, NodeState};
+use crate::time::Time;
+use std::collections::BTreeMap;
+use tracing::debug;
+
+/// The parts of a peer's heartbeat that decide an election, and whether the peer is alive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct PeerSummary {
+    alive: bool,
+    state: NodeState,
+    term: u32,
+    active: Option<NodeId>,
+    synced: bool,
+    eligible: bool,
+}
+
+/// What was logged last about each peer.
+#[derive(Default)]
+pub(super) struct ElectionTrace {
+    peers: BTreeMap<NodeId, PeerSummary>,
+    links: BTreeMap<NodeId, LinkEvent>,
+}
+
+impl ElectionTrace {
+    /// Logs an event that `election` has just handled.
+    pub(super) fn event(
+        &mut self,
+        now: Time,
+        members: &Membership,
+        event: Event,
+        election: &Election,
+    ) {
+        match event {
+            Event::Received(_, Message::Heartbeat(_)) => {}
+            Event::Received(peer, content) => {
+                let peer = members.address(peer);
+                debug!(peer, ?content, "received election message");
+            }
+            Event::Link(peer, event) if self.links.insert(peer, event) != Some(event) => {
+                debug!(peer = members.address(peer), ?event, "peer link changed");
+            }
+            Event::TermWritten(term) => debug!(term, "term persisted"),
+            _ => {}
+        }
+        for (peer, heartbeat, alive) in election.peers(now) {
+            let summary = PeerSummary {
+                alive,
+                state: heartbeat.state,
+                term: heartbeat.term,
+                active: heartbeat.active.map(|(node, _)| node),
+                synced: heartbeat.replica.synced,
+                eligible: heartbeat.eligible,
+            };
+            if self.peers.insert(peer, summary) != Some(summary) {
+                debug!(
+                    peer = members.address(peer),
+                    alive,
+                    state = ?summary.state,
+                    term = summary.term,
+                    index = heartbeat.replica.position.index,
+                    active = summary.active.and_then(|node| members.address(node)),
+                    synced = summary.synced,
+                    eligible = summary.eligible,
+                    "peer status changed"
+                );
+            }
+        }
+    }
+}
+
+/// Logs an effect, unless it has its own message.
+pub(super) fn effect(members: &Membership, effect: Effect) {
+    match effect {
+        Effect::Send(_, Message::Heartbeat(_)) => {}
+        Effect::Send(peer, content) => {
+            let peer = members.address(peer);
+            debug!(peer, ?content, "sent election message");
+        }
+        Effect::WriteTerm(term) => debug!(term, "persisting term"),
+        Effect::AdvanceTerm(term) => debug!(term, "advancing term"),
+        _ => {}
+    }
+}

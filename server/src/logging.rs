@@ -1,0 +1,100 @@
+//! The server's log on standard error.
+
+use fairlock::__internal::state::logging::RateLimiter;
+use fairlock::__internal::state::time::Time;
+use fairlock::__internal::{escape_json, escape_line, lease_clock};
+use fairlock::server::{LogFormat, LogLevel};
+use std::collections::HashMap;
+use std::io::{self, Write};
+use std::sync::Mutex;
+use tracing::callsite::Identifier;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::{Context, Layer};
+use tracing_subscriber::prelude::*;
+
+const OPENRAFT: &str = "openraft";
+
+/// Installs the global subscriber.
+pub(crate) fn init(format: LogFormat, level: LogLevel) {
+    let level = match level {
+        LogLevel::Error => LevelFilter::ERROR,
+        LogLevel::Warn => LevelFilter::WARN,
+        LogLevel::Info => LevelFilter::INFO,
+        LogLevel::Debug => LevelFilter::DEBUG,
+    };
+    let debug = level == LevelFilter::DEBUG;
+    // The node logs what concerns operators. Openraft's own debug level has every heartbeat, and
+    // that of another library could have a secret.
+    let targets = Targets::new()
+        .with_default(level.min(LevelFilter::INFO))
+        .with_target("fairlock", level)
+        .with_target(OPENRAFT, debug.then_some(Level::INFO));
+    let log = tracing_subscriber::fmt()
+        .with_writer(move || LogWriter(format, io::stderr()))
+        .with_ansi(false)
+        .with_target(debug)
+        // Reporting a failed write to stderr on stderr would panic.
+        .log_internal_errors(false)
+        .with_max_level(level);
+    let limits = OpenraftLimits::default();
+    match format {
+        LogFormat::Text => log.finish().with(limits).with(targets).init(),
+        LogFormat::Json => {
+            let log = log.json().flatten_event(true);
+            log.finish().with(limits).with(targets).init()
+        }
+    }
+}
+
+/// Rate-limits each of openraft's messages, which repeat for as long as a member is unreachable.
+#[derive(Default)]
+struct OpenraftLimits(Mutex<HashMap<Identifier, RateLimiter>>);
+
+impl<S: Subscriber> Layer<S> for OpenraftLimits {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let metadata = event.metadata();
+        !metadata.target().starts_with(OPENRAFT)
+            || self.0.lock().is_ok_and(|mut limiters| {
+                let limiter = limiters.entry(metadata.callsite()).or_default();
+                limiter.check(Time(lease_clock())).is_some()
+            })
+    }
+}
+
+/// Escapes whole events, so that no field can forge a line or manipulate a terminal.
+struct LogWriter<W>(LogFormat, W);
+
+impl<W: Write> Write for LogWriter<W> {
+    /// The subscriber passes each event in one call.
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let line = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        let line = match self.0 {
+            LogFormat::Text => escape_line(&line),
+            LogFormat::Json => escape_json(&line),
+        };
+        self.1.write_all((line + "\n").as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.1.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_events_are_single_printable_lines() {
+        for (format, expected) in [
+            (LogFormat::Text, "a\\u{a}\\u{9b}\\u{202e}\n"),
+            (LogFormat::Json, "a\\u000a\\u009b\\u202e\n"),
+        ] {
+            let mut log = LogWriter(format, Vec::new());
+            log.write_all("a\n\u{9b}\u{202e}\n".as_bytes()).unwrap();
+            assert_eq!(log.1, expected.as_bytes());
+        }
+    }
+}
