@@ -14,6 +14,7 @@
 use super::frame::SyncRequest;
 use super::io::Context;
 use super::membership::NodeId;
+use crate::engine::MergePosition;
 use crate::log::Position;
 use crate::record::{self, Record, RecordError};
 use crate::time::Time;
@@ -83,9 +84,7 @@ enum MergeCursor {
         /// The number of records after which reading the table is the faster way.
         budget: usize,
     },
-    Table {
-        offset: usize,
-    },
+    Table(MergePosition),
 }
 
 /// The diverged node's side of a merge. Its table and log must not change meanwhile.
@@ -142,12 +141,8 @@ impl MergeSender {
         if self.can_advance() {
             let coverage = self.coverage;
             for _ in 0..WORK_PER_STEP {
-                match self.read_log(cx) {
-                    Some(Record::Granted(grant)) if self.recovered && grant.retained.is_none() => {}
-                    Some(record) => record.encode(&mut records),
-                    None => {}
-                }
-                if records.len() >= bytes || matches!(self.cursor, MergeCursor::Table { .. }) {
+                encode(self.read_log(cx), self.recovered, &mut records);
+                if records.len() >= bytes || matches!(self.cursor, MergeCursor::Table(_)) {
                     break;
                 }
             }
@@ -188,7 +183,7 @@ impl MergeSender {
                 if shared {
                     self.coverage = MergeCoverage::Changes;
                 }
-                self.cursor = MergeCursor::Table { offset: 0 };
+                self.cursor = MergeCursor::Table(MergePosition::Slot(0));
                 return None;
             };
             records.extend(record::decode(&entry.payload).flatten());
@@ -215,21 +210,27 @@ impl MergeSender {
     }
 
     fn read_table(&mut self, cx: &Context<'_>, records: &mut Vec<u8>, bytes: usize) {
-        let MergeCursor::Table { offset } = &mut self.cursor else {
+        let MergeCursor::Table(cursor) = &mut self.cursor else {
             return;
         };
-        let mut rest = cx.engine.table().merge_records(cx.now.time, *offset);
-        let end = *offset + WORK_PER_STEP;
-        while *offset < end && records.len() < bytes {
-            match rest.next() {
-                None => return self.coverage = MergeCoverage::Table,
-                Some(Some(Record::Granted(grant)))
-                    if self.recovered && grant.retained.is_none() => {}
-                Some(Some(record)) => record.encode(records),
-                Some(None) => {}
+        let start = cursor.clone();
+        let rest = cx.engine.table().merge_records(cx.now.time, &start);
+        for (work, (position, record)) in rest.enumerate() {
+            if (work >= WORK_PER_STEP || records.len() >= bytes) && position != start {
+                *cursor = position;
+                return;
             }
-            *offset += 1;
+            encode(record, self.recovered, records);
         }
+        self.coverage = MergeCoverage::Table;
+    }
+}
+
+fn encode(record: Option<Record>, recovered: bool, records: &mut Vec<u8>) {
+    match record {
+        Some(Record::Granted(grant)) if recovered && grant.retained.is_none() => {}
+        Some(record) => record.encode(records),
+        None => {}
     }
 }
 

@@ -254,6 +254,7 @@ impl Cluster {
     /// Seals pending records and queues a bounded amount of replication traffic.
     pub fn flush(&mut self, cx: &mut Context<'_>) {
         self.seal(cx);
+        self.replica.discard_abandoned(cx.engine);
         self.finish_merges(cx);
         self.run_election(cx);
         self.next_flush = Time::NEVER;

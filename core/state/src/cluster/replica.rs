@@ -62,6 +62,8 @@ pub(super) struct Replica {
     /// The peer that relays this round's messages, if the source is unreachable.
     relay: Option<NodeId>,
     state: State,
+    /// Incomplete snapshots, which are too large to drop on this thread.
+    abandoned: Vec<State>,
     condition: Condition,
     round: u64,
     ack_interval: Millis,
@@ -86,6 +88,7 @@ impl Replica {
             source: None,
             relay: None,
             state: State::Requesting,
+            abandoned: Vec::new(),
             condition: if recovered {
                 Condition::Recovered
             } else {
@@ -141,15 +144,29 @@ impl Replica {
 
     /// Starts a new round, abandoning any partial merge or snapshot.
     pub(super) fn restart(&mut self) {
-        self.state = State::Requesting;
+        self.reset_state();
         self.round = self.round.wrapping_add(1);
         self.next_send = Time(0);
+    }
+
+    fn reset_state(&mut self) {
+        let previous = std::mem::replace(&mut self.state, State::Requesting);
+        if matches!(previous, State::Loading { .. }) {
+            self.abandoned.push(previous);
+        }
+    }
+
+    /// Passes the incomplete snapshots on, to be dropped in the background.
+    pub(super) fn discard_abandoned(&mut self, engine: &mut Engine) {
+        for state in self.abandoned.drain(..) {
+            engine.discard(state);
+        }
     }
 
     pub(super) fn promote(&mut self) {
         self.source = None;
         (self.confirm_by, self.unconfirmed) = (None, false);
-        self.state = State::Requesting;
+        self.reset_state();
         self.condition = Condition::Synced;
     }
 
@@ -226,6 +243,7 @@ impl Replica {
         }
         let (index, last, snapshot) = (cx.log.last().index, start.last.index, start.snapshot);
         tracing::debug!(active, index, last, snapshot, "replication started");
+        self.reset_state();
         if snapshot {
             self.state = State::Loading {
                 loader: Box::default(),

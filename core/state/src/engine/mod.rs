@@ -53,6 +53,7 @@ pub use outcome::{AcquireResult, Completion, EndCause, EndedGrant, Outcome, Reje
 pub use paging::ListCursor;
 pub use snapshot::{SnapshotCursor, SnapshotLoader};
 pub use stats::{Histogram, HolderCounts, Stats};
+pub(crate) use table::MergePosition;
 pub use table::{GrantId, LockRow, LockTable, QueueCursor, WaiterRow};
 pub use tokens::{Term, TermError, node_of, term_of};
 pub use top_keys::TopKeysScan;
@@ -1406,7 +1407,7 @@ impl Engine {
 
     // Merges.
 
-    /// Adds one of another table's [`merge_records`](LockTable::merge_records) (Clustering 13).
+    /// Adds a grant or a tombstone of another table (Clustering 13).
     ///
     /// Merging is idempotent and frees no key before [`Self::finish_merge`]. Start a term above
     /// [`Self::highest_term`] before granting again.

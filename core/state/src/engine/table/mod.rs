@@ -13,6 +13,7 @@ mod rows;
 mod tombstones;
 
 pub(super) use lock::{Lock, LockRequest, State};
+pub(crate) use position::MergePosition;
 pub(super) use position::SnapshotPosition;
 pub use rows::{GrantId, LockRow, QueueCursor, WaiterRow};
 
@@ -445,17 +446,29 @@ impl LockTable {
         grants.map(move |grant| self.to_grant(now, grant))
     }
 
-    /// Returns the records that merge this table into another, from `offset` on. Every offset has
-    /// an item, so that the caller can bound its work. Offsets are valid until the table changes.
-    pub fn merge_records(&self, now: Time, offset: usize) -> impl Iterator<Item = Option<Record>> {
-        let slots = self.requests.end() as usize;
-        let grants = (offset..slots).map(move |offset| {
-            let slot = offset as Slot;
-            let token = self.requests.get(slot)?.token()?;
-            self.merge_record(now, GrantId { token, slot })
+    /// Returns the records that merge this table into another, from `start` on, with their
+    /// positions. Every slot has an item, so that the caller can bound its work.
+    pub(crate) fn merge_records(
+        &self,
+        now: Time,
+        start: &MergePosition,
+    ) -> impl Iterator<Item = (MergePosition, Option<Record>)> {
+        let (first, tombstone) = match start {
+            MergePosition::Slot(slot) => (*slot, &SnapshotPosition::START),
+            MergePosition::Tombstone(position) => (self.requests.end(), position),
+        };
+        let grants = (first..self.requests.end()).map(move |slot| {
+            let token = self.requests.get(slot).and_then(LockRequest::token);
+            let record = token.and_then(|token| self.merge_record(now, GrantId { token, slot }));
+            (MergePosition::Slot(slot), record)
         });
-        let tombstones = self.tombstones.records().map(Some);
-        grants.chain(tombstones.skip(offset.saturating_sub(slots)))
+        let tombstones = self.tombstones.records_from(tombstone).map(|record| {
+            let position = self
+                .position_of(&record)
+                .expect("tombstones have positions");
+            (MergePosition::Tombstone(position), Some(record))
+        });
+        grants.chain(tombstones)
     }
 
     /// Returns the record that merges a grant into another table, unless the grant has expired.

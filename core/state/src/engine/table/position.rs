@@ -1,6 +1,7 @@
 //! The order in which a snapshot captures the table.
 
 use super::lock::State;
+use crate::engine::collections::Slot;
 use crate::record::StaleRelease;
 use fairlock_protocol::{Key, Token};
 use serde::{Deserialize, Serialize};
@@ -30,4 +31,12 @@ impl Default for SnapshotPosition {
     fn default() -> Self {
         Self::START
     }
+}
+
+/// A place in the records of a merge. It is valid until the table changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum MergePosition {
+    Slot(Slot),
+    /// Overlapping runs of released tokens can share a position.
+    Tombstone(SnapshotPosition),
 }

@@ -148,14 +148,6 @@ impl Tombstones {
             earlier.or_else(|| newer.next())
         })
     }
-
-    /// Returns the records that rebuild the tombstones.
-    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
-        let runs = self.released.iter().flatten();
-        let stale = self.stale.keys();
-        runs.map(|(&first, &last)| Record::TokensReleased { first, last })
-            .chain(stale.map(|&(token, release)| Record::ReleaseRemembered { token, release }))
-    }
 }
 
 #[cfg(test)]
@@ -178,7 +170,10 @@ mod tests {
                 model[first..=last].fill(true);
                 assert!((1..64).all(|n| set.has_run(token(n), token(n)) == model[n]));
                 let starts = model.windows(2).filter(|pair| pair == &[false, true]);
-                assert_eq!(set.records().count(), starts.count());
+                assert_eq!(
+                    set.records_from(&SnapshotPosition::START).count(),
+                    starts.count()
+                );
             }
         }
     }
