@@ -250,8 +250,10 @@ impl Active {
     }
 
     pub(super) fn handle_heartbeat(&self, cx: &mut Context, from: NodeId, heartbeat: &Heartbeat) {
-        // Both nodes have issued tokens in this term, so neither may continue in it.
-        if heartbeat.state == NodeState::Active && heartbeat.term == self.term {
+        // Both nodes have issued tokens in this term, so neither may continue in it. The log
+        // shows the peer's own term, whereas `heartbeat.term` may only echo this node's.
+        let terms = [heartbeat.term, heartbeat.replica.position.term];
+        if heartbeat.state == NodeState::Active && terms == [self.term; 2] {
             cx.terms.record_used(self.term.saturating_add(1));
         }
         // A standby that has dropped out of the backlog needs a snapshot, and a handoff to it would

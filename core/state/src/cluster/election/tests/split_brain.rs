@@ -10,6 +10,8 @@ fn lower_priority_steps_down() {
     s.run(250);
     assert_eq!(s.world.serving(), [0]);
     assert!(s.term(0) > highest);
+    s.run(1000);
+    assert_eq!(s.term_advances(), 1);
     s.assert_converges();
 }
 
