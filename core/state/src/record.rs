@@ -247,8 +247,13 @@ impl StaleRelease {
         Self { sender, ..self }
     }
 
-    pub(crate) fn applies_to(&self, key: KeyRef<'_>, owner: &Owner) -> bool {
-        self.only_user.is_none_or(|user| owner.user == Some(user)) && self.key_digest == digest(key)
+    /// Releases of the same key are adjacent in the order of this type.
+    pub(crate) fn has_same_key(&self, other: &Self) -> bool {
+        self.key_digest == other.key_digest
+    }
+
+    pub(crate) fn applies_to(&self, owner: &Owner) -> bool {
+        self.only_user.is_none_or(|user| owner.user == Some(user))
     }
 }
 

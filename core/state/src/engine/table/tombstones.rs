@@ -106,11 +106,17 @@ impl Tombstones {
         if self.has_run(token, token) {
             return Some(Tombstone { force: true });
         }
-        self.stale
-            .range((token, StaleRelease::default())..)
-            .map(|(entry, _)| entry)
-            .take_while(|entry| entry.0 == token)
-            .filter(|(_, release)| release.applies_to(key, owner))
+        let releases_from = |lowest| {
+            let entries = self.stale.range((token, lowest)..).map(|(entry, _)| entry);
+            entries.take_while(move |entry| entry.0 == token)
+        };
+        // Most tokens have no stale release, and need no digest.
+        releases_from(StaleRelease::default()).next()?;
+        // A client can release one token under any number of other keys, so skip those.
+        let lowest = StaleRelease::new(key, None, false);
+        releases_from(lowest)
+            .take_while(|(_, release)| release.has_same_key(&lowest))
+            .filter(|(_, release)| release.applies_to(owner))
             .map(|&(_, StaleRelease { force, .. })| Tombstone { force })
             .max()
     }
