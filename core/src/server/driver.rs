@@ -24,7 +24,7 @@ use fairlock_state::cluster::DialError;
 use fairlock_state::io::MAX_READ;
 use fairlock_state::metrics::Limit;
 use fairlock_state::time::Time;
-use fairlock_state::{Input, Node, Output, SocketId, log_rate_limited};
+use fairlock_state::{Input, Node, Output, SocketId, log_rate_limited, raft};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -194,6 +194,12 @@ impl Driver {
             && let Poll::Ready(event) = raft.poll_event(cx)
         {
             match event {
+                // A follower that is catching up applies only one part of the log per round.
+                Ok(event @ raft::Event::Apply(_)) => {
+                    self.input(Input::Raft(event));
+                    control.wake();
+                    break;
+                }
                 Ok(event) => self.input(Input::Raft(event)),
                 Err(error) => return Break(Err(error)),
             }

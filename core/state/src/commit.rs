@@ -14,6 +14,9 @@
 //! In Raft mode, every result waits for its batch to commit, and no reply overtakes another on its
 //! connection. A client counts a lease from its last answered request, and a leader cannot restart
 //! the lease of a delayed grant, because it may have been replaced.
+//!
+//! The gate also applies backpressure. It counts the bytes that it holds for each connection, which
+//! include a *charge* for the records that the connection has caused. A charge waits like a grant.
 
 use crate::cluster::Cluster;
 use crate::engine::GrantId;
@@ -30,6 +33,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The number of replies for which an empty queue keeps its memory.
 const RETAINED_CAPACITY: usize = 2048;
+/// The number of delayed replies that leave a lane in one step.
+const RELEASES_PER_STEP: usize = 4096;
 /// The size of the allocations that encoded replies share.
 const ARENA_BYTES: usize = 16 << 10;
 
@@ -124,6 +129,8 @@ impl LeaseReply {
 enum Body {
     Encoded(Bytes),
     Lease(LeaseReply),
+    /// The size of records that the connection has caused. Nothing is sent for it.
+    Charge(usize),
 }
 
 struct GatedReply {
@@ -140,6 +147,7 @@ impl GatedReply {
         match &self.body {
             Body::Encoded(line) => line.len(),
             Body::Lease(lease) => lease.key.encoded().len() + 32,
+            Body::Charge(bytes) => *bytes,
         }
     }
 }
@@ -182,7 +190,9 @@ impl Watermarks {
     fn allows(self, reply: &GatedReply) -> bool {
         match reply.body {
             Body::Encoded(_) => reply.index <= self.written,
-            Body::Lease(_) => reply.index <= self.committed || reply.index > self.failed_after,
+            Body::Lease(_) | Body::Charge(_) => {
+                reply.index <= self.committed || reply.index > self.failed_after
+            }
         }
     }
 }
@@ -192,6 +202,8 @@ impl Watermarks {
 struct Lane {
     replies: VecDeque<(Time, GatedReply)>,
     bytes: BTreeMap<SocketId, usize>,
+    /// The number of replies that have left in this step.
+    released: usize,
 }
 
 impl Lane {
@@ -204,8 +216,18 @@ impl Lane {
         self.replies.push_back((now, reply));
     }
 
-    fn pop(&mut self, ready: impl Fn(&GatedReply) -> bool) -> Option<GatedReply> {
-        self.replies.front().filter(|(_, reply)| ready(reply))?;
+    fn is_throttled(&self) -> bool {
+        self.released >= RELEASES_PER_STEP && !self.replies.is_empty()
+    }
+
+    /// Removes the first reply if it is `ready`. Replies with an index below `void` belong to a
+    /// leadership that has ended. They are not throttled, because they must be gone before the next.
+    fn pop(&mut self, void: u64, ready: impl Fn(&GatedReply) -> bool) -> Option<GatedReply> {
+        let (_, reply) = self.replies.front()?;
+        if !ready(reply) || (self.is_throttled() && reply.index >= void) {
+            return None;
+        }
+        self.released += 1;
         let (_, reply) = self.replies.pop_front()?;
         match self.bytes(reply.socket) - reply.size() {
             0 => self.bytes.remove(&reply.socket),
@@ -280,6 +302,24 @@ impl CommitGate {
         });
     }
 
+    /// Counts `bytes` towards [`Self::delayed_bytes`] until the latest record has been committed.
+    pub(crate) fn push_charge(&mut self, store: &mut Store, socket: SocketId, bytes: usize) {
+        let index = store.latest_index();
+        store.journal.request_sync(index);
+        self.stage(GatedReply {
+            socket,
+            opcode: Some(Opcode::Acquire),
+            index,
+            is_table_result: true,
+            body: Body::Charge(bytes),
+        });
+    }
+
+    /// Lets the next batch of delayed replies leave.
+    pub(crate) fn handle_timeout(&mut self) {
+        (self.leases.released, self.others.released) = (0, 0);
+    }
+
     fn stage(&mut self, reply: GatedReply) {
         if reply.is_table_result {
             self.awaited_index = reply.index;
@@ -293,7 +333,7 @@ impl CommitGate {
         self.staged_bytes
     }
 
-    /// Returns the size of the replies for `socket` that the last [`Self::flush`] held back.
+    /// Returns the size of the replies and charges for `socket` that the last [`Self::flush`] held back.
     pub(crate) fn delayed_bytes(&self, socket: SocketId) -> usize {
         self.leases.bytes(socket) + self.others.bytes(socket)
     }
@@ -303,8 +343,8 @@ impl CommitGate {
         self.awaited_index
     }
 
-    /// Passes each reply that can leave to `send`. Returns the connections to close, because the
-    /// outcome of one of their requests is unknown.
+    /// Passes each reply that can leave to `send`, and an empty line for each charge. Returns the
+    /// connections to close, because the outcome of one of their requests is unknown.
     pub(crate) fn flush(
         &mut self,
         now: Time,
@@ -338,6 +378,7 @@ impl CommitGate {
             match reply.body {
                 _ if abandoned.contains(&reply.socket) => {}
                 Body::Encoded(line) => send(reply.socket, &line, None),
+                Body::Charge(_) => send(reply.socket, &[], None),
                 Body::Lease(lease) => {
                     counters.record_reply(&lease.success());
                     self.line.clear();
@@ -346,7 +387,7 @@ impl CommitGate {
                 }
             }
         };
-        while let Some(reply) = self.others.pop(ready) {
+        while let Some(reply) = self.others.pop(batches.abandoned.end, ready) {
             emit(reply);
         }
         for reply in self.staged.drain(..) {
@@ -383,8 +424,14 @@ impl CommitGate {
             .is_some_and(Cluster::is_frozen_after_pause);
         let merging = store.cluster.delays_redirects();
         let (frozen, paused) = (frozen || merging, paused || merging);
+        let void = if store.engine.is_active() {
+            0
+        } else {
+            u64::MAX
+        };
         let mut emit = |gated: GatedReply, delayed| match gated.body {
             Body::Encoded(line) => send(gated.socket, &line, None),
+            Body::Charge(_) => send(gated.socket, &[], None),
             Body::Lease(lease) => {
                 let reply = lease.resolve(now, store, gated.index, delayed);
                 let succeeded = reply == lease.success();
@@ -406,10 +453,10 @@ impl CommitGate {
                 );
             }
         };
-        while !frozen && let Some(reply) = self.leases.pop(|reply| watermarks.allows(reply)) {
+        while !frozen && let Some(reply) = self.leases.pop(void, |reply| watermarks.allows(reply)) {
             emit(reply, true);
         }
-        while let Some(reply) = self.others.pop(|reply| watermarks.allows(reply)) {
+        while let Some(reply) = self.others.pop(void, |reply| watermarks.allows(reply)) {
             emit(reply, true);
         }
         for reply in self.staged.drain(..) {
@@ -429,6 +476,9 @@ impl CommitGate {
 
     /// Returns when [`Self::flush`] must run even if nothing else happens.
     pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
+        if self.leases.is_throttled() || self.others.is_throttled() {
+            return Some(Time::IMMEDIATELY);
+        }
         self.standby_deadline(store).map(|(deadline, _)| deadline)
     }
 

@@ -11,7 +11,7 @@ use crate::replication::Replication;
 use crate::time::Now;
 use fairlock_protocol::{ClusterId, Role};
 
-/// A Raft batch exceeds this size by at most the records of one step.
+/// A log entry or a Raft batch exceeds this size by at most the records of one call to the engine.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// The state that requests operate on.
@@ -82,9 +82,10 @@ impl Store {
         self.cluster.latest_index(&self.engine, &self.log)
     }
 
-    /// Returns whether requests and expirations must wait until the next Raft batch is proposed.
+    /// Returns whether requests and expirations must wait until the pending records have been
+    /// sealed or proposed.
     pub(crate) fn is_batch_full(&self) -> bool {
-        self.engine.record_bytes() >= MAX_BATCH_BYTES && self.cluster.raft().is_some()
+        self.engine.record_bytes() >= MAX_BATCH_BYTES
     }
 
     /// Returns the ID of this node's cluster, or `None` until it has formed or joined one.

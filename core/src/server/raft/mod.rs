@@ -10,11 +10,14 @@ use super::error::ServerError;
 use super::settings::Settings;
 use crate::net::Dialer;
 use crate::sys;
+use bytes::Bytes;
 use fairlock_protocol::MemberChange;
 use fairlock_raft::{self as log, Change, Channels, Config, Connecting, Host, Storage};
 use fairlock_state::SocketId;
 use fairlock_state::raft::{Event, RaftStatus, Request};
+use fairlock_state::time::Time;
 use host::LockHost;
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -27,6 +30,8 @@ use tokio::time::{sleep, timeout};
 
 const MAX_PENDING_EVENTS: usize = 16;
 const MAX_PENDING_CONNECTIONS: usize = 64;
+/// The node applies payloads until they reach this size, and then reads its sockets.
+const APPLY_BYTES: usize = 128 << 10;
 const COMPACTION_BYTES: usize = 8 << 20;
 const RETAINED_BYTES: usize = 4 << 20;
 /// How long a stopping server waits for running writes and compactions.
@@ -37,6 +42,8 @@ pub(super) struct RaftThread {
     requests: mpsc::UnboundedSender<log::Request>,
     inbound: mpsc::Sender<Connecting>,
     events: mpsc::Receiver<Event>,
+    /// Committed payloads that the node has yet to apply. They precede the events in the channel.
+    unapplied: VecDeque<(Time, Bytes)>,
     thread: Option<JoinHandle<io::Result<()>>>,
     directory: PathBuf,
     _lock: DataDir,
@@ -107,6 +114,7 @@ impl RaftThread {
             requests: request_sender,
             inbound: inbound_sender,
             events: event_receiver,
+            unapplied: VecDeque::new(),
             thread: Some(thread),
             directory,
             _lock: lock,
@@ -140,6 +148,23 @@ impl RaftThread {
 
     /// Polls for the next event. An error is fatal.
     pub(super) fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, ServerError>> {
+        if self.unapplied.is_empty() {
+            match ready!(self.poll_channel(cx))? {
+                Event::Apply(payloads) => self.unapplied = payloads.into(),
+                event => return Poll::Ready(Ok(event)),
+            }
+        }
+        let (mut payloads, mut bytes) = (Vec::new(), 0);
+        while bytes < APPLY_BYTES
+            && let Some((time, payload)) = self.unapplied.pop_front()
+        {
+            bytes += payload.len();
+            payloads.push((time, payload));
+        }
+        Poll::Ready(Ok(Event::Apply(payloads)))
+    }
+
+    fn poll_channel(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, ServerError>> {
         let event = ready!(self.events.poll_recv(cx));
         Poll::Ready(
             event.ok_or_else(|| match self.thread.take().map(JoinHandle::join) {

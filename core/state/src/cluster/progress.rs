@@ -31,6 +31,8 @@ pub(super) struct Progress {
     next_send: Time,
     /// Whether there is data to send at `next_send`.
     delayed: bool,
+    /// Whether the last call to `send` encoded a chunk.
+    sent_chunk: bool,
 }
 
 impl Progress {
@@ -55,6 +57,7 @@ impl Progress {
             lagging_until: 0,
             next_send: Time(0),
             delayed: false,
+            sent_chunk: false,
         }
     }
 
@@ -109,6 +112,11 @@ impl Progress {
         chunk_bytes: usize,
     ) -> bool {
         let now = cx.now.time;
+        // Encoding can take longer than the interval, and the node must read its sockets before
+        // the next chunk. So the interval starts afterwards.
+        if std::mem::take(&mut self.sent_chunk) {
+            self.next_send = now.after(SEND_INTERVAL);
+        }
         let due = now >= self.next_send;
         let wants_chunk = self.snapshot.is_some() && outbox.unsent() < 2 * chunk_bytes;
         let wants_entries = self.sent != cx.log.last() && outbox.has_room();
@@ -147,6 +155,7 @@ impl Progress {
                 outbox.push(&Frame::SnapshotChunk(chunk));
             }
             self.snapshot.take_if(|cursor| cursor.is_done());
+            self.sent_chunk = self.snapshot.is_some();
         }
         true
     }

@@ -21,6 +21,8 @@ struct Connection {
     generation: u32,
     owner: Arc<Owner>,
     waiters: List,
+    /// The newest waiter that has not been checked against reloaded permissions.
+    unchecked: Option<Slot>,
     open: bool,
     /// Whether a request on it has turned `release_after_disconnect` on.
     uses_disconnect_timer: bool,
@@ -99,6 +101,7 @@ impl Connections {
             generation,
             owner: Arc::new(owner.with_serial(generation)),
             waiters: List::default(),
+            unchecked: None,
             open: true,
             uses_disconnect_timer: false,
             sent_hello: false,
@@ -244,7 +247,8 @@ impl Connections {
             )
             .collect();
         for id in lists.keys() {
-            self.connections[id.index].waiters = List::default();
+            let connection = &mut self.connections[id.index];
+            (connection.waiters, connection.unchecked) = (List::default(), None);
         }
         let attachments = take(&mut self.attachments);
         FormerWaiters { attachments, lists }
@@ -273,10 +277,29 @@ impl Connections {
 
     pub(super) fn detach(&mut self, waiter: Slot) {
         if let Some(attachment) = self.attachments.get(waiter) {
-            let waiters = &mut self.connections[attachment.connection.index].waiters;
-            waiters.remove(&mut self.attachments, waiter);
+            let connection = &mut self.connections[attachment.connection.index];
+            if connection.unchecked == Some(waiter) {
+                connection.unchecked = connection.waiters.before(&self.attachments, waiter);
+            }
+            connection.waiters.remove(&mut self.attachments, waiter);
             self.attachments.remove(waiter);
         }
+    }
+
+    pub(super) fn recheck_waiters(&mut self, id: ConnectionId) {
+        if let Some(last) = self
+            .get(id)
+            .map(|open| open.waiters.last(&self.attachments))
+        {
+            self.connections[id.index].unchecked = last;
+        }
+    }
+
+    pub(super) fn pop_unchecked(&mut self, id: ConnectionId) -> Option<Slot> {
+        let waiter = self.get(id)?.unchecked?;
+        let connection = &mut self.connections[id.index];
+        connection.unchecked = connection.waiters.before(&self.attachments, waiter);
+        Some(waiter)
     }
 
     /// Returns the connection of a waiter, if it has an open one.

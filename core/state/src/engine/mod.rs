@@ -648,6 +648,14 @@ impl Engine {
         existing.is_some()
     }
 
+    /// Returns whether the connection's client has a request with `tag` that is waiting or holding.
+    pub fn has_request(&self, connection: ConnectionId, key: KeyRef<'_>, tag: Tag) -> bool {
+        let owner = self.connections.owner(connection);
+        let id = owner.and_then(|owner| owner.request_id(Some(tag)));
+        (self.table.find_lock(key).zip(id))
+            .is_some_and(|(lock, id)| self.table.find_request(lock, id).is_some())
+    }
+
     /// Returns the next reply to a queued acquire. Drain these after every change.
     pub fn poll_completion(&mut self) -> Option<Completion> {
         if self.completions.is_empty() {
@@ -762,7 +770,7 @@ impl Engine {
                 self.disconnect_timers.disconnected(now, client);
             }
         }
-        self.observers.remove_if(connection, |_| true);
+        self.observers.close(connection);
         if self.is_running() {
             self.detach_orphans(now, self.config.cleanup_batch_size as usize);
         }
@@ -802,21 +810,28 @@ impl Engine {
         self.connections.waiter_count(connection) > 0
     }
 
-    /// Fails a connection's waiters for keys that are not `allowed` (Authorization 10). Returns the
-    /// number of waiters examined.
+    /// Makes [`Self::deny_waiters`] examine all current waiters of a connection.
+    pub fn recheck_waiters(&mut self, connection: ConnectionId) {
+        self.connections.recheck_waiters(connection);
+    }
+
+    /// Examines up to `limit` of those waiters, and fails the ones whose keys are not `allowed`
+    /// (Authorization 10). Returns the number examined.
     pub fn deny_waiters(
         &mut self,
         now: Time,
         connection: ConnectionId,
         allowed: impl Fn(KeyRef<'_>) -> bool,
+        limit: usize,
     ) -> usize {
-        let examined = self.connections.waiter_count(connection);
-        let waiters = self.connections.waiters(connection);
-        let denied = waiters
-            .filter(|&slot| !allowed(self.table.key(slot).as_ref()))
-            .collect();
-        self.reject(now, denied, RejectReason::Denied);
-        examined as usize
+        // Newest first, so that removing one cannot grant the key to one of a later batch.
+        let unchecked = std::iter::from_fn(|| self.connections.pop_unchecked(connection));
+        let mut waiters = Vec::from_iter(unchecked.take(limit));
+        let examined = waiters.len();
+        waiters.retain(|&slot| !allowed(self.table.key(slot).as_ref()));
+        waiters.reverse();
+        self.reject(now, waiters, RejectReason::Denied);
+        examined
     }
 
     fn reject(&mut self, now: Time, waiters: Vec<Slot>, reason: RejectReason) {

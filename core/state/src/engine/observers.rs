@@ -7,7 +7,7 @@ use super::memory::{MemoryUsage, observer_bytes};
 use super::{ConnectionId, LockTable};
 use crate::record::{Record, UserId};
 use fairlock_protocol::{Key, KeyRef, Tag, Token};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 /// A pending observe request.
@@ -33,6 +33,8 @@ pub(crate) struct Observers {
     changed: KeyQueue,
     /// Set if the leaders of all observed keys from this bound on may have changed.
     unchecked: Option<Bound<Key>>,
+    /// Closed connections whose observers have yet to be removed.
+    closed: VecDeque<ConnectionId>,
     len: usize,
     memory: MemoryUsage,
 }
@@ -44,10 +46,6 @@ impl Observers {
 
     pub(super) fn memory(&self) -> &MemoryUsage {
         &self.memory
-    }
-
-    pub(crate) fn count_of(&self, connection: ConnectionId) -> usize {
-        self.by_connection.get(&connection).map_or(0, BTreeMap::len)
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -88,31 +86,51 @@ impl Observers {
         Some(observer)
     }
 
-    /// Removes a connection's observers of the `selected` keys.
-    pub(crate) fn remove_if(
-        &mut self,
+    /// Returns the key and tag number of a connection's first observer after `after`.
+    pub(crate) fn next_of(
+        &self,
         connection: ConnectionId,
-        selected: impl Fn(KeyRef<'_>) -> bool,
-    ) -> Vec<Observer> {
-        let ids = self
-            .by_connection
-            .get(&connection)
-            .map(BTreeMap::keys)
-            .unwrap_or_default();
-        let ids: Vec<_> = ids
-            .filter(|(key, _)| selected(key.as_ref()))
-            .cloned()
-            .collect();
-        ids.into_iter()
-            .filter_map(|(key, number)| self.remove(connection, key.as_ref(), number))
-            .collect()
+        after: Option<&(Key, u64)>,
+    ) -> Option<(Key, u64)> {
+        let ids = (
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
+        let (id, _) = self.by_connection.get(&connection)?.range(ids).next()?;
+        Some(id.clone())
     }
 
     /// Removes and returns an arbitrary observer.
     pub(crate) fn pop(&mut self) -> Option<Observer> {
-        let (&connection, observers) = self.by_connection.first_key_value()?;
-        let (key, number) = observers.keys().next()?.clone();
+        self.pop_of(*self.by_connection.keys().next()?)
+    }
+
+    fn pop_of(&mut self, connection: ConnectionId) -> Option<Observer> {
+        let (key, number) = self.next_of(connection, None)?;
         self.remove(connection, key.as_ref(), number)
+    }
+
+    /// Leaves the observers of a connection to [`Self::remove_closed`].
+    pub(super) fn close(&mut self, connection: ConnectionId) {
+        if self.by_connection.contains_key(&connection) {
+            self.closed.push_back(connection);
+        }
+    }
+
+    pub(crate) fn has_closed(&self) -> bool {
+        !self.closed.is_empty()
+    }
+
+    /// Removes up to `limit` observers of closed connections.
+    pub(crate) fn remove_closed(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Some(&connection) = self.closed.front() else {
+                return;
+            };
+            if self.pop_of(connection).is_none() {
+                self.closed.pop_front();
+            }
+        }
     }
 
     /// Examines one changed key, and removes an observer that does not know its leader.

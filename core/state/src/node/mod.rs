@@ -242,6 +242,7 @@ impl Node {
 
     fn handle_timeout(&mut self, now: Now) {
         self.incidents.handle_timeout(now.time);
+        self.gate.handle_timeout();
         self.expire_locks(now);
         let log = |deadlock: Deadlock<'_>| log_deadlock(now.time, deadlock);
         self.store.engine.search_deadlocks(now.time, log);
@@ -251,7 +252,10 @@ impl Node {
         sessions.run(&mut cx);
         if catching_up {
             let executed = self.counters.lines - self.deferred.len() as u64;
-            self.expiry_delay.end_round(self.counters.reads + executed);
+            self.expiry_delay
+                .end_round(now.time, self.counters.reads + executed);
+            // Expire at once, in case the next round is slow enough to count as another pause.
+            self.expire_locks(now);
         } else {
             sessions.expire_timers(&mut cx);
         }

@@ -21,12 +21,17 @@ use fairlock_protocol::{
 };
 use std::sync::Arc;
 
-/// A session yields to others after producing at most this many bytes of replies.
+/// A session yields to others after its requests, and the replies and records that they caused,
+/// have reached this many bytes.
 pub(super) const TURN_BYTES: usize = 32 << 10;
+/// The cost of a request against [`TURN_BYTES`], in addition to its bytes.
+const REQUEST_COST: usize = 32;
 /// The cost of a listing step against [`TURN_BYTES`]. A scan is work even if it finds no rows.
 const LISTING_STEP_COST: usize = TURN_BYTES / 8;
-/// A session stops executing requests while this many bytes of replies wait at the gate.
+/// A session stops executing requests while this many bytes of its replies and records wait at the
+/// gate.
 const MAX_DELAYED_BYTES: usize = 256 << 10;
+const REVOCATIONS_PER_TURN: usize = 256;
 /// Time for the first line on a node that is full or shutting down.
 const SHORT_HANDSHAKE_TIMEOUT: Millis = Millis(200);
 /// Time for the driver to read input that arrived while the node was paused or overloaded.
@@ -74,6 +79,8 @@ pub(super) struct Session {
     reading_paused: bool,
     /// The work done since the last flush, against [`TURN_BYTES`].
     turn_cost: usize,
+    /// The size of the records that the session has caused and not yet charged at the gate.
+    record_bytes: usize,
     output: OutputBuffer,
     /// The connection's identity after it has left the engine, for revoking its grants.
     owner: Option<Arc<Owner>>,
@@ -92,6 +99,7 @@ impl Session {
             draining: cx.store.is_leaving(),
             reading_paused: false,
             turn_cost: 0,
+            record_bytes: 0,
             output: OutputBuffer::default(),
             owner: None,
         }
@@ -181,12 +189,18 @@ impl Session {
     }
 
     /// Returns whether there are requests to execute or rows to produce.
-    pub(super) fn has_work(&self) -> bool {
+    fn has_work(&self) -> bool {
         self.has_line() || matches!(&self.phase, Phase::Open(handler) if handler.is_listing())
     }
 
-    /// Applies backpressure: a client that does not read its replies cannot cause more of them.
-    pub(super) fn can_run(&self, cx: &Context<'_>) -> bool {
+    /// Returns whether the session has work that it can do now.
+    pub(super) fn needs_turn(&self, cx: &Context<'_>) -> bool {
+        (self.has_work() && self.can_run(cx)) || (self.is_closed() && self.output.has_grants())
+    }
+
+    /// Applies backpressure: a client can cause more replies and records only as fast as it reads
+    /// the replies and as the records are committed.
+    fn can_run(&self, cx: &Context<'_>) -> bool {
         // Only `Sessions::receive` hands over a peer's socket, so a proof must never be buffered.
         if let Phase::AwaitingProof(_) = self.phase {
             return true;
@@ -216,20 +230,33 @@ impl Session {
         };
         while self.turn_cost < budget && self.can_run(cx) {
             // A first line never waits: it may be from a peer that the commit depends on.
-            if cx.store.is_batch_full() && self.handler().is_some() {
+            if cx.holds_back_requests() && self.handler().is_some() {
                 break;
             }
-            let staged = cx.gate.staged_bytes();
+            let (staged, recorded) = (cx.gate.staged_bytes(), cx.store.engine.record_bytes());
             if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
+                // A short request can cause a long scan, and only scheduled turns share a budget.
+                if !data.is_empty() {
+                    break;
+                }
                 handler.continue_listing(cx);
                 self.turn_cost += LISTING_STEP_COST;
             } else if let Some(len) = self.process_line(cx, input) {
                 cx.counters.lines += 1;
                 input = &input[len..];
+                self.turn_cost += REQUEST_COST + len;
             } else {
                 break;
             }
-            self.turn_cost += cx.gate.staged_bytes() - staged;
+            // A hello can start a term, which seals the records.
+            let recorded = cx.store.engine.record_bytes().saturating_sub(recorded);
+            self.turn_cost += cx.gate.staged_bytes() - staged + recorded;
+            self.record_bytes += recorded;
+        }
+        // Charging in large units keeps the gate out of the way of ordinary requests.
+        if self.record_bytes >= TURN_BYTES {
+            let bytes = std::mem::take(&mut self.record_bytes);
+            cx.gate.push_charge(cx.store, self.endpoint.socket, bytes);
         }
         if !self.discards_input() {
             self.input = input.to_vec();
@@ -541,11 +568,9 @@ impl Session {
             }
             // Only now is it certain which grants the client cannot have received (Locks 9).
             Phase::Closed => {
-                if let Some(owner) = &self.owner {
-                    for grant in self.output.discard() {
-                        cx.store
-                            .engine
-                            .revoke_undelivered(cx.now.time, owner, grant);
+                for grant in self.output.discard(REVOCATIONS_PER_TURN) {
+                    if let Some(owner) = &self.owner {
+                        (cx.store.engine).revoke_undelivered(cx.now.time, owner, grant);
                     }
                 }
             }

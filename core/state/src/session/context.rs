@@ -40,6 +40,12 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Returns whether new requests must stay in their connections' buffers for now. Deferred
+    /// requests go first (Locks 2).
+    pub(super) fn holds_back_requests(&self) -> bool {
+        self.store.is_batch_full() || !(self.deferred.is_empty() || self.store.is_deferring())
+    }
+
     pub(super) fn reply(&mut self, socket: SocketId, reply: &Reply<'_>) {
         self.gate.push(self.store, self.counters, socket, reply);
     }

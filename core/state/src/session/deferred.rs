@@ -26,12 +26,12 @@ impl DeferredRequest {
     }
 }
 
-/// The deferred requests of all connections, in arrival order.
+/// The deferred requests of all connections, in arrival order. Those of a closed connection stay
+/// until their turn or deadline, and are then dropped.
 #[derive(Default)]
 pub(crate) struct DeferredQueue {
     requests: BTreeMap<u64, DeferredRequest>,
     by_deadline: BTreeSet<(Time, u64)>,
-    by_socket: BTreeMap<SocketId, BTreeSet<u64>>,
     memory: MemoryUsage,
     last_id: u64,
 }
@@ -61,9 +61,7 @@ impl DeferredQueue {
             }
         }
         self.memory.add(request.user, request.bytes());
-        let ids = self.by_socket.entry(request.socket).or_default();
         self.last_id += 1;
-        ids.insert(self.last_id);
         self.by_deadline.insert((request.deadline, self.last_id));
         self.requests.insert(self.last_id, request);
         Ok(())
@@ -86,22 +84,10 @@ impl DeferredQueue {
         }
     }
 
-    pub(super) fn remove_socket(&mut self, socket: SocketId) {
-        for id in self.by_socket.remove(&socket).unwrap_or_default() {
-            self.remove(id);
-        }
-    }
-
     fn remove(&mut self, id: u64) -> Option<DeferredRequest> {
         let request = self.requests.remove(&id)?;
         self.memory.remove(request.user, request.bytes());
         self.by_deadline.remove(&(request.deadline, id));
-        if let Some(ids) = self.by_socket.get_mut(&request.socket) {
-            ids.remove(&id);
-            if ids.is_empty() {
-                self.by_socket.remove(&request.socket);
-            }
-        }
         Some(request)
     }
 }

@@ -16,8 +16,8 @@ use crate::record::{Owner, StaleRelease, UserId};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
 use fairlock_protocol::{
-    AddressList, ClusterId, ErrorCode, EscapedText, Features, Hello, HelloReply, KeyRef, Millis,
-    NameRef, Opcode, Reply, Request, StatusReply, Tag, Token, ValueRef, Wait,
+    AddressList, ClusterId, ErrorCode, EscapedText, Features, Hello, HelloReply, Key, KeyRef,
+    Millis, NameRef, Opcode, Reply, Request, StatusReply, Tag, Token, ValueRef, Wait,
 };
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -25,6 +25,8 @@ use std::sync::Arc;
 
 /// How long a `try_acquire` waits for a failover (Clustering 11).
 const TRY_ACQUIRE_DEFERRAL: Millis = Millis(100);
+/// A closed connection with more listings leaves it to another thread to drop them.
+const MAX_DROPPED_LISTINGS: usize = 4096;
 
 #[derive(Clone, Copy)]
 pub(super) struct Endpoint {
@@ -37,7 +39,7 @@ pub(super) struct Endpoint {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UserChange {
     None,
-    Updated { examined: usize },
+    Updated,
     Revoked,
 }
 
@@ -85,12 +87,14 @@ impl Handler {
         cx.store.engine.set_user_max_memory(self.connection, limit);
     }
 
-    /// Detaches the connection's waiters and drops its deferred requests.
+    /// Detaches the connection's waiters.
     pub(super) fn disconnect(self, cx: &mut Context<'_>, by: ClosedBy) -> Option<Arc<Owner>> {
-        cx.deferred.remove_socket(self.endpoint.socket);
         let owner = cx.store.engine.disconnect(cx.now.time, self.connection, by);
         cx.reply_to_waiters();
         cx.sockets.remove(&self.connection);
+        if self.listings.len() > MAX_DROPPED_LISTINGS {
+            cx.store.engine.discard(self.listings);
+        }
         owner
     }
 
@@ -162,7 +166,7 @@ impl Handler {
         ) {
             self.execute(cx, request);
         } else if cx.store.is_deferring() || !cx.deferred.is_empty() {
-            // A new request must not overtake deferred ones (Locks 2).
+            // Even the first line of a connection must not overtake deferred requests (Locks 2).
             self.defer(cx, request, line);
         } else {
             self.dispatch(cx, request);
@@ -378,7 +382,13 @@ impl Handler {
                 let observer = engine
                     .observers_mut()
                     .remove(self.connection, key, tag.number);
-                let found = observer.is_some() || engine.cancel(now, self.connection, key, tag);
+                // A cancellation is remembered in case it has overtaken its acquire. That changes
+                // replicated state, so it needs the permission for the acquire (Authorization 3).
+                let permitted = (self.user.as_ref())
+                    .is_none_or(|user| user.can(Permission::Lock, key))
+                    || engine.has_request(self.connection, key, tag);
+                let found = observer.is_some()
+                    || (permitted && engine.cancel(now, self.connection, key, tag));
                 cx.reply_to_waiters();
                 self.reply(cx, &Reply::Cancelled { key, found, tag });
             }
@@ -574,24 +584,48 @@ impl Handler {
             Some(current) if current == *user => UserChange::None,
             Some(current) => {
                 *user = current;
-                let allowed = |key: KeyRef<'_>| user.can(Permission::Lock, key);
-                let engine = &mut cx.store.engine;
-                let examined = engine.deny_waiters(cx.now.time, self.connection, allowed)
-                    + engine.observers().count_of(self.connection);
-                let denied = |key: KeyRef<'_>| !user.can(Permission::Inspect, key);
-                for Observer { key, tag, .. } in
-                    engine.observers_mut().remove_if(self.connection, denied)
-                {
-                    let subject = Subject::new(Opcode::Observe, key.as_ref(), Some(tag));
-                    let text = "no permission to inspect this key";
-                    cx.record_denial(self.connection, subject.key(), text);
-                    self.reply(cx, &subject.error(ErrorCode::Denied, text));
-                }
                 self.apply_memory_limit(cx);
-                cx.reply_to_waiters();
-                UserChange::Updated { examined }
+                cx.store.engine.recheck_waiters(self.connection);
+                UserChange::Updated
             }
         }
+    }
+
+    /// After [`UserChange::Updated`], examines up to `limit` waiters and observers, and fails the
+    /// ones that are no longer permitted. `cursor` is the last observer examined. Returns the
+    /// number examined, which is below `limit` if none are left.
+    pub(super) fn deny_requests(
+        &self,
+        cx: &mut Context<'_>,
+        cursor: &mut Option<(Key, u64)>,
+        limit: usize,
+    ) -> usize {
+        let (Some(user), connection) = (&self.user, self.connection) else {
+            return 0;
+        };
+        let allowed = |key: KeyRef<'_>| user.can(Permission::Lock, key);
+        let mut examined = (cx.store.engine).deny_waiters(cx.now.time, connection, allowed, limit);
+        cx.reply_to_waiters();
+        while examined < limit
+            && let Some(next) = cx
+                .store
+                .engine
+                .observers()
+                .next_of(connection, cursor.as_ref())
+        {
+            examined += 1;
+            let (key, number) = &*cursor.insert(next);
+            let (key, observers) = (key.as_ref(), cx.store.engine.observers_mut());
+            if !user.can(Permission::Inspect, key)
+                && let Some(Observer { tag, .. }) = observers.remove(connection, key, *number)
+            {
+                let subject = Subject::new(Opcode::Observe, key, Some(tag));
+                let text = "no permission to inspect this key";
+                cx.record_denial(connection, subject.key(), text);
+                self.reply(cx, &subject.error(ErrorCode::Denied, text));
+            }
+        }
+        examined
     }
 
     pub(super) fn announce_active(&self, cx: &mut Context<'_>, address: &str) {

@@ -76,9 +76,17 @@ impl OutputBuffer {
         self.blocked && !self.queued.is_empty() && self.unsent() as u64 > limit
     }
 
-    /// Empties the buffer, and returns the grants whose lines were not sent completely.
-    pub(super) fn discard(&mut self) -> impl Iterator<Item = GrantId> {
-        let grants = std::mem::take(self).grants;
-        grants.into_iter().map(|(_, delivery)| delivery.grant)
+    pub(super) fn has_grants(&self) -> bool {
+        !self.grants.is_empty()
+    }
+
+    /// Drops the unsent bytes, and removes up to `limit` grants whose lines were among them.
+    pub(super) fn discard(&mut self, limit: usize) -> impl Iterator<Item = GrantId> {
+        *self = Self {
+            grants: std::mem::take(&mut self.grants),
+            ..Self::default()
+        };
+        let grants = self.grants.drain(..limit.min(self.grants.len()));
+        grants.map(|(_, delivery)| delivery.grant)
     }
 }

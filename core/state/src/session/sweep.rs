@@ -13,7 +13,7 @@ use crate::reply::{Subject, connection_error};
 use crate::socket::SocketId;
 use crate::store::Store;
 use crate::time::Time;
-use fairlock_protocol::{ErrorCode, Opcode};
+use fairlock_protocol::{ErrorCode, Key, Opcode};
 
 /// The number of sessions or requests per step.
 const BATCH: usize = 512;
@@ -22,6 +22,8 @@ const MAX_REPLY_BYTES_PER_STEP: usize = 128 << 10;
 #[derive(Default)]
 struct Reload {
     cursor: SocketId,
+    /// The session whose requests are being checked, and the last observer examined.
+    checking: Option<(SocketId, Option<(Key, u64)>)>,
     updated: usize,
     closed: usize,
 }
@@ -30,8 +32,6 @@ struct Reload {
 #[derive(Default)]
 pub(crate) struct Sweeper {
     reload: Option<Reload>,
-    /// The length of the deferred queue after the last step, while it is being resumed.
-    backlog: Option<usize>,
     announced: Option<String>,
     announce_cursor: Option<SocketId>,
 }
@@ -57,19 +57,23 @@ impl Sweeper {
 
     pub(crate) fn poll_timeout(&self, store: &Store, deferred: &DeferredQueue) -> Option<Time> {
         let pending = !deferred.is_empty() || self.announce_cursor.is_some();
-        let observers = must_notify_observers(store) || must_redirect_observers(store);
-        if self.can_reload(store)
+        let has_work = self.can_reload(store)
             || must_redirect_waiters(store)
-            || observers
-            || (pending && !store.is_deferring())
-        {
-            Some(Time::IMMEDIATELY)
-        } else {
-            deferred.next_deadline()
-        }
+            || must_notify_observers(store)
+            || must_redirect_observers(store)
+            || store.engine.observers().has_closed()
+            || (pending && !store.is_deferring());
+        let timeout = has_work
+            .then_some(Time::IMMEDIATELY)
+            .or(deferred.next_deadline());
+        timeout.filter(|_| !store.is_batch_full())
     }
 
     pub(crate) fn step(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+        if cx.store.is_batch_full() {
+            return;
+        }
+        cx.store.engine.observers_mut().remove_closed(BATCH);
         if self.can_reload(cx.store) {
             return self.reload_users(cx, sessions);
         }
@@ -78,7 +82,7 @@ impl Sweeper {
             cx.store.engine.redirect_waiters();
             return cx.reply_to_waiters();
         }
-        self.resume_deferred(cx, sessions);
+        resume_deferred(cx, sessions);
         answer_observers(cx);
         if cx.deferred.is_empty() && !cx.store.is_deferring() && !must_redirect_observers(cx.store)
         {
@@ -96,6 +100,14 @@ impl Sweeper {
         while work < BATCH
             && let Some(reload) = &mut self.reload
         {
+            if let Some((socket, cursor)) = &mut reload.checking {
+                let examined = sessions.update(*socket, |session| {
+                    Some(session.handler()?.deny_requests(cx, cursor, BATCH - work))
+                });
+                work += examined.flatten().unwrap_or(0);
+                reload.checking.take_if(|_| work < BATCH);
+                continue;
+            }
             let Some(socket) = sessions.first_from(reload.cursor) else {
                 tracing::info!(
                     users = cx.acl.user_count(),
@@ -110,9 +122,9 @@ impl Sweeper {
             work += 1;
             sessions.update(socket, |session| {
                 match session.handler().map(|handler| handler.refresh_user(cx)) {
-                    Some(UserChange::Updated { examined }) => {
+                    Some(UserChange::Updated) => {
                         reload.updated += 1;
-                        work += examined;
+                        reload.checking = Some((socket, None));
                     }
                     Some(UserChange::Revoked) => {
                         reload.closed += 1;
@@ -127,28 +139,6 @@ impl Sweeper {
                 }
             });
         }
-    }
-
-    fn resume_deferred(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
-        let deferring = cx.store.is_deferring();
-        // New requests join the queue until it is empty, so each step must outpace them.
-        let arrivals = self
-            .backlog
-            .map_or(0, |backlog| cx.deferred.len().saturating_sub(backlog));
-        for _ in 0..BATCH + arrivals {
-            let next = if deferring {
-                cx.deferred.pop_expired(cx.now.time)
-            } else {
-                cx.deferred.pop()
-            };
-            let Some(request) = next else { break };
-            sessions.update(request.socket, |session| {
-                if let Some(handler) = session.handler() {
-                    handler.resume(cx, &request);
-                }
-            });
-        }
-        self.backlog = (!deferring && !cx.deferred.is_empty()).then(|| cx.deferred.len());
     }
 
     fn announce(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
@@ -182,6 +172,26 @@ impl Sweeper {
             session.drain(cx);
         }
         true
+    }
+}
+
+fn resume_deferred(cx: &mut Context<'_>, sessions: &mut Sessions) {
+    for _ in 0..BATCH {
+        let next = if cx.store.is_deferring() {
+            cx.deferred.pop_expired(cx.now.time)
+        } else {
+            cx.deferred.pop()
+        };
+        let Some(request) = next else { return };
+        // The requests of a closed connection end here.
+        sessions.update(request.socket, |session| {
+            if let Some(handler) = session.handler() {
+                handler.resume(cx, &request);
+            }
+        });
+        if cx.store.is_batch_full() {
+            return;
+        }
     }
 }
 

@@ -203,7 +203,7 @@ impl Sessions {
         let budget = self.turn_budget();
         let mut cost = 0;
         for _ in 0..TURNS_PER_STEP {
-            if cx.store.is_batch_full() {
+            if cx.holds_back_requests() {
                 return;
             }
             let Some(socket) = self.runnable.pop_front() else {
@@ -280,7 +280,7 @@ impl Sessions {
         let old = std::mem::replace(&mut entry.usage, session.usage());
         self.usage.update(socket, old, entry.usage);
 
-        if !entry.runnable && session.has_work() && session.can_run(cx) {
+        if !entry.runnable && session.needs_turn(cx) {
             entry.runnable = true;
             self.runnable.push_back(socket);
         }
@@ -292,8 +292,11 @@ impl Sessions {
             }
             self.timers.extend(timer.map(|timer| (timer, socket)));
         }
-        // Grants that are still at the gate need the session to revoke them.
-        if session.is_closed() && cx.gate.delayed_bytes(socket) == 0 {
+        // Grants that are still at the gate or in the buffer need the session to revoke them.
+        if session.is_closed()
+            && cx.gate.delayed_bytes(socket) == 0
+            && !session.output().has_grants()
+        {
             self.entries.remove(&socket);
         }
     }

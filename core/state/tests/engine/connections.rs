@@ -145,7 +145,7 @@ fn denies_only_forbidden_keys() {
         f.queue(b, name, None);
     }
     f.queue(c, "k0", None);
-    assert_eq!(f.engine.deny_waiters(f.now, b, |k| k != key("k0")), 3);
+    assert_eq!(f.deny(b, |k| k != key("k0")), 3);
     assert_eq!(
         f.completions(),
         [(b, Outcome::Rejected(RejectReason::Denied)); 2]

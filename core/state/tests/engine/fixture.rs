@@ -169,6 +169,15 @@ impl Fixture {
         self.checked(found)
     }
 
+    /// Denies the waiters for keys that are not `allowed`, and returns the number examined.
+    pub(crate) fn deny(&mut self, from: ConnectionId, allowed: fn(KeyRef<'_>) -> bool) -> usize {
+        self.engine.recheck_waiters(from);
+        let examined = self
+            .engine
+            .deny_waiters(self.now, from, allowed, usize::MAX);
+        self.checked(examined)
+    }
+
     pub(crate) fn merge(&mut self, grant: &Grant) {
         self.engine.merge(self.now, Record::Granted(grant.clone()));
         assert_eq!(self.engine.finish_merge(self.now, 0, usize::MAX), None);

@@ -64,7 +64,7 @@ fn departing_head_unblocks_the_queue() {
             f.disconnect(writer, &[]);
             f.advance(GRACE);
         },
-        |f, writer| _ = f.engine.deny_waiters(f.now, writer, |_| false),
+        |f, writer| _ = f.deny(writer, |_| false),
     ];
     let modes = [(Shared, Exclusive), (permit(3), permits(3, 3))];
     for (depart, (light, heavy)) in departures.iter().flat_map(|f| modes.map(|pair| (f, pair))) {

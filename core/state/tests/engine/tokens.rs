@@ -112,7 +112,7 @@ fn denied_waiter_of_stalled_queue_is_not_granted() {
     f.release_holder("k");
     f.completions();
     f.engine.reserve_next_term(3).unwrap();
-    f.engine.deny_waiters(f.now, b, |_| false);
+    f.deny(b, |_| false);
     assert_eq!(
         f.completions(),
         [(b, Outcome::Rejected(RejectReason::Denied)); 8]

@@ -6,6 +6,7 @@ mod floods;
 mod logs;
 mod queues;
 mod readers;
+mod tenants;
 mod writers;
 
 use fairlock_test_support::{Node, RawClient, TIMEOUT};

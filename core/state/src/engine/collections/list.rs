@@ -39,6 +39,15 @@ impl List {
         Some(values[self.first()?].links().previous)
     }
 
+    /// Returns the predecessor of the member `slot`.
+    pub(crate) fn before(
+        self,
+        values: &impl Index<Slot, Output: Linked>,
+        slot: Slot,
+    ) -> Option<Slot> {
+        (slot != self.head).then(|| values[slot].links().previous)
+    }
+
     pub(crate) fn push_back(
         &mut self,
         values: &mut impl IndexMut<Slot, Output: Linked>,

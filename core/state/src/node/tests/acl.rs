@@ -182,6 +182,39 @@ fn membership_needs_unrestricted_user() {
 }
 
 #[test]
+fn replicated_state_changes_only_with_permission() {
+    let mut pair = Pair::new(|config| {
+        let viewer = [Permission::Inspect, Permission::List];
+        config.users = Some(vec![
+            user("app", "pw", &[Permission::Lock]),
+            user("viewer", "pw", &viewer),
+        ]);
+    });
+    pair.run(500);
+    let (server, id) = (&mut pair.nodes[0], "1".repeat(32));
+    let app = login(server, &format!("id={id} auth=app:pw"));
+    let token = server.acquire(app, "A k 30 - #1");
+    let stale = server.acquire(app, "A expired 0.001 -");
+    server.advance(2);
+    let (before, seen) = (server.node.log().last(), 1000_u64 << 32);
+    let viewer = login(server, &format!("id={id} seen={seen} auth=viewer:pw"));
+    let mut lines = vec!["C k #1.1\nC free #2.1\nA k 30 - #3.1\nA free 30 0".to_owned()];
+    lines.push("I k\nW k 1\nB k 1\nL - 1\nO free - #4\nC free #4.1\nG list\nS".to_owned());
+    for grant in [format!("k {token}"), format!("expired {stale}")] {
+        lines.push(format!(
+            "R {grant}\nR {grant} force=1\nK {grant} 60\nD {grant} 60 #5.1"
+        ));
+    }
+    for line in lines {
+        assert!(!server.request(viewer, &line).contains("syntax"), "{line}");
+        assert_eq!(server.node.log().last(), before, "{line}");
+    }
+    // A user that has lost the permission can still withdraw its own request.
+    server.input(Input::UsersReloaded(vec![user("app", "pw", &[])]));
+    assert_eq!(server.request(app, "C k #1.1"), "C k ok #1.1");
+}
+
+#[test]
 fn observers_need_inspect() {
     let mut server = start();
     let [app, root] = ["auth=app:pw", "auth=root:pw"].map(|auth| login(&mut server, auth));

@@ -138,9 +138,7 @@ impl Harness {
     pub(super) fn advance(&mut self, millis: u64) {
         let end = self.now.time.after(Millis(millis));
         for _ in 0..100_000 {
-            while let Some(output) = self.node.poll_output(self.now) {
-                self.execute(output);
-            }
+            self.drain_outputs();
             let mut queues = Queue::BACKGROUND
                 .into_iter()
                 .filter(|&queue| Some(queue) != self.stalled);
@@ -155,6 +153,13 @@ impl Harness {
             }
         }
         panic!("the node never becomes idle");
+    }
+
+    /// Ends a step.
+    pub(super) fn drain_outputs(&mut self) {
+        while let Some(output) = self.node.poll_output(self.now) {
+            self.execute(output);
+        }
     }
 
     fn execute(&mut self, output: Output) {

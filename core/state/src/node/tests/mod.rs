@@ -11,4 +11,5 @@ mod observers;
 mod peers;
 mod raft;
 mod sessions;
+mod steps;
 mod waits;

@@ -18,7 +18,7 @@ fn follower() -> Harness {
     Harness::new(config, Durability::Ephemeral)
 }
 
-fn leader() -> Harness {
+pub(super) fn leader() -> Harness {
     let mut node = follower();
     node.input(Input::Raft(Event::BecameLeader { epoch: 1 }));
     commit(&mut node);
@@ -26,7 +26,7 @@ fn leader() -> Harness {
 }
 
 #[track_caller]
-fn commit(node: &mut Harness) -> Bytes {
+pub(super) fn commit(node: &mut Harness) -> Bytes {
     let [Request::Propose { data: payload, .. }] = &take(&mut node.raft)[..] else {
         panic!("expected one proposal");
     };

@@ -1,0 +1,190 @@
+//! Bounds on the work of one step, and backpressure. Work is counted, never timed.
+
+use super::harness::Harness;
+use super::raft::{commit, leader};
+use crate::acl::{Credential, Permission, User};
+use crate::journal::{Durability, Queue};
+use crate::raft::Event;
+use crate::secret::Secret;
+use crate::{Config, Input, SocketId};
+use fairlock_protocol::Millis;
+
+const ITEMS: usize = 6000;
+const HELLO: &str = "H 1 id=11111111111111111111111111111111";
+
+/// Sends `ITEMS` requests that get no reply.
+fn fill(server: &mut Harness, client: SocketId, line: impl Fn(usize) -> String) {
+    let lines = Vec::from_iter((0..ITEMS).map(line));
+    for lines in lines.chunks(100) {
+        assert_eq!(server.request(client, &lines.join("\n")), "");
+    }
+}
+
+/// Passes `input`, runs the node until it is idle, and returns the `work` of each step.
+fn steps(
+    server: &mut Harness,
+    input: Input<'_>,
+    mut work: impl FnMut(&mut Harness) -> usize,
+) -> Vec<usize> {
+    let (mut next, mut steps) = (Some(input), Vec::new());
+    while let Some(input) = next {
+        server.node.handle(server.now, input);
+        server.drain_outputs();
+        steps.push(work(server));
+        let timeout = server.node.poll_timeout();
+        next = timeout
+            .filter(|&time| time <= server.now.time)
+            .map(|_| Input::Timeout);
+    }
+    steps
+}
+
+fn replies(client: SocketId) -> impl FnMut(&mut Harness) -> usize {
+    move |server| server.read(client).lines().count()
+}
+
+#[track_caller]
+fn assert_spread(steps: &[usize], total: usize, limit: usize) {
+    assert_eq!(steps.iter().sum::<usize>(), total, "{steps:?}");
+    assert!(steps.iter().all(|&work| work <= limit), "{steps:?}");
+}
+
+#[test]
+fn closing_observers() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    fill(&mut server, client, |n| format!("O k{n} - #{n}"));
+    let mut left = ITEMS;
+    let removed = steps(&mut server, Input::Closed(client), |server| {
+        let observers = server.node.status().stats.observers as usize;
+        std::mem::replace(&mut left, observers) - observers
+    });
+    assert_spread(&removed, ITEMS, 512);
+}
+
+#[test]
+fn notifying_observers() {
+    let mut server = Harness::start(|_| {});
+    let (socket, observer) = (server.connect(), server.connect());
+    fill(&mut server, observer, |n| format!("O k - #{n}"));
+    let data = b"A k 30 -\n";
+    let sent = steps(
+        &mut server,
+        Input::Received { socket, data },
+        replies(observer),
+    );
+    assert_spread(&sent, ITEMS, 512);
+}
+
+#[test]
+fn withdrawing_permissions() {
+    let user = |permissions: &[Permission]| {
+        let credential = Credential::Password(Secret::new("pw"));
+        vec![User::new("app".into(), credential, permissions, None)]
+    };
+    let mut server = Harness::start(|config| config.users = Some(user(&Permission::ALL)));
+    let client = server.connect();
+    server.request(client, "H 1 auth=app:pw\nA k 30 - mode=shared\nA k 30 0");
+    // Denying the writer first would grant the key to these.
+    fill(&mut server, client, |_| "A k 30 0 mode=shared".into());
+    fill(&mut server, client, |n| format!("O free - #{n}"));
+    let denied = steps(&mut server, Input::UsersReloaded(user(&[])), |server| {
+        server.read(client).matches(" denied ").count()
+    });
+    assert_spread(&denied, 2 * ITEMS + 1, 512);
+}
+
+#[test]
+fn stepping_down() {
+    let mut server = leader();
+    let (holder, client) = (server.connect(), server.connect());
+    server.request(holder, "A k 30 -");
+    fill(&mut server, client, |n| format!("O free - #{n}"));
+    for _ in 0..ITEMS / 100 {
+        server.request(client, &["A k 30 0"; 100].join("\n"));
+        while !server.raft.is_empty() {
+            commit(&mut server);
+        }
+    }
+    let sent = steps(
+        &mut server,
+        Input::Raft(Event::SteppedDown),
+        replies(client),
+    );
+    assert_spread(&sent, 2 * ITEMS, 512);
+}
+
+#[test]
+fn releasing_delayed_replies() {
+    let mut server = leader();
+    let (client, observer) = (server.connect(), server.connect());
+    fill(&mut server, observer, |n| format!("O k - #{n}"));
+    server.request(client, "A k 30 -");
+    commit(&mut server);
+    let sent = steps(
+        &mut server,
+        Input::Raft(Event::Committed),
+        replies(observer),
+    );
+    assert_spread(&sent, ITEMS, 4096);
+}
+
+#[test]
+fn revoking_unsent_grants() {
+    let mut server = Harness::start(|_| {});
+    let (holder, client) = (server.connect(), server.connect());
+    let token = server.acquire(holder, "A k 30 -");
+    fill(&mut server, client, |_| "A k 30 0 mode=shared".into());
+    server.set_window(client, Some(0));
+    server.request(holder, &format!("R k {token}"));
+    assert!(steps(&mut server, Input::Closed(client), |_| 0).len() >= ITEMS / 256);
+    server.advance(500);
+    assert_eq!(server.node.status().stats.undelivered, ITEMS as u64);
+}
+
+#[test]
+fn leases_expire_after_a_pause_under_load() {
+    // Rounds of 600 ms each look like another pause.
+    for (round, limit) in [(10, 11), (600, 2)] {
+        let mut server = Harness::start(|_| {});
+        let socket = server.connect();
+        server.acquire(socket, "A k 1 -");
+        server.now.time = server.now.time.after(Millis(2000));
+        for _ in 0..limit {
+            assert_eq!(server.node.status().stats.held, 1);
+            let data = b"P\n";
+            server
+                .node
+                .handle(server.now, Input::Received { socket, data });
+            server.node.handle(server.now, Input::Timeout);
+            server.drain_outputs();
+            server.now.time = server.now.time.after(Millis(round));
+        }
+        assert_eq!(server.node.status().stats.held, 0);
+    }
+}
+
+/// Retries of a queued acquire get no reply, but each adds a record.
+#[test]
+fn uncommitted_records_stop_only_their_connection() {
+    let mut fsync = Harness::new(Config::default(), Durability::Fsync);
+    fsync.advance(0);
+    fsync.stalled = Some(Queue::Sync);
+    for mut server in [fsync, leader()] {
+        let (flooder, other) = (server.connect(), server.connect());
+        let name = "n".repeat(128);
+        server.request(flooder, &format!("{HELLO} name={name}\nA k 30 -"));
+        server.request(flooder, &["A k 9 0 #1"; ITEMS].join("\n"));
+        let executed = server.counters().lines as usize;
+        assert!(executed * name.len() < 300 << 10, "{executed}");
+        assert_eq!(server.node.read_capacity(flooder), 0);
+
+        server.request(other, "A other 30 -");
+        assert_eq!(server.node.status().stats.held, 2);
+        server.resume_disk();
+        while !server.raft.is_empty() {
+            assert!(commit(&mut server).len() < 400 << 10);
+        }
+        assert_eq!(server.counters().lines as usize, ITEMS + 3);
+    }
+}
