@@ -17,7 +17,7 @@ struct CatchUp {
 
 #[derive(Default)]
 pub(super) struct ExpiryDelay {
-    /// When timers last ran. A backlog of expired timers is not another pause.
+    /// When the timers were last checked. A backlog of work is not a pause while that is recent.
     last_run: Time,
     catch_up: Option<CatchUp>,
 }
@@ -27,9 +27,9 @@ impl ExpiryDelay {
         self.catch_up.is_some()
     }
 
-    /// Returns whether the timer that was due at `deadline` may run now.
+    /// Returns whether the next timer, which is due at `deadline`, may run now or once it is due.
     pub(super) fn allows_expiry(&mut self, now: Time, deadline: Time) -> bool {
-        if deadline != Time::IMMEDIATELY && deadline.max(self.last_run).after(THRESHOLD) < now {
+        if deadline.max(self.last_run).after(THRESHOLD) < now {
             self.catch_up.get_or_insert(CatchUp {
                 deadline: now.after(MAX_DELAY),
                 progress: None,

@@ -264,8 +264,8 @@ impl Node {
     /// Expires leases and waits. Runs before requests, so that they see the current state.
     fn expire_locks(&mut self, now: Now) {
         if let Some(deadline) = self.next_expiry()
-            && deadline <= now.time
             && self.expiry_delay.allows_expiry(now.time, deadline)
+            && deadline <= now.time
         {
             self.store
                 .engine

@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 /// How long a `try_acquire` waits for a failover (Clustering 11).
 const TRY_ACQUIRE_DEFERRAL: Millis = Millis(100);
-/// A closed connection with more listings leaves it to another thread to drop them.
-const MAX_DROPPED_LISTINGS: usize = 4096;
+/// A closed connection with more postponed requests leaves it to another thread to drop them.
+const MAX_DROPPED_REQUESTS: usize = 4096;
 
 #[derive(Clone, Copy)]
 pub(super) struct Endpoint {
@@ -43,7 +43,7 @@ pub(super) enum UserChange {
     Revoked,
 }
 
-/// A connection's identity and its unfinished listings.
+/// A connection's identity and its unfinished listing.
 pub(super) struct Handler {
     endpoint: Endpoint,
     connection: ConnectionId,
@@ -52,8 +52,9 @@ pub(super) struct Handler {
     has_client_id: bool,
     /// The cluster ID in the last hello reply.
     reported_cluster: Option<ClusterId>,
-    /// There is more than one only if they were deferred.
-    listings: VecDeque<Listing>,
+    listing: Option<Listing>,
+    /// Deferred requests that wait for the listing before them.
+    postponed: VecDeque<DeferredRequest>,
 }
 
 impl Handler {
@@ -71,7 +72,8 @@ impl Handler {
             sent_hello: false,
             has_client_id: false,
             reported_cluster: None,
-            listings: VecDeque::new(),
+            listing: None,
+            postponed: VecDeque::new(),
         };
         handler.apply_memory_limit(cx);
         handler
@@ -92,8 +94,8 @@ impl Handler {
         let owner = cx.store.engine.disconnect(cx.now.time, self.connection, by);
         cx.reply_to_waiters();
         cx.sockets.remove(&self.connection);
-        if self.listings.len() > MAX_DROPPED_LISTINGS {
-            cx.store.engine.discard(self.listings);
+        if self.postponed.len() > MAX_DROPPED_REQUESTS {
+            cx.store.engine.discard(self.postponed);
         }
         owner
     }
@@ -213,7 +215,16 @@ impl Handler {
     }
 
     /// Handles a deferred request, because it has expired or the node has stopped deferring.
-    pub(super) fn resume(&mut self, cx: &mut Context<'_>, deferred: &DeferredRequest) {
+    pub(super) fn resume(&mut self, cx: &mut Context<'_>, deferred: DeferredRequest) {
+        // Like a new request, it must not overtake a listing on its connection.
+        if self.is_listing() {
+            self.postponed.push_back(deferred);
+        } else {
+            self.handle_deferred(cx, &deferred);
+        }
+    }
+
+    fn handle_deferred(&mut self, cx: &mut Context<'_>, deferred: &DeferredRequest) {
         self.report_cluster(cx);
         let Ok(mut request) = Request::parse(&deferred.line) else {
             return;
@@ -394,24 +405,20 @@ impl Handler {
             }
             Request::Inspect { key, tag } => self.inspect(cx, key, tag),
             Request::Waiters { key, limit, tag } => {
-                self.listings.push_back(Listing::waiters(key, limit, tag))
+                self.listing = Some(Listing::waiters(key, limit, tag))
             }
             Request::List {
                 prefix,
                 limit,
                 after,
                 tag,
-            } => self
-                .listings
-                .push_back(Listing::locks(prefix, after, limit, tag)),
+            } => self.listing = Some(Listing::locks(prefix, after, limit, tag)),
             Request::Holders {
                 key,
                 limit,
                 after,
                 tag,
-            } => self
-                .listings
-                .push_back(Listing::holders(key, after, limit, tag)),
+            } => self.listing = Some(Listing::holders(key, after, limit, tag)),
             Request::Observe { key, known, tag } => self.observe(cx, key, known, tag),
             Request::Hello(_) => {
                 let text = "hello is only allowed as the first request";
@@ -548,28 +555,34 @@ impl Handler {
             .push(cx.store, cx.counters, self.endpoint.socket, &reply);
     }
 
+    /// Returns whether a listing, or a request that waited for it, is unfinished.
     pub(super) fn is_listing(&self) -> bool {
-        !self.listings.is_empty()
+        self.listing.is_some() || !self.postponed.is_empty()
     }
 
     pub(super) fn continue_listing(&mut self, cx: &mut Context<'_>) {
+        if self.listing.is_none()
+            && let Some(deferred) = self.postponed.pop_front()
+        {
+            if self.postponed.is_empty() {
+                self.postponed.shrink_to_fit();
+            }
+            return self.handle_deferred(cx, &deferred);
+        }
         let table = cx.store.engine.table();
         let emit = |reply: &Reply<'_>| {
             cx.gate
                 .push(cx.store, cx.counters, self.endpoint.socket, reply)
         };
-        if let Some(listing) = self.listings.front_mut()
+        if let Some(listing) = &mut self.listing
             && listing.step(cx.now.time, table, self.user.as_deref(), emit)
         {
-            self.listings.pop_front();
-        }
-        if self.listings.is_empty() {
-            self.listings.shrink_to_fit();
+            self.listing = None;
         }
     }
 
     pub(super) fn pause_listing(&mut self) {
-        if let Some(listing) = self.listings.front_mut() {
+        if let Some(listing) = &mut self.listing {
             listing.pause();
         }
     }

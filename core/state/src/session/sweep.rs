@@ -186,7 +186,7 @@ fn resume_deferred(cx: &mut Context<'_>, sessions: &mut Sessions) {
         // The requests of a closed connection end here.
         sessions.update(request.socket, |session| {
             if let Some(handler) = session.handler() {
-                handler.resume(cx, &request);
+                handler.resume(cx, request);
             }
         });
         if cx.store.is_batch_full() {

@@ -121,6 +121,16 @@ fn deferred_requests_keep_their_order() {
 }
 
 #[test]
+fn deferred_request_does_not_overtake_listing() {
+    let mut server = Harness::new(Config::default(), Durability::Write);
+    server.stalled = Some(Queue::Term);
+    let client = server.connect();
+    server.request(client, "B k 1\nA k 30 0");
+    server.resume_disk();
+    assert_prefix(&server.read(client), "B k 0\nA k ");
+}
+
+#[test]
 fn deferred_requests_are_bounded() {
     let Pair {
         nodes: [mut server, _],

@@ -164,6 +164,18 @@ fn leases_expire_after_a_pause_under_load() {
     }
 }
 
+#[test]
+fn pause_is_detected_during_batched_work() {
+    let mut server = Harness::start(|_| {});
+    let (holder, client) = (server.connect(), server.connect());
+    let token = server.acquire(holder, "A k 1 -");
+    fill(&mut server, client, |_| "A k 30 0".into());
+    server.node.handle(server.now, Input::Closed(client));
+    server.now.time = server.now.time.after(Millis(2000));
+    server.node.handle(server.now, Input::Timeout);
+    assert_eq!(server.request(holder, &format!("K k {token} 5")), "K k ok");
+}
+
 /// Retries of a queued acquire get no reply, but each adds a record.
 #[test]
 fn uncommitted_records_stop_only_their_connection() {
