@@ -23,6 +23,9 @@ use tokio::time::Instant;
 const IDLE_TIME: Duration = Duration::from_secs(5);
 /// A change can shrink the state by up to about this many times its own size.
 const MAX_SHRINK_FACTOR: usize = 64;
+const CATCH_UP_MIN_FACTOR: usize = 8;
+/// The log is in memory, so more would take a full node beyond three times `max_memory`.
+const CATCH_UP_SNAPSHOT_FACTOR: usize = 2;
 
 #[derive(Default)]
 struct State {
@@ -150,11 +153,14 @@ impl Machine {
         lock(&self.state).undelivered = None;
     }
 
-    /// Returns whether the log exceeds `factor` times both `min_bytes` and the snapshot.
+    /// Returns whether the log exceeds both `min_bytes` and the snapshot.
+    ///
+    /// The log may grow larger while a member catches up. Otherwise the member could need another
+    /// snapshot whenever it has installed one.
     ///
     /// A short log can also delete most of a large snapshot, which would then stay in memory. So an
     /// idle node compacts any log that is long enough to have done that.
-    pub(crate) fn needs_compaction(&self, min_bytes: usize, factor: usize) -> bool {
+    pub(crate) fn needs_compaction(&self, min_bytes: usize, catching_up: bool) -> bool {
         let state = lock(&self.state);
         let chunks = state
             .snapshot()
@@ -164,8 +170,11 @@ impl Machine {
         let is_idle = (state.changed_at).is_some_and(|time| time.elapsed() >= IDLE_TIME);
         let may_shrink = state.changed_bytes > snapshot_bytes / MAX_SHRINK_FACTOR
             && state.log_bytes + snapshot_bytes > min_bytes;
-        state.log_bytes / factor > min_bytes.max(snapshot_bytes)
-            || (is_idle && may_shrink && factor == 1)
+        if catching_up {
+            let limit = min_bytes.saturating_mul(CATCH_UP_MIN_FACTOR);
+            return state.log_bytes > limit.max(snapshot_bytes * CATCH_UP_SNAPSHOT_FACTOR);
+        }
+        state.log_bytes > min_bytes.max(snapshot_bytes) || (is_idle && may_shrink)
     }
 
     /// Stores a snapshot, unless there is a later one.

@@ -29,10 +29,6 @@ const COMMIT_TIMEOUT_FACTOR: u32 = 10;
 const FAULT_TIMEOUT_FACTOR: u32 = 2;
 /// A resigning leader is silent for this many failure timeouts, enough for a few elections.
 const RESIGN_TIMEOUT_FACTOR: u32 = 4;
-/// The log may grow this many times larger while a member catches up. Otherwise the member could
-/// need another snapshot whenever it has installed one. The log is in memory, so this also
-/// determines a node's peak size.
-const CATCH_UP_FACTOR: usize = 4;
 
 /// The replica's ends of the channels to the application.
 pub struct Channels {
@@ -350,10 +346,9 @@ impl Replica {
             .iter()
             .filter_map(|member| member.progress);
         let catching_up = progress.any(|progress| progress.alive && !progress.synced);
-        let factor = if catching_up { CATCH_UP_FACTOR } else { 1 };
         if node
             .machine
-            .needs_compaction(node.config().compaction_bytes, factor)
+            .needs_compaction(node.config().compaction_bytes, catching_up)
         {
             node.raft
                 .trigger()

@@ -127,9 +127,9 @@ async fn idle_node_compacts_a_log_that_may_have_shrunk_the_state() {
     machine.install_snapshot(&meta, snapshot).await.unwrap();
     for (index, bytes, expected) in [(2, 1000, false), (3, 10_000, true)] {
         apply(&mut machine, index, append(bytes)).await;
-        assert!(!machine.needs_compaction(100_000, 1));
+        assert!(!machine.needs_compaction(100_000, false));
         tokio::time::advance(Duration::from_secs(5)).await;
-        assert_eq!(machine.needs_compaction(100_000, 1), expected);
+        assert_eq!(machine.needs_compaction(100_000, false), expected);
     }
-    assert!(!machine.needs_compaction(1_000_000, 1));
+    assert!(!machine.needs_compaction(1_000_000, false));
 }
