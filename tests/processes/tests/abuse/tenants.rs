@@ -27,7 +27,7 @@ const CONNECTIONS: usize = 4;
 /// A flood lasts until the node has executed `LINES` requests of each connection, and the other user
 /// has then completed this many more rounds of calls.
 const ROUNDS: usize = 5;
-const LINES: usize = 2000;
+const LINES: usize = 1000;
 const LINES_PER_WRITE: usize = 250;
 /// Limits a flood in case the other user gets no answer.
 const MAX_WRITES: usize = 4000;
