@@ -42,7 +42,7 @@ pub(super) fn receive(
         } else if let Reply::GrantEnded { key, token } = inbound.reply {
             // Only the active node's reply is final. This node may have been replaced.
             if let Some(lock) = cx.locks.find(key, token) {
-                Verify::restart(lock, cx);
+                Verify::restart(lock, true, cx);
             }
         } else if inbound.reply == Reply::UnknownNotification {
             continue;

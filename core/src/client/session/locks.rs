@@ -262,7 +262,7 @@ impl Locks {
 
     /// Returns the oldest lock on `key`, if the locks that have been held since `since` are enough
     /// to block a request with `mode`. A reader that has to wait is queued behind a writer, which
-    /// waits for the earlier readers.
+    /// waits for the earlier readers. Returns `None` if that lock has already been reported.
     pub(super) fn find_blocking(
         &self,
         key: &Key,
@@ -272,8 +272,10 @@ impl Locks {
     ) -> Option<LockId> {
         let range = (key.clone(), LockId(0))..=(key.clone(), LockId(u64::MAX));
         let locks = self.keys.range(range).map(|(_, id)| (*id, &self.locks[id]));
-        let mut own = locks.filter(|(_, lock)| lock.acquired_at <= since && lock.is_held(now));
-        let (oldest, lock) = own.next()?;
+        // IDs increase with time. Many requests can wait for one key, so skip all that is known.
+        let earlier = locks.take_while(|(_, lock)| lock.acquired_at <= since);
+        let mut own = earlier.filter(|(_, lock)| lock.is_held(now));
+        let (oldest, lock) = own.next().filter(|(_, lock)| !lock.wait_reported)?;
         let Some(limit) = mode.limit() else {
             return Some(oldest);
         };

@@ -243,6 +243,7 @@ impl Session {
         while let Some(id) = cx.scheduler.pop_due(now) {
             cx.dispatch(id, Input::Trigger(Trigger::Timeout));
         }
+        recovery::verify_locks(cx);
         while let Some(lock) = cx.locks.pop_due(now) {
             // This reports the loss instead if the lease has expired.
             Renew::for_lock(lock, None, None, cx);
@@ -459,11 +460,18 @@ impl Session {
         self.lifecycle = Lifecycle::Closed;
         for id in cx.scheduler.ids() {
             if let Some(exchange) = cx.scheduler.exchange(id)
-                && exchange.opcode() == Opcode::Release
                 && let Some(key) = exchange.key().cloned()
             {
-                let message = "release was not confirmed before the client closed";
-                cx.log(LogLevel::Warn, "release_failed", &key, message);
+                // Closing has aborted every renewal, except those that a detach sends.
+                let unconfirmed = match exchange.opcode() {
+                    Opcode::Release => Some(("release_failed", "release")),
+                    Opcode::Renew => Some(("detach_failed", "detach")),
+                    _ => None,
+                };
+                if let Some((event, action)) = unconfirmed {
+                    let message = format!("{action} was not confirmed before the client closed");
+                    cx.log(LogLevel::Warn, event, &key, message);
+                }
             }
             cx.terminate(id, Error::closed());
         }

@@ -98,7 +98,7 @@ fn verify_after_disconnect(cx: &mut Context) {
         if lock.is_some_and(|lock| lock.release_after_disconnect.is_some() && lock.is_held(now)) {
             cx.locks
                 .update(id, |lock| _ = lock.disconnected_at.get_or_insert(now));
-            Verify::restart(id, cx);
+            Verify::restart(id, false, cx);
         }
     }
 }

@@ -223,10 +223,8 @@ impl Acquire {
         let mode = self.options.mode;
         if self.unconfirmed.is_none()
             && let Some(lock) = cx.locks.find_blocking(&self.key, mode, wait_start, cx.now)
-            && cx.locks.update(lock, |lock| {
-                std::mem::replace(&mut lock.wait_reported, true)
-            }) == Some(false)
         {
+            cx.locks.update(lock, |lock| lock.wait_reported = true);
             let message = "a request has waited 5s for a lock that its own client holds; \
                            locks are not reentrant, so a nested acquire waits for itself";
             cx.log(LogLevel::Warn, "self_wait", &self.key, message);

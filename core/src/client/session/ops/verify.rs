@@ -10,8 +10,8 @@ use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retransmit::Retransmit;
 use crate::client::session::time::{Micros, SECOND};
 use crate::client::session::types::{LockId, Outcome};
-use crate::error::{Error, LostReason};
-use crate::protocol::{Key, Millis, Opcode, Reply, Request, Token};
+use crate::error::{Error, ErrorKind, LostReason};
+use crate::protocol::{ErrorCode, Key, Millis, Opcode, Reply, Request, Token};
 
 const RETRANSMIT_INTERVAL: Micros = SECOND;
 
@@ -20,6 +20,8 @@ pub(crate) struct Verify {
     key: Key,
     token: Token,
     release_after_disconnect: Option<Millis>,
+    /// Whether a node has reported that the grant ended.
+    notified: bool,
     retransmit: Retransmit,
 }
 
@@ -28,12 +30,12 @@ impl Verify {
     pub(crate) fn start(id: LockId, cx: &mut Context) {
         let lock = cx.locks.get(id);
         if lock.is_some_and(|lock| lock.renewals.is_empty() && lock.verification.is_none()) {
-            Verify::restart(id, cx);
+            Verify::restart(id, false, cx);
         }
     }
 
     /// Verifies a held lock with a new request, because replies to earlier ones may be outdated.
-    pub(crate) fn restart(id: LockId, cx: &mut Context) {
+    pub(crate) fn restart(id: LockId, notified: bool, cx: &mut Context) {
         let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
             return;
         };
@@ -47,6 +49,7 @@ impl Verify {
             key: lock.key.clone(),
             token: lock.token,
             release_after_disconnect: lock.release_after_disconnect,
+            notified,
             retransmit: Retransmit::every(interval, cx.now),
         };
         if let Some(previous) = lock.verification {
@@ -94,11 +97,24 @@ impl Operation for Verify {
                     cx.lose_lock(self.lock, LostReason::Taken);
                 }
             }
-            // Only a confirmation can save such a lock, and the next transmission may succeed.
-            Input::Refused(_)
-                if (cx.locks.get(self.lock)).is_some_and(|lock| lock.disconnected_at.is_some()) => {
+            Input::Refused(error) => {
+                let denied = ErrorKind::Refused {
+                    code: ErrorCode::Denied,
+                };
+                match cx.locks.get(self.lock) {
+                    // The next transmission may succeed.
+                    _ if *error.kind() != denied => {}
+                    // The user has lost its permission, so the notification is all there will be.
+                    Some(_) if self.notified => {
+                        self.finish(exchange, cx);
+                        cx.lose_lock(self.lock, LostReason::Taken);
+                    }
+                    // Only a confirmation can save such a lock.
+                    Some(lock) if lock.disconnected_at.is_some() => {}
+                    _ => self.finish(exchange, cx),
+                }
             }
-            Input::Refused(_) | Input::Abort(_) => self.finish(exchange, cx),
+            Input::Abort(_) => self.finish(exchange, cx),
             Input::Row(_) | Input::Confirmation(_) => {}
         }
     }

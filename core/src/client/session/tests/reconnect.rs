@@ -291,3 +291,17 @@ fn verification_does_not_affect_timers() {
         assert_eq!(h.session.in_flight(), 0);
     }
 }
+
+#[test]
+fn refused_verification_does_not_hide_a_notification() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+    h.reply(0, "! ended k 100");
+    for code in ["busy", "denied"] {
+        assert_eq!(h.lost, []);
+        let (slot, line) = h.all_lines().pop().expect("a verification");
+        h.reply(slot, &format!("E K k {code} {} no", tag(&line)));
+        h.advance(SECOND);
+    }
+    assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+}
