@@ -13,7 +13,7 @@ fn rows(client: &mut RawClient, line: &str) -> Vec<String> {
         let fields: Vec<&str> = reply.split(' ').collect();
         match fields[0] {
             "l" => {
-                assert_eq!(fields.len(), 7, "{reply}");
+                assert_eq!(fields.len(), 8, "{reply}");
                 keys.push(fields[1].to_owned());
             }
             "L" => {

@@ -152,7 +152,8 @@ fn inspect_shows_holder_and_queue() {
     assert_eq!(fields[..4], ["I", "k", "held", &token]);
     let remaining: f64 = fields[4].parse().expect("seconds");
     assert!((1.0..=30.0).contains(&remaining), "{reply}");
-    assert_eq!(fields[5..], ["1", "worker%201", &local]);
+    assert_eq!(fields[5..8], ["1", "worker%201", &local]);
+    assert!(fields[8].starts_with("age=") && fields.len() == 9, "{reply}");
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn unnamed_holder_is_a_dash() {
     client.acquire("A k 30 5");
     let reply = client.request("I k");
     assert!(
-        reply.ends_with(&format!(" 0 - {}", client.local())),
+        reply.contains(&format!(" 0 - {} age=", client.local())),
         "{reply}"
     );
 }
