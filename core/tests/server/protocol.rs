@@ -153,7 +153,10 @@ fn inspect_shows_holder_and_queue() {
     let remaining: f64 = fields[4].parse().expect("seconds");
     assert!((1.0..=30.0).contains(&remaining), "{reply}");
     assert_eq!(fields[5..8], ["1", "worker%201", &local]);
-    assert!(fields[8].starts_with("age=") && fields.len() == 9, "{reply}");
+    assert!(
+        fields[8].starts_with("age=") && fields.len() == 9,
+        "{reply}"
+    );
 }
 
 #[test]

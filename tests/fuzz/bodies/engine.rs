@@ -99,7 +99,7 @@ struct Harness {
 impl Harness {
     fn new(input: &mut Input<'_>) -> Self {
         let config = EngineConfig {
-            max_memory: 20 << 10,
+            max_memory: 32 << 10,
             reconnect_grace: Millis(30),
             dedup_retention: Millis(400),
             ..EngineConfig::default()

@@ -49,8 +49,6 @@ pub(crate) struct Request {
     /// When its client's disconnect timer started, while that is running.
     disconnected_at: Option<Time>,
     waiter: u64,
-    /// The connection of the latest attempt, even if it is closed.
-    owner: Option<ConnectionId>,
 }
 
 impl Request {
@@ -167,7 +165,6 @@ impl Model {
             grace_end: Time::NEVER,
             token: None,
             waiter: self.last_waiter + 1,
-            owner: Some(connection),
         };
         if let Some(id) = new.id() {
             let existing = self.position(|r| r.key == *key && r.id() == Some(id));
@@ -218,7 +215,6 @@ impl Model {
 
     fn retry(&mut self, index: usize, new: &Request) -> Reply {
         let old = &mut self.requests[index];
-        old.owner = new.owner;
         (old.connection, old.tag) = (new.connection, new.tag);
         if old.token.is_none() {
             old.release_after_disconnect = None;
@@ -456,11 +452,10 @@ impl Model {
     pub(crate) fn memory_used(&self) -> u64 {
         let charge = |r: &Request| {
             let length = r.key.bytes().len() + r.value.as_ref().map_or(0, |v| v.bytes().len());
-            3 * length + if r.mode == Mode::Exclusive { 512 } else { 1024 }
+            1344 + 3 * length + if r.mode == Mode::Exclusive { 0 } else { 512 }
         };
         let requests: usize = self.requests.iter().map(charge).sum();
-        let owners: BTreeSet<_> = self.requests.iter().map(|r| r.owner).collect();
-        (requests + 1024 * owners.len() + 256 * self.dedup.len()) as u64
+        (requests + 256 * self.dedup.len()) as u64
     }
 
     fn finished_attempt(&self, id: (ClientId, u64)) -> u32 {

@@ -8,14 +8,13 @@ use crate::record::UserId;
 use fairlock_protocol::{Key, Mode, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A holder or waiter, with its indexes, its timer and the owner that each of its records repeats.
-/// It allows for the longest client name, so that a retry cannot raise the charge.
-const REQUEST_BYTES: u64 = 512;
+/// A holder or waiter. Retries, renewals and attach cannot be refused, so the charge includes all
+/// that they can add: 512 bytes for the request, its indexes, its timer and its records, 712 for an
+/// owner of its own with the longest names and address, and 114 for `release_after_disconnect`.
+const REQUEST_BYTES: u64 = 1344;
 /// A key with several holders, or with an observer, has B-trees of its own.
 const INDEX_BYTES: u64 = 512;
 const COPIES: u64 = 3;
-/// The table's copy of the identity of a connection that has requests.
-pub(super) const OWNER_BYTES: u64 = 1024;
 /// A deduplication entry, or the tombstone of a stale release.
 pub(super) const HISTORY_ENTRY_BYTES: u64 = 256;
 /// Each of those two kinds may use this fraction of `max_memory`.

@@ -31,7 +31,7 @@ fn only_new_requests_are_rejected() {
     f.queue(b, "k", tag(2, 0));
     f.request_many(a, 1000);
     let full = f.engine.stats();
-    assert!((MAX_MEMORY..MAX_MEMORY + 1024).contains(&full.memory_used));
+    assert!((MAX_MEMORY..MAX_MEMORY + 1400).contains(&full.memory_used));
 
     f.engine.take_records();
     for name in ["k", "new"] {
@@ -41,7 +41,8 @@ fn only_new_requests_are_rejected() {
     assert_eq!(f.try_acquire(b, "k"), WouldBlock);
     assert!(!f.engine.has_records());
 
-    // New connections add owners, so the node stays full while the requests below end.
+    // A merge exceeds the limit, so the node stays full while the requests below end.
+    f.merge(&foreign(3, "merged", 200));
     let [a, b] = [1, 2].map(|client| f.connect(client));
     assert_eq!(f.request(a, "k", tag(1, 1)), Granted(held));
     f.queue(b, "k", tag(1, 1));
@@ -49,14 +50,31 @@ fn only_new_requests_are_rejected() {
     let (token, lease) = (f.row("k0").token, Millis(LEASE));
     let attached = f.engine.attach(f.now, b, key("k0"), token, lease, None);
     assert!(matches!(attached, Ok(Some(_))));
-    assert!(f.engine.stats().memory_used > MAX_MEMORY + 1024);
     assert!(f.release("k", held));
     f.expect_grant(b);
+    assert!(f.engine.stats().memory_used >= MAX_MEMORY);
     assert!(f.cancel(b, "k", tag(2, 0)));
 
     f.advance(1_000_000);
     assert_eq!(f.engine.stats().memory_used, 0);
     f.hold(a, "new");
+}
+
+/// Neither can be refused, so a user could otherwise exceed its limit.
+#[test]
+fn retry_and_attach_from_new_connections_add_no_charge() {
+    let (mut f, [a]) = limited();
+    let retried = granted(f.request(a, "retried", tag(1, 0)));
+    f.hold(a, "attached");
+    let token = f.row("attached").token;
+    f.hold(a, "unchanged");
+    let before = f.engine.stats().memory_used;
+
+    let [b, c] = [1, 2].map(|client| f.connect(client));
+    assert_eq!(f.request(b, "retried", tag(1, 1)), Granted(retried));
+    let attached = (f.engine).attach(f.now, c, key("attached"), token, Millis(LEASE), None);
+    assert!(matches!(attached, Ok(Some(_))));
+    assert_eq!(f.engine.stats().memory_used, before);
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn counters_and_histograms() {
         },
         keys: 1,
         connections: 2,
-        memory_used: 1551,
+        memory_used: 1359,
         max_memory: 4 << 30,
         term: 1,
         granted: 3,

@@ -45,7 +45,7 @@ fn memory_limit() {
     server.assert_reached_once("max_memory");
     let scrape = server.scrape();
     assert_eq!(scrape.value("fairlock_max_memory_bytes"), 65_536.0);
-    assert!((65_536.0..66_500.0).contains(&scrape.value("fairlock_memory_used_bytes")));
+    assert!((65_536.0..66_900.0).contains(&scrape.value("fairlock_memory_used_bytes")));
 }
 
 #[test]

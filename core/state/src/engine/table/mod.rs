@@ -798,12 +798,12 @@ impl LockTable {
     /// Returns the bytes that count towards `max_memory`.
     pub(super) fn memory_used(&self) -> u64 {
         let history = self.dedup.len() + self.tombstones.stale_len();
-        self.memory.total() + self.owners.memory().total() + history as u64 * HISTORY_ENTRY_BYTES
+        self.memory.total() + history as u64 * HISTORY_ENTRY_BYTES
     }
 
     /// Returns the bytes of a user's holders and waiters. Its history is evicted instead of limited.
     pub(super) fn memory_of(&self, user: UserId) -> u64 {
-        self.memory.of(user) + self.owners.memory().of(user)
+        self.memory.of(user)
     }
 
     fn charge(&self, slot: Slot) -> u64 {

@@ -2,7 +2,6 @@
 
 use super::hasher::SeededHasher;
 use crate::engine::collections::{HashIndex, Slab, Slot};
-use crate::engine::memory::{MemoryUsage, OWNER_BYTES};
 use crate::record::Owner;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,14 +16,9 @@ struct Entry {
 pub(super) struct Owners {
     entries: Slab<Entry>,
     index: HashIndex,
-    memory: MemoryUsage,
 }
 
 impl Owners {
-    pub(super) fn memory(&self) -> &MemoryUsage {
-        &self.memory
-    }
-
     pub(super) fn get(&self, slot: Slot) -> &Arc<Owner> {
         &self.entries[slot].owner
     }
@@ -36,7 +30,6 @@ impl Owners {
             self.entries[slot].references += 1;
             return slot;
         }
-        self.memory.add(owner.user, OWNER_BYTES);
         let slot = self.entries.insert(Entry {
             owner,
             hash,
@@ -50,9 +43,8 @@ impl Owners {
     pub(super) fn release(&mut self, slot: Slot) {
         self.entries[slot].references -= 1;
         if self.entries[slot].references == 0 {
-            let Entry { owner, hash, .. } = self.entries.remove(slot);
+            let Entry { hash, .. } = self.entries.remove(slot);
             self.index.remove(hash, slot);
-            self.memory.remove(owner.user, OWNER_BYTES);
         }
     }
 
