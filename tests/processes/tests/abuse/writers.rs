@@ -121,7 +121,9 @@ fn unauthenticated_connections_time_out() {
     let latencies = bystander.finish("silent connections");
     assert!(latencies.p99 < MAX_P99);
     drop(silent);
-    assert_memory_released(&node, "silent connections", before, peak, 4 * MIB);
+    // The incident history keeps an entry for each timeout, which pins about 1 KiB of the heap.
+    let slack = 4 * MIB + 3000 * 1024;
+    assert_memory_released(&node, "silent connections", before, peak, slack);
 }
 
 /// Without a secret, a connection that has sent nothing is evicted only if its socket is needed.
