@@ -26,6 +26,9 @@ mod glibc {
     const GROWTH_DIVISOR: u64 = 8;
     /// Trim when the table has lost half of its size, and at least this many bytes.
     const MIN_SHRINKAGE: u64 = 8 << 20;
+    /// Trim again this much later. The Raft log still holds the deleted locks until the next
+    /// compaction, and a node with any background load never becomes quiet.
+    const SECOND_TRIM_DELAY: Duration = Duration::from_secs(20);
     /// The node is quiet if it uses less CPU time than this between two checks.
     const QUIET_CPU_TIME: Duration = Duration::from_millis(100);
     /// `malloc_trim` blocks allocation, so ignore growth this many times as long as the last call
@@ -52,6 +55,7 @@ mod glibc {
         // Recovery has just freed the contents of the files, so the node starts out as busy.
         let (mut baseline, mut table_peak, mut was_busy) = (resident()?, 0, true);
         let (mut last_cpu_time, mut backoff_end) = (cpu_time()?, Instant::now());
+        let mut second_trim = None;
         loop {
             std::thread::sleep(CHECK_INTERVAL);
             let (size, table, start) = (resident()?, table_bytes().unwrap_or(0), Instant::now());
@@ -59,7 +63,11 @@ mod glibc {
             let is_busy = cpu_time()? - last_cpu_time >= QUIET_CPU_TIME;
             let grew = size - baseline > MIN_GROWTH.max(size / GROWTH_DIVISOR);
             let shrank = table_peak - table > MIN_SHRINKAGE.max(table);
-            if (grew && start >= backoff_end) || shrank || (was_busy && !is_busy) {
+            if shrank {
+                second_trim = Some(start + SECOND_TRIM_DELAY);
+            }
+            let is_due = second_trim.take_if(|time| *time <= start).is_some();
+            if (grew && start >= backoff_end) || shrank || is_due || (was_busy && !is_busy) {
                 // SAFETY: `malloc_trim` is thread-safe and releases only unused pages.
                 unsafe {
                     libc::malloc_trim(0);
