@@ -107,6 +107,7 @@ pub struct DeadlockWait {
 /// The result of [`Client::inspect`](crate::Client::inspect).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "a box would hinder matching")]
 pub enum KeyState {
     /// The key has no holder.
     Free {

@@ -91,6 +91,7 @@ pub(super) struct Inspection {
 
 #[derive(Serialize)]
 #[serde(untagged)]
+#[allow(clippy::large_enum_variant, reason = "there is only one value")]
 pub(super) enum KeyDetails {
     Free {
         #[serde(flatten)]

@@ -200,7 +200,8 @@ impl Replica {
                 self.state = State::Merging(MergeSender::new(cx, history, recovered));
             }
             (MergeMessage::Ack { round, parts }, State::Merging(sender)) if round == current => {
-                if sender.acknowledge(parts) {
+                let progressed = sender.acknowledge(parts);
+                if progressed {
                     self.confirm_by = self.confirm_by.and(Some(now.after(self.failure_timeout)));
                 }
             }

@@ -49,7 +49,7 @@ enum Phase {
     Authenticating,
     Open(Handler),
     /// The first line was a peer's greeting, and the second must prove the cluster secret.
-    AwaitingProof(InboundHandshake),
+    AwaitingProof(Box<InboundHandshake>),
     /// The peer handshake succeeded, so the cluster takes over the socket.
     Peer(Peer),
     /// Sending the remaining replies.
@@ -300,7 +300,7 @@ impl Session {
 
     fn process_first_line(&mut self, cx: &mut Context<'_>, line: &[u8]) {
         if let Phase::AwaitingProof(handshake) = &mut self.phase {
-            let handshake = std::mem::take(handshake);
+            let handshake = std::mem::take(&mut **handshake);
             return self.accept_peer(cx, handshake, line);
         }
         if auth::is_greeting(line) {
@@ -347,7 +347,7 @@ impl Session {
         match InboundHandshake::start(greeting, cx.nonces.generate()) {
             Some((handshake, challenge)) => {
                 self.output.push(&challenge, None);
-                self.enter(cx, Phase::AwaitingProof(handshake));
+                self.enter(cx, Phase::AwaitingProof(Box::new(handshake)));
             }
             None => self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake"),
         }

@@ -176,7 +176,8 @@ fn young_grant_is_not_part_of_a_cycle() {
 
 #[test]
 fn shared_locks() {
-    let cases: [(&[(usize, &str, Mode)], &str); 3] = [
+    type Requests<'a> = &'a [(usize, &'a str, Mode)];
+    let cases: [(Requests<'_>, &str); 3] = [
         // Two readers try to upgrade, beside one that will release.
         (
             &[
