@@ -459,7 +459,9 @@ export interface LogRecord {
     | 'outage'
     | 'lock_lost'
     | 'lock_discarded'
+    | 'renew_failed'
     | 'release_failed'
+    | 'detach_failed'
     | 'self_wait'
     | 'log_dropped'
   key?: string

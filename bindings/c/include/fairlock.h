@@ -377,7 +377,8 @@ typedef struct fairlock_log_record {
   enum fairlock_log_level level;
   /**
    * One of "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
-   * "lock_lost", "release_failed", "self_wait", "cluster_mismatch", "cluster_changed", or
+   * "lock_lost", "renew_failed", "release_failed", "detach_failed",
+   * "self_wait", "cluster_mismatch", "cluster_changed", or
    * "log_dropped" if the callback was too slow for 1,024 queued messages. `log_locks` adds
    * "acquire" and "release".
    */

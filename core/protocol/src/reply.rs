@@ -247,7 +247,7 @@ pub struct Holder<'a> {
     pub key: KeyRef<'a>,
     /// The fencing token of the grant.
     pub token: Token,
-    /// The time until the lease expires.
+    /// The time until the lease expires, or until the `min_hold` of an ended grant has passed.
     pub remaining: Millis,
     /// The length of the queue.
     pub waiters: u64,

@@ -24,7 +24,8 @@ pub struct LogRecord {
     /// The severity.
     pub level: LogLevel,
     /// The kind of event: `connected`, `connect_failed`, `disconnected`, `reconnected`, `failover`,
-    /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `release_failed`, `self_wait` or
+    /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `renew_failed`,
+    /// `release_failed`, `detach_failed`, `self_wait` or
     /// `log_dropped`.
     ///
     /// [`ClientBuilder::log_locks`](crate::ClientBuilder::log_locks) adds `acquire` and `release`.

@@ -231,6 +231,14 @@ impl Context {
         }
     }
 
+    /// Reports a lock as lost if it has this grant, which the client is about to end by token. The
+    /// server does not notify the client that ends a grant (Leases 6).
+    pub(super) fn lose_own_grant(&mut self, key: &Key, token: Token) {
+        if let Some(lock) = self.locks.find(key.as_ref(), token) {
+            self.lose_lock(lock, LostReason::Taken);
+        }
+    }
+
     /// Reports a held lock, and the rest of its set, as lost. Does nothing in any other state.
     pub(super) fn lose_lock(&mut self, id: LockId, reason: LostReason) {
         let Some(lock) = self

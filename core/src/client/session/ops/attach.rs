@@ -32,6 +32,7 @@ impl Attach {
         call: CallId,
         cx: &mut Context,
     ) {
+        cx.lose_own_grant(&key, token);
         let tag = cx.router.pool.next_tag();
         let mut exchange = cx.new_exchange(Some(call), Opcode::Attach, Some(&key));
         exchange.logged_since = options.log.then_some(cx.now);

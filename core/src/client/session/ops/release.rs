@@ -43,6 +43,9 @@ impl Release {
         call: Option<CallId>,
         cx: &mut Context,
     ) {
+        if call.is_some() {
+            cx.lose_own_grant(&key, token);
+        }
         let retransmit = Retransmit::new(cx.now).fail_if_rejected();
         Release {
             retransmit,

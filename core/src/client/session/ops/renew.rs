@@ -33,6 +33,7 @@ pub(crate) struct Renew {
     lease: Millis,
     release_after_disconnect: Option<Millis>,
     target: Target,
+    refusal_logged: bool,
     retransmit: Retransmit,
 }
 
@@ -45,6 +46,7 @@ impl Renew {
             lease,
             release_after_disconnect: None,
             target: Target::Token,
+            refusal_logged: false,
             retransmit,
         }
         .spawn(Some(call), cx);
@@ -66,6 +68,7 @@ impl Renew {
             lease,
             release_after_disconnect: options.release_after_disconnect,
             target: Target::Acquire(acquire),
+            refusal_logged: false,
             retransmit,
         }
         .spawn(None, cx)
@@ -92,6 +95,7 @@ impl Renew {
             lease,
             release_after_disconnect: lock.release_after_disconnect,
             target: Target::Lock(id),
+            refusal_logged: false,
             // Even a longer lease must be confirmed before the current one expires.
             retransmit: Retransmit::every(interval(lease.min(lock.lease.length)), cx.now),
         };
@@ -111,6 +115,7 @@ impl Renew {
                 lease: Millis(1),
                 release_after_disconnect: Some(Millis(0)),
                 target: Target::Detached,
+                refusal_logged: false,
                 retransmit: Retransmit::new(cx.now),
             };
             renew.spawn(None, cx);
@@ -207,7 +212,12 @@ impl Operation for Renew {
                 self.handle_reply(ok.then_some(lease), exchange, cx);
             }
             // A background renewal continues, since the next transmission may succeed.
-            Input::Refused(_) if exchange.call.is_none() => {}
+            Input::Refused(error) if exchange.call.is_none() => {
+                if !std::mem::replace(&mut self.refusal_logged, true) {
+                    let message = format!("renewal failed, retrying: {error}");
+                    cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
+                }
+            }
             Input::Abort(_) if matches!(self.target, Target::Detached) => {}
             Input::Refused(error) | Input::Abort(error) => self.finish(Err(error), exchange, cx),
             Input::Row(_) | Input::Confirmation(_) => {}

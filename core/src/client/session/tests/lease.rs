@@ -492,3 +492,39 @@ fn identical_requests_are_answered_oldest_first() {
     let grant = h.grant(call);
     assert_eq!(h.status(grant.lock).remaining, 29_800 * MS);
 }
+
+#[test]
+fn ending_an_own_grant_by_token_loses_its_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 30_000, true);
+    h.submit(Command::Release {
+        key: Key::encode(b"k").expect("a key"),
+        token: token(100),
+        force: true,
+    });
+    assert_eq!(h.lost, [(grant.lock, LostReason::Taken)]);
+}
+
+#[test]
+fn refused_background_renewal_is_logged_once() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 1200, true);
+    h.advance(SECOND * 3 / 10);
+    for _ in 0..2 {
+        h.advance(SECOND / 10);
+        let (slot, line) = h.all_lines().pop().expect("a renewal");
+        h.reply(
+            slot,
+            &format!("E K k lease {} exceeds max_lease", tag(&line)),
+        );
+    }
+    let logged: Vec<_> = h
+        .logs
+        .iter()
+        .filter(|log| log.event == "renew_failed")
+        .collect();
+    assert!(
+        matches!(logged[..], [log] if log.message.contains("max_lease")),
+        "{logged:?}"
+    );
+}
