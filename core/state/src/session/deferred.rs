@@ -9,6 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The queue may use this fraction of the node's `max_memory`, and of each user's.
 const MEMORY_DIVISOR: u64 = 4;
+/// New requests wait until the queue is empty, while leases expire. This limits a user's part of
+/// that delay to about 30,000 requests.
+const MAX_USER_BYTES: u64 = 8 << 20;
 /// The approximate memory used per request, in addition to its line.
 const OVERHEAD_BYTES: usize = 250;
 
@@ -52,9 +55,14 @@ impl DeferredQueue {
         max_memory: u64,
         user_max_memory: Option<(UserId, u64)>,
     ) -> Result<(), (Limit, String)> {
-        let own = user_max_memory.map(|(user, limit)| (self.memory.of(user), limit));
-        for (used, limit) in own.into_iter().chain([(self.memory.total(), max_memory)]) {
-            let limit = limit / MEMORY_DIVISOR;
+        let own = user_max_memory.map(|(user, limit)| {
+            (
+                self.memory.of(user),
+                MAX_USER_BYTES.min(limit / MEMORY_DIVISOR),
+            )
+        });
+        let all = (self.memory.total(), max_memory / MEMORY_DIVISOR);
+        for (used, limit) in own.into_iter().chain([all]) {
             if used >= limit {
                 let text = format!("no active node, and pending requests exceed {limit} bytes");
                 return Err((Limit::PendingBytes, text));
@@ -89,5 +97,31 @@ impl DeferredQueue {
         self.memory.remove(request.user, request.bytes());
         self.by_deadline.remove(&(request.deadline, id));
         Some(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::num::NonZeroU64;
+
+    #[test]
+    fn user_with_a_large_budget_cannot_defer_many_requests() {
+        let mut queue = DeferredQueue::default();
+        let mut push = |user| {
+            let user = UserId(NonZeroU64::new(user).expect("not zero"));
+            let request = DeferredRequest {
+                socket: SocketId(1),
+                user: Some(user),
+                line: b"I k"[..].into(),
+                received: Time(0),
+                deadline: Time(1),
+            };
+            queue
+                .push(request, u64::MAX, Some((user, u64::MAX)))
+                .is_ok()
+        };
+        assert!((0..40_000).any(|_| !push(1)));
+        assert!(push(2));
     }
 }
