@@ -131,7 +131,7 @@ impl Connections {
         true
     }
 
-    pub(super) fn identified_owner(&self, id: ConnectionId) -> Option<&Owner> {
+    pub(super) fn owner_after_hello(&self, id: ConnectionId) -> Option<&Owner> {
         let connection = self.get(id).filter(|connection| connection.sent_hello)?;
         Some(&connection.owner)
     }

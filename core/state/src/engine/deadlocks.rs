@@ -25,7 +25,7 @@ const MAX_CYCLES_PER_USER: usize = 16;
 pub struct DeadlockWait<'a> {
     /// The requested key.
     pub key: KeyRef<'a>,
-    /// The time in the queue when the cycle was last confirmed, which happens every second.
+    /// The time in the queue when the cycle was last confirmed.
     pub waited: Millis,
     /// The sender of the request.
     pub waiter: &'a Owner,

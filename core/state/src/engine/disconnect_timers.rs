@@ -25,10 +25,10 @@ pub enum ClosedBy {
 enum ClientPresence {
     /// The client may still rely on a connection that the node has closed.
     #[default]
-    Unaware,
+    ClosedByNode,
     /// The client's side closed the last such connection that ended.
-    Aware,
-    /// As for `Aware`, and it has had no connection since this time.
+    ClosedByClient,
+    /// As for `ClosedByClient`, and it has had no connection since this time.
     Disconnected(Time),
 }
 
@@ -84,7 +84,7 @@ impl DisconnectTimers {
     pub(super) fn connected(&mut self, client: ClientIdentity) {
         self.update(client, |timer| {
             if let ClientPresence::Disconnected(_) = timer.presence {
-                timer.presence = ClientPresence::Aware;
+                timer.presence = ClientPresence::ClosedByClient;
             }
         });
     }
@@ -93,8 +93,8 @@ impl DisconnectTimers {
     pub(super) fn closed(&mut self, client: ClientIdentity, by: ClosedBy) {
         self.update(client, |timer| {
             timer.presence = match by {
-                ClosedBy::Client => ClientPresence::Aware,
-                ClosedBy::Node => ClientPresence::Unaware,
+                ClosedBy::Client => ClientPresence::ClosedByClient,
+                ClosedBy::Node => ClientPresence::ClosedByNode,
             }
         });
     }
@@ -102,7 +102,7 @@ impl DisconnectTimers {
     /// Starts the timer of a client whose side has closed its last connection.
     pub(super) fn disconnected(&mut self, now: Time, client: ClientIdentity) {
         self.update(client, |timer| {
-            if timer.presence == ClientPresence::Aware {
+            if timer.presence == ClientPresence::ClosedByClient {
                 timer.presence = ClientPresence::Disconnected(now);
             }
         });

@@ -740,8 +740,8 @@ impl Engine {
     }
 
     /// Returns the owner of an open connection, if it has sent a hello.
-    pub(crate) fn identified_owner(&self, connection: ConnectionId) -> Option<&Owner> {
-        self.connections.identified_owner(connection)
+    pub(crate) fn owner_after_hello(&self, connection: ConnectionId) -> Option<&Owner> {
+        self.connections.owner_after_hello(connection)
     }
 
     /// Limits the requests of a connection by the memory that its user has on all connections.

@@ -5,7 +5,8 @@
 //! two multi-threaded clients that take turns on a busy key.
 //!
 //! The search examines a bounded part of the graph, and assumes that the rest makes progress. It
-//! can therefore miss a cycle, but never invents one.
+//! can therefore miss a cycle. It treats a client as blocked if any of its requests is, so a cycle
+//! is only a possible deadlock.
 
 use super::collections::Slot;
 use super::connections::Connections;
@@ -90,7 +91,7 @@ impl<'a> WaitGraph<'a> {
             graph.add_waits(next);
             next += 1;
         }
-        graph.remove_progress();
+        graph.prune_unblocked();
         graph
     }
 
@@ -178,7 +179,7 @@ impl<'a> WaitGraph<'a> {
     /// Lets every client that is not stuck release its grants, until only stuck ones remain.
     ///
     /// A cycle through a semaphore is no deadlock if another holder can return its permit.
-    fn remove_progress(&mut self) {
+    fn prune_unblocked(&mut self) {
         let (clients, keys) = (&mut self.clients, &mut self.keys);
         let mut running: Vec<_> = (0..clients.len())
             .filter(|&client| clients[client].stuck_waits == 0)

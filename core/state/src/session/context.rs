@@ -170,7 +170,7 @@ impl Context<'_> {
         tag: Option<Tag>,
     ) {
         let engine = &self.store.engine;
-        let owner = engine.identified_owner(connection);
+        let owner = engine.owner_after_hello(connection);
         let explain =
             engine.is_active() && owner.is_some_and(|owner| self.acl.can_inspect(owner, key));
         let oldest = explain.then(|| engine.table().holders(self.now.time, key, None).next());

@@ -173,7 +173,7 @@ impl Holders {
 
     /// Returns whether a request with `mode` can join the holders. Only its own limit matters
     /// (Shared locks and semaphores 1).
-    pub(super) fn admit(&self, mode: Mode, key_of: impl Fn(Slot) -> HolderKey) -> bool {
+    pub(super) fn admits(&self, mode: Mode, key_of: impl Fn(Slot) -> HolderKey) -> bool {
         let alike = match self {
             Self::None => return true,
             Self::One(slot) => discriminant(&key_of(*slot).mode) == discriminant(&mode),
@@ -190,7 +190,7 @@ impl Holders {
 
     /// Returns whether a member with `mode` is beside holders that only a merge can have added
     /// (Shared locks and semaphores 8).
-    pub(super) fn contest(&self, mode: Mode) -> bool {
+    pub(super) fn is_contested(&self, mode: Mode) -> bool {
         let Self::Many(index) = self else {
             return false;
         };

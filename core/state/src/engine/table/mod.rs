@@ -736,14 +736,14 @@ impl LockTable {
 
     /// Returns whether a new holder with `mode` is compatible with the holders of a lock.
     pub(super) fn admits(&self, lock: Slot, mode: Mode) -> bool {
-        self.locks[lock].holders.admit(mode, self.holder_keys())
+        self.locks[lock].holders.admits(mode, self.holder_keys())
     }
 
     /// Returns whether a merge has left a request holding its key beside incompatible holders.
     pub(super) fn is_contested(&self, slot: Slot) -> bool {
         let request = &self.requests[slot];
         let holders = &self.locks[request.lock].holders;
-        request.token().is_some() && holders.contest(request.mode())
+        request.token().is_some() && holders.is_contested(request.mode())
     }
 
     /// Returns the mode of the last waiter of a lock, or else of its last holder.
