@@ -11,11 +11,14 @@ use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 /// Bounds the time to pause a job in which a process cannot be paused and keeps forking.
 const MAX_SCANS: usize = 16;
+
+/// Bounds the wait for processes to act on `SIGSTOP`.
+const PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Bounds the search for ancestors, in case a reused pid forms a cycle.
 const MAX_DEPTH: usize = 4096;
@@ -155,6 +158,7 @@ impl Job {
             _ => Reach::Session,
         };
         let mut paused = HashMap::new();
+        let deadline = Instant::now() + PAUSE_TIMEOUT;
         for _ in 0..MAX_SCANS {
             let known = paused.len();
             for member in self.members(reach).iter().filter(|member| select(member)) {
@@ -166,6 +170,12 @@ impl Job {
             }
             if paused.len() == known {
                 break;
+            }
+            // A process that is inside `fork` completes it before it stops.
+            for pid in paused.keys() {
+                while Instant::now() < deadline && processes::is_runnable(*pid) {
+                    thread::sleep(Duration::from_millis(1));
+                }
             }
         }
         if cfg!(target_os = "macos") {

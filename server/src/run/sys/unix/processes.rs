@@ -1,6 +1,6 @@
 //! Reads the process table.
 
-pub(super) use imp::{adopt_orphans, all, parent};
+pub(super) use imp::{adopt_orphans, all, is_runnable, parent};
 
 #[cfg(not(target_os = "macos"))]
 mod imp {
@@ -34,7 +34,7 @@ mod imp {
     /// process is gone or the `hidepid` option of /proc hides it.
     pub(crate) fn parent(pid: Pid) -> io::Result<Option<(Pid, bool)>> {
         match fs::read(format!("/proc/{pid}/stat")) {
-            Ok(stat) => Ok(parse_stat(&stat)),
+            Ok(stat) => Ok(parse_stat(&stat).map(|(parent, state)| (parent, state == "Z"))),
             Err(error) => match error.raw_os_error() {
                 Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM) => Ok(None),
                 _ => Err(error),
@@ -42,12 +42,18 @@ mod imp {
         }
     }
 
-    fn parse_stat(stat: &[u8]) -> Option<(Pid, bool)> {
+    /// Returns whether a process is running or waiting for a CPU.
+    pub(crate) fn is_runnable(pid: Pid) -> bool {
+        let stat = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
+        parse_stat(&stat).is_some_and(|(_, state)| state == "R")
+    }
+
+    fn parse_stat(stat: &[u8]) -> Option<(Pid, &str)> {
         // The format is `pid (name) state parent ...`, and the name can contain any byte.
         let fields = stat.rsplit(|byte| *byte == b')').next()?;
         let mut fields = str::from_utf8(fields).ok()?.split_whitespace();
-        let is_zombie = fields.next()? == "Z";
-        Some((Pid::from_raw(fields.next()?.parse().ok()?), is_zombie))
+        let state = fields.next()?;
+        Some((Pid::from_raw(fields.next()?.parse().ok()?), state))
     }
 }
 
@@ -75,6 +81,11 @@ mod imp {
         pids.truncate(count as usize);
         pids.retain(|pid| *pid > 0);
         Ok(pids.into_iter().map(Pid::from_raw).collect())
+    }
+
+    /// macOS reports sleeping processes as running, so its state is of no use here.
+    pub(crate) fn is_runnable(_: Pid) -> bool {
+        false
     }
 
     /// Returns `None` for a zombie too.
