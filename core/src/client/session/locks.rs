@@ -50,6 +50,8 @@ pub(super) struct Lock {
     pub(super) disconnected_at: Option<Micros>,
     pub(super) state: LockState,
     pub(super) acquired_at: Micros,
+    /// The member of its set whose loss caused this lock to be lost.
+    pub(super) lost_with: Option<LockId>,
     /// The tag that cancels all attempts of the acquire. An attached lock has none.
     pub(super) cancel_tag: Option<Tag>,
     /// Renewals in flight.
@@ -94,6 +96,7 @@ impl Lock {
             membership: Membership::Single,
             state: LockState::Held,
             acquired_at: now,
+            lost_with: None,
             cancel_tag,
             renewals: BTreeSet::new(),
             verification: None,

@@ -259,6 +259,7 @@ impl Context {
                 self.log_release(member, reason.as_str());
                 let needs_release = member != id || reason != LostReason::Taken;
                 self.locks.update(member, |lock| {
+                    lock.lost_with = (member != id).then_some(id);
                     lock.state = LockState::Lost {
                         reason,
                         needs_release,

@@ -97,8 +97,13 @@ impl Release {
         match lock {
             Some((false, LockState::Held)) => Release::for_lock(id, Some(call), true, cx),
             Some((false, LockState::Lost { reason, .. })) => {
+                let cause = cx.locks.get(id).and_then(|lock| lock.lost_with);
+                let error = match cause.and_then(|cause| cx.locks.get(cause)) {
+                    Some(cause) => Error::lost(reason).with_key(cause.key.decode()),
+                    None => Error::lost(reason),
+                };
                 Release::implicit(id, cx);
-                cx.complete(call, Err(Error::lost(reason)));
+                cx.complete(call, Err(error));
             }
             _ => cx.complete(call, Ok(Outcome::Done)),
         }
