@@ -200,7 +200,8 @@ impl<T: Send + 'static> Acquire<T> {
     /// Takes `weight` permits in one grant, instead of one. A lock set takes that many of each key.
     ///
     /// The permits are granted, renewed and released together. Lighter requests do not overtake this
-    /// one. The call fails with [`InvalidArgument`](ErrorKind::InvalidArgument) unless `weight` is
+    /// one. The call fails with [`InvalidArgument`](crate::ErrorKind::InvalidArgument) unless
+    /// `weight` is
     /// from 1 to the [`limit`](Self::limit). See "Shared locks and semaphores" in
     /// `docs/semantics.md`.
     ///

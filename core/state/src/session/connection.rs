@@ -41,6 +41,7 @@ const SHUTDOWN_LINGER: Millis = Millis(100);
 
 const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16, 0x03];
 
+#[allow(clippy::large_enum_variant, reason = "nearly every session is open")]
 enum Phase {
     /// The driver has not completed the TLS handshake.
     Connecting,
