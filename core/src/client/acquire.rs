@@ -201,8 +201,7 @@ impl<T: Send + 'static> Acquire<T> {
     ///
     /// The permits are granted, renewed and released together. Lighter requests do not overtake this
     /// one. The call fails with [`InvalidArgument`](crate::ErrorKind::InvalidArgument) unless
-    /// `weight` is
-    /// from 1 to the [`limit`](Self::limit). See "Shared locks and semaphores" in
+    /// `weight` is from 1 to the [`limit`](Self::limit). See "Shared locks and semaphores" in
     /// `docs/semantics.md`.
     ///
     /// ```

@@ -20,6 +20,8 @@ const MAX_CALLS: usize = 4;
 const PERMITS: [(u32, u32); 5] = [(1, 2), (2, 2), (1, 3), (1, 3), (2, 3)];
 /// How long after its wait an acquire may complete (Clients 6).
 const WAIT_SLACK: Micros = 1060 * MS;
+/// How long a new client's choice of a cluster may extend a wait (One cluster 2).
+const CHOICE_SLACK: Micros = 400 * MS;
 
 const LONG_PREFIX: &str = "long";
 pub(crate) const ELECTION: &[u8] = b"election";
@@ -58,6 +60,7 @@ pub(crate) struct Workload {
     leader: Option<Option<Token>>,
     next_step: Micros,
     paused_until: Micros,
+    has_acquired: bool,
     finishing: bool,
 }
 
@@ -72,6 +75,7 @@ impl Workload {
             leader: None,
             next_step: 0,
             paused_until: 0,
+            has_acquired: false,
             finishing: false,
         }
     }
@@ -287,7 +291,9 @@ impl Workload {
         {
             Call::Acquire { mode, deadline } => {
                 may_fail |= cx.now >= deadline;
-                if cx.now.saturating_sub(WAIT_SLACK) > deadline.max(self.paused_until) {
+                let slack = WAIT_SLACK + if self.has_acquired { 0 } else { CHOICE_SLACK };
+                self.has_acquired |= matches!(result, Ok(Outcome::Acquired { .. }));
+                if cx.now.saturating_sub(slack) > deadline.max(self.paused_until) {
                     self.fail(
                         cx,
                         Property::Deadlines,
