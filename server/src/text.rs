@@ -146,7 +146,7 @@ impl<const N: usize> Table<N> {
         self.rows.push(row);
     }
 
-    /// Writes and clears the buffered rows. Column widths carry over to later rows.
+    /// Writes and clears the buffered rows.
     pub(crate) fn write(&mut self, out: &mut impl Write) -> io::Result<()> {
         for row in self.rows.drain(..) {
             for (column, cell) in row.iter().enumerate() {

@@ -109,8 +109,8 @@ impl Acquire<Lock> {
     /// # Errors
     ///
     /// The errors of [`Client::acquire`](crate::Client::acquire), the error of `body`, or else
-    /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost before `body` finished. `body` does not
-    /// start if the lock is lost by the time that this future is polled.
+    /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost before `body` finished. `body`
+    /// does not start if the lock is lost by the time that this future is polled.
     ///
     /// # Examples
     ///
@@ -184,8 +184,8 @@ impl<T: Send + 'static> Acquire<T> {
     ///
     /// The request waits until the permits in use, plus its own, fit this limit. Other requests can
     /// have other limits. While the key is in use as a lock, the request is
-    /// [refused](crate::ErrorKind::Refused) with the code `conflict`. Permits are held concurrently, so
-    /// their tokens cannot fence a single resource.
+    /// [refused](crate::ErrorKind::Refused) with the code `conflict`. Permits are held
+    /// concurrently, so their tokens cannot fence a single resource.
     ///
     /// ```
     /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
@@ -199,8 +199,8 @@ impl<T: Send + 'static> Acquire<T> {
 
     /// Takes `weight` permits in one grant, instead of one. A lock set takes that many of each key.
     ///
-    /// The permits are granted, renewed and released together. Lighter requests do not overtake this
-    /// one. The call fails with [`InvalidArgument`](crate::ErrorKind::InvalidArgument) unless
+    /// The permits are granted, renewed and released together. Lighter requests do not overtake
+    /// this one. The call fails with [`InvalidArgument`](crate::ErrorKind::InvalidArgument) unless
     /// `weight` is from 1 to the [`limit`](Self::limit). See "Shared locks and semaphores" in
     /// `docs/semantics.md`.
     ///
@@ -263,13 +263,14 @@ impl<T: Send + 'static> Acquire<T> {
     }
 
     /// Lets the server end the grant once this client has been disconnected for `delay`, so that a
-    /// killed process does not block its key for a whole lease. The range is 1 ms to 1 year, and the
-    /// option is off by default.
+    /// killed process does not block its key for a whole lease. The range is 1 ms to 1 year, and
+    /// the option is off by default.
     ///
     /// After a connection breaks, the lock is lost unless a server confirms it within seven eighths
-    /// of `delay`, so choose more than a failover takes. [`min_hold`](Self::min_hold) still applies,
-    /// and [`Lock::detach`] turns the option off. A proxy that closes only the server's side of a
-    /// connection can cause two holders. See "Disconnected holders" in `docs/semantics.md`.
+    /// of `delay`, so choose more than a failover takes. [`min_hold`](Self::min_hold) still
+    /// applies, and [`Lock::detach`] turns the option off. A proxy that closes only the server's
+    /// side of a connection can cause two holders. See "Disconnected holders" in
+    /// `docs/semantics.md`.
     ///
     /// ```
     /// # use std::time::Duration;

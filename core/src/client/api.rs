@@ -665,8 +665,9 @@ impl ClientBuilder {
     ///
     /// By default they are logged with `tracing`. Either way, the records of a process are
     /// delivered in order on a dedicated thread, so a slow logger delays nothing else. If 1024 are
-    /// waiting (512 for debug records), further ones are dropped, and a `log_dropped` record reports
-    /// how many. Closing a client and exiting the process wait up to 250 ms for undelivered records.
+    /// waiting (512 for debug records), further ones are dropped, and a `log_dropped` record
+    /// reports how many. Closing a client and exiting the process wait up to 250 ms for undelivered
+    /// records.
     pub fn on_log(mut self, callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> Self {
         self.0.on_log = Some(super::callback::on_log(callback));
         self
@@ -675,8 +676,9 @@ impl ClientBuilder {
     /// Sets whether to log a debug record for every `acquire` and `release`, with the wait or the
     /// hold time. See "Configuration and logging" in `docs/semantics.md`.
     ///
-    /// With [`on_log`](Self::on_log), the default is false. Otherwise they are logged while `tracing`
-    /// accepts debug events, and their `seconds` field is the [duration](LogRecord::duration).
+    /// With [`on_log`](Self::on_log), the default is false. Otherwise they are logged while
+    /// `tracing` accepts debug events, and their `seconds` field is the
+    /// [duration](LogRecord::duration).
     ///
     /// ```
     /// let builder = fairlock::Client::builder().log_locks(true).on_log(|record| {

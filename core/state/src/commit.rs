@@ -221,7 +221,8 @@ impl Lane {
     }
 
     /// Removes the first reply if it is `ready`. Replies with an index below `void` belong to a
-    /// leadership that has ended. They are not throttled, because they must be gone before the next.
+    /// leadership that has ended. They are not throttled, because they must be gone before the
+    /// next.
     fn pop(&mut self, void: u64, ready: impl Fn(&GatedReply) -> bool) -> Option<GatedReply> {
         let (_, reply) = self.replies.front()?;
         if !ready(reply) || (self.is_throttled() && reply.index >= void) {
@@ -333,7 +334,8 @@ impl CommitGate {
         self.staged_bytes
     }
 
-    /// Returns the size of the replies and charges for `socket` that the last [`Self::flush`] held back.
+    /// Returns the size of the replies and charges for `socket` that the last [`Self::flush`] held
+    /// back.
     pub(crate) fn delayed_bytes(&self, socket: SocketId) -> usize {
         self.leases.bytes(socket) + self.others.bytes(socket)
     }

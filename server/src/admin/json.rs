@@ -1,7 +1,7 @@
 //! JSON response bodies. Keys and tokens are encoded as in the CLI's `--json` output, and durations
 //! are in seconds. Scripts depend on the field names.
 
-use crate::commands::{Key, cluster_mode, seconds, text};
+use crate::commands::{DeadlockRow, Key, cluster_mode, seconds, text};
 use fairlock::__internal::server::{HoldersView, IncidentView, LocksView, QueueView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::Outcome;
@@ -71,19 +71,7 @@ struct Raft {
 /// A possible deadlock. Each blocker is the next waiter.
 #[derive(Serialize)]
 struct Deadlock {
-    waits: Vec<DeadlockWait>,
-}
-
-/// The fields of `deadlock` in `fairlock inspect --json`.
-#[derive(Serialize)]
-struct DeadlockWait {
-    #[serde(flatten)]
-    key: Key,
-    waited: f64,
-    name: Option<String>,
-    address: String,
-    blocker_name: Option<String>,
-    blocker_address: String,
+    waits: Vec<DeadlockRow>,
 }
 
 /// Counters since startup.
@@ -318,7 +306,7 @@ impl From<&NodeView> for Node {
 
 impl From<&DeadlockView> for Deadlock {
     fn from(deadlock: &DeadlockView) -> Deadlock {
-        let waits = deadlock.waits.iter().map(|wait| DeadlockWait {
+        let waits = deadlock.waits.iter().map(|wait| DeadlockRow {
             key: wait.key.as_slice().into(),
             waited: seconds(wait.waited),
             name: text(wait.name.as_deref()),

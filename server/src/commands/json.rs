@@ -108,14 +108,14 @@ pub(super) enum KeyDetails {
 }
 
 #[derive(Serialize)]
-pub(super) struct DeadlockRow {
+pub(crate) struct DeadlockRow {
     #[serde(flatten)]
-    key: Key,
-    waited: f64,
-    name: Option<String>,
-    address: String,
-    blocker_name: Option<String>,
-    blocker_address: String,
+    pub(crate) key: Key,
+    pub(crate) waited: f64,
+    pub(crate) name: Option<String>,
+    pub(crate) address: String,
+    pub(crate) blocker_name: Option<String>,
+    pub(crate) blocker_address: String,
 }
 
 impl From<&DeadlockWait> for DeadlockRow {

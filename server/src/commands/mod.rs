@@ -9,7 +9,7 @@ mod renew_release;
 mod status;
 
 pub(crate) use acquire::acquire;
-pub(crate) use json::{Key, cluster_mode, seconds, text};
+pub(crate) use json::{DeadlockRow, Key, cluster_mode, seconds, text};
 pub(crate) use locks::locks;
 pub(crate) use member::member;
 pub(crate) use query::{inspect, leader, waiters};

@@ -147,8 +147,8 @@ impl Context {
         self.events.push_back(Event::Log(record));
     }
 
-    /// Logs the result of an acquire or attach that started at `since`. A set that was granted has a
-    /// record for each key.
+    /// Logs the result of an acquire or attach that started at `since`. A set that was granted has
+    /// a record for each key.
     fn log_acquire(&mut self, key: &Key, since: Micros, result: &Result<Outcome, Error>) {
         let waited = self.now.saturating_sub(since);
         let outcome = match result.as_ref().map_err(Error::kind) {

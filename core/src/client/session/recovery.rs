@@ -88,7 +88,8 @@ pub(super) fn verify_locks(cx: &mut Context) {
     }
 }
 
-/// Limits the locks with `release_after_disconnect` until they are verified (Disconnected holders 3).
+/// Limits the locks with `release_after_disconnect` until they are verified (Disconnected holders
+/// 3).
 ///
 /// It does not matter whether other connections are open. They may be dead, or lead to other nodes.
 fn verify_after_disconnect(cx: &mut Context) {

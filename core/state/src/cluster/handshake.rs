@@ -2,8 +2,8 @@
 //! cluster modes. [`super::auth`] carries and authenticates them.
 //!
 //! ```text
-//! > versions=5-5 mode=priority node=a:7420 to=b:7420 incarnation=17 list=a:7420,b:7420 public=a:7420
-//! < incarnation=42 standing=active version=5
+//! > versions=5-5 mode=priority node=a:7420 to=b:7420 incarnation=17 list=a:7420,b:7420
+//! public=a:7420 < incarnation=42 standing=active version=5
 //! ```
 //!
 //! A verdict that rejects the request has `error=` instead of `version=`. Unknown fields are

@@ -811,7 +811,8 @@ impl Cluster {
         } else if self.journal_failed != self.election.is_journal_failed() {
             Some(Event::JournalFailed(self.journal_failed))
         } else if merging != self.election.is_merging() {
-            // This is last, so that the terms of the merged tokens are known before serving resumes.
+            // This is last, so that the terms of the merged tokens are known before serving
+            // resumes.
             Some(Event::Merging(merging))
         } else {
             None

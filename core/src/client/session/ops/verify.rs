@@ -90,7 +90,8 @@ impl Operation for Verify {
                 self.finish(exchange, cx);
                 cx.check_expiry(self.lock);
                 if matches!(reply, Reply::Renewed { ok: true, .. }) {
-                    // Every disconnect restarts the verification, so this request followed the last.
+                    // Every disconnect restarts the verification, so this request followed the
+                    // last.
                     cx.locks
                         .update(self.lock, |lock| lock.disconnected_at = None);
                 } else {

@@ -12,8 +12,8 @@
 //! ```
 //!
 //! There are no votes and no quorum. Each node decides from its peers' latest heartbeats, so both
-//! sides of a partition elect an active node, and one of them steps down as soon as the two can reach
-//! each other, directly or through a standby.
+//! sides of a partition elect an active node, and one of them steps down as soon as the two can
+//! reach each other, directly or through a standby.
 //!
 //! The rules are level-triggered: an event only updates the state, and then every rule is evaluated
 //! again. A lost, late or duplicate message can delay a transition but not prevent it.

@@ -801,7 +801,8 @@ impl LockTable {
         self.memory.total() + history as u64 * HISTORY_ENTRY_BYTES
     }
 
-    /// Returns the bytes of a user's holders and waiters. Its history is evicted instead of limited.
+    /// Returns the bytes of a user's holders and waiters. Its history is evicted instead of
+    /// limited.
     pub(super) fn memory_of(&self, user: UserId) -> u64 {
         self.memory.of(user)
     }

@@ -1,4 +1,5 @@
-//! Notifications of ended grants, and the connection events that `release_after_disconnect` reacts to.
+//! Notifications of ended grants, and the connection events that `release_after_disconnect` reacts
+//! to.
 
 use super::harness::{Harness, assert_prefix};
 use crate::acl::{Credential, Permission, User};
