@@ -18,10 +18,10 @@
 //! The gate also applies backpressure. It counts the bytes that it holds for each connection, which
 //! include a *charge* for the records that the connection has caused. A charge waits like a grant.
 
-use crate::cluster::Cluster;
 use crate::engine::GrantId;
 use crate::log_rate_limited;
 use crate::metrics::{Counters, Outcome};
+use crate::priority::Cluster;
 use crate::raft::Batches;
 use crate::reply::{Subject, is_table_result, request_opcode};
 use crate::socket::SocketId;

@@ -24,7 +24,7 @@ pub mod engine;
 pub mod journal;
 
 mod buffer;
-pub mod cluster;
+pub mod priority;
 
 pub mod raft;
 

@@ -1,9 +1,9 @@
 //! The seam between the node and the two cluster modes.
 
-use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
-use crate::cluster::{Cluster, Context, Input, LinkId, NodeId, NodeView, Output, ServingMode};
 use crate::engine::Engine;
 use crate::log::Log;
+use crate::priority::handshake::{HandshakeError, PeerHandshake, Responder};
+use crate::priority::{Cluster, Context, Input, LinkId, NodeId, NodeView, Output, ServingMode};
 use crate::raft::Raft;
 use crate::time::Time;
 use fairlock_protocol::Role;

@@ -7,7 +7,7 @@ use super::context::Context;
 use super::deferred::DeferredQueue;
 use super::handler::UserChange;
 use super::table::Sessions;
-use crate::cluster::ServingMode;
+use crate::priority::ServingMode;
 use crate::replication::Replication;
 use crate::reply::{Subject, connection_error};
 use crate::socket::SocketId;

@@ -1,7 +1,7 @@
 //! Makes times and rounds relative, so that the model checker recognizes equivalent states.
 
 use super::timing::Timing;
-use crate::cluster::membership::NodeId;
+use crate::priority::membership::NodeId;
 use crate::time::Time;
 use fairlock_protocol::Millis;
 

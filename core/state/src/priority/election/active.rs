@@ -6,8 +6,8 @@ use super::handoff::Outgoing;
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
 use super::peers::Peer;
-use crate::cluster::membership::{NodeId, NodeSet};
-use crate::cluster::message::{Heartbeat, Message, NodeState, RelayedProbe};
+use crate::priority::membership::{NodeId, NodeSet};
+use crate::priority::message::{Heartbeat, Message, NodeState, RelayedProbe};
 use crate::time::Time;
 use fairlock_protocol::Millis;
 

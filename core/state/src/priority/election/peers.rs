@@ -3,8 +3,8 @@
 use super::backoff::PreemptBackoff;
 use super::detector::FailureDetector;
 use super::timing::Timing;
-use crate::cluster::membership::NodeId;
-use crate::cluster::message::{Heartbeat, NodeState};
+use crate::priority::membership::NodeId;
+use crate::priority::message::{Heartbeat, NodeState};
 use crate::time::Time;
 
 #[derive(Clone, Hash, Debug)]

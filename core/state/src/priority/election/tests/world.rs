@@ -4,12 +4,12 @@
 //! Links are FIFO. A log is a list of positions, and a snapshot is a single packet.
 
 use super::step::{LinkFault, NodeAction, Step};
-use crate::cluster::election::{
+use crate::log::Position;
+use crate::priority::election::{
     Effect, Election, Event, InitialState, LinkEvent, PromotionReason, ServingMode, Timing,
 };
-use crate::cluster::membership::NodeId;
-use crate::cluster::message::{Heartbeat, Message, ReplicaStatus};
-use crate::log::Position;
+use crate::priority::membership::NodeId;
+use crate::priority::message::{Heartbeat, Message, ReplicaStatus};
 use crate::time::{Now, Time};
 use fairlock_protocol::Millis;
 use std::fmt;

@@ -6,8 +6,8 @@ use super::normalize::{Normalize, Normalizer};
 use super::peers::{Peer, Peers};
 use super::terms::{DiskHealth, Terms};
 use super::timing::Timing;
-use crate::cluster::membership::NodeId;
-use crate::cluster::message::{HandoffStep, Heartbeat, Message, NodeState, ReplicaStatus};
+use crate::priority::membership::NodeId;
+use crate::priority::message::{HandoffStep, Heartbeat, Message, NodeState, ReplicaStatus};
 use crate::time::Time;
 use std::collections::VecDeque;
 

@@ -2,8 +2,8 @@
 
 use super::step::Step;
 use super::world::{NewTerm, Node, World};
-use crate::cluster::election::{PromotionReason, ServingMode};
-use crate::cluster::message::NodeState;
+use crate::priority::election::{PromotionReason, ServingMode};
+use crate::priority::message::NodeState;
 
 macro_rules! ensure {
     ($condition:expr, $($message:tt)*) => {

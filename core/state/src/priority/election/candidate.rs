@@ -10,9 +10,9 @@ use super::context::Context;
 use super::event::{Effect, PromotionReason};
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
-use crate::cluster::membership::{NodeId, NodeSet};
-use crate::cluster::message::{Heartbeat, Message, NodeState};
 use crate::log::Position;
+use crate::priority::membership::{NodeId, NodeSet};
+use crate::priority::message::{Heartbeat, Message, NodeState};
 use crate::time::Time;
 use std::cmp::Reverse;
 

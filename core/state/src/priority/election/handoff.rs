@@ -11,9 +11,9 @@ use super::context::Context;
 use super::event::{Effect, Notice};
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
-use crate::cluster::membership::NodeId;
-use crate::cluster::message::{HandoffStep, Heartbeat, NodeState};
 use crate::log::Position;
+use crate::priority::membership::NodeId;
+use crate::priority::message::{HandoffStep, Heartbeat, NodeState};
 use crate::time::Time;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

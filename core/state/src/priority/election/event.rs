@@ -1,8 +1,8 @@
 //! The election's inputs and outputs.
 
-use crate::cluster::membership::NodeId;
-use crate::cluster::message::{Message, NodeState, ReplicaStatus};
 use crate::log::Position;
+use crate::priority::membership::NodeId;
+use crate::priority::message::{Message, NodeState, ReplicaStatus};
 
 /// An input to the election.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

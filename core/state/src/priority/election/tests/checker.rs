@@ -4,7 +4,7 @@ use super::fingerprint::fingerprint;
 use super::invariants;
 use super::step::{LinkFault, NodeAction, Step};
 use super::world::{Disk, Packet, World};
-use crate::cluster::election::ServingMode;
+use crate::priority::election::ServingMode;
 use fairlock_protocol::Millis;
 use std::collections::{HashSet, VecDeque};
 

@@ -4,11 +4,11 @@ use super::invariants;
 use super::step::{LinkFault, NodeAction};
 pub(super) use super::step::{LinkFault::*, NodeAction::*, Step};
 pub(super) use super::world::{Disk, Packet, World, id};
-use crate::cluster::election::Election;
-pub(super) use crate::cluster::election::{
+use crate::priority::election::Election;
+pub(super) use crate::priority::election::{
     Effect, Event, HandoffError, LinkEvent, Notice, PromotionReason, ServingMode, Timing,
 };
-pub(super) use crate::cluster::message::{HandoffStep, Heartbeat, Message, NodeState};
+pub(super) use crate::priority::message::{HandoffStep, Heartbeat, Message, NodeState};
 use fairlock_protocol::Millis;
 
 pub(super) struct Scenario {

@@ -1,9 +1,9 @@
 //! Hashes a world so that states with the same future are equal, and an idle cluster is a cycle.
 
 use super::world::{Packet, World, id};
-use crate::cluster::election::normalize::{Normalize, Normalizer};
-use crate::cluster::membership::NodeId;
-use crate::cluster::message::{HandoffStep, Message};
+use crate::priority::election::normalize::{Normalize, Normalizer};
+use crate::priority::membership::NodeId;
+use crate::priority::message::{HandoffStep, Message};
 use std::hash::{Hash, Hasher};
 
 /// `ordered` includes the global order of packets and writes, which matters if the search limits
