@@ -436,7 +436,8 @@ export class Lock implements AsyncDisposable {
    * Releases the lock, unless it was already released or detached. An unconfirmed release is only
    * logged.
    *
-   * @throws {@link LockLost} if the lock was lost.
+   * @throws {@link LockLost} if the lock was lost. If the block also threw, `await using` combines
+   * both errors in a `SuppressedError`.
    */
   [Symbol.asyncDispose](): Promise<void>
 }
