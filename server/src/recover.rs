@@ -96,14 +96,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<u8, Failure> {
 fn print(out: &mut impl Write, findings: &Findings) -> io::Result<()> {
     let mut row = |name: &str, value: String| writeln!(out, "{name:<15}{value}");
     let (term, index) = findings.last_entry;
-    let mode = findings.raft.as_ref().map_or("priority", |_| "raft");
+    let (mode, term_name) = match findings.raft {
+        Some(_) => ("raft", "Raft term"),
+        None => ("priority", "term"),
+    };
     row("mode:", mode.to_owned())?;
     row(
         "node:",
         text::name(findings.node.as_ref().map(String::as_bytes)),
     )?;
     row("cluster ID:", findings.cluster_id.to_string())?;
-    row("last entry:", format!("term {term}, index {index}"))?;
+    row("last entry:", format!("{term_name} {term}, index {index}"))?;
     if let Some((voters, age)) = &findings.raft {
         row("last write:", format!("{} ago", text::duration(*age)))?;
         row("voters:", text::escape(voters.join(",").as_bytes()))?;

@@ -93,8 +93,8 @@ test('an observer follows the leader', async (t) => {
 
 test('a campaign with a past deadline tries once', async (t) => {
   const election = newClient(t, server).election(newKey())
-  const term = await election.campaign('first', { deadline: 0 })
+  const lock = await election.campaign('first', { deadline: 0 })
   await assert.rejects(election.campaign('second', { deadline: 0 }), { name: 'WaitTimeout' })
   await assert.rejects(election.campaign('second', { deadline: 0, waitMs: 5 }), RangeError)
-  await term.resign()
+  await lock.resign()
 })

@@ -111,11 +111,11 @@ def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
     election, leaders = client.election("k"), other.election("k").observe()
     assert next(leaders) is None
     for text, exact in ("host:80", b"host:80"), ("\ufffd", b"\xff"):
-        with election.campaign(exact) as term:
-            leader = fairlock.Leader(text, exact, term.token, "test client")
+        with election.campaign(exact) as lock:
+            leader = fairlock.Leader(text, exact, lock.token, "test client")
             assert next(leaders) == election.leader() == leader
             assert (other.inspect("k").value, other.inspect("k").value_bytes) == (text, exact)
-            assert term.resign() and term.wait_lost(timeout=1) == "released"
+            assert lock.resign() and lock.wait_lost(timeout=1) == "released"
             assert next(leaders) is None
 
 
@@ -135,10 +135,10 @@ def test_asyncio(address: str) -> None:
             leaders = election.observe()
             assert await anext(leaders) is None
             change = asyncio.ensure_future(anext(leaders))
-            async with election.campaign("me") as term:
+            async with election.campaign("me") as lock:
                 leader = await change
-                assert leader and (leader.value, leader.token) == ("me", term.token)
-                assert await term.resign()
+                assert leader and (leader.value, leader.token) == ("me", lock.token)
+                assert await lock.resign()
                 assert await election.leader() is None
 
     asyncio.run(main())

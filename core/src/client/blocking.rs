@@ -396,8 +396,8 @@ impl Lock {
     /// # Examples
     ///
     /// ```
-    /// # fn example(term: fairlock::blocking::Lock) -> Result<(), fairlock::Error> {
-    /// while term.wait_lost(std::time::Duration::from_secs(1))?.is_none() {
+    /// # fn example(lock: fairlock::blocking::Lock) -> Result<(), fairlock::Error> {
+    /// while lock.wait_lost(std::time::Duration::from_secs(1))?.is_none() {
     ///     println!("still the leader");
     /// }
     /// # Ok(()) }

@@ -612,18 +612,18 @@ static void election(void)
     fairlock_client *client = open_client(server);
     struct event elected = EVENT_INIT;
     OK(fairlock_observe_async(client, KEY("e"), 0, on_leader, &elected));
-    fairlock_lock *term;
+    fairlock_lock *lock;
     fairlock_options shared = FAIRLOCK_OPTIONS_INIT;
     shared.shared = 1;
-    CHECK(fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &term) == FAIRLOCK_INVALID_ARGUMENT);
-    OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &term));
+    CHECK(fairlock_campaign(client, KEY("e"), KEY("v"), &shared, &lock) == FAIRLOCK_INVALID_ARGUMENT);
+    OK(fairlock_campaign(client, KEY("e"), KEY("10.0.0.5"), NULL, &lock));
     event_wait(&elected, 1);
 
     fairlock_result *first, *second;
     OK(fairlock_get_leader(client, KEY("e"), &first));
     const fairlock_leader *leader = fairlock_result_leader(first);
-    CHECK(leader->token == fairlock_lock_token(term) && leader->value_length == 8);
-    OK(fairlock_resign(term));
+    CHECK(leader->token == fairlock_lock_token(lock) && leader->value_length == 8);
+    OK(fairlock_resign(lock));
     OK(fairlock_observe(client, KEY("e"), leader->token, &second));
     CHECK(fairlock_result_leader(second) == NULL);
     fairlock_result_free(first);

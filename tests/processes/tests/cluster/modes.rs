@@ -35,7 +35,7 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
     let job = client.acquire("job").min_hold(LEASE).block()?;
     job.release().block()?;
     let election = client.election("scheduler");
-    let mut term = election.campaign("first").lease(LEASE).block()?;
+    let mut lock = election.campaign("first").lease(LEASE).block()?;
     let leaders = observe(&client, "scheduler");
     assert_eq!(leaders.recv_timeout(TIMEOUT)?.value_bytes, b"first");
 
@@ -68,13 +68,13 @@ fn survive_faults(arguments: &[&str]) -> TestResult {
         assert!(error.to_string().contains("conflict"), "{name}: {error}");
 
         let leader = election.leader().block()?.expect("a leader");
-        assert_eq!(leader.token, term.token(), "{name}");
-        term.resign().block()?;
-        term = election.campaign(name).lease(LEASE).block()?;
+        assert_eq!(leader.token, lock.token(), "{name}");
+        lock.resign().block()?;
+        lock = election.campaign(name).lease(LEASE).block()?;
         let leader = leaders.recv_timeout(TIMEOUT)?;
         assert_eq!(
             (leader.token, leader.value_bytes),
-            (term.token(), name.into())
+            (lock.token(), name.into())
         );
     }
     Ok(client.close().block()?)
