@@ -89,6 +89,17 @@ def test_shell(sandbox, page):
         assert re.search(pattern, output), f"{block.location}:\n{output}"
 
 
+def test_readme_quotes_the_demo(sandbox):
+    def normalize(text):
+        return re.sub(r"token \d+", "token N", text)
+
+    quoted = re.findall(r"^> (.*?)\\?$", (ROOT / "README.md").read_text(), re.M)
+    assert quoted
+    command = ["fairlock", "demo", "--fast"]
+    output = subprocess.check_output(command, env=sandbox.env, text=True, timeout=TIMEOUT)
+    assert normalize("".join(f"   {line}\n" for line in quoted)) in normalize(output)
+
+
 @pytest.mark.parametrize("name", sorted(path.stem for path in ROOT.glob(EXAMPLES["rust"])))
 def test_rust_example(sandbox, name):
     sandbox.serve()
