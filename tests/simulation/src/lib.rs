@@ -28,7 +28,7 @@ pub use fault::{Crash, DiskState, Fault};
 pub use network::{Host, Socket};
 pub use plan::{ClusterMode, Plan};
 pub use run::{Run, run_seed};
-pub use search::{Report, parse_seeds, run_seeds};
+pub use search::{Report, run_seeds};
 pub use time::{MS, Micros, SECOND};
 pub use trace::print_trace;
 pub use world::World;

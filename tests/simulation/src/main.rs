@@ -1,6 +1,6 @@
 //! Replays one seed with a trace, or searches a range of seeds.
 
-use fairlock_simulation::{ClusterMode, parse_seeds, print_trace, run_seed, run_seeds};
+use fairlock_simulation::{ClusterMode, print_trace, run_seed, run_seeds};
 use std::num::NonZeroUsize;
 use std::ops::{ControlFlow, Range};
 use std::process::ExitCode;
@@ -35,6 +35,11 @@ fn execute(arguments: &[String]) -> Option<bool> {
         )),
         _ => None,
     }
+}
+
+fn parse_seeds(text: &str) -> Option<Range<u64>> {
+    let (first, end) = text.split_once("..")?;
+    Some(first.parse().ok()?..end.parse().ok()?)
 }
 
 fn replay(mode: ClusterMode, seed: u64) -> bool {

@@ -83,9 +83,3 @@ impl fmt::Display for Report {
             .try_for_each(|(kind, count)| write!(f, "; {kind:?}: {count}"))
     }
 }
-
-/// Parses `FIRST..END`, or `COUNT` as `0..COUNT`.
-pub fn parse_seeds(text: &str) -> Option<Range<u64>> {
-    let (first, end) = text.split_once("..").unwrap_or(("0", text));
-    Some(first.parse().ok()?..end.parse().ok()?)
-}

@@ -1,6 +1,6 @@
-//! Random runs. Set `FAIRLOCK_SEEDS` to `COUNT` or `FIRST..END` to run other seeds.
+//! Random runs. `FAIRLOCK_SEED` selects other seeds.
 
-use fairlock_simulation::{ClusterMode, parse_seeds, run_seed, run_seeds};
+use fairlock_simulation::{ClusterMode, run_seed, run_seeds};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -17,10 +17,7 @@ fn raft_mode() {
 }
 
 fn search(mode: ClusterMode, flag: &str) {
-    let seeds = match std::env::var("FAIRLOCK_SEEDS") {
-        Ok(text) => parse_seeds(&text).expect("FAIRLOCK_SEEDS must be COUNT or FIRST..END"),
-        Err(_) => 0..DEFAULT_SEEDS,
-    };
+    let seeds = fairlock_test_seeds::seeds(0..DEFAULT_SEEDS);
     let report = run_seeds(mode, seeds.clone(), None, |_, report| {
         match report.failures.len() {
             0 => ControlFlow::Continue(()),
@@ -32,7 +29,8 @@ fn search(mode: ClusterMode, flag: &str) {
         panic!("{violation}\nreplay: {command} -- {flag}{seed}");
     }
     println!("{}{report}", report.coverage);
-    if seeds.end - seeds.start >= DEFAULT_SEEDS {
+    // Other seeds can miss a rare case by chance.
+    if seeds.start == 0 && seeds.end >= DEFAULT_SEEDS {
         let missing = report.coverage.missing(mode);
         assert!(missing.is_empty(), "not covered: {missing:?}");
     }

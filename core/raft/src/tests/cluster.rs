@@ -448,11 +448,10 @@ async fn failed_purge_stops_idle_follower() {
     assert_eq!(error, "cannot write `log`: disk is full");
 }
 
-/// `FAIRLOCK_RAFT_SEEDS` sets the number of runs.
 #[tokio::test(start_paused = true)]
 async fn random_faults() {
-    let seeds = std::env::var("FAIRLOCK_RAFT_SEEDS").map_or(2, |text| text.parse().unwrap());
-    for seed in 0..seeds {
+    for seed in fairlock_test_seeds::seeds(0..2) {
+        println!("FAIRLOCK_SEED={seed}");
         let size = [3, 5][seed as usize % 2];
         let mut world = World::running(size, seed).await;
         for _ in 0..20 {

@@ -49,12 +49,10 @@ fn journal_seeds_and_bit_flips() {
     assert!(recovered > 0, "the seeds have an outdated format");
 }
 
-/// Set `ENGINE_SEED` to repeat a single run.
 #[test]
 fn matches_reference_model() {
-    let only = std::env::var("ENGINE_SEED").map(|seed| seed.parse().unwrap());
-    for seed in only.map_or(1..=MODEL_RUNS, |seed| seed..=seed) {
-        println!("ENGINE_SEED={seed}");
+    for seed in fairlock_test_seeds::seeds(1..MODEL_RUNS + 1) {
+        println!("FAIRLOCK_SEED={seed}");
         let mut data = vec![0; 60_000];
         fastrand::Rng::with_seed(seed).fill(&mut data);
         engine::check(&data);

@@ -103,7 +103,7 @@ fn first_chunk(table: &LockTable) -> Bytes {
 
 #[test]
 fn snapshot_and_log_reproduce_table() {
-    for seed in 0..RUNS {
+    for seed in fairlock_test_seeds::seeds(0..RUNS) {
         let (f, items) = history(&mut Rng::with_seed(seed));
         let table = load(&items).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         table.check_invariants();

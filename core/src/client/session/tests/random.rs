@@ -443,15 +443,8 @@ impl Simulation {
 
 #[test]
 fn invariants_hold_under_network_faults() {
-    let seeds = match std::env::var("FAIRLOCK_SEED") {
-        Ok(seed) => {
-            let seed: u64 = seed.parse().expect("a number");
-            seed..seed + 1
-        }
-        Err(_) => 1..25,
-    };
     let mut granted = 0;
-    for seed in seeds {
+    for seed in fairlock_test_seeds::seeds(1..25) {
         let ended = std::panic::catch_unwind(|| {
             let mut sim = Simulation::new(seed);
             for _ in 0..30_000 {

@@ -6,9 +6,8 @@ use fastrand::Rng;
 const STEPS: usize = 400;
 
 fn run_all(durability: Durability, faults: &[Fault]) {
-    let seeds = std::env::var("FAIRLOCK_JOURNAL_SEEDS").map_or(30, |value| value.parse().unwrap());
-    for seed in 0..seeds {
-        println!("seed {seed}");
+    for seed in fairlock_test_seeds::seeds(0..30) {
+        println!("FAIRLOCK_SEED={seed}");
         Workload::new(durability, seed).run(faults);
     }
 }
