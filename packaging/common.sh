@@ -3,7 +3,9 @@
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/fairlock"
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CACHE/target}" CARGO_INCREMENTAL=0
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CACHE/target}"
+# CI compiles everything once, so incremental state would only cost time and disk space.
+[ "${CI:-}" != true ] || export CARGO_INCREMENTAL=0
 # The stable ABI needs no interpreter. Searching for one rebuilds pyo3 whenever PATH changes.
 export PYO3_NO_PYTHON=1
 # Prevents maturin from downloading Rust, and from warning that build_backend.py wraps it.
@@ -50,16 +52,26 @@ node_tools() { # name, package@version…
     echo "$directory/node_modules"
 }
 
+# Installs a package from conda-forge in the cache, and prints its bin directory.
+conda_package() { # package, version
+    local prefix=$CACHE/tools/$1-$2
+    if [ ! -d "$prefix/bin" ]; then
+        command -v micromamba >/dev/null || { echo "install micromamba, to get $1 $2" >&2 && return 69; }
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1=$2" >&2 || return
+    fi
+    echo "$prefix/bin"
+}
+
 # Puts a program on PATH, from conda-forge if it is not installed.
 conda_tool() { # program, version, package (default: the program)
-    local prefix=$CACHE/tools/$1-$2
-    export PATH="$PATH:$prefix/bin"
+    local directory
     command -v "$1" >/dev/null && return
-    command -v micromamba >/dev/null || { echo "install $1 or micromamba" >&2 && return 69; }
-    micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "${3:-$1}=$2" >&2
+    directory=$(conda_package "${3:-$1}" "$2") || return
+    export PATH="$PATH:$directory"
 }
 
 use_mdbook() {
+    export PATH="$PATH:$CACHE/tools/mdbook-0.5.2/bin"
     conda_tool mdbook 0.5.2 ||
         cargo install --quiet --locked --root "$CACHE/tools/mdbook-0.5.2" --version 0.5.2 mdbook
 }

@@ -40,9 +40,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - uses: taiki-e/install-action@nextest
       - if: ${{ !matrix.root }}
-        run: tests/run --strict ${{ matrix.suites }}
+        run: tests/run --strict --install ${{ matrix.suites }}
       - if: ${{ matrix.root }}
-        run: sudo --preserve-env env "PATH=$PATH" tests/run --strict ${{ matrix.suites }}
+        run: sudo --preserve-env env "PATH=$PATH" tests/run --strict --install ${{ matrix.suites }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

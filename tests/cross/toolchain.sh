@@ -6,10 +6,16 @@
 CROSS_CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/fairlock/cross"
 CONDA_RUST=1.94.0
 
+# Changes the system only with consent: `tests/run --install`, or CI=true.
 apt_install() { # package…
     [ "$(dpkg-query -Wf '${db:Status-Status}\n' "$@" 2>&1 | sort -u)" != installed ] || return 0
     local sudo=()
     [ "$(id -u)" = 0 ] || sudo=(sudo)
+    if [ "${INSTALL_PACKAGES:-}" != yes ] && [ "${CI:-}" != true ]; then
+        echo "system packages are missing; use \`tests/run --install\`, or run:" >&2
+        echo "  ${sudo[*]:+sudo }apt-get install --no-install-recommends $*" >&2
+        return 69
+    fi
     "${sudo[@]}" apt-get update -qq >&2
     "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive \
         apt-get install -y -qq --no-install-recommends "$@" >&2

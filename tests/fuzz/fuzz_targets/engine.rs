@@ -1,6 +1,4 @@
-//! Fuzzes the lock engine against a model. Run from `tests/fuzz`:
-//! `mkdir -p corpus/engine`, then
-//! `cargo +nightly fuzz run --fuzz-dir . engine corpus/engine seeds/engine`
+//! Fuzzes the lock engine against a model. `tests/fuzz/run` runs it.
 #![no_main]
 
 #[path = "../bodies/engine.rs"]

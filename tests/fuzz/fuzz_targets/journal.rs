@@ -1,6 +1,4 @@
-//! Fuzzes journal recovery. Run from `tests/fuzz`:
-//! `mkdir -p corpus/journal`, then
-//! `cargo +nightly fuzz run --fuzz-dir . journal corpus/journal seeds/journal`
+//! Fuzzes journal recovery. `tests/fuzz/run` runs it.
 #![no_main]
 
 #[path = "../bodies/journal.rs"]

@@ -1,6 +1,4 @@
-//! Fuzzes line framing and the parsers. Run from `tests/fuzz`:
-//! `mkdir -p corpus/line`, then
-//! `cargo +nightly fuzz run --fuzz-dir . line corpus/line seeds/line`
+//! Fuzzes line framing and the parsers. `tests/fuzz/run` runs it.
 #![no_main]
 
 #[path = "../bodies/line.rs"]

@@ -1,0 +1,61 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
+    inputs:
+      seed:
+        description: FAIRLOCK_SEED, to repeat an earlier run (by default it follows from the date)
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  nightly:
+    name: ${{ matrix.suites }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      # Together, these are `tests/run nightly`.
+      matrix:
+        include:
+          - suites: seed-search simulation-search
+          - suites: mutants
+          - suites: fuzz
+          - suites: upgrade oldest-rust oldest-python
+          # Network namespaces and registering QEMU need root.
+          - suites: chaos-search emulation
+            root: true
+    env:
+      SEED: ${{ inputs.seed }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade test builds the latest tag.
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+        with:
+          cache-key: ${{ matrix.suites }}
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: taiki-e/install-action@nextest
+      - if: inputs.seed
+        run: echo "FAIRLOCK_SEED=$SEED" >>"$GITHUB_ENV"
+      - if: ${{ !matrix.root }}
+        run: tests/run --strict --install ${{ matrix.suites }}
+      - if: ${{ matrix.root }}
+        run: sudo --preserve-env env "PATH=$PATH" tests/run --strict --install ${{ matrix.suites }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs-${{ strategy.job-index }}
+          path: |
+            target/test-logs
+            target/mutants/*.log
+            tests/fuzz/artifacts
+            /dev/shm/fairlock-chaos.*
