@@ -1,6 +1,7 @@
 """Lint and render the Helm chart, and check the values and upgrades that it refuses."""
 
 import re
+import tarfile
 
 import pytest
 import yaml
@@ -45,6 +46,14 @@ def test_chart_is_valid(tmp_path):
     (tmp_path / "all.yaml").write_text("---\n".join(map(yaml.safe_dump, built_in)))
     report = succeed("kubernetes-validate", "--strict", tmp_path / "all.yaml")
     assert report.count("passed") == len(built_in), report
+
+
+def test_package_has_licenses(tmp_path):
+    succeed(require("helm"), "package", CHART, "--destination", tmp_path)
+    (package,) = tmp_path.glob("*.tgz")
+    with tarfile.open(package) as files:
+        for name in ("LICENSE-APACHE", "LICENSE-MIT"):
+            assert files.extractfile(f"fairlock/{name}").read() == (ROOT / name).read_bytes()
 
 
 def test_versions_match_binary():

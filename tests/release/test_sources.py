@@ -5,18 +5,27 @@ import shutil
 import pytest
 from conftest import ROOT, build, check_pip_install, npm_install, only, run, smoke
 
+INSTALLED_LICENSES = "venv/lib/*/site-packages/fairlock-*.dist-info/licenses"
+
 
 @pytest.fixture(scope="session")
 def dist(tmp_path_factory):
     return build(tmp_path_factory.mktemp("dist"), "universal")
 
 
-def test_sdist(dist):
+def check_licenses(directory):
+    for name in ("LICENSE-APACHE", "LICENSE-MIT"):
+        assert (directory / name).read_bytes() == (ROOT / name).read_bytes()
+
+
+def test_sdist(dist, tmp_path):
     check_pip_install("--no-cache-dir", only(dist, "*.tar.gz"))
+    check_licenses(only(tmp_path, INSTALLED_LICENSES))
 
 
-def test_pip_from_clone():
+def test_pip_from_clone(tmp_path):
     check_pip_install(ROOT / "bindings/python")
+    check_licenses(only(tmp_path, INSTALLED_LICENSES))
 
 
 def test_npm_from_clone():
@@ -32,6 +41,7 @@ def test_crates(dist, tmp_path):
     patches = []
     for crate in dist.glob("*.crate"):
         run("tar", "-xmf", crate)
+        check_licenses(tmp_path / crate.stem)
         name = crate.stem.rpartition("-")[0]
         if name != "fairlock-server":
             patches.append(f"--config=patch.crates-io.{name}.path='{tmp_path / crate.stem}'")

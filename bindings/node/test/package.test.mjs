@@ -40,6 +40,8 @@ test('the packed package works without cargo', async (t) => {
   assert.deepEqual(
     names.filter((name) => !name.startsWith('lib/')),
     [
+      'LICENSE-APACHE',
+      'LICENSE-MIT',
       'README.md',
       addon,
       'build/fairlock',
