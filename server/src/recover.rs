@@ -4,7 +4,7 @@ use crate::exit::{self, Failure};
 use crate::{logging, text};
 use clap::Args;
 use fairlock::__internal::server::{Findings, inspect_data_dir, recover_data_dir};
-use fairlock::__internal::state::priority::Membership;
+use fairlock::__internal::state::cluster::Membership;
 use fairlock::ServerError;
 use fairlock::server::{LogFormat, LogLevel};
 use std::io::{self, Write};

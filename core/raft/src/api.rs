@@ -3,8 +3,8 @@
 //! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
 
 use bytes::Bytes;
+use fairlock_state::cluster::HandoffError;
 use fairlock_state::engine::Histogram;
-use fairlock_state::priority::HandoffError;
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;

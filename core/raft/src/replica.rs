@@ -20,7 +20,7 @@ use crate::node::RaftNode;
 use crate::probe;
 use crate::storage::Storage;
 use crate::types::{Command, Types, lock};
-use fairlock_state::priority::HandoffError;
+use fairlock_state::cluster::HandoffError;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;

@@ -4,7 +4,7 @@ use super::ready::Registration;
 use crate::net::Transport;
 use crate::sys::socket::Socket;
 use bytes::{Buf, Bytes};
-use fairlock_state::priority::DialError;
+use fairlock_state::cluster::DialError;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Poll, ready};

@@ -4,7 +4,7 @@ use super::connection::{Connecting, Outcome};
 use crate::net::{Address, ConnectionError, Dialer};
 use crate::sys;
 use fairlock_protocol::{Reply, limits};
-use fairlock_state::priority::{DialError, Membership};
+use fairlock_state::cluster::{DialError, Membership};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The configuration of a node. `docs/configuration.md` describes the settings of the same names.
 
 use crate::acl::User;
+use crate::cluster::ClusterConfig;
 use crate::engine::EngineConfig;
-use crate::priority::ClusterConfig;
 pub use crate::secret::Secret;
 use fairlock_protocol::{Millis, limits};
 

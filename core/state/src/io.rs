@@ -1,9 +1,9 @@
 //! The interface between a node and its driver, which treats client and peer sockets alike.
 
 use crate::acl::{PasswordCheck, User};
+use crate::cluster::DialError;
 use crate::engine::Garbage;
 use crate::journal::{Completion, Job};
-use crate::priority::DialError;
 use crate::raft;
 use crate::secret::Secret;
 pub use crate::socket::SocketId;

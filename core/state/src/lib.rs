@@ -24,8 +24,9 @@ pub mod engine;
 pub mod journal;
 
 mod buffer;
-pub mod priority;
+pub mod cluster;
 
+pub mod priority;
 pub mod raft;
 
 pub mod replication;

@@ -1,9 +1,10 @@
 //! The seam between the node and the two cluster modes.
 
+use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
+use crate::cluster::{Context, Input, LinkId, NodeId, NodeView, Output};
 use crate::engine::Engine;
 use crate::log::Log;
-use crate::priority::handshake::{HandshakeError, PeerHandshake, Responder};
-use crate::priority::{Cluster, Context, Input, LinkId, NodeId, NodeView, Output, ServingMode};
+use crate::priority::{Cluster, ServingMode};
 use crate::raft::Raft;
 use crate::time::Time;
 use fairlock_protocol::Role;
@@ -151,6 +152,11 @@ impl Replication {
     /// Returns why this node is not part of its cluster, and what to change.
     pub fn config_error(&self) -> Option<String> {
         delegate!(self.config_error())
+    }
+
+    /// Returns a hash of the `peers` setting, if that defines the cluster.
+    pub(crate) fn peers_hash(&self) -> Option<u64> {
+        self.priority().and_then(Cluster::peers_hash)
     }
 
     /// Returns whether there can be other nodes.

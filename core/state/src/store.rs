@@ -1,11 +1,12 @@
 //! The lock engine, together with the components that persist and replicate it.
 
+use crate::cluster;
+use crate::cluster::auth::NonceSource;
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::journal::{Journal, Recovered};
 use crate::log::Log;
-use crate::priority::auth::NonceSource;
-use crate::priority::{self, Cluster, ServingMode};
+use crate::priority::{Cluster, ServingMode};
 use crate::raft::Raft;
 use crate::replication::Replication;
 use crate::time::Now;
@@ -45,7 +46,7 @@ impl Store {
                 nonces,
                 recovered.term.unwrap_or(0),
                 recovered.journal.durability().stores_log(),
-                &mut priority::Context {
+                &mut cluster::Context {
                     now,
                     engine: &mut engine,
                     log: &mut log,
@@ -64,16 +65,16 @@ impl Store {
     pub(crate) fn with_cluster<T>(
         &mut self,
         now: Now,
-        call: impl FnOnce(&mut Replication, &mut priority::Context<'_>) -> T,
+        call: impl FnOnce(&mut Replication, &mut cluster::Context<'_>) -> T,
     ) -> T {
         let (engine, log) = (&mut self.engine, &mut self.log);
         call(
             &mut self.cluster,
-            &mut priority::Context { now, engine, log },
+            &mut cluster::Context { now, engine, log },
         )
     }
 
-    pub(crate) fn notify_cluster(&mut self, now: Now, input: priority::Input<'_>) {
+    pub(crate) fn notify_cluster(&mut self, now: Now, input: cluster::Input<'_>) {
         self.with_cluster(now, |cluster, cx| cluster.handle(cx, input));
     }
 

@@ -1,8 +1,8 @@
 //! Owned copies of a node's state, for the admin API.
 
+pub use crate::cluster::NodeView;
 use crate::engine::{Deadlock, Histogram, LockRow, Stats, WaiterRow};
 use crate::metrics::Counters;
-pub use crate::priority::NodeView;
 pub use crate::raft::{MemberStatus, RaftStatus};
 use fairlock_protocol::{GrantState, Mode, Role, Token, ValueRef};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Parser invariants, checked by the fuzzer and by the seed regression tests.
 
 use fairlock_protocol::{Key, LineTooLong, Reply, Request, limits, split_line};
-use fairlock_state::priority::auth::{HandshakeStep, OutboundHandshake};
-use fairlock_state::priority::handshake::PeerHandshake;
+use fairlock_state::cluster::auth::{HandshakeStep, OutboundHandshake};
+use fairlock_state::cluster::handshake::PeerHandshake;
 use fairlock_state::secret::Secret;
 
 /// Parses `data` as requests, as replies and as the answers to a peer handshake.

@@ -9,10 +9,10 @@
 
 use fairlock_protocol::{Millis, Role};
 use fairlock_state::acl::{Credential, Permission, User};
+use fairlock_state::cluster::{DialError, Membership};
 use fairlock_state::engine::Stats;
 use fairlock_state::io::MAX_READ;
 use fairlock_state::journal::{self, Completion, Durability, Files, JournalConfig, Queue};
-use fairlock_state::priority::{DialError, Membership};
 use fairlock_state::raft::{Event, Request};
 use fairlock_state::secret::Secret;
 use fairlock_state::time::{Now, Time};

@@ -288,7 +288,7 @@ async fn chosen_leader_is_not_preempted_until_another_leads() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_handoff_reports_unready_and_failed_targets() {
-    use fairlock_state::priority::HandoffError::{Failed, NotReady};
+    use fairlock_state::cluster::HandoffError::{Failed, NotReady};
     let mut world = World::running(3, 0).await;
     let epoch = world.nodes[0].app.epoch;
     world.kill(2).await;

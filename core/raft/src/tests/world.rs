@@ -7,7 +7,7 @@ use super::disk::MemoryDisk;
 use crate::types::{decode, encode, lock};
 use crate::*;
 use bytes::Bytes;
-use fairlock_state::priority::HandoffError;
+use fairlock_state::cluster::HandoffError;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};

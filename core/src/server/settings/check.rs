@@ -3,7 +3,7 @@
 use super::values::{BusyPoll, ClientAuth, ClusterMode, JournalSync};
 use super::{SettingError, Settings};
 use crate::protocol::{Millis, limits};
-use fairlock_state::priority::{ClusterConfig, Membership, MembershipError, Timing};
+use fairlock_state::cluster::{ClusterConfig, Membership, MembershipError, Timing};
 use fairlock_state::secret::Secret;
 use std::ops::RangeInclusive;
 use std::time::Duration;

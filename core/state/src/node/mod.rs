@@ -7,6 +7,8 @@ mod peers;
 mod tests;
 
 use crate::acl::Acl;
+use crate::cluster::auth::NonceSource;
+use crate::cluster::{self, LinkId};
 use crate::commit::CommitGate;
 use crate::config::Config;
 use crate::engine::{ConnectionId, Deadlock, Engine};
@@ -16,8 +18,7 @@ use crate::journal::{Journal, Queue, Recovered};
 use crate::log::Log;
 use crate::log_rate_limited;
 use crate::metrics::{Counters, Limit};
-use crate::priority::auth::NonceSource;
-use crate::priority::{self, Cluster, LinkId};
+use crate::priority::Cluster;
 use crate::raft::{self, Raft};
 use crate::record::Owner;
 use crate::replication::{Peer, Replication};
@@ -196,7 +197,7 @@ impl Node {
                 if !cx.store.cluster.has_peers() {
                     cx.outputs.push_back(Output::StopListening);
                 }
-                cx.store.notify_cluster(now, priority::Input::Shutdown);
+                cx.store.notify_cluster(now, cluster::Input::Shutdown);
             }
         }
     }
@@ -215,8 +216,7 @@ impl Node {
         if revoke {
             for link in self.peer_sockets.links() {
                 self.close_link(link);
-                self.store
-                    .notify_cluster(now, priority::Input::Closed(link));
+                self.store.notify_cluster(now, cluster::Input::Closed(link));
             }
         }
     }
@@ -229,7 +229,7 @@ impl Node {
                 self.peer_sockets.insert(socket, link);
                 if !rest.is_empty() {
                     self.store
-                        .notify_cluster(now, priority::Input::Received(link, &rest));
+                        .notify_cluster(now, cluster::Input::Received(link, &rest));
                 }
             }
             Some((Peer::Raft, _)) => self
@@ -257,21 +257,21 @@ impl Node {
 
     fn handle_peer(&mut self, now: Now, socket: SocketId, link: LinkId, input: Input<'_>) {
         let input = match input {
-            Input::Connected(_) => priority::Input::Connected(link),
-            Input::Received { data, .. } => priority::Input::Received(link, data),
-            Input::Sent { len, .. } => priority::Input::Sent(link, len),
+            Input::Connected(_) => cluster::Input::Connected(link),
+            Input::Received { data, .. } => cluster::Input::Received(link, data),
+            Input::Sent { len, .. } => cluster::Input::Sent(link, len),
             Input::DialFailed { error, .. } => {
                 self.peer_sockets.remove(socket);
-                priority::Input::DialFailed(link, error)
+                cluster::Input::DialFailed(link, error)
             }
             Input::Eof(_) => {
                 // The driver keeps a half-closed socket open, which is of use only to a client.
                 self.close_link(link);
-                priority::Input::Closed(link)
+                cluster::Input::Closed(link)
             }
             Input::Closed(_) | Input::Reset(_) => {
                 self.peer_sockets.remove(socket);
-                priority::Input::Closed(link)
+                cluster::Input::Closed(link)
             }
             _ => return,
         };
@@ -373,7 +373,7 @@ impl Node {
             && self.sessions.connection_count() == 0
         {
             self.lifecycle = Lifecycle::Drained;
-            self.store.notify_cluster(now, priority::Input::Drained);
+            self.store.notify_cluster(now, cluster::Input::Drained);
             return true;
         }
         // Flushing the sessions can itself create records and replies, as when a delayed grant
@@ -387,29 +387,27 @@ impl Node {
         }
         while let Some(output) = self.store.cluster.poll_output() {
             match output {
-                priority::Output::Dial { link, address } => {
+                cluster::Output::Dial { link, address } => {
                     let socket = self.allocate_socket();
                     self.peer_sockets.insert(socket, link);
                     self.outputs.push_back(Output::Dial { socket, address });
                 }
-                priority::Output::Send { link, data } => {
+                cluster::Output::Send { link, data } => {
                     if let Some(socket) = self.peer_sockets.socket(link) {
                         self.outputs.push_back(Output::Send { socket, data });
                     }
                 }
-                priority::Output::Close(link) => self.close_link(link),
-                priority::Output::WriteTerm(term) => self.store.journal.persist_term(term),
-                priority::Output::Append(entry) => self.store.journal.append(now, &entry),
-                priority::Output::SnapshotInstalled(position) => {
+                cluster::Output::Close(link) => self.close_link(link),
+                cluster::Output::WriteTerm(term) => self.store.journal.persist_term(term),
+                cluster::Output::Append(entry) => self.store.journal.append(now, &entry),
+                cluster::Output::SnapshotInstalled(position) => {
                     self.store.journal.replace(position)
                 }
-                priority::Output::Mode(mode) => {
-                    self.sweeper.mode_changed(mode, &self.store.cluster)
-                }
-                priority::Output::HandoffEnded(result) => {
+                cluster::Output::Mode(mode) => self.sweeper.mode_changed(mode, &self.store.cluster),
+                cluster::Output::HandoffEnded(result) => {
                     members::handoff_ended(&mut self.split(now).0, result)
                 }
-                priority::Output::Exit => {
+                cluster::Output::Exit => {
                     self.lifecycle = Lifecycle::ClosingJournal;
                     // No later flush seals the pending records for the final fsync.
                     self.store.with_cluster(now, Replication::seal);
@@ -455,7 +453,7 @@ impl Node {
     fn term_written(&mut self, now: Now, term: u32, result: Result<(), String>) {
         let input = match result {
             _ if !self.is_running() => return,
-            Ok(()) => priority::Input::TermWritten(term),
+            Ok(()) => cluster::Input::TermWritten(term),
             // No other node can serve instead, so waiting would only hide the problem.
             Err(error) if self.role() == Role::Starting && !self.store.cluster.has_peers() => {
                 let error = format!("cannot persist term: {error}");
@@ -464,7 +462,7 @@ impl Node {
             }
             Err(error) => {
                 log_rate_limited!(now.time, error, term, %error, "cannot persist term");
-                priority::Input::TermFailed(term)
+                cluster::Input::TermFailed(term)
             }
         };
         self.store.notify_cluster(now, input);

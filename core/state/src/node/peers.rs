@@ -1,6 +1,6 @@
 //! The mapping between the driver's sockets and the cluster's links.
 
-use crate::priority::LinkId;
+use crate::cluster::LinkId;
 use crate::socket::SocketId;
 use std::collections::BTreeMap;
 

@@ -8,9 +8,9 @@
 //! A listener that has not proved the cluster secret has no standing, so it never excludes this
 //! node. It may be an active peer with a mistyped secret, so it still blocks this node's startup.
 
-use super::handshake::{PeerHandshake, Responder, Standing};
 use super::link::{HandshakeResult, Link};
-use super::membership::NodeId;
+use crate::cluster::NodeId;
+use crate::cluster::handshake::{PeerHandshake, Responder, Standing};
 use std::collections::BTreeMap;
 
 /// Why a node does not serve.

@@ -1,9 +1,9 @@
 //! The frames that follow the peer handshake: a little-endian `u32` length, then a postcard body.
 
-use super::membership::{MAX_NODES, NodeId};
 use super::merge::MergeMessage;
 use super::message::Message;
 use crate::buffer;
+use crate::cluster::{MAX_NODES, NodeId};
 use crate::log::{Entry, Position};
 use crate::time::Time;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -6,14 +6,12 @@
 //!
 //! A silent link is redialed, because TCP's retransmission backoff would prolong a partition.
 
-use super::auth::{HandshakeStep, Nonce, OutboundHandshake};
-use super::config::ClusterConfig;
 use super::election::LinkEvent;
 use super::frame::Frame;
-use super::handshake::{PeerHandshake, Responder, sanitize};
-use super::io::{DialError, LinkId, Output};
-use super::membership::NodeId;
 use super::outbox::Outbox;
+use crate::cluster::auth::{HandshakeStep, Nonce, OutboundHandshake};
+use crate::cluster::handshake::{PeerHandshake, Responder, sanitize};
+use crate::cluster::{ClusterConfig, DialError, LinkId, NodeId, Output};
 use crate::log_rate_limited;
 use crate::secret::Secret;
 use crate::time::Time;

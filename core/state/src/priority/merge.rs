@@ -22,8 +22,7 @@
 //!   then it keeps its own table, so a failure of the active node loses none of its grants.
 
 use super::frame::SyncRequest;
-use super::io::Context;
-use super::membership::NodeId;
+use crate::cluster::{Context, NodeId};
 use crate::engine::MergePosition;
 use crate::log::Position;
 use crate::record::{self, Record, RecordError};

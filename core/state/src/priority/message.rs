@@ -1,6 +1,6 @@
 //! The messages of the election protocol.
 
-use super::membership::NodeId;
+use crate::cluster::NodeId;
 use crate::log::Position;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 //!
 //! | Modules | Purpose |
 //! |---|---|
-//! | `link`, `auth`, `handshake`, `frame`, `outbox` | Peer connections |
+//! | `link`, `frame`, `outbox` | Peer connections |
 //! | `admission` | Detection of conflicting names and peer lists |
 //! | `progress`, `replica` | Replication, on the active node and on a standby |
 //! | `merge` | Both sides of the merge after a split brain |
@@ -15,14 +15,9 @@
 //! Client requests do not pass through here. A single node is a cluster without peers.
 
 mod admission;
-pub mod auth;
-mod config;
 pub mod election;
 mod frame;
-pub mod handshake;
-mod io;
 mod link;
-pub mod membership;
 mod merge;
 pub mod message;
 mod outbox;
@@ -33,12 +28,13 @@ mod terms;
 mod tests;
 mod trace;
 
-pub use config::ClusterConfig;
-pub(crate) use config::RESTART_GRACE;
-pub use election::{HandoffError, ServingMode, Timing};
-pub use io::{Context, DialError, Input, LinkId, NodeView, Output};
-pub use membership::{MAX_NODES, Membership, MembershipError, NodeId};
+pub use election::ServingMode;
 
+use crate::cluster::auth::NonceSource;
+use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
+use crate::cluster::{
+    ClusterConfig, Context, Input, LinkId, MAX_NODES, NodeId, NodeView, Output, RESTART_GRACE,
+};
 use crate::engine::{Engine, Leases, Term, TermError};
 use crate::log::{Entry, Log, Position};
 use crate::log_rate_limited;
@@ -46,11 +42,9 @@ use crate::secret::Secret;
 use crate::time::Time;
 use crate::version::RELEASE;
 use admission::Admission;
-use auth::NonceSource;
 use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason};
 use fairlock_protocol::{ClusterId, Millis, Role};
 use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
-use handshake::{HandshakeError, PeerHandshake, Responder};
 use link::{Incoming, Link};
 use merge::{MergeMessage, MergePart, MergeReceiver};
 use message::{Message, NodeState, ReplicaStatus};

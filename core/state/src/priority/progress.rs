@@ -12,8 +12,8 @@
 //! - The acknowledged index never exceeds the last one sent.
 
 use super::frame::{Append, Frame, SyncRequest, SyncStart};
-use super::io::Context;
 use super::outbox::Outbox;
+use crate::cluster::Context;
 use crate::engine::SnapshotCursor;
 use crate::log::{Log, Position};
 use crate::time::Time;

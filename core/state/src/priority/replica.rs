@@ -8,12 +8,10 @@
 //! merge again, which covers lost frames and a change of active node. A node that cannot reach the
 //! active node merges through a peer, but does not replicate.
 
-use super::config::ClusterConfig;
 use super::frame::{Append, Frame, SyncRequest, SyncStart};
-use super::io::{Context, Output};
-use super::membership::NodeId;
 use super::merge::{MAX_PART_BYTES, MergeMessage, MergeSender, RETRY_INTERVAL};
 use super::outbox::Outbox;
+use crate::cluster::{ClusterConfig, Context, NodeId, Output};
 use crate::engine::{Engine, SnapshotLoader};
 use crate::log::Position;
 use crate::record::RecordError;

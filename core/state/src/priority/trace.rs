@@ -1,8 +1,8 @@
 //! The election's debug log. It omits what repeats while nothing changes: heartbeats and dials.
 
 use super::election::{Effect, Election, Event, LinkEvent};
-use super::membership::{Membership, NodeId};
 use super::message::{Message, NodeState};
+use crate::cluster::{Membership, NodeId};
 use crate::time::Time;
 use std::collections::BTreeMap;
 use tracing::debug;

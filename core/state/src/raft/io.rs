@@ -2,8 +2,8 @@
 //!
 //! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
 
+use crate::cluster::HandoffError;
 use crate::engine::{Histogram, LockTable};
-use crate::priority::HandoffError;
 use crate::secret::Secret;
 use crate::socket::SocketId;
 use crate::time::Time;

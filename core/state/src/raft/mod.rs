@@ -19,12 +19,11 @@ mod io;
 
 pub use io::{Event, MemberStatus, RaftStatus, Request};
 
+use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder, Standing};
+use crate::cluster::{ClusterConfig, Context, Input, NodeId, NodeView, Output, RESTART_GRACE};
 use crate::engine::{Engine, Histogram, Leases, Term};
 use crate::log_rate_limited;
-use crate::priority::handshake::{HandshakeError, PeerHandshake, Responder, Standing};
-use crate::priority::{
-    ClusterConfig, Context, Input, NodeId, NodeView, Output, RESTART_GRACE, ServingMode,
-};
+use crate::priority::ServingMode;
 use crate::time::Time;
 use crate::version::RELEASE;
 use fairlock_protocol::{MemberHealth, MemberRole, Millis, Role};

@@ -3,6 +3,7 @@
 use super::deferred::DeferredQueue;
 use super::members::PendingChange;
 use crate::acl::Acl;
+use crate::cluster::auth::NonceSource;
 use crate::commit::{CommitGate, Delivery};
 use crate::config::Config;
 use crate::engine::{
@@ -11,7 +12,6 @@ use crate::engine::{
 use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Output, SocketId};
 use crate::metrics::{Counters, Limit};
-use crate::priority::auth::NonceSource;
 use crate::record::Owner;
 use crate::reply::{Subject, holder};
 use crate::store::Store;

@@ -5,10 +5,10 @@ use super::deferred::DeferredRequest;
 use super::listing::Listing;
 use super::members;
 use crate::acl::{Fingerprint, Login, Permission, User};
+use crate::cluster;
 use crate::engine::{
     AcquireResult, ClosedBy, ConnectionId, Deadlock, GrantTerms, Observer, RejectReason,
 };
-use crate::priority;
 use crate::raft::{NO_QUORUM, Raft};
 use crate::record::{Owner, StaleRelease, UserId};
 use crate::reply::{Subject, holder};
@@ -125,7 +125,7 @@ impl Handler {
             && user.is_none_or(User::is_unrestricted)
         {
             cx.store
-                .notify_cluster(cx.now, priority::Input::TokenSeen(seen));
+                .notify_cluster(cx.now, cluster::Input::TokenSeen(seen));
         }
         self.send_hello(cx);
     }
@@ -152,7 +152,7 @@ impl Handler {
             peers: AddressList(peers.as_ref().unwrap_or(&node)),
             server: version::RELEASE,
             cluster: self.reported_cluster,
-            peers_hash: cluster.priority().and_then(priority::Cluster::peers_hash),
+            peers_hash: cluster.peers_hash(),
         });
         cx.gate
             .push(cx.store, cx.counters, self.endpoint.socket, &reply);

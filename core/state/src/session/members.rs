@@ -5,8 +5,8 @@
 
 use super::context::Context;
 use super::table::Sessions;
+use crate::cluster::{self, HandoffError};
 use crate::engine::RejectReason;
-use crate::priority::{self, HandoffError};
 use crate::raft;
 use crate::replication::Replication;
 use crate::reply::Subject;
@@ -91,7 +91,7 @@ fn start_handoff(cx: &mut Context<'_>, address: &str) -> Result<(), Refusal> {
     };
     match &mut cx.store.cluster {
         Replication::Priority(cluster) => {
-            let input = priority::Input::Handoff(cluster.find(address).ok_or_else(unknown)?);
+            let input = cluster::Input::Handoff(cluster.find(address).ok_or_else(unknown)?);
             cx.store.notify_cluster(cx.now, input);
         }
         Replication::Raft(raft) => {

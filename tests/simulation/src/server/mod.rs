@@ -12,10 +12,11 @@ use crate::plan::MAX_NODES;
 use crate::time::{Clock, Micros, NEVER, SECOND};
 use disk::Disk;
 use fairlock_state::Node;
+use fairlock_state::cluster::Membership;
 use fairlock_state::journal;
 use fairlock_state::log::Position;
 use fairlock_state::metrics::Limit;
-use fairlock_state::priority::{Membership, ServingMode};
+use fairlock_state::priority::ServingMode;
 use fairlock_state::time::{Now, Time};
 use process::{Exit, Process};
 

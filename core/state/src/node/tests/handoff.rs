@@ -3,7 +3,7 @@
 use super::harness::{Group, Harness, assert_prefix};
 use super::raft::leader;
 use crate::Input;
-use crate::priority::HandoffError;
+use crate::cluster::HandoffError;
 use crate::raft::{Event, MemberStatus, RaftStatus, Request};
 use fairlock_protocol::{MemberRole, Role};
 

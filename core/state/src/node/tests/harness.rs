@@ -1,9 +1,9 @@
 //! A minimal driver whose disk and sockets stall on request.
 
 use crate::acl::PasswordCheck;
+use crate::cluster::Membership;
 use crate::journal::{self, Durability, JournalConfig, MemoryDisk, Queue};
 use crate::metrics::Counters;
-use crate::priority::Membership;
 use crate::time::{Now, Time};
 use crate::{Config, Input, Node, Output, SocketId};
 use fairlock_protocol::Millis;

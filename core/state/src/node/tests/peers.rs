@@ -1,8 +1,9 @@
 //! Silent links and misconfigured nodes.
 
 use super::harness::Harness;
+use crate::cluster::{DialError, Membership};
 use crate::journal::Durability;
-use crate::priority::{DialError, Membership, ServingMode};
+use crate::priority::ServingMode;
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 use fairlock_protocol::Role;

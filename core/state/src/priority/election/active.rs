@@ -1,12 +1,12 @@
 //! The active node: when it advances its term, hands off and steps down.
 
 use super::context::Context;
-use super::event::{Effect, HandoffError, ServingMode};
+use super::event::{Effect, ServingMode};
 use super::handoff::Outgoing;
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
 use super::peers::Peer;
-use crate::priority::membership::{NodeId, NodeSet};
+use crate::cluster::{HandoffError, NodeId, NodeSet};
 use crate::priority::message::{Heartbeat, Message, NodeState, RelayedProbe};
 use crate::time::Time;
 use fairlock_protocol::Millis;

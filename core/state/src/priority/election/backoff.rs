@@ -2,7 +2,7 @@
 
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
-use super::timing::Timing;
+use crate::cluster::Timing;
 use crate::time::Time;
 use fairlock_protocol::Millis;
 

@@ -10,8 +10,8 @@ use super::context::Context;
 use super::event::{Effect, PromotionReason};
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
+use crate::cluster::{NodeId, NodeSet};
 use crate::log::Position;
-use crate::priority::membership::{NodeId, NodeSet};
 use crate::priority::message::{Heartbeat, Message, NodeState};
 use crate::time::Time;
 use std::cmp::Reverse;

@@ -6,7 +6,7 @@
 use super::event::LinkEvent;
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
-use super::timing::Timing;
+use crate::cluster::Timing;
 use crate::time::Time;
 use fairlock_protocol::Millis;
 

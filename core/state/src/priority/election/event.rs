@@ -1,7 +1,7 @@
 //! The election's inputs and outputs.
 
+use crate::cluster::{HandoffError, NodeId};
 use crate::log::Position;
-use crate::priority::membership::NodeId;
 use crate::priority::message::{Message, NodeState, ReplicaStatus};
 
 /// An input to the election.
@@ -138,17 +138,6 @@ pub enum Effect {
     Exit,
     /// Log an event.
     Notice(Notice),
-}
-
-/// Why a requested handoff did not happen. The message follows the target's address.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
-pub enum HandoffError {
-    /// The target was not ready within the failure timeout, so nothing has changed.
-    #[error("is not synced, or is unfit to take over; see `fairlock status` and its log")]
-    NotReady,
-    /// The handoff started, but the target did not complete it.
-    #[error("did not take over in time; see `fairlock status` and its log")]
-    Failed,
 }
 
 /// An event of interest to the operator.

@@ -11,8 +11,8 @@ use super::context::Context;
 use super::event::{Effect, Notice};
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
+use crate::cluster::NodeId;
 use crate::log::Position;
-use crate::priority::membership::NodeId;
 use crate::priority::message::{HandoffStep, Heartbeat, NodeState};
 use crate::time::Time;
 

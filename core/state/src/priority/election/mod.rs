@@ -34,13 +34,11 @@ mod peers;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod timing;
 
-pub use event::{Effect, Event, HandoffError, LinkEvent, Notice, PromotionReason, ServingMode};
-pub use timing::Timing;
+pub use event::{Effect, Event, LinkEvent, Notice, PromotionReason, ServingMode};
 
-use super::membership::NodeId;
 use super::message::{HandoffStep, Heartbeat, Message, NodeState, RelayedProbe, ReplicaStatus};
+use crate::cluster::{NodeId, Timing};
 use crate::log::Position;
 use crate::time::{Now, Time};
 use active::{Active, Demotion};

@@ -1,7 +1,6 @@
 //! Makes times and rounds relative, so that the model checker recognizes equivalent states.
 
-use super::timing::Timing;
-use crate::priority::membership::NodeId;
+use crate::cluster::{NodeId, Timing};
 use crate::time::Time;
 use fairlock_protocol::Millis;
 

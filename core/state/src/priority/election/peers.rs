@@ -2,8 +2,7 @@
 
 use super::backoff::PreemptBackoff;
 use super::detector::FailureDetector;
-use super::timing::Timing;
-use crate::priority::membership::NodeId;
+use crate::cluster::{NodeId, Timing};
 use crate::priority::message::{Heartbeat, NodeState};
 use crate::time::Time;
 

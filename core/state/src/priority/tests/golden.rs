@@ -1,13 +1,13 @@
 //! The stored peer handshakes, and frames of priority mode.
 
 use super::*;
+use crate::cluster::auth::{HandshakeStep, InboundHandshake, OutboundHandshake};
+use crate::cluster::handshake::{Standing, Verdict};
 use crate::golden::Samples;
 use crate::secret::Secret;
 use crate::version::{FORMATS, Formats};
-use auth::{HandshakeStep, InboundHandshake, OutboundHandshake};
 use bytes::Bytes;
 use frame::{Append, SyncStart};
-use handshake::{Standing, Verdict};
 use merge::MergeCoverage;
 use message::{HandoffStep, Heartbeat, RelayedProbe};
 

@@ -1,7 +1,8 @@
 use super::*;
-use auth::InboundHandshake;
+use crate::cluster::Membership;
+use crate::cluster::auth::InboundHandshake;
+use crate::cluster::handshake::{Standing, Verdict};
 use frame::FrameError;
-use handshake::{Standing, Verdict};
 
 const NOW: Time = Time(0);
 const PEER: Responder = Responder {

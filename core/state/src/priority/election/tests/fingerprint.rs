@@ -1,8 +1,8 @@
 //! Hashes a world so that states with the same future are equal, and an idle cluster is a cycle.
 
 use super::world::{Packet, World, id};
+use crate::cluster::NodeId;
 use crate::priority::election::normalize::{Normalize, Normalizer};
-use crate::priority::membership::NodeId;
 use crate::priority::message::{HandoffStep, Message};
 use std::hash::{Hash, Hasher};
 

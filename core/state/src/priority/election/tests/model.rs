@@ -7,7 +7,7 @@
 use super::checker::{Budget, check};
 use super::step::{LinkFault::*, NodeAction::*, Step};
 use super::world::World;
-use crate::priority::election::Timing;
+use crate::cluster::Timing;
 use fairlock_protocol::Millis;
 
 /// Small multiples of one interval, so that timers coincide in every possible order.

@@ -4,9 +4,10 @@ use super::invariants;
 use super::step::{LinkFault, NodeAction};
 pub(super) use super::step::{LinkFault::*, NodeAction::*, Step};
 pub(super) use super::world::{Disk, Packet, World, id};
+pub(super) use crate::cluster::{HandoffError, Timing};
 use crate::priority::election::Election;
 pub(super) use crate::priority::election::{
-    Effect, Event, HandoffError, LinkEvent, Notice, PromotionReason, ServingMode, Timing,
+    Effect, Event, LinkEvent, Notice, PromotionReason, ServingMode,
 };
 pub(super) use crate::priority::message::{HandoffStep, Heartbeat, Message, NodeState};
 use fairlock_protocol::Millis;

@@ -4,11 +4,11 @@
 //! Links are FIFO. A log is a list of positions, and a snapshot is a single packet.
 
 use super::step::{LinkFault, NodeAction, Step};
+use crate::cluster::{NodeId, Timing};
 use crate::log::Position;
 use crate::priority::election::{
-    Effect, Election, Event, InitialState, LinkEvent, PromotionReason, ServingMode, Timing,
+    Effect, Election, Event, InitialState, LinkEvent, PromotionReason, ServingMode,
 };
-use crate::priority::membership::NodeId;
 use crate::priority::message::{Heartbeat, Message, ReplicaStatus};
 use crate::time::{Now, Time};
 use fairlock_protocol::Millis;

@@ -107,7 +107,7 @@ pub(super) fn field<'a>(fields: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Makes a reason from the network safe to log and to include in a reply.
-pub(super) fn sanitize(reason: &str) -> String {
+pub(crate) fn sanitize(reason: &str) -> String {
     let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
     reason
         .chars()
@@ -120,22 +120,22 @@ pub(super) fn sanitize(reason: &str) -> String {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerHandshake<'a> {
     /// The format versions that the sender supports.
-    pub(super) versions: Formats,
+    pub(crate) versions: Formats,
     /// The sender's software version, which is only displayed.
     pub(crate) server: &'a str,
-    pub(super) mode: &'a str,
+    pub(crate) mode: &'a str,
     /// The sender's `node` setting.
     pub(crate) node: &'a str,
     /// The address that the sender dialed.
-    pub(super) to: &'a str,
+    pub(crate) to: &'a str,
     /// The random id of the sender's process. Only priority mode uses this and the fields below.
-    pub(super) incarnation: u64,
+    pub(crate) incarnation: u64,
     /// The sender's comma-separated peer list.
-    pub(super) list: &'a str,
+    pub(crate) list: &'a str,
     /// The address that the sender advertises to clients.
-    pub(super) public: &'a str,
+    pub(crate) public: &'a str,
     /// Whether the receiver's connection to the sender is silent, and should be replaced too.
-    pub(super) silent: bool,
+    pub(crate) silent: bool,
 }
 
 /// An unacceptable handshake.
@@ -270,7 +270,7 @@ impl<'a> PeerHandshake<'a> {
     }
 
     /// Checks the request on a node in priority mode, and returns the sender's id.
-    pub(super) fn identify(&self, own: &Membership) -> Result<NodeId, HandshakeError> {
+    pub(crate) fn identify(&self, own: &Membership) -> Result<NodeId, HandshakeError> {
         self.check_mode(PRIORITY)?;
         let (node, list) = (self.node.to_owned(), self.list.to_owned());
         let to = self.to.to_owned();

@@ -1,9 +1,9 @@
 //! Cluster configuration.
 
 use super::auth::FRAMING_BYTES;
-use super::election::Timing;
 use super::handshake::{PRIORITY, PeerHandshake};
 use super::membership::Membership;
+use super::timing::Timing;
 use crate::secret::Secret;
 use fairlock_protocol::Millis;
 
@@ -59,7 +59,7 @@ impl ClusterConfig {
     }
 
     /// Returns this node's request to the peer at `to`. `list` is the displayed `membership`.
-    pub(super) fn handshake<'a>(
+    pub(crate) fn handshake<'a>(
         &'a self,
         list: &'a str,
         to: &'a str,

@@ -1,9 +1,9 @@
 //! The cluster's inputs and outputs.
 
-use super::election::{HandoffError, ServingMode};
 use super::membership::NodeId;
 use crate::engine::Engine;
 use crate::log::{Entry, Log, Position};
+use crate::priority::ServingMode;
 use crate::time::Now;
 use bytes::Bytes;
 use fairlock_protocol::{Role, Token};
@@ -21,8 +21,8 @@ pub struct Context<'a> {
 /// Identifies one connection to or from a peer. Ids are never reused, and stale ones are ignored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LinkId {
-    pub(super) peer: NodeId,
-    pub(super) serial: u64,
+    pub(crate) peer: NodeId,
+    pub(crate) serial: u64,
 }
 
 /// Why a connection to a peer could not be established.
@@ -40,6 +40,17 @@ pub enum DialError {
     Unresolved(String),
     /// The TLS or peer handshake failed, with a listener that has not proved the cluster secret.
     Rejected(String),
+}
+
+/// Why a requested handoff did not happen. The message follows the target's address.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
+pub enum HandoffError {
+    /// The target was not ready within the failure timeout, so nothing has changed.
+    #[error("is not synced, or is unfit to take over; see `fairlock status` and its log")]
+    NotReady,
+    /// The handoff started, but the target did not complete it.
+    #[error("did not take over in time; see `fairlock status` and its log")]
+    Failed,
 }
 
 /// An event for the cluster.

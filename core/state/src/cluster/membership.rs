@@ -26,18 +26,18 @@ impl fmt::Display for NodeId {
 
 /// A bit set of nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct NodeSet(u16);
+pub(crate) struct NodeSet(u16);
 
 impl NodeSet {
-    pub(super) fn insert(&mut self, id: NodeId) {
+    pub(crate) fn insert(&mut self, id: NodeId) {
         self.0 |= 1 << id.0;
     }
 
-    pub(super) fn remove(&mut self, id: NodeId) {
+    pub(crate) fn remove(&mut self, id: NodeId) {
         self.0 &= !(1 << id.0);
     }
 
-    pub(super) fn contains(self, id: NodeId) -> bool {
+    pub(crate) fn contains(self, id: NodeId) -> bool {
         self.0 & (1 << id.0) != 0
     }
 }

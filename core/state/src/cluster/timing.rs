@@ -1,4 +1,4 @@
-//! The election's settings.
+//! The cluster's timeouts.
 
 use fairlock_protocol::Millis;
 

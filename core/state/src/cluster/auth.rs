@@ -258,7 +258,7 @@ impl AuthenticatedDialer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::priority::handshake::{Responder, Standing};
+    use crate::cluster::handshake::{Responder, Standing};
 
     const ACCEPTED: Verdict = Verdict {
         responder: Responder {

@@ -1,0 +1,16 @@
+//! What both cluster modes share: the settings, the peer list, the peer handshake, and the types
+//! through which a mode talks to the node. [`crate::replication`] selects the mode.
+
+pub mod auth;
+mod config;
+pub mod handshake;
+mod io;
+mod membership;
+mod timing;
+
+pub use config::ClusterConfig;
+pub(crate) use config::RESTART_GRACE;
+pub use io::{Context, DialError, HandoffError, Input, LinkId, NodeView, Output};
+pub(crate) use membership::NodeSet;
+pub use membership::{MAX_NODES, Membership, MembershipError, NodeId};
+pub use timing::Timing;
