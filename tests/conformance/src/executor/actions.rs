@@ -8,7 +8,7 @@ use crate::scenario::{CloseMode, Selector};
 use crate::server::{AutoReply, Behaviour, ListenerMode};
 use std::collections::{BTreeMap, VecDeque};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 impl Executor<'_> {
     pub(super) fn set_node(
@@ -196,27 +196,13 @@ impl Executor<'_> {
             && !node.settings.contains_key("hello")
     }
 
-    pub(super) fn send(
-        &mut self,
-        to: &Selector,
-        text: &str,
-        interval: Option<Duration>,
-    ) -> Result<(), StepError> {
+    pub(super) fn send(&mut self, to: &Selector, text: &str) -> Result<(), StepError> {
         let connection = self.resolve_connection(to)?;
         let text = self
             .bindings
             .substitute(&self.expand_addresses(text))
             .map_err(Failed)?;
-        let bytes = scenario::bytes(&text);
-        match interval {
-            None => self.server.send(connection, &bytes),
-            Some(interval) => {
-                for byte in bytes {
-                    self.server.send(connection, &[byte]);
-                    thread::sleep(interval);
-                }
-            }
-        }
+        self.server.send(connection, &scenario::bytes(&text));
         self.last = Instant::now();
         Ok(())
     }

@@ -216,11 +216,7 @@ impl Executor<'_> {
                 self.send_command(&format!("{verb} {op} {}{flag}", arguments.join(" ")));
                 return Ok(());
             }
-            Action::Send {
-                connection,
-                bytes,
-                interval,
-            } => return self.send(connection, bytes, *interval),
+            Action::Send { connection, bytes } => return self.send(connection, bytes),
             Action::Disconnect { connection, mode } => return self.disconnect(connection, *mode),
             Action::Quiet { time } => return self.expect_quiet(*time),
             Action::Sleep { time } => {

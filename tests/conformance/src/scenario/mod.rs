@@ -91,11 +91,7 @@ pub(crate) enum Action {
     /// `a accepted 2`: check the total number of accepted connections.
     Accepted { node: String, count: usize },
     /// `a.x > A k 100 #1`: send a reply.
-    Send {
-        connection: Selector,
-        bytes: String,
-        interval: Option<Duration>,
-    },
+    Send { connection: Selector, bytes: String },
     /// `a.x close`, `a.x reset` or `a.x half-close`: disconnect the client.
     Disconnect {
         connection: Selector,

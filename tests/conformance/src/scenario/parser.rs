@@ -1,6 +1,7 @@
 //! The parser for `scenarios/*.scenario`.
 
 use super::{Action, CloseMode, Scenario, Selector, Step, Window};
+use crate::LANGUAGES;
 use crate::pattern::Pattern;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,6 +32,11 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
             .ok_or_else(|| with_context("step before the first `== name`".to_owned()))?;
         if let Some(covers) = content.strip_prefix("covers ") {
             covers.trim().clone_into(&mut scenario.covers);
+            continue;
+        }
+        if content == "rust-only" {
+            let bindings = LANGUAGES.into_iter().filter(|name| *name != "rust");
+            scenario.skip.extend(bindings.map(str::to_owned));
             continue;
         }
         if let Some(skip) = content.strip_prefix("skip ") {
@@ -201,23 +207,11 @@ fn connection_action(connection: Selector, rest: &str) -> Result<Action, String>
         (">", line) => Ok(Action::Send {
             connection,
             bytes: format!("{line}\n"),
-            interval: None,
         }),
         (">>", line) => Ok(Action::Send {
             connection,
             bytes: unescape(line)?,
-            interval: None,
         }),
-        ("trickle", argument) => {
-            let (interval, line) = argument
-                .split_once(' ')
-                .ok_or("trickle needs an interval and a line")?;
-            Ok(Action::Send {
-                connection,
-                bytes: format!("{line}\n"),
-                interval: Some(time(interval)?),
-            })
-        }
         ("closed", "by client") => Ok(Action::Disconnected {
             connection,
             reset: false,

@@ -122,13 +122,13 @@ fn stale_confirmation_restarts_acquire() {
 #[test]
 fn unconfirmed_grant_is_released() {
     let mut h = Harness::connected(&["a:1"]);
-    let (call, ..) = confirming(&mut h, 1200, Wait::Forever);
+    let (call, ..) = confirming(&mut h, 1200, wait_ms(5000));
     let lines = idle(&mut h, 1200 * MS);
     let released = lines.iter().any(|(_, line)| line.starts_with("R k 100 #"));
     assert!(released, "{lines:?}");
     let (_, line) = lines.last().expect("a new attempt");
     assert!(
-        line.starts_with("A k 1.2 0 #") && tag(line) != "#1",
+        line.starts_with("A k 1.2 3.5 #") && tag(line) != "#1",
         "{line}"
     );
     assert_eq!(h.result(call), None);

@@ -290,7 +290,7 @@ fn replays_after_disconnect() {
 
 #[test]
 fn failover_replays_only_recent_releases() {
-    for (passed, expected) in [(SECOND, 1), (4 * SECOND, 0)] {
+    for (passed, expected) in [(SECOND, 1), (3_200 * MS, 0)] {
         let mut h = Harness::new(&["a:1", "b:1"]);
         h.accept_as(0, "active", "a:1", "a:1,b:1");
         h.accept_as(1, "standby", "a:1", "a:1,b:1");
