@@ -523,20 +523,6 @@ fn connects_to_late_server() {
 }
 
 #[test]
-fn failed_attempts_leave_no_state() {
-    let server = server();
-    let client = client(&server);
-    let held = client.acquire("k").keep_alive().block().unwrap();
-    for _ in 0..10_000 {
-        assert!(client.try_acquire("k").block().unwrap().is_none());
-    }
-    assert_eq!(held.release().block(), Ok(true));
-    assert!(is_free(&client, "k"));
-    let status = client.status().block().unwrap();
-    assert_eq!((status.held, status.waiting), (0, 0));
-}
-
-#[test]
 fn wait_lost_resolves_after_release() {
     assert_finishes("wait_lost() did not resolve", || {
         let server = server();

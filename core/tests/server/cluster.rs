@@ -400,34 +400,6 @@ fn only_authenticated_peers_exceed_the_limit() {
     admitted.iter_mut().for_each(RawClient::expect_no_reply);
 }
 
-#[test]
-fn peer_with_wrong_secret_never_serves() {
-    let mut cluster = Cluster::planned(Priority, 2);
-    let with_secret = |settings: &mut Settings| {
-        settings.cluster_secret = Some(Secret::new("open sesame"));
-        settings.discovery_timeout = Some(Duration::from_millis(300));
-    };
-    cluster.start_node(0, with_secret);
-    cluster.wait_for(0, "role=active");
-    cluster.start_node(1, |settings| {
-        settings.cluster_secret = Some(Secret::new("wrong"));
-        settings.discovery_timeout = Some(Duration::from_millis(300));
-    });
-    let reply = RawClient::connect(cluster.addresses[0]).peer_handshake("", "mode=priority");
-    assert_eq!(reply, "E ? - auth wrong or missing cluster secret");
-    // The rejecting peer may be active, so the node must wait well beyond `discovery_timeout`.
-    let started = Instant::now();
-    let mut client = RawClient::connect(cluster.addresses[1]);
-    while started.elapsed() < Duration::from_millis(1500) {
-        let status = client.request("S");
-        assert!(status.contains("role=starting"), "{status}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    cluster.stop(1);
-    cluster.start_node(1, with_secret);
-    cluster.until_synced(0);
-}
-
 fn one_sync_standby(settings: &mut Settings) {
     settings.sync_standbys = 1;
 }

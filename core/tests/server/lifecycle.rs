@@ -3,7 +3,7 @@
 use crate::nodes::{server, server_with};
 use fairlock::Server;
 use fairlock::ServerError;
-use fairlock_test_support::{RawClient, TIMEOUT, token};
+use fairlock_test_support::{RawClient, TIMEOUT, TempDir, token};
 use std::time::Instant;
 
 #[test]
@@ -92,7 +92,8 @@ fn async_start_and_stop() {
 
 #[test]
 fn secret_file_is_trimmed_and_validated() {
-    let path = std::env::temp_dir().join(format!("fairlock-secret-{}", std::process::id()));
+    let dir = TempDir::new("secret");
+    let path = dir.join("secret");
     std::fs::write(&path, "sesame\r\n").expect("write file");
     let file = path.clone();
     let server = server_with(move |settings| settings.secret_file = Some(file));

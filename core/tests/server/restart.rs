@@ -17,13 +17,19 @@ fn start(dir: &Path) -> Result<Server, ServerError> {
 fn tokens_increase_across_restarts() {
     let dir = TempDir::new("increase");
     let mut last = 0;
-    for round in 0..5 {
+    // Restarts within one second move the term ahead of the wall clock.
+    for round in 0..6 {
         let server = start(dir.path()).expect("start server");
         let mut client = RawClient::connect(server.address());
         let token = client.acquire(&format!("A k{round} 30 5"));
-        assert!(token > last, "{token} after {last}");
+        assert!(token >> 32 > last >> 32, "{token} after {last}");
         last = client.acquire(&format!("A l{round} 30 5"));
-        server.stop_blocking().expect("stop server");
+        drop(client);
+        if round % 2 == 0 {
+            server.kill().expect("kill server");
+        } else {
+            server.stop_blocking().expect("stop server");
+        }
     }
 }
 
@@ -54,28 +60,19 @@ fn ephemeral_tokens_increase_within_a_second() {
 }
 
 #[test]
-fn stored_term_overrides_wall_clock() {
-    let dir = TempDir::new("ahead");
-    drop(start(dir.path()).expect("start server"));
-    let text = fs::read_to_string(dir.join("term")).expect("read term file");
-    assert!(text.starts_with("fairlock term file"), "{text}");
-    // Restarts within one second move the term ahead of the wall clock.
-    let terms: Vec<u64> = (0..3)
-        .map(|round| {
-            let server = start(dir.path()).expect("start server");
-            RawClient::connect(server.address()).acquire(&format!("A k{round} 30 5")) >> 32
-        })
-        .collect();
-    assert!(terms[0] < terms[1] && terms[1] < terms[2], "{terms:?}");
-}
-
-#[test]
 fn corrupt_term_file_is_rejected() {
     let dir = TempDir::new("corrupt");
     drop(start(dir.path()).expect("start server"));
     let path = dir.join("term");
+    let good = fs::read_to_string(&path).expect("read term file");
+    assert!(good.starts_with("fairlock term file"), "{good}");
+    let mut flipped = good.clone().into_bytes();
+    flipped[good.len() / 2] ^= 1;
+    let flipped = String::from_utf8(flipped).expect("ASCII");
     for content in [
         "",
+        &good[..good.len() - 1],
+        &flipped,
         "fairlock term file, version 1\nterm 5\ncheck 00000000\n",
         "\0\0\0\0",
     ] {
@@ -90,6 +87,8 @@ fn corrupt_term_file_is_rejected() {
         );
         assert_eq!(fs::read_to_string(&path).expect("read file"), content);
     }
+    fs::write(&path, good).expect("write file");
+    drop(start(dir.path()).expect("start after the repair"));
     fs::remove_file(&path).expect("remove file");
     fs::create_dir(&path).expect("create directory");
     assert!(matches!(

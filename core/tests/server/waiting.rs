@@ -9,12 +9,12 @@ fn waiters_are_served_fifo() {
     let server = server();
     let mut holder = RawClient::connect(server.address());
     let mut held = holder.acquire("A k 30 5");
-    let mut waiters = Vec::new();
-    for count in 1..=20 {
-        let mut waiter = RawClient::connect(server.address());
+    let mut waiters = [(); 20].map(|()| RawClient::connect(server.address()));
+    // The order of the requests must count, not that of the connections.
+    waiters[5..15].reverse();
+    for (index, waiter) in waiters.iter_mut().enumerate() {
         waiter.send_line("A k 30 0");
-        until_waiting(&mut holder, "k", count);
-        waiters.push(waiter);
+        until_waiting(&mut holder, "k", index + 1);
     }
     for mut waiter in waiters {
         holder.send_line(&format!("R k {held}"));

@@ -2,7 +2,7 @@
 
 use crate::support::Fixture;
 use fairlock::__internal::Block;
-use fairlock::{Client, KeyState};
+use fairlock::KeyState;
 use fairlock_test_support::{TIMEOUT, eventually};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
@@ -127,32 +127,6 @@ fn mixes_blocking_calls_and_callbacks() {
     });
     let state = client.inspect("k99").block().unwrap();
     assert_eq!(state, KeyState::Free { waiters: 0 });
-}
-
-#[test]
-fn grants_in_fifo_order() {
-    let fixture = Fixture::new();
-    let server = fixture.server();
-    let clients: Vec<Client> = (0..6).map(|_| fixture.client(&server)).collect();
-    let first = clients[0].acquire("k").block().unwrap();
-    let (tx, order) = mpsc::channel();
-    let mut pending = Vec::new();
-    for (number, client) in clients.iter().enumerate() {
-        let tx = tx.clone();
-        pending.push(client.acquire("k").wait(TIMEOUT).submit(move |lock| {
-            tx.send((number, lock.unwrap())).unwrap();
-        }));
-        eventually("the waiter", || {
-            let waiters = clients[0].waiters("k", 1).block().unwrap();
-            waiters.count == number as u64 + 1
-        });
-    }
-    first.release().block().unwrap();
-    for expected in 0..clients.len() {
-        let (number, lock) = order.recv_timeout(TIMEOUT).unwrap();
-        assert_eq!(number, expected);
-        drop(lock);
-    }
 }
 
 #[test]

@@ -54,6 +54,7 @@ fn rejects_invalid_peer_lists() {
             &*format!("--peers {} --node a:1", many.join(",")),
             "17 peers listed, at most 16",
         ),
+        ("--peers a:1,,b:2 --node a:1", "--peers is `a:1,,b:2`"),
         ("--peers a:1,b --node a:1", "\"b\" is not an address"),
         (
             "--peers a:1,b:2",

@@ -1,7 +1,7 @@
 //! Startup, configuration and shutdown of `fairlock serve`.
 
 use crate::support::Server;
-use fairlock_test_support::{Process, TIMEOUT, TempDir, fairlock, outcome};
+use fairlock_test_support::{Process, RawClient, TIMEOUT, TempDir, fairlock, outcome};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -38,9 +38,17 @@ fn prints_address_and_working_example() {
 #[test]
 fn signals_shut_down_gracefully() {
     for signal in [Signal::INT, Signal::TERM] {
-        let server = Server::start().process();
+        let server = Server::start();
+        let mut client = RawClient::connect(&server.address);
+        client.acquire("A k 30 5");
+        client.send_line("A k 30 0 #1");
+        client.expect_no_reply();
         server.signal(signal);
-        let outcome = server.wait();
+        let reply = client.read_line();
+        assert!(reply.starts_with("E A k unavailable #1 "), "{reply}");
+        client.expect_eof();
+        drop(client);
+        let outcome = server.process().wait();
         assert_eq!(outcome.code, 0, "{outcome:?}");
     }
 }
@@ -69,15 +77,6 @@ fn second_signal_exits_immediately() {
     panic!("the shutdown always finished before the second signal");
 }
 
-#[test]
-fn shuts_down_with_held_lock() {
-    let server = Server::start();
-    let key = server.acquire("a");
-    assert!(!key.is_empty());
-    server.signal(Signal::TERM);
-    assert_eq!(server.process().wait().code, 0);
-}
-
 /// The implausible `seen` value makes the server write a log line.
 #[test]
 fn survives_closed_stderr() {
@@ -104,18 +103,6 @@ fn survives_closed_stderr() {
 }
 
 #[test]
-fn reports_address_in_use() {
-    let first = Server::start();
-    let outcome = outcome(fairlock(["--ephemeral", "--listen", &first.address]));
-    assert_eq!(outcome.code, 1, "{outcome:?}");
-    assert!(
-        outcome.err.contains(&first.address) && outcome.err.contains("in use"),
-        "{outcome:?}"
-    );
-    assert_eq!(outcome.out, "");
-}
-
-#[test]
 fn data_dir_is_exclusive_and_persistent() {
     let dir = TempDir::new("data");
     let data = dir.file("data");
@@ -135,13 +122,19 @@ fn data_dir_is_exclusive_and_persistent() {
     };
     let (mut first, address) = start();
     let token = acquire(&address, "a");
-    let second = outcome(fairlock(["--listen", "127.0.0.1:0", "--data-dir", &data]));
-    assert_eq!(second.code, 1, "{second:?}");
-    assert!(second.err.contains(&data), "{second:?}");
+    let assert_fails = |expected: &str| {
+        let failed = outcome(fairlock(["--listen", "127.0.0.1:0", "--data-dir", &data]));
+        assert_eq!((failed.code, failed.out.as_str()), (1, ""), "{failed:?}");
+        assert!(failed.err.contains(&data), "{failed:?}");
+        assert!(failed.err.contains(expected), "{failed:?}");
+    };
+    assert_fails("in use by process ");
     first.signal(Signal::KILL);
     first.status();
-    let (_server, address) = start();
+    let (mut second, address) = start();
     assert!(acquire(&address, "a") > token);
+    second.kill();
+    assert_fails(&dir.write("data/term", ""));
 }
 
 #[test]
@@ -276,7 +269,7 @@ fn reports_unwritable_data_dir() {
         &format!("{file}/data"),
     ]));
     assert_eq!(outcome.code, 1, "{outcome:?}");
-    assert!(outcome.err.contains(&file), "{outcome:?}");
+    assert!(outcome.err.contains(&format!("{file}/data")), "{outcome:?}");
 }
 
 #[test]

@@ -208,6 +208,11 @@ fn invalid_config_fails_without_creating_data() {
             ["--listen", &running.address],
             [&running.address, "in use"],
         ),
+        case(
+            64,
+            ["--listen", "0.0.0.0:0"],
+            ["listen", "0.0.0.0:0", "secret"],
+        ),
     ];
     for case in cases {
         let has_flag = |name: &str| case.arguments.iter().any(|argument| argument == name);

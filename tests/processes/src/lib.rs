@@ -5,9 +5,7 @@ pub mod history;
 pub mod load;
 pub mod network;
 
-use fairlock_test_support::{RawClient, TIMEOUT};
-use std::io::{Read, Write};
-use std::time::Instant;
+use std::io::Write;
 
 /// Records a skipped check, which `tests/run` lists and `tests/run --strict` counts as a failure.
 pub fn skip(reason: &str) {
@@ -19,14 +17,5 @@ pub fn skip(reason: &str) {
             .open(path);
         let written = file.and_then(|mut file| file.write_all(format!("{reason}\n").as_bytes()));
         written.expect("record the skipped test");
-    }
-}
-
-/// Discards input until the connection closes, which must happen within [`TIMEOUT`].
-pub fn drain(client: &RawClient) {
-    let mut sink = vec![0; 1 << 20];
-    let started = Instant::now();
-    while client.socket().read(&mut sink).is_ok_and(|count| count > 0) {
-        assert!(started.elapsed() < TIMEOUT);
     }
 }

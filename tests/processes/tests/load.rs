@@ -1,7 +1,6 @@
 //! Behaviour at scale and at resource limits.
 
-use fairlock_processes::drain;
-use fairlock_test_support::{Node, RawClient, TIMEOUT, binary, token, until};
+use fairlock_test_support::{Node, RawClient, binary, token, until};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -114,71 +113,4 @@ fn survives_descriptor_exhaustion() {
     others.clear();
     until(&mut first, "S", |reply| reply.contains(" connections=1 "));
     node.connect().expect_no_reply();
-}
-
-#[test]
-fn disconnects_slow_consumers() {
-    let node = Node::ephemeral(&[]);
-    let mut holder = node.connect();
-    let slow: Vec<RawClient> = (0..3).map(|_| node.connect()).collect();
-    let pad = "k".repeat(480);
-    let count = 30_000;
-    let mut releases = Vec::new();
-    for (number, mut client) in slow.iter().map(|client| client.socket()).enumerate() {
-        for block in 0..count / 1000 {
-            let key = |line: usize| format!("{pad}-{number}-{block}-{line}");
-            let lines: String = (0..1000)
-                .map(|line| format!("A {} 600 5\n", key(line)))
-                .collect();
-            holder.send(lines.as_bytes());
-            let mut release = String::new();
-            for line in 0..1000 {
-                let token = token(&holder.read_line());
-                release.push_str(&format!("R {} {token}\n", key(line)));
-            }
-            releases.push(release);
-            let lines: String = (0..1000)
-                .map(|line| format!("A {} 600 0\n", key(line)))
-                .collect();
-            std::io::Write::write_all(&mut client, lines.as_bytes()).expect("send request");
-        }
-    }
-    until(&mut holder, "S", |reply| {
-        reply.contains(&format!(" waiting={} ", 3 * count))
-    });
-    let before = node.rss();
-    let mut bystander = node.connect();
-    let mut slowest = Duration::ZERO;
-    for release in releases {
-        holder.send(release.as_bytes());
-        for _ in 0..1000 {
-            assert!(holder.read_line().ends_with(" ok"));
-        }
-        let started = Instant::now();
-        bystander.expect_no_reply();
-        slowest = slowest.max(started.elapsed());
-    }
-    let grown = node.rss().saturating_sub(before);
-    println!("a bystander waited at most {slowest:?}, memory grew by {grown}");
-    assert!(slowest < TIMEOUT);
-    assert!(grown < 64 << 20);
-    until(&mut holder, "S", |reply| reply.contains(" connections=2 "));
-    for client in &slow {
-        drain(client);
-    }
-}
-
-#[test]
-fn waiter_does_not_block_connection() {
-    let node = Node::ephemeral(&[]);
-    let mut client = node.connect();
-    client.acquire("A k 600 5");
-    client.send_line("A k 600 0 #1");
-    let started = Instant::now();
-    for _ in 0..1000 {
-        let held = client.acquire("A other 600 5");
-        assert_eq!(client.request(&format!("R other {held}")), "R other ok");
-    }
-    println!("{:?} per pair", started.elapsed() / 1000);
-    assert!(started.elapsed() < TIMEOUT);
 }

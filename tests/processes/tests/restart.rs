@@ -505,3 +505,19 @@ fn paging_continues_across_restarts() {
     }
     assert_eq!(paged, all);
 }
+
+#[test]
+fn advanced_term_survives_kill() {
+    let dir = TempDir::new("raise");
+    let mut last = 0_u64;
+    for round in 0..5 {
+        let mut node = Node::with_data_dir(dir.path());
+        let mut client = node.connect();
+        let reply = client.request(&format!("H 1 seen={}", last.max(1 << 32) + (1000 << 32)));
+        assert!(reply.starts_with("H 1 "), "{reply}");
+        let token = client.acquire(&format!("A k{round} 30 5"));
+        assert!(token > last + (999 << 32), "{token} after {last}");
+        last = token;
+        node.kill();
+    }
+}

@@ -1,6 +1,6 @@
 //! Peer authentication and validation of peer lists.
 
-use fairlock_test_support::{Cluster, RawClient, TempDir, fairlock, field, outcome, serve, token};
+use fairlock_test_support::{Cluster, RawClient, TempDir, fairlock, field, outcome, token};
 use std::fs;
 use std::io::{Read, Write};
 use std::process::Command;
@@ -95,25 +95,6 @@ fn rejects_conflicting_peer_lists() {
     cluster.until_logged(0, "peer lists differ");
     assert!(cluster.log(0).contains(&longer));
     cluster.until_synced(0);
-}
-
-#[test]
-fn invalid_peer_list_fails_startup() {
-    let many: Vec<String> = (1..=17).map(|port| format!("127.0.0.1:{port}")).collect();
-    for (peers, node, expected) in [
-        ("127.0.0.1:1,127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:3"),
-        ("127.0.0.1:1,127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1"),
-        (&*many.join(","), "127.0.0.1:1", "16"),
-        ("127.0.0.1:1,,127.0.0.1:2", "127.0.0.1:1", "peers"),
-        ("127.0.0.1:1,127.0.0.1", "127.0.0.1:1", "127.0.0.1"),
-    ] {
-        let mut command = serve();
-        command.args(["--ephemeral", "--peers", peers, "--node", node]);
-        let output = outcome(command);
-        let text = output.err;
-        assert_eq!(output.code, 64, "{peers}: {text}");
-        assert!(text.contains(expected), "{peers}: {text}");
-    }
 }
 
 #[test]
