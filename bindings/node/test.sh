@@ -2,7 +2,6 @@
 # Checks formatting, builds the addon and runs the tests. Arguments are passed to `node --test`.
 #
 # FAIRLOCK_PROFILE  cargo profile of the addon: dev (default) or release
-# FAIRLOCK_BIN      server binary for the crash tests (default: a debug build)
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh

@@ -5,7 +5,6 @@
 # FAIRLOCK_PROFILE   Cargo profile of the wheel: dev (default) or release
 # FAIRLOCK_VENV      virtual environment (default: ${XDG_CACHE_HOME:-~/.cache}/fairlock/venv)
 # FAIRLOCK_PYTHON    interpreter that creates the environment (default: python3)
-# FAIRLOCK_BIN       server binary for the fault tests (default: the dev build)
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh

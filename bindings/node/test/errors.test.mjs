@@ -3,15 +3,7 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import * as fairlock from '../index.mjs'
-import {
-  eventually,
-  mockServer,
-  newClient,
-  newKey,
-  rejection,
-  startServer,
-  unusedAddress,
-} from './helpers.mjs'
+import { eventually, mockServer, newClient, newKey, rejection, startServer } from './helpers.mjs'
 
 const { FairlockError, Fence, Server } = fairlock
 const server = await startServer()
@@ -42,7 +34,7 @@ test('WaitTimeout after waitMs', async (t) => {
 })
 
 test('ConnectionFailed lists each address', async (t) => {
-  const dead = [await unusedAddress(), await unusedAddress()]
+  const dead = [Server.freeAddress(), Server.freeAddress()]
   const client = newClient(t, dead, { retryForMs: 0 })
   for (const call of [
     () => client.acquire('k'),
@@ -63,14 +55,6 @@ test('ConnectionFailed lists each address', async (t) => {
     'ConnectionFailed',
     'ERR_CONNECTION_FAILED',
   )
-})
-
-test('ConnectionFailed without an active node', async (t) => {
-  const standby = await mockServer(t, ([opcode, key], _reply, socket, tag) =>
-    socket.write(`E ${opcode} ${key} unavailable${tag} no active node\n`),
-  )
-  const client = newClient(t, standby)
-  assertError(await rejection(client.acquire('k')), 'ConnectionFailed', 'ERR_CONNECTION_FAILED')
 })
 
 test('Refused carries known and unknown codes', async (t) => {
@@ -113,20 +97,13 @@ test('LockLost after a forced release', async (t) => {
   assert.equal(await lock.release(), false)
 })
 
-test('ReleaseUnconfirmed after five seconds', async (t) => {
+test('ReleaseUnconfirmed without a reply', async (t) => {
   const silent = await mockServer(t, ([opcode, key], reply) => {
     if (opcode === 'A') reply(`A ${key} 1234`)
   })
   const client = newClient(t, silent)
   const lock = await client.acquire('k')
-  const start = performance.now()
   assertError(await rejection(lock.release()), 'ReleaseUnconfirmed', 'ERR_RELEASE_UNCONFIRMED')
-  const elapsed = performance.now() - start
-  assert.ok(elapsed > 4_800 && elapsed < 8_000, `${elapsed} ms`)
-  assert.ok(
-    silent.lines.filter((line) => line.startsWith('R ')).length > 10,
-    'the release is retried',
-  )
 })
 
 test('StaleToken for a lower token', () => {

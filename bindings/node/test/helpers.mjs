@@ -121,14 +121,4 @@ export async function mockServer(t, handler) {
   return { address, lines, sockets, stop }
 }
 
-/** Returns an address that refuses connections. */
-export async function unusedAddress() {
-  const server = net.createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const address = `127.0.0.1:${server.address().port}`
-  server.close()
-  await once(server, 'close')
-  return address
-}
-
 export { sleep }

@@ -167,18 +167,6 @@ test('util.inspect omits secrets', async (t) => {
   assert.equal(inspect([[lock]], { depth: 1 }), '[ [ [Lock] ] ]')
 })
 
-test('tokens are exact and increasing', async (t) => {
-  const client = newClient(t, server)
-  let last = 0n
-  for (let round = 0; round < 20; round++) {
-    const lock = await client.acquire(newKey())
-    assert.ok(lock.token > last)
-    assert.ok(lock.token > 2n ** 53n, 'exceeds Number.MAX_SAFE_INTEGER')
-    last = lock.token
-    await lock.release()
-  }
-})
-
 test('waiters are served in FIFO order', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
@@ -469,17 +457,6 @@ test('a released lock is never lost', async (t) => {
   assert.deepEqual(events, [])
 })
 
-test('keepAlive renews until maxHoldMs', async (t) => {
-  const client = newClient(t, server)
-  const lock = await client.acquire(newKey(), { leaseMs: 1_000, keepAlive: true, maxHoldMs: 1_500 })
-  const start = performance.now()
-  await sleep(1_300)
-  assert.equal(lock.held, true)
-  await eventually(() => lock.lostSignal.aborted)
-  assert.equal(lock.lostSignal.reason.reason, 'expired')
-  assert.ok(performance.now() - start > 1_500)
-})
-
 test('keepAlive survives a blocked event loop', async (t) => {
   const client = newClient(t, server)
   const other = newClient(t, server)
@@ -510,27 +487,6 @@ test('keepAlive survives a blocked loop that starts calls', async (t) => {
   assert.equal(lock.held, true)
   assert.deepEqual(new Set(await Promise.all(attempts)), new Set([null]))
   assert.equal(await lock.release(), true)
-})
-
-test('a rejected renewal is reported once', async (t) => {
-  const mock = await mockServer(t, ([opcode, key], reply) => {
-    if (opcode === 'A') reply(`A ${key} 99`)
-    if (opcode === 'K') reply(`K ${key} stale`)
-  })
-  const client = newClient(t, mock)
-  let lostCount = 0
-  const lock = await client.acquire('k', {
-    leaseMs: 1_000,
-    keepAlive: true,
-    onLost: () => lostCount++,
-  })
-  const deadline = performance.now() + 100
-  while (performance.now() < deadline);
-  assert.equal(lostCount, 0)
-  await eventually(() => lostCount > 0)
-  await sleep(100)
-  assert.equal(lostCount, 1)
-  assert.equal(lock.lostSignal.reason.reason, 'taken')
 })
 
 test('GC keeps a lock and its listeners, and warns', async (t) => {

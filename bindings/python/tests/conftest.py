@@ -14,12 +14,10 @@ import pytest
 
 import fairlock
 
-TEST_VARIABLES = {"FAIRLOCK_BIN", "FAIRLOCK_TEST_CERTIFICATES"}
 # Isolate the tests from the developer's client configuration.
-for name in [
-    name for name in os.environ if name.startswith("FAIRLOCK_") and name not in TEST_VARIABLES
-]:
-    del os.environ[name]
+for name in list(os.environ):
+    if name.startswith("FAIRLOCK_") and name != "FAIRLOCK_TEST_CERTIFICATES":
+        del os.environ[name]
 
 
 # Background jobs start with SIGINT ignored, and subprocesses would inherit that.

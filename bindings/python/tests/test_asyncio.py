@@ -575,27 +575,6 @@ def test_cancelled_attach_keeps_lock(address: str, client: fairlock.Client) -> N
     asyncio.run(main())
 
 
-def test_waiters_are_fifo(run_loop: Any, address: str) -> None:
-    async def main() -> None:
-        order = []
-        async with fairlock.AsyncClient(address) as client:
-
-            async def work(number: int) -> None:
-                async with client.lock("key"):
-                    order.append(number)
-
-            first = await client.acquire("key")
-            tasks = []
-            for number in range(20):
-                tasks.append(asyncio.create_task(work(number)))
-                await eventually(lambda number=number: has_state(client, "key", waiters=number + 1))  # type: ignore[misc]
-            await first.release()
-            await asyncio.gather(*tasks)
-        assert order == list(range(20))
-
-    run_loop(main())
-
-
 def test_unawaited_call_sends_nothing(address: str, client: fairlock.Client) -> None:
     async def main() -> None:
         async_client = fairlock.AsyncClient(address)

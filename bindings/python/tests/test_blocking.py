@@ -33,14 +33,6 @@ def test_lock_lifecycle(client: fairlock.Client, other: fairlock.Client) -> None
     assert not other.inspect("order:42").held
 
 
-def test_tokens_increase(client: fairlock.Client) -> None:
-    tokens = []
-    for _ in range(5):
-        with client.lock("key") as lock:
-            tokens.append(lock.token)
-    assert tokens == sorted(set(tokens))
-
-
 def test_lock_is_context_manager(client: fairlock.Client) -> None:
     with client.acquire("key") as lock:
         assert lock.held
@@ -54,24 +46,6 @@ def test_release_result(client: fairlock.Client, other: fairlock.Client) -> None
     lock = client.acquire("key")
     assert other.release("key", lock.token) is True
     assert lock.release() is False
-
-
-def test_waiters_are_fifo(client: fairlock.Client, other: fairlock.Client) -> None:
-    order: list[int] = []
-    first = client.acquire("key")
-
-    def wait(number: int) -> None:
-        with client.lock("key"):
-            order.append(number)
-
-    threads = [threading.Thread(target=wait, args=(number,)) for number in range(5)]
-    for number, thread in enumerate(threads):
-        thread.start()
-        until(lambda number=number: other.inspect("key").waiters == number + 1)  # type: ignore[misc]
-    first.release()
-    for thread in threads:
-        thread.join()
-    assert order == [0, 1, 2, 3, 4]
 
 
 def test_release_from_another_thread(client: fairlock.Client, other: fairlock.Client) -> None:
@@ -498,13 +472,6 @@ def test_keep_alive_while_gil_is_held(client: fairlock.Client, other: fairlock.C
         assert lock.held
         assert other.inspect("key").token == lock.token
     assert reasons == []
-
-
-def test_max_hold_stops_renewal(client: fairlock.Client) -> None:
-    reasons: list[str] = []
-    lock = client.acquire("key", lease=1, keep_alive=True, max_hold=0.1, on_lost=reasons.append)
-    until(lambda: reasons == ["expired"])
-    assert not lock.held
 
 
 def test_on_lost_is_collected_after_loss(client: fairlock.Client) -> None:

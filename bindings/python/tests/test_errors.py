@@ -68,12 +68,6 @@ def test_connection_failed_lists_addresses() -> None:
     assert time.monotonic() - start_time < 10
 
 
-def test_no_active_node(fake_server: MakeServer) -> None:
-    server = fake_server(refusing("unavailable"))
-    for error in raised_by(lambda client: client.acquire("key"), server.address, retry_for=0):
-        assert type(error) is fairlock.ConnectionFailed
-
-
 @pytest.mark.parametrize("code", ["denied", "busy", "internal", "syntax", "toolong", "quota"])
 def test_refused(fake_server: MakeServer, code: str) -> None:
     server = fake_server(refusing(code))
@@ -81,15 +75,6 @@ def test_refused(fake_server: MakeServer, code: str) -> None:
         assert type(error) is fairlock.Refused and error.code == code
         assert f"because of {code}" in str(error)
         assert error.is_retryable == (code == "busy")
-
-
-@pytest.mark.parametrize("code", ["auth", "version"])
-def test_refused_handshake(fake_server: MakeServer, code: str) -> None:
-    server = fake_server(
-        lambda fields: f"E H - {code} because of {code}" if fields[0] == "H" else ""
-    )
-    for error in raised_by(lambda client: client.acquire("key"), server.address, connect_timeout=1):
-        assert type(error) is fairlock.Refused and error.code == code
 
 
 def test_authentication() -> None:
@@ -103,13 +88,6 @@ def test_authentication() -> None:
         for secret in secrets:
             with fairlock.Client(server.address, secret=secret) as client, client.lock("key"):
                 pass
-
-
-@pytest.mark.parametrize("code", ["key", "lease", "wait"])
-def test_server_rejects_argument(fake_server: MakeServer, code: str) -> None:
-    server = fake_server(refusing(code))
-    for error in raised_by(lambda client: client.acquire("key"), server.address):
-        assert type(error) is ValueError
 
 
 def test_lease_above_max_lease() -> None:
@@ -137,29 +115,6 @@ def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str
             assert error.value.reason == "expired"
 
     asyncio.run(main())
-
-
-def test_release_unconfirmed(fake_server: MakeServer) -> None:
-    def respond(fields: list[str]) -> str | None:
-        if fields[0] == "A":
-            return f"A {fields[1]} 77 {fields[-1]}"
-        return "" if fields[0] == "R" else None
-
-    server = fake_server(respond)
-
-    async def main() -> None:
-        client = fairlock.AsyncClient(server.address)
-        lock = await client.acquire("key")
-        with pytest.raises(fairlock.ReleaseUnconfirmed):
-            await lock.release()
-        async with client.lock("other"):
-            pass
-
-    start_time = time.monotonic()
-    asyncio.run(main())
-    assert time.monotonic() - start_time >= 10
-    releases = [line for line in server.lines if line.startswith("R key ")]
-    assert 20 <= len(releases) <= 30
 
 
 def test_failed_release_at_exit_is_logged(

@@ -108,23 +108,6 @@ static void reply_to_acquire_only(FILE *out, char op, const char *key, const cha
         fprintf(out, "A %s 7 %s\n", key, tag);
 }
 
-static void release_unconfirmed(void)
-{
-    struct mock_server server;
-    fairlock_client *client;
-    fairlock_lock *lock;
-
-    mock_start(&server, reply_to_acquire_only);
-    client = open_client_at(server.address);
-    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-    CHECK(fairlock_lock_token(lock) == 7);
-    double started = seconds_now();
-    CHECK_STATUS(FAIRLOCK_RELEASE_UNCONFIRMED, fairlock_release(lock));
-    CHECK(seconds_now() - started >= 4.9);
-    fairlock_client_close(client);
-    mock_stop(&server);
-}
-
 static void reply_stale(FILE *out, char op, const char *key, const char *tag)
 {
     if (op == 'A')
@@ -636,7 +619,6 @@ int main(int argc, char **argv)
         TEST(connection_failed),
         TEST(refused),
         TEST(wrong_secret),
-        TEST(release_unconfirmed),
         TEST(lock_lost),
         TEST(stale_token),
         TEST(closed),

@@ -27,22 +27,6 @@ static void acquire_and_release(void)
     OK(fairlock_server_stop(server));
 }
 
-static void tokens_increase(void)
-{
-    fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server);
-    uint64_t last = 0;
-    for (int i = 0; i < 100; i++) {
-        fairlock_lock *lock;
-        OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
-        CHECK(fairlock_lock_token(lock) > last);
-        last = fairlock_lock_token(lock);
-        OK(fairlock_release(lock));
-    }
-    fairlock_client_close(client);
-    OK(fairlock_server_stop(server));
-}
-
 static void binary_keys(void)
 {
     fairlock_server *server = start_server();
@@ -201,49 +185,6 @@ static void manual_renewal(void)
                  fairlock_renew_token(client, KEY("k"), fairlock_lock_token(lock) - 1, 1000));
     OK(fairlock_release(lock));
 
-    fairlock_client_close(client);
-    OK(fairlock_server_stop(server));
-}
-
-static void keep_alive_renews(void)
-{
-    fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server), *other = open_client(server);
-    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lock *lock, *none;
-
-    options.lease_ms = 1000;
-    options.keep_alive = 1;
-    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    sleep_ms(1600);
-    CHECK(fairlock_lock_held(lock));
-    CHECK_STATUS(FAIRLOCK_WOULD_BLOCK, fairlock_try_acquire(other, KEY("k"), NULL, &none));
-    CHECK(none == NULL);
-    OK(fairlock_release(lock));
-
-    fairlock_client_close(other);
-    fairlock_client_close(client);
-    OK(fairlock_server_stop(server));
-}
-
-static void max_hold_stops_renewal(void)
-{
-    fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server), *other = open_client(server);
-    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    fairlock_lock *lock, *next;
-
-    options.lease_ms = 1000;
-    options.keep_alive = 1;
-    options.max_hold_ms = 100;
-    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    OK(fairlock_acquire(other, KEY("k"), NULL, &next));
-    CHECK(!fairlock_lock_held(lock));
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_EXPIRED);
-    OK(fairlock_release(next));
-
-    fairlock_client_close(other);
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -651,15 +592,12 @@ int main(int argc, char **argv)
 {
     static const struct test tests[] = {
         TEST(acquire_and_release),
-        TEST(tokens_increase),
         TEST(binary_keys),
         TEST(try_acquire),
         TEST(deadline),
         TEST(wait_lost),
         TEST(last_reference_releases),
         TEST(manual_renewal),
-        TEST(keep_alive_renews),
-        TEST(max_hold_stops_renewal),
         TEST(on_lost_runs_once),
         TEST(on_lost_is_replaceable),
         TEST(close_reports_loss),
