@@ -6,7 +6,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.error import HTTPError
@@ -23,22 +22,14 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from polling import wait_for
 
 RECIPES = Path(accounts.__file__).resolve().parent
 urlopen = build_opener(ProxyHandler({})).open
 
 
 def eventually(probe):
-    """Return the first true result of `probe`, ignoring connection errors."""
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        try:
-            if result := probe():
-                return result
-        except (OSError, psycopg.OperationalError):
-            pass
-        time.sleep(0.05)
-    pytest.fail("timed out")
+    return wait_for(probe, timeout=60, ignore=(OSError, psycopg.OperationalError))
 
 
 def spawn_python(sandbox, arguments):

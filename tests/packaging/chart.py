@@ -9,7 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import yaml
-from conftest import BINARY, PACKAGING, dockerfile, loopback, require, run, status_of, succeed, wait_for
+from conftest import BINARY, PACKAGING, dockerfile, loopback, require, run, status_of, succeed
+from polling import wait_for
 
 CHART = PACKAGING / "helm"
 NAMESPACE = "locks"

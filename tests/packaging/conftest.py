@@ -9,12 +9,12 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 import urllib.error
 import urllib.request
 from pathlib import Path
 
 import pytest
+from polling import wait_for
 
 sys.dont_write_bytecode = True
 
@@ -109,16 +109,6 @@ def start():
         if node.process.poll() is None:
             node.process.kill()
         node.process.wait(TIMEOUT)
-
-
-def wait_for(condition, what):
-    """Poll until `condition` returns a true value."""
-    end = time.monotonic() + TIMEOUT
-    while time.monotonic() < end:
-        if result := condition():
-            return result
-        time.sleep(0.05)
-    raise AssertionError(f"{what}: timed out after {TIMEOUT} s")
 
 
 def wait_for_cluster(servers, env):

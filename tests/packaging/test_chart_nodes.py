@@ -9,7 +9,8 @@ import urllib.request
 import pytest
 import yaml
 from chart import EVERYTHING, Cluster, selects
-from conftest import BINARY, TIMEOUT, loopback, require, status_of, succeed, wait_for
+from conftest import BINARY, TIMEOUT, loopback, require, status_of, succeed
+from polling import wait_for
 
 BOTH_MODES = pytest.mark.parametrize("mode", ["priority", "raft"])
 pytestmark = pytest.mark.timeout(180)

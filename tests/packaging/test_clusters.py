@@ -5,7 +5,8 @@ import socket
 
 import pytest
 import yaml
-from conftest import BINARY, PACKAGING, command_of, dockerfile, loopback, status_of, succeed, wait_for, wait_for_cluster
+from conftest import BINARY, PACKAGING, command_of, dockerfile, loopback, status_of, succeed, wait_for_cluster
+from polling import wait_for
 
 COMPOSE = PACKAGING / "compose.yaml"
 COMPOSE_RAFT = PACKAGING / "compose.raft.yaml"
