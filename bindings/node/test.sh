@@ -15,6 +15,8 @@ tools/node_modules/.bin/prettier --log-level warn --check '**/*.{js,mjs,ts,mts}'
 
 build_binding -p fairlock-node -p fairlock-server
 node scripts/build.js --from "$BUILD_DIR"
+# The package test compresses the binaries, which takes long with their debug information.
+[ "$(uname)" != Linux ] || strip --strip-debug build/fairlock build/fairlock.node
 export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
 
 # Isolate the tests from the caller's configuration.

@@ -42,10 +42,12 @@ def test_stubs_match_runtime() -> None:
 
 
 @pytest.mark.timeout(300)
-def test_mypy_strict() -> None:
-    run_python("-m", "mypy", "--strict", "--no-incremental", "--package", "fairlock", cwd=EXAMPLES)
-    run_python("-m", "mypy", "--strict", "--no-incremental", *EXAMPLES.glob("*.py"), cwd=EXAMPLES)
-    run_python("-m", "mypy", "--strict", "--no-incremental", ".", cwd=PACKAGE / "tests")
+def test_mypy_strict(tmp_path: pathlib.Path) -> None:
+    # The runs share a new cache, so that the standard library is analysed only once.
+    mypy = ["-m", "mypy", "--strict", f"--cache-dir={tmp_path}"]
+    run_python(*mypy, "--package", "fairlock", cwd=EXAMPLES)
+    run_python(*mypy, *EXAMPLES.glob("*.py"), cwd=EXAMPLES)
+    run_python(*mypy, ".", cwd=PACKAGE / "tests")
 
 
 def misspellings(client: fairlock.Client, lock: fairlock.Lock) -> object:

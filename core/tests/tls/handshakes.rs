@@ -120,7 +120,7 @@ fn client_auth_modes() {
     let [certificate, key] = fixture.identity("client");
     let [stranger, stranger_key] = fixture.identity("stranger");
     let connects = |server: &Server, identity: Option<(&std::path::Path, &std::path::Path)>| {
-        let mut options = fixture.options(server);
+        let mut options = fixture.options(server).retry_for(Duration::ZERO);
         if let Some((certificate, key)) = identity {
             options = options.cert_file(certificate).key_file(key);
         }
@@ -216,14 +216,21 @@ fn time_until_closed(mut socket: TcpStream) -> Duration {
 fn stalled_handshake_times_out() {
     let fixture = Fixture::new();
     let server = fixture.server();
-    for beginning in [
+    let beginnings = [
         &b""[..],
         b"\x16",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
-    ] {
-        let mut socket = TcpStream::connect(server.address()).unwrap();
-        socket.write_all(beginning).unwrap();
-        let after = time_until_closed(socket);
+    ];
+    let stalled = beginnings.map(|beginning| {
+        let address = server.address();
+        std::thread::spawn(move || {
+            let mut socket = TcpStream::connect(address).unwrap();
+            socket.write_all(beginning).unwrap();
+            time_until_closed(socket)
+        })
+    });
+    for thread in stalled {
+        let after = thread.join().unwrap();
         assert!(after >= Duration::from_millis(2800), "{after:?}");
         assert!(after < Duration::from_secs(6), "{after:?}");
     }

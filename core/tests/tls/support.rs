@@ -78,7 +78,7 @@ pub(crate) fn start(builder: ServerBuilder) -> Result<Server, ServerError> {
 
 pub(crate) fn refused(client: ClientBuilder) -> Error {
     let begin = Instant::now();
-    let client = client.build().unwrap();
+    let client = client.retry_for(Duration::ZERO).build().unwrap();
     let error = client.connected().block().unwrap_err();
     assert!(
         begin.elapsed() < Duration::from_secs(8),

@@ -374,7 +374,7 @@ fn status_watches_until_interrupted() {
 
 #[test]
 fn unreachable_server_exits_69() {
-    for args in [
+    let commands = [
         &["acquire", "k"][..],
         &["inspect", "k"],
         &["waiters", "k"],
@@ -384,10 +384,15 @@ fn unreachable_server_exits_69() {
         &["release", "k", "1"],
         &["bench"],
         &["run", "k", "--", "true"],
-    ] {
+    ];
+    // Each command retries for seconds, so they run concurrently.
+    let processes = commands.map(|args| {
         let mut command = fairlock(args);
         command.env("FAIRLOCK_SERVERS", "127.0.0.1:1");
-        let outcome = outcome(command);
+        (args, Process::start(command))
+    });
+    for (args, process) in processes {
+        let outcome = process.wait();
         assert_eq!(
             (outcome.code, outcome.out.as_str()),
             (69, ""),

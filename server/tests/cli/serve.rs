@@ -132,7 +132,15 @@ fn data_dir_is_exclusive_and_persistent() {
     first.signal(Signal::KILL);
     first.status();
     let (mut second, address) = start();
-    assert!(acquire(&address, "a") > token);
+    let held = outcome(fairlock([
+        "acquire",
+        "--no-wait",
+        "--servers",
+        &address,
+        "a",
+    ]));
+    assert_eq!(held.code, 75, "{held:?}");
+    assert!(acquire(&address, "b") > token);
     second.kill();
     assert_fails(&dir.write("data/term", ""));
 }

@@ -46,7 +46,7 @@ fn keep_alive_survives_short_restart() {
             h.accept_all();
             h.hold("k", lease, true);
             let gone = h.now + seed * lease * MS / 150;
-            let until = h.now + 20 * SECOND;
+            let until = gone + 2 * lease * MS;
             serve(&mut h, |now| !(gone..gone + 50 * MS).contains(&now), until);
             times += usize::from(!h.lost.is_empty());
         }
