@@ -73,7 +73,7 @@ mod tests {
         let at = |seconds| wall_seconds(Duration::from_secs(seconds));
         assert_eq!(at(0), Some(0));
         assert_eq!(at(TERM_EPOCH + 5), Some(5));
-        assert!(at(YEAR_2090 - 1).unwrap() < 1 << 31);
+        assert!(at(YEAR_2090 - 1).unwrap() <= fairlock_state::engine::MAX_TERM);
         assert_eq!(at(YEAR_2090), None);
     }
 }

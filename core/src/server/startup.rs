@@ -14,7 +14,7 @@ use super::{clock, dial, reload};
 use crate::net::Dialer;
 use crate::sys::timer::Timer;
 use fairlock_protocol::Millis;
-use fairlock_state::engine::EngineConfig;
+use fairlock_state::engine::{EngineConfig, MAX_TERM};
 use fairlock_state::journal::{Durability, JournalConfig, Recovered};
 use fairlock_state::{Config, Node};
 use std::io;
@@ -28,8 +28,6 @@ use tokio::sync::{mpsc, watch};
 const MAX_EVENTS_PER_POLL: usize = 1 << 17;
 /// How long to wait for the blocking pool, where name resolution or a reload may hang.
 const BLOCKING_POOL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Tokens are below 2^63.
-const MAX_TERM: u32 = (1 << 31) - 1;
 
 /// The server thread's ends of the channels to its handle.
 pub(super) struct Channels {

@@ -312,19 +312,9 @@ impl Harness {
 
     fn change_term(&mut self, input: &mut Input<'_>) {
         let model = &mut self.model;
-        if input.below(2) == 0 {
-            let next = model.term + input.below(3) as u32;
-            assert_eq!(
-                self.engine.reserve_next_term(next).is_ok(),
-                next > model.term
-            );
-            if next > model.term {
-                model.next_term = Some(next);
-            }
-        } else if input.below(8) == 0 {
+        if input.below(4) == 0 {
             model.term += 2;
             model.counter = MAX_COUNTER - input.below(256) as u32;
-            model.next_term = model.next_term.filter(|&next| next > model.term);
             self.engine
                 .advance_term(model.now, term(model.term, model.counter))
                 .expect("higher term");

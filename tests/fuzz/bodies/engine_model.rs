@@ -117,7 +117,6 @@ pub(crate) struct Model {
     pub(crate) aware_clients: BTreeSet<ClientId>,
     pub(crate) term: u32,
     pub(crate) counter: u32,
-    pub(crate) next_term: Option<u32>,
     pub(crate) last_waiter: u64,
     pub(crate) completions: Vec<(ConnectionId, Key, Option<Tag>, Reply)>,
     pub(crate) events: Vec<Event>,
@@ -479,7 +478,7 @@ impl Model {
 
     fn next_token(&mut self) -> Option<Token> {
         if self.counter == MAX_COUNTER {
-            (self.term, self.counter) = (self.next_term.take()?, 0);
+            return None;
         }
         self.counter += 1;
         Token::new(u64::from(self.term) << 32 | u64::from(self.counter))

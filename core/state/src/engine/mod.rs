@@ -55,7 +55,7 @@ pub use snapshot::{SnapshotCursor, SnapshotLoader};
 pub use stats::{Histogram, HolderCounts, Stats};
 pub(crate) use table::MergePosition;
 pub use table::{GrantId, LockRow, LockTable, QueueCursor, WaiterRow};
-pub use tokens::{Term, TermError, node_of, term_of};
+pub use tokens::{MAX_TERM, Term, TermError, node_of, term_of};
 pub use top_keys::TopKeysScan;
 
 use crate::record::{
@@ -247,6 +247,8 @@ impl Engine {
         let Some(owner) = self.connections.owner(connection).cloned() else {
             return AcquireResult::StaleRetry;
         };
+        // Sessions execute requests only on a serving node. Its engine is inactive only if it
+        // refused the term of its promotion, which leaves it without tokens.
         if !self.is_active() {
             return AcquireResult::Rejected(RejectReason::TokensExhausted);
         }
@@ -338,7 +340,7 @@ impl Engine {
 
     fn grant_at_once(&mut self, now: Time, acquire: Acquire<'_>) -> Result<GrantId, RejectReason> {
         self.check_memory(acquire.connection)?;
-        let token = self.allocate_token(now)?;
+        let token = self.allocate_token()?;
         let grant = Grant {
             key: acquire.key.to_key(),
             token,
@@ -575,7 +577,7 @@ impl Engine {
             return Ok(self.retry_attach(now, owner, key, lease, tag));
         };
         let grant = Grant {
-            token: self.allocate_token(now)?,
+            token: self.allocate_token()?,
             owner,
             tag,
             lease,
@@ -1144,7 +1146,7 @@ impl Engine {
     }
 
     fn grant_to_waiter(&mut self, now: Time, slot: Slot) -> Result<GrantId, RejectReason> {
-        let token = self.allocate_token(now)?;
+        let token = self.allocate_token()?;
         let request = self.table.request(slot);
         let waiter = request.waiter_id().expect("the request is in a queue");
         self.wait_times
@@ -1235,17 +1237,8 @@ impl Engine {
         });
     }
 
-    fn allocate_token(&mut self, now: Time) -> Result<Token, RejectReason> {
-        let token = self
-            .tokens
-            .allocate(self.highest_term())
-            .ok_or(RejectReason::TokensExhausted)?;
-        let term = term_of(token);
-        // They differ if the counter ran out and the reserved term has begun (Fencing tokens 3).
-        if term != self.term() {
-            self.commit(now, Record::TermStarted { term });
-        }
-        Ok(token)
+    fn allocate_token(&mut self) -> Result<Token, RejectReason> {
+        self.tokens.allocate().ok_or(RejectReason::TokensExhausted)
     }
 
     fn active_grant(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
@@ -1431,7 +1424,7 @@ impl Engine {
         self.table.highest_term()
     }
 
-    /// Starts a higher term (Fencing tokens 6). Does nothing on an inactive engine.
+    /// Starts a higher term (Fencing tokens 3 and 6). Does nothing on an inactive engine.
     ///
     /// # Errors
     /// The term cannot follow [`Self::highest_term`].
@@ -1443,17 +1436,10 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns whether half of the term's tokens are used and no next term is reserved.
+    /// Returns whether half of the term's tokens are used. The other half gives the caller time to
+    /// persist a term for [`Self::advance_term`].
     pub fn needs_next_term(&self) -> bool {
         self.tokens.needs_next_term()
-    }
-
-    /// Provides a durable term to start when the counter is exhausted (Fencing tokens 3).
-    ///
-    /// # Errors
-    /// The term cannot follow [`Self::highest_term`].
-    pub fn reserve_next_term(&mut self, term: u32) -> Result<(), TermError> {
-        self.tokens.reserve(term, self.highest_term())
     }
 
     // Replication.

@@ -6,8 +6,8 @@ const TERM_SHIFT: u32 = 32;
 const NODE_SHIFT: u32 = 28;
 const MAX_COUNTER: u32 = (1 << NODE_SHIFT) - 1;
 
-/// Keeps tokens below 2⁶³.
-pub(super) const TERM_END: u32 = 1 << 31;
+/// The highest term. It keeps tokens below 2⁶³.
+pub const MAX_TERM: u32 = (1 << 31) - 1;
 
 /// Returns the term in which a token was issued.
 pub fn term_of(token: Token) -> u32 {
@@ -30,7 +30,7 @@ pub struct Term {
     pub first_counter: u32,
 }
 
-/// A term does not exceed the highest known term, or is not below 2³¹.
+/// A term does not exceed the highest known term, or exceeds [`MAX_TERM`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("term {term} cannot follow term {current}")]
 pub struct TermError {
@@ -40,20 +40,14 @@ pub struct TermError {
     pub current: u32,
 }
 
-fn check_term(term: u32, current: u32) -> Result<(), TermError> {
-    if term <= current || term >= TERM_END {
-        return Err(TermError { term, current });
-    }
-    Ok(())
-}
-
 /// Issues increasing tokens. The default has no term and issues none.
 #[derive(Default)]
 pub(super) struct TokenAllocator {
     term: u32,
     node: u8,
     counter: u32,
-    reserved: Option<u32>,
+    /// The counter above which the next term is due.
+    halfway: u32,
 }
 
 impl TokenAllocator {
@@ -63,12 +57,18 @@ impl TokenAllocator {
 
     pub(super) fn start(&mut self, term: Term, highest_term: u32) -> Result<(), TermError> {
         assert!(term.node < 16, "node index {} is out of range", term.node);
-        check_term(term.number, highest_term)?;
+        if term.number <= highest_term || term.number > MAX_TERM {
+            return Err(TermError {
+                term: term.number,
+                current: highest_term,
+            });
+        }
         *self = Self {
             term: term.number,
             node: term.node,
             counter: term.first_counter,
-            reserved: self.reserved.filter(|&next| next > term.number),
+            // Relative to the start, or a high first counter would make every new term due at once.
+            halfway: term.first_counter.midpoint(MAX_COUNTER),
         };
         Ok(())
     }
@@ -80,24 +80,13 @@ impl TokenAllocator {
     }
 
     pub(super) fn needs_next_term(&self) -> bool {
-        self.counter > MAX_COUNTER / 2 && self.reserved.is_none()
+        self.counter > self.halfway
     }
 
-    pub(super) fn reserve(&mut self, term: u32, highest_term: u32) -> Result<(), TermError> {
-        check_term(term, highest_term)?;
-        self.reserved = Some(term);
-        Ok(())
-    }
-
-    /// Returns the next token, switching to the reserved term when the counter is exhausted.
-    pub(super) fn allocate(&mut self, highest_term: u32) -> Option<Token> {
-        if !self.has_term() {
+    /// Returns the next token, unless there is no term or its counter is exhausted.
+    pub(super) fn allocate(&mut self) -> Option<Token> {
+        if !self.has_term() || self.counter >= MAX_COUNTER {
             return None;
-        }
-        if self.counter >= MAX_COUNTER {
-            // Merged tokens may have overtaken the reservation.
-            self.term = self.reserved.take().filter(|&next| next > highest_term)?;
-            self.counter = 0;
         }
         self.counter += 1;
         let low = u32::from(self.node) << NODE_SHIFT | self.counter;

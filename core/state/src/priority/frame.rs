@@ -4,6 +4,7 @@ use super::merge::MergeMessage;
 use super::message::Message;
 use crate::buffer;
 use crate::cluster::{MAX_NODES, NodeId};
+use crate::engine::MAX_TERM;
 use crate::log::{Entry, Position};
 use crate::time::Time;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -15,7 +16,6 @@ pub(super) const MAX_CONTROL_FRAME: usize = 1 << 20;
 /// The size limit on other nodes. A snapshot chunk never splits a queue, so it can be large.
 pub(super) const MAX_DATA_FRAME: usize = 1 << 29;
 
-const MAX_TERM: u32 = u32::MAX >> 1;
 /// Leaves room to increment any received index.
 const MAX_INDEX: u64 = u64::MAX >> 1;
 

@@ -10,7 +10,7 @@
 //! | `progress`, `replica` | Replication, on the active node and on a standby |
 //! | `merge` | Both sides of the merge after a split brain |
 //! | `trace` | The election's debug log |
-//! | `terms` | Terms reported by clients, and counter exhaustion |
+//! | `terms` | Terms reported by clients |
 //!
 //! Client requests do not pass through here. A single node is a cluster without peers.
 
@@ -35,7 +35,7 @@ use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
 use crate::cluster::{
     ClusterConfig, Context, Input, LinkId, MAX_NODES, NodeId, NodeView, Output, RESTART_GRACE,
 };
-use crate::engine::{Engine, Leases, Term, TermError};
+use crate::engine::{Engine, Leases, Term, TermError, node_of, term_of};
 use crate::log::{Entry, Log, Position};
 use crate::log_rate_limited;
 use crate::secret::Secret;
@@ -52,7 +52,7 @@ use progress::Progress;
 use replica::{Applied, Replica};
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, VecDeque};
-use terms::{ClientTerms, Reservation, node_of, term_of};
+use terms::ClientTerms;
 use trace::ElectionTrace;
 
 /// This node's part in the cluster.
@@ -70,9 +70,6 @@ pub struct Cluster {
     merges: BTreeMap<NodeId, MergeReceiver>,
     replica: Replica,
     client_terms: ClientTerms,
-    reservation: Reservation,
-    /// The highest term in the table that the election knows of.
-    table_term: u32,
     journal_failed: bool,
     /// The last [`Output::Mode`].
     announced_mode: ServingMode,
@@ -123,8 +120,6 @@ impl Cluster {
             merges: BTreeMap::new(),
             replica: Replica::new(cx, incarnation, &config),
             client_terms: ClientTerms::new(disk_term.max(cx.now.wall)),
-            reservation: Reservation::default(),
-            table_term: 0,
             journal_failed: false,
             announced_mode: ServingMode::Defer,
             logged_role: Role::Starting,
@@ -189,19 +184,8 @@ impl Cluster {
                 }
                 self.drain_link(cx, id.peer);
             }
-            Input::TermWritten(term) => {
-                self.dispatch(cx, Event::TermWritten(term));
-                if self.reservation.finish(term)
-                    && cx.engine.needs_next_term()
-                    && term > cx.engine.highest_term()
-                {
-                    log_term_error(now, cx.engine.reserve_next_term(term));
-                }
-            }
-            Input::TermFailed(term) => {
-                self.reservation.fail(now, term);
-                self.dispatch(cx, Event::TermFailed(term));
-            }
+            Input::TermWritten(term) => self.dispatch(cx, Event::TermWritten(term)),
+            Input::TermFailed(term) => self.dispatch(cx, Event::TermFailed(term)),
             Input::TokenSeen(token) => {
                 self.client_terms
                     .report(cx.now, term_of(token), cx.engine.term())
@@ -508,15 +492,6 @@ impl Cluster {
 
     fn flush_active(&mut self, cx: &mut Context<'_>) {
         let serving = self.mode() == ServingMode::Serve;
-        if cx.engine.needs_next_term() {
-            match self.election.next_term(cx.now) {
-                Some(term) if self.reservation.start(cx.now.time, term) => {
-                    self.outputs.push_back(Output::WriteTerm(term))
-                }
-                Some(_) => {}
-                None => log_rate_limited!(cx.now.time, error, "terms exhausted"),
-            }
-        }
         let merges = self.merges.values();
         let deadlines = merges.filter_map(|merge| merge.poll_timeout(cx.now.time));
         self.next_flush = deadlines.min().unwrap_or(Time::NEVER);
@@ -819,11 +794,8 @@ impl Cluster {
         let status = replica_status(cx.log, self.replica.is_synced());
         let mut merges = self.merges.values();
         let merging = merges.any(|merge| merge.defers_requests(cx.now.time));
-        if serving_term.is_some_and(|term| term < cx.engine.term()) {
-            Some(Event::TermOpened(cx.engine.term()))
-        } else if cx.engine.highest_term() > self.table_term {
-            self.table_term = cx.engine.highest_term();
-            Some(Event::TermSeen(self.table_term))
+        if cx.engine.highest_term() > self.election.used_term() {
+            Some(Event::TermSeen(cx.engine.highest_term()))
         } else if self.admission().exclusion().is_some() != self.election.is_excluded() {
             Some(Event::Excluded(!self.election.is_excluded()))
         } else if self.has_peers() && status != self.election.replica() {
@@ -833,6 +805,8 @@ impl Cluster {
                 Some(_) => Event::TermSeen(term),
                 None => Event::TermReported(term),
             })
+        } else if cx.engine.needs_next_term() != self.election.is_low_on_tokens() {
+            Some(Event::LowOnTokens(cx.engine.needs_next_term()))
         } else if self.journal_failed != self.election.is_journal_failed() {
             Some(Event::JournalFailed(self.journal_failed))
         } else if merging != self.election.is_merging() {
@@ -971,7 +945,7 @@ impl Cluster {
                 log_rate_limited!(now, error, term, "cannot persist term, not taking over")
             }
             Notice::TermsExhausted => {
-                log_rate_limited!(now, error, "terms exhausted, not taking over")
+                log_rate_limited!(now, error, "terms exhausted")
             }
             Notice::PromotedUnsynced => log_rate_limited!(
                 now,

@@ -1,22 +1,13 @@
-//! Term changes that the election does not initiate: a client has seen a higher term, or the token
-//! counter is running out ("Fencing tokens" in `docs/semantics.md`).
+//! The terms of the tokens that clients have seen (Fencing tokens 6 in `docs/semantics.md`).
 
 use crate::log_rate_limited;
 use crate::time::{Now, Time};
-use fairlock_protocol::{Millis, Token};
+use fairlock_protocol::Millis;
 
 /// How far a client's term may be ahead of the wall clock: one year.
 const MAX_CLIENT_LEAD: u32 = 31_536_000;
-/// Limits how often clients can make the active node wait for an fsync, and paces failed writes.
+/// Limits how often clients can make the active node wait for an fsync.
 const INTERVAL: Millis = Millis(1000);
-
-pub(super) fn term_of(token: Token) -> u32 {
-    (token.get() >> 32) as u32
-}
-
-pub(super) fn node_of(token: Token) -> u8 {
-    (token.get() >> 28) as u8 & 0xf
-}
 
 /// Validates and rate-limits the terms that clients report.
 pub(super) struct ClientTerms {
@@ -77,34 +68,5 @@ impl ClientTerms {
 
     pub(super) fn highest(&self) -> u32 {
         self.highest
-    }
-}
-
-/// The background write of the term that starts when the token counter is exhausted.
-#[derive(Default)]
-pub(super) struct Reservation {
-    writing: Option<u32>,
-    retry_at: Time,
-}
-
-impl Reservation {
-    /// Returns whether to write `term` now.
-    pub(super) fn start(&mut self, now: Time, term: u32) -> bool {
-        let ready = self.writing.is_none() && now >= self.retry_at;
-        if ready {
-            self.writing = Some(term);
-        }
-        ready
-    }
-
-    /// Returns whether `term` was written for this reservation.
-    pub(super) fn finish(&mut self, term: u32) -> bool {
-        self.writing.take_if(|writing| *writing == term).is_some()
-    }
-
-    pub(super) fn fail(&mut self, now: Time, term: u32) {
-        if self.finish(term) {
-            self.retry_at = now.after(INTERVAL);
-        }
     }
 }

@@ -208,12 +208,6 @@ impl Raft {
 
     /// The term is not persisted separately: tokens are sent only after their batch commits.
     fn promote(&mut self, cx: &mut Context<'_>, epoch: u64) -> Result<(), String> {
-        // No two leaders can commit the same term, so tokens need no node ID (Raft mode 3).
-        let term = Term {
-            number: next_term(cx),
-            node: 0,
-            first_counter: 0,
-        };
         let grace = match self.has_seen_leader {
             true => self.config.failover_grace,
             false => RESTART_GRACE,
@@ -228,7 +222,7 @@ impl Raft {
             _ => Leases::Restart,
         };
         self.state = State::Leading(epoch);
-        let promoted = cx.engine.promote(cx.now.time, term, leases, grace);
+        let promoted = cx.engine.promote(cx.now.time, next_term(cx), leases, grace);
         promoted.map_err(|error| format!("terms exhausted: {error}"))?;
         cx.engine.record_time(cx.now.time);
         Ok(())
@@ -257,7 +251,11 @@ impl Raft {
         let (State::Leading(epoch) | State::Freezing(epoch)) = self.state else {
             return;
         };
-        if cx.engine.needs_next_term() && cx.engine.reserve_next_term(next_term(cx)).is_err() {
+        // During a handoff, a new term would clear the timers that were recorded for the successor.
+        if self.state == State::Leading(epoch)
+            && cx.engine.needs_next_term()
+            && cx.engine.advance_term(cx.now.time, next_term(cx)).is_err()
+        {
             log_rate_limited!(cx.now.time, error, "terms exhausted");
         }
         if !self.can_propose() {
@@ -487,6 +485,11 @@ fn live_voters(status: &RaftStatus) -> usize {
     status.members.iter().filter(is_live).count()
 }
 
-fn next_term(cx: &Context<'_>) -> u32 {
-    (cx.engine.highest_term() + 1).max(cx.now.wall)
+fn next_term(cx: &Context<'_>) -> Term {
+    Term {
+        number: (cx.engine.highest_term() + 1).max(cx.now.wall),
+        // No two leaders can commit the same term, so tokens need no node ID (Raft mode 3).
+        node: 0,
+        first_counter: 0,
+    }
 }

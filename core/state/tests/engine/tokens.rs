@@ -45,7 +45,6 @@ fn terms_only_increase() {
             current: 9,
         });
         assert_eq!(f.engine.advance_term(f.now, term(number)), error);
-        assert_eq!(f.engine.reserve_next_term(number), error);
         assert_eq!(
             standby.promote(f.now, term(number), Leases::Exact, Millis(0)),
             error
@@ -57,22 +56,16 @@ fn terms_only_increase() {
 #[test]
 fn requests_next_term_halfway() {
     let (mut f, [a]) = setup();
-    start_term(&mut f, 2, 1 << 27);
-    assert!(!f.engine.needs_next_term());
-    f.hold(a, "k");
-    assert!(f.engine.needs_next_term());
-    f.engine.reserve_next_term(3).unwrap();
-    assert!(!f.engine.needs_next_term());
-}
-
-#[test]
-fn switches_to_reserved_term() {
-    let (mut f, [a]) = setup();
-    start_term(&mut f, 2, 1);
-    f.engine.reserve_next_term(7).unwrap();
-    assert_eq!(term_of(f.hold(a, "x").token), 2);
-    assert_eq!(f.hold(a, "y").token.get(), 7 << 32 | 15 << 28 | 1);
-    assert_eq!(f.standby().engine.term(), 7);
+    for number in [2, 3] {
+        start_term(&mut f, number, 4);
+        for _ in 0..3 {
+            assert!(!f.engine.needs_next_term());
+            assert_eq!(term_of(f.hold(a, "k").token), number);
+            f.release_holder("k");
+        }
+        assert!(f.engine.needs_next_term());
+        assert_eq!(f.standby().engine.term(), number);
+    }
 }
 
 #[test]
@@ -98,7 +91,7 @@ fn exhaustion_rejects_in_batches() {
     assert_eq!(f.try_acquire(clients[0], "k"), WouldBlock);
     assert!(f.handle_timeout(8));
     assert_eq!(f.completions(), rejected[3..5]);
-    f.engine.reserve_next_term(3).unwrap();
+    start_term(&mut f, 3, 100);
     assert!(!f.handle_timeout(8));
     f.expect_grant(clients[5]);
 }
@@ -111,7 +104,7 @@ fn denied_waiter_of_stalled_queue_is_not_granted() {
     (0..10).for_each(|_| f.queue(b, "k", None));
     f.release_holder("k");
     f.completions();
-    f.engine.reserve_next_term(3).unwrap();
+    start_term(&mut f, 3, 100);
     f.deny(b, |_| false);
     assert_eq!(
         f.completions(),

@@ -20,7 +20,7 @@ pub use rows::{GrantId, LockRow, QueueCursor, WaiterRow};
 use super::collections::{HashIndex, List, SHARDS, Slab, Slot, shard_of};
 use super::memory::{HISTORY_ENTRY_BYTES, MemoryUsage, request_bytes};
 use super::stats::HolderCounts;
-use super::tokens::{TERM_END, term_of};
+use super::tokens::{MAX_TERM, term_of};
 use crate::record::RecordError::{self, Inconsistent};
 use crate::record::{EndReason, Grant, Owner, Record, RequestId, UserId, Waiter, WaiterId};
 use crate::time::Time;
@@ -262,7 +262,7 @@ impl LockTable {
 
     /// Merges metadata from any point of the same history.
     pub(super) fn merge_metadata(&mut self, other: Metadata) -> Result<(), RecordError> {
-        if other.term >= TERM_END {
+        if other.term > MAX_TERM {
             return Err(RecordError::Malformed);
         }
         // The indexes and the order of a snapshot depend on the seed.

@@ -222,7 +222,7 @@ impl Active {
             .is_some_and(|probe| probe.round == round && now < probe.deadline)
     }
 
-    /// Starts persisting a new term if a higher one is in use elsewhere.
+    /// Starts persisting a new term if a higher one is in use elsewhere, or tokens are running out.
     fn advance_term(&mut self, cx: &mut Context) {
         let elapsed = |interval| {
             self.advanced_at
@@ -231,7 +231,7 @@ impl Active {
         // Two nodes could raise their terms forever: the two sides of a handoff, or two active
         // nodes that a third can hear, but not connect.
         let held_back = self.is_handing_off() || !elapsed(cx.timing.heartbeat_interval);
-        // With a failed disk, the node stays frozen in its old term and tries to hand off.
+        // With a failed disk, the node stays in its old term and tries to hand off.
         if held_back || self.advancing_to.is_some() || !cx.disk.is_healthy() {
             return;
         }
@@ -239,7 +239,7 @@ impl Active {
         if cx.terms.used() <= self.term && elapsed(REPORTED_TERM_INTERVAL) {
             cx.terms.record_used(cx.terms.reported());
         }
-        if cx.terms.used() > self.term {
+        if cx.terms.used() > self.term || cx.low_on_tokens {
             self.advancing_to = cx.write_next_term();
         }
     }
@@ -394,10 +394,6 @@ impl Active {
 
     pub(super) fn handle_term_failed(&mut self) {
         self.advancing_to = None;
-    }
-
-    pub(super) fn handle_term_opened(&mut self, term: u32) {
-        self.term = self.term.max(term);
     }
 
     pub(super) fn shut_down(&mut self, cx: &Context) {

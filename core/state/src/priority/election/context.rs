@@ -26,6 +26,8 @@ pub(super) struct Context {
     pub(super) excluded: bool,
     /// Whether a peer is merging grants that this node may lack.
     pub(super) merging: bool,
+    /// Whether this node has used half of its term's tokens.
+    pub(super) low_on_tokens: bool,
     pub(super) replica: ReplicaStatus,
     pub(super) has_journal: bool,
     /// The replica that was recovered from the journal, if any.

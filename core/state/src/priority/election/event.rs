@@ -19,8 +19,8 @@ pub enum Event {
     TermFailed(u32),
     /// The journal started or stopped rejecting grants.
     JournalFailed(bool),
-    /// The token counter was exhausted, and this active node moved on to this persisted term.
-    TermOpened(u32),
+    /// Whether half of the term's tokens are used. The node keeps serving while it advances.
+    LowOnTokens(bool),
     /// A token of this term exists. An active node in a lower term freezes until it has advanced.
     TermSeen(u32),
     /// A client reported this term while this node was not active.

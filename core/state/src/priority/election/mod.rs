@@ -131,6 +131,7 @@ impl Election {
             no_election_until: now.time,
             excluded: false,
             merging: false,
+            low_on_tokens: false,
             // Replies addressed to an earlier process must not match.
             last_round: incarnation,
             effects: VecDeque::new(),
@@ -162,13 +163,7 @@ impl Election {
                 self.handle_disk_failure(term);
             }
             Event::JournalFailed(failed) => self.cx.disk.journal_failed = failed,
-            Event::TermOpened(term) => {
-                self.cx.terms.record_persisted(term);
-                self.cx.terms.record_used(term);
-                if let State::Active(active) = &mut self.state {
-                    active.handle_term_opened(term);
-                }
-            }
+            Event::LowOnTokens(low) => self.cx.low_on_tokens = low,
             Event::TermSeen(term) => self.cx.terms.record_used(term),
             Event::TermReported(term) => self.cx.terms.record_reported(term),
             Event::ReplicaChanged(replica) => {
@@ -298,14 +293,14 @@ impl Election {
         pinned && outranked && self.cx.timing.preempt
     }
 
-    /// Returns the highest term known from peers, clients or the disk.
-    pub fn highest_term(&self) -> u32 {
-        self.cx.terms.highest()
+    /// Returns the highest term in which tokens may have been issued.
+    pub fn used_term(&self) -> u32 {
+        self.cx.terms.used()
     }
 
-    /// Returns the term to persist next, or `None` if terms are exhausted.
-    pub fn next_term(&self, now: Now) -> Option<u32> {
-        self.cx.terms.next(now.wall)
+    /// Returns the value of the last [`Event::LowOnTokens`].
+    pub fn is_low_on_tokens(&self) -> bool {
+        self.cx.low_on_tokens
     }
 
     /// Returns the value of the last [`Event::JournalFailed`].

@@ -6,11 +6,10 @@
 
 #[cfg(test)]
 use super::normalize::{Normalize, Normalizer};
+use crate::engine::MAX_TERM;
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
-/// Keeps tokens below 2^63.
-const MAX_TERM: u32 = u32::MAX >> 1;
 const DISK_RETRY_INTERVAL: Millis = Millis(1000);
 
 #[derive(Clone, Hash, Debug)]
@@ -51,10 +50,6 @@ impl Terms {
         self.persisted
     }
 
-    pub(super) fn highest(&self) -> u32 {
-        self.used_anywhere.max(self.reported).max(self.persisted)
-    }
-
     /// Returns whether a promotion may use `term`.
     pub(super) fn is_fresh(&self, term: u32) -> bool {
         term > self.used_anywhere.max(self.reported)
@@ -63,7 +58,8 @@ impl Terms {
     /// Returns the next term, or `None` if terms are exhausted. Using the wall clock as a lower
     /// bound keeps tokens increasing even if every disk is lost.
     pub(super) fn next(&self, wall: u32) -> Option<u32> {
-        let term = self.highest().checked_add(1)?.max(wall);
+        let highest = self.used_anywhere.max(self.reported).max(self.persisted);
+        let term = highest.checked_add(1)?.max(wall);
         (term <= MAX_TERM).then_some(term)
     }
 

@@ -68,19 +68,25 @@ fn implausible_term_is_ignored() {
 }
 
 #[test]
-fn exhausted_counter_rolls_into_reserved_term() {
-    let (mut cluster, mut host) = start((1 << 28) - 3);
+fn half_used_term_is_replaced_while_serving() {
+    let (mut cluster, mut host) = start((1 << 28) - 7);
+    for name in ["a", "b", "c", "d"] {
+        assert!(term_writes(&mut cluster, &mut host).is_empty());
+        host.acquire(name);
+    }
     assert_eq!(term_writes(&mut cluster, &mut host), [6]);
     cluster.handle(&mut host.cx(), Input::TermFailed(6));
     assert!(term_writes(&mut cluster, &mut host).is_empty());
+    // The node tests its disk with the persisted term before it tries again.
     host.sleep(1000);
-    for term in term_writes(&mut cluster, &mut host) {
-        cluster.handle(&mut host.cx(), Input::TermWritten(term));
-    }
-    assert_eq!(
-        ["a", "b", "c"].map(|name| term_of(host.acquire(name))),
-        [5, 5, 6]
-    );
+    assert_eq!(term_writes(&mut cluster, &mut host), [5]);
+    cluster.handle(&mut host.cx(), Input::TermWritten(5));
+    assert_eq!(term_writes(&mut cluster, &mut host), [6]);
+    assert_eq!(cluster.mode(), ServingMode::Serve);
+    assert_eq!(term_of(host.acquire("e")), 5);
+    cluster.handle(&mut host.cx(), Input::TermWritten(6));
+    assert_eq!(term_of(host.acquire("f")), 6);
+    host.sleep(1000);
     assert!(term_writes(&mut cluster, &mut host).is_empty());
     assert_eq!(cluster.mode(), ServingMode::Serve);
 }

@@ -1,4 +1,4 @@
-//! Term advances that clients cause.
+//! Term advances that clients or the token counter cause.
 
 use super::scenario::*;
 
@@ -38,8 +38,22 @@ fn promotion_exceeds_reported_term() {
 #[test]
 fn exhausted_terms_prevent_promotion() {
     let mut s = Scenario::new(1);
-    s.world.hosts[0].term = u32::MAX >> 1;
+    s.world.hosts[0].term = crate::engine::MAX_TERM;
     s.node(Start, 0);
     s.always(3000, |s| s.mode(0) == ServingMode::Defer);
     assert!(s.count(|effect| effect == Effect::Notice(Notice::TermsExhausted)) > 0);
+}
+
+#[test]
+fn failover_exceeds_a_term_started_for_more_tokens() {
+    let mut s = Scenario::converged(2);
+    let first = s.term(0);
+    s.inject(0, Event::LowOnTokens(true));
+    s.always(0, |s| s.world.serving() == [0]);
+    s.inject(0, Event::LowOnTokens(false));
+    s.always(3000, |s| s.world.serving() == [0]);
+    assert_eq!((s.term(0), s.term_advances()), (first + 1, 1));
+    s.node(Crash, 0);
+    s.until_serving(1);
+    assert!(s.term(1) > first + 1);
 }
