@@ -42,7 +42,7 @@ use crate::secret::Secret;
 use crate::time::Time;
 use crate::version::RELEASE;
 use admission::Admission;
-use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason};
+use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason, RoleChange};
 use fairlock_protocol::{ClusterId, Millis, Role};
 use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
 use link::{Incoming, Link};
@@ -73,8 +73,8 @@ pub struct Cluster {
     journal_failed: bool,
     /// The last [`Output::Mode`].
     announced_mode: ServingMode,
-    logged_role: Role,
-    role_reason: Option<&'static str>,
+    /// `None` while this node is starting.
+    role_change: Option<RoleChange>,
     trace: ElectionTrace,
     /// The process was paused, and this node has not served since.
     was_paused: bool,
@@ -122,8 +122,7 @@ impl Cluster {
             client_terms: ClientTerms::new(disk_term.max(cx.now.wall)),
             journal_failed: false,
             announced_mode: ServingMode::Defer,
-            logged_role: Role::Starting,
-            role_reason: None,
+            role_change: None,
             trace: ElectionTrace::default(),
             was_paused: false,
             last_tick: cx.now.time,
@@ -461,13 +460,13 @@ impl Cluster {
 
     /// Returns the reason for the latest change of role.
     pub(crate) fn role_reason(&self) -> Option<&'static str> {
-        self.role_reason
+        self.role_change.map(RoleChange::reason)
     }
 
     /// Returns whether this node is serving beside another, or last changed its role to end that.
     /// The successor in a handoff does not count, because this node is then frozen.
     pub(crate) fn is_split_brain(&self) -> bool {
-        self.role_reason == Some(Notice::SPLIT_BRAIN)
+        self.role_change == Some(RoleChange::SteppedDown)
             || (self.mode() == ServingMode::Serve && self.election.sees_later_promotion())
     }
 
@@ -916,17 +915,18 @@ impl Cluster {
     fn log_notice(&mut self, cx: &Context<'_>, notice: Notice) {
         let now = cx.now.time;
         match notice {
-            Notice::StateChanged(NodeState::Candidate, _) if !self.has_peers() => {}
-            Notice::StateChanged(state, reason) => {
-                let to = role_of(state);
-                let from = std::mem::replace(&mut self.logged_role, to);
-                self.role_reason = Some(reason);
+            Notice::RoleChanged(change) => {
+                let previous = self.role_change.replace(change);
+                let from = previous.map_or(Role::Starting, RoleChange::role);
+                let (to, reason) = (change.role(), change.reason());
                 let active = self.election.active().filter(|node| *node != self.own_id());
                 let active = active.map(|node| self.address(node));
                 let term = (to == Role::Active).then_some(cx.engine.term());
-                match reason {
-                    Notice::FAILOVER => tracing::warn!(term, "failover, this node is now active"),
-                    Notice::SPLIT_BRAIN => {
+                match change {
+                    RoleChange::Promoted(PromotionReason::Failover) => {
+                        tracing::warn!(term, "failover, this node is now active")
+                    }
+                    RoleChange::SteppedDown => {
                         tracing::warn!(peer = active, "split brain detected, stepping down")
                     }
                     _ => {}

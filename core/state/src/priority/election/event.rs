@@ -2,7 +2,8 @@
 
 use crate::cluster::{HandoffError, NodeId};
 use crate::log::Position;
-use crate::priority::message::{Message, NodeState, ReplicaStatus};
+use crate::priority::message::{Message, ReplicaStatus};
+use fairlock_protocol::Role;
 
 /// An input to the election.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -143,8 +144,8 @@ pub enum Effect {
 /// An event of interest to the operator.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Notice {
-    /// The node entered this state, for this reason.
-    StateChanged(NodeState, &'static str),
+    /// The node changed its role, or the active node that it follows.
+    RoleChanged(RoleChange),
     /// Writing this term failed or timed out.
     TermWriteFailed(u32),
     /// A configuration conflict began or ended.
@@ -157,9 +158,42 @@ pub enum Notice {
     HandoffFailed(NodeId),
 }
 
-impl Notice {
-    /// The reason for a promotion after the active node failed.
-    pub const FAILOVER: &str = "active node failed";
-    /// The reason for stepping down in favour of a second active node.
-    pub const SPLIT_BRAIN: &str = "another node is also active";
+/// Why a node has its present role.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum RoleChange {
+    /// It became active.
+    Promoted(PromotionReason),
+    /// It started to follow an active node.
+    FoundActive,
+    /// It completed a handoff.
+    HandedOff,
+    /// It gave up its role in favour of a second active node.
+    SteppedDown,
+    /// It is shutting down.
+    Leaving,
+}
+
+impl RoleChange {
+    /// Returns the resulting role.
+    pub fn role(self) -> Role {
+        match self {
+            Self::Promoted(_) => Role::Active,
+            Self::FoundActive | Self::HandedOff | Self::SteppedDown => Role::Standby,
+            Self::Leaving => Role::Leaving,
+        }
+    }
+
+    /// Returns the reason to show to the operator.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Promoted(PromotionReason::Start) => "no active node and no previous state",
+            Self::Promoted(PromotionReason::Restart) => "no active node and no newer replica",
+            Self::Promoted(PromotionReason::Failover) => "active node failed",
+            Self::Promoted(PromotionReason::Handoff) => "handoff from the active node",
+            Self::FoundActive => "found an active node",
+            Self::HandedOff => "handed off to a standby",
+            Self::SteppedDown => "another node is also active",
+            Self::Leaving => "shutdown requested",
+        }
+    }
 }

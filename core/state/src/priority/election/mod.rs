@@ -35,7 +35,7 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
-pub use event::{Effect, Event, LinkEvent, Notice, PromotionReason, ServingMode};
+pub use event::{Effect, Event, LinkEvent, Notice, PromotionReason, RoleChange, ServingMode};
 
 use super::message::{HandoffStep, Heartbeat, Message, NodeState, RelayedProbe, ReplicaStatus};
 use crate::cluster::{NodeId, Timing};
@@ -557,7 +557,7 @@ impl Election {
         }
         let direct = cx.peers.direct_active(cx.now);
         if let Some(active) = direct.or_else(|| cx.peers.indirect_active(cx.now, cx.id)) {
-            self.follow(active, direct.is_some(), "found an active node");
+            self.follow(active, direct.is_some(), RoleChange::FoundActive);
         } else {
             self.incoming = None;
             self.state =
@@ -565,12 +565,12 @@ impl Election {
         }
     }
 
-    fn follow(&mut self, active: NodeId, direct: bool, reason: &'static str) {
+    fn follow(&mut self, active: NodeId, direct: bool, change: RoleChange) {
         let cx = &mut self.cx;
         if !matches!(self.state, State::Following { active: current, .. } if current == active) {
             self.probation = Some((active, cx.now.after(cx.timing.backoff_reset_after)));
             cx.emit(Effect::Follow(active));
-            cx.notify(Notice::StateChanged(NodeState::Standby, reason));
+            cx.notify(Notice::RoleChanged(change));
         }
         self.state = State::Following { active, direct };
     }
@@ -593,37 +593,31 @@ impl Election {
         cx.terms.record_used(term);
         cx.replica.synced = true;
         cx.emit(Effect::Promote { term, reason });
-        let reason = match reason {
-            PromotionReason::Start => "no active node and no previous state",
-            PromotionReason::Restart => "no active node and no newer replica",
-            PromotionReason::Failover => Notice::FAILOVER,
-            PromotionReason::Handoff => "handoff from the active node",
-        };
-        cx.notify(Notice::StateChanged(NodeState::Active, reason));
+        cx.notify(Notice::RoleChanged(RoleChange::Promoted(reason)));
     }
 
     fn demote(&mut self, demotion: Demotion, shutting_down: bool) {
         for peer in self.cx.peers.iter_mut() {
             peer.synced_since = None;
         }
-        let (successor, reason) = match demotion {
+        let (successor, change) = match demotion {
             Demotion::HandedOff(to) => {
                 self.cx.emit(Effect::Retire { to });
-                (to, "handed off to a standby")
+                (to, RoleChange::HandedOff)
             }
             Demotion::SteppedDown(to) => {
                 // Until it has merged and synced, this node must not win a failover by priority
                 // against the standbys of the other side.
                 self.cx.replica.synced = false;
                 self.cx.emit(Effect::StepDown { to });
-                (to, Notice::SPLIT_BRAIN)
+                (to, RoleChange::SteppedDown)
             }
             Demotion::ShutdownWithoutSuccessor => return self.leave(None),
         };
         if shutting_down {
             self.leave(Some(successor));
         } else {
-            self.follow(successor, true, reason);
+            self.follow(successor, true, change);
         }
     }
 
@@ -633,10 +627,7 @@ impl Election {
             successor,
             deadline,
         };
-        self.cx.notify(Notice::StateChanged(
-            NodeState::Leaving,
-            "shutdown requested",
-        ));
+        self.cx.notify(Notice::RoleChanged(RoleChange::Leaving));
     }
 
     fn exit(&mut self) {
