@@ -147,6 +147,7 @@ impl MergeSender {
 
     /// Returns the next part, which is empty if the window is full or everything has been sent.
     pub(super) fn next_part(&mut self, cx: &Context<'_>, round: u64, bytes: usize) -> MergePart {
+        debug_assert!(self.acknowledged <= self.sent);
         let mut records = Vec::new();
         if self.can_advance() {
             let coverage = self.coverage;
@@ -160,6 +161,7 @@ impl MergeSender {
             if self.coverage == coverage {
                 self.read_table(cx, &mut records, bytes);
             }
+            debug_assert!(self.coverage >= coverage);
         }
         self.sent += 1;
         self.sent_at = cx.now.time;
@@ -320,9 +322,12 @@ impl MergeReceiver {
         debug_assert!(self.expects(part));
         let now = cx.now.time;
         self.heard_at = now;
+        let granted = cx.engine.stats().granted;
         for record in record::decode(&part.records) {
             cx.engine.merge(now, record?);
         }
+        // A new token could be below the merged ones, until the term has advanced past them.
+        debug_assert_eq!(cx.engine.stats().granted, granted);
         self.parts += 1;
         if part.coverage > self.coverage {
             self.coverage = part.coverage;

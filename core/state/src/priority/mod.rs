@@ -42,7 +42,9 @@ use crate::secret::Secret;
 use crate::time::Time;
 use crate::version::RELEASE;
 use admission::Admission;
-use election::{Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason, RoleChange};
+use election::{
+    Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason, RoleChange,
+};
 use fairlock_protocol::{ClusterId, Millis, Role};
 use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
 use link::{Incoming, Link};
@@ -240,6 +242,9 @@ impl Cluster {
 
     /// Seals pending records and queues a bounded amount of replication traffic.
     pub fn flush(&mut self, cx: &mut Context<'_>) {
+        debug_assert!(
+            cx.engine.is_active() || (self.standbys.is_empty() && self.merges.is_empty())
+        );
         self.seal(cx);
         self.replica.discard_abandoned(cx.engine);
         self.finish_merges(cx);

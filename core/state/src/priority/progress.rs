@@ -23,6 +23,15 @@ use fairlock_protocol::Millis;
 /// waiting for.
 const SEND_INTERVAL: Millis = Millis(1);
 
+enum ProgressState {
+    Snapshot(SnapshotCursor),
+    /// Only entries are left to send, but the standby has not caught up yet.
+    CatchingUp,
+    Synced {
+        acknowledged: u64,
+    },
+}
+
 /// The replication state of one standby. It ends with the connection to that standby.
 pub(super) struct Progress {
     round: u64,
@@ -30,9 +39,7 @@ pub(super) struct Progress {
     start_index: u64,
     /// The position that the next entry follows.
     sent: Position,
-    snapshot: Option<SnapshotCursor>,
-    /// `None` until the standby has caught up.
-    acknowledged: Option<u64>,
+    state: ProgressState,
     /// The standby counts for `sync_standbys` once it has acknowledged this index.
     lagging_until: u64,
     next_send: Time,
@@ -59,8 +66,10 @@ impl Progress {
             round,
             start_index: sent.index,
             sent,
-            snapshot: snapshot.then(SnapshotCursor::default),
-            acknowledged: None,
+            state: match snapshot {
+                true => ProgressState::Snapshot(SnapshotCursor::default()),
+                false => ProgressState::CatchingUp,
+            },
             lagging_until: 0,
             next_send: Time(0),
             delayed: false,
@@ -73,40 +82,48 @@ impl Progress {
     }
 
     pub(super) fn is_synced(&self) -> bool {
-        self.acknowledged.is_some()
+        self.acknowledged().is_some()
+    }
+
+    fn is_sending_snapshot(&self) -> bool {
+        matches!(self.state, ProgressState::Snapshot(_))
+    }
+
+    fn acknowledged(&self) -> Option<u64> {
+        match self.state {
+            ProgressState::Synced { acknowledged } => Some(acknowledged),
+            ProgressState::Snapshot(_) | ProgressState::CatchingUp => None,
+        }
     }
 
     /// Returns the number of unacknowledged entries, excluding those that a snapshot replaces.
     pub(super) fn lag(&self, log: &Log) -> u64 {
         log.last()
             .index
-            .saturating_sub(self.acknowledged.unwrap_or(self.start_index))
+            .saturating_sub(self.acknowledged().unwrap_or(self.start_index))
     }
 
     /// Returns the acknowledged index if the standby counts for `sync_standbys`.
     pub(super) fn acknowledged_index(&self) -> Option<u64> {
-        self.acknowledged
+        self.acknowledged()
             .filter(|index| *index >= self.lagging_until)
     }
 
     pub(super) fn mark_lagging(&mut self, index: u64, log: &Log) {
-        if self.acknowledged < Some(index) {
+        if self.acknowledged() < Some(index) {
             // Require the whole log, not just `index`. Otherwise a slow standby would count again
             // while it is still behind, and delay the next replies too.
             self.lagging_until = log.last().index;
         }
     }
 
-    /// Records an acknowledgement and returns whether it was valid.
-    pub(super) fn acknowledge(&mut self, round: u64, position: Position) -> bool {
+    pub(super) fn acknowledge(&mut self, round: u64, position: Position) {
         // An acknowledgement from before or during a snapshot refers to the table that it replaces.
-        let sent = self.start_index..=self.sent.index;
-        let valid =
-            round == self.round && self.snapshot.is_none() && sent.contains(&position.index);
-        if valid {
-            self.acknowledged = self.acknowledged.max(Some(position.index));
+        let expected = self.acknowledged().unwrap_or(self.start_index)..=self.sent.index;
+        let acknowledged = position.index;
+        if round == self.round && !self.is_sending_snapshot() && expected.contains(&acknowledged) {
+            self.state = ProgressState::Synced { acknowledged };
         }
-        valid
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
@@ -114,14 +131,14 @@ impl Progress {
     }
 
     /// Queues new entries and at most one chunk. The engine must have no unsealed records.
-    /// Returns whether anything was queued.
     pub(super) fn send(
         &mut self,
         cx: &Context<'_>,
         outbox: &mut Outbox,
         urgent: bool,
         chunk_bytes: usize,
-    ) -> bool {
+    ) {
+        debug_assert!(self.acknowledged() <= Some(self.sent.index));
         let now = cx.now.time;
         // Encoding can take longer than the interval, and the node must read its sockets before
         // the next chunk. So the interval starts afterwards.
@@ -130,12 +147,12 @@ impl Progress {
         }
         let due = now >= self.next_send;
         // Keep few chunks queued, because heartbeats and entries wait behind them.
-        let wants_chunk = self.snapshot.is_some() && outbox.unsent() < 2 * chunk_bytes;
+        let wants_chunk = self.is_sending_snapshot() && outbox.unsent() < 2 * chunk_bytes;
         let wants_entries = self.sent != cx.log.last() && outbox.has_room();
         // A full outbox needs no timer: the node flushes again when the socket accepts data.
         self.delayed = !due && (wants_chunk || (wants_entries && !urgent));
         if !((wants_chunk && due) || (wants_entries && (due || urgent))) {
-            return false;
+            return;
         }
         if due {
             self.next_send = now.after(SEND_INTERVAL);
@@ -151,12 +168,12 @@ impl Progress {
                 has_grants: false,
             };
             *self = Self::start(request, cx.log, outbox);
-            return true;
+            return;
         };
         for entry in entries {
             if !outbox.has_room() {
                 // No chunk may follow while entries are missing.
-                return true;
+                return;
             }
             outbox.push(&Frame::Append(Append::new(now, self.sent, entry)));
             self.sent = entry.1.position;
@@ -164,14 +181,15 @@ impl Progress {
 
         if wants_chunk
             && due
-            && let Some(cursor) = &mut self.snapshot
+            && let ProgressState::Snapshot(cursor) = &mut self.state
         {
             if let Some(chunk) = cursor.next_chunk(cx.engine.table(), now, chunk_bytes) {
                 outbox.push(&Frame::SnapshotChunk(chunk));
             }
-            self.snapshot.take_if(|cursor| cursor.is_done());
-            self.sent_chunk = self.snapshot.is_some();
+            if cursor.is_done() {
+                self.state = ProgressState::CatchingUp;
+            }
+            self.sent_chunk = self.is_sending_snapshot();
         }
-        true
     }
 }

@@ -36,6 +36,17 @@ enum Condition {
     Inconsistent,
 }
 
+/// Whether the source has confirmed that it has this node's grants (Clustering 18).
+#[derive(Clone, Copy)]
+enum Confirmation {
+    /// It has, or this node has none that matter.
+    Settled,
+    /// This node is a synced standby. Its clients wait until the deadline, and are then redirected.
+    Expected(Time),
+    /// This node was active. Its waiters fail at the deadline, but no client is redirected.
+    Required(Time),
+}
+
 enum State {
     Requesting,
     Merging(MergeSender),
@@ -78,10 +89,7 @@ pub(super) struct Replica {
     ack_interval: Millis,
     merge_bytes: usize,
     failure_timeout: Millis,
-    /// Until when clients wait for a new source to confirm that it has this node's grants.
-    confirm_by: Option<Time>,
-    /// This node was active, and no source has confirmed that yet.
-    unconfirmed: bool,
+    confirmation: Confirmation,
     /// The earliest time for the next request or acknowledgement.
     next_send: Time,
 }
@@ -110,8 +118,7 @@ impl Replica {
             },
             merge_bytes: config.snapshot_chunk_bytes.clamp(1, MAX_PART_BYTES),
             failure_timeout: config.timing.failure_timeout,
-            confirm_by: None,
-            unconfirmed: false,
+            confirmation: Confirmation::Settled,
             next_send: Time(0),
         }
     }
@@ -136,19 +143,27 @@ impl Replica {
 
     /// Returns whether the source is expected to confirm shortly that it has this node's grants.
     pub(super) fn awaits_confirmation(&self, now: Time) -> bool {
-        self.confirm_by.is_some_and(|deadline| now < deadline)
+        match self.confirmation {
+            Confirmation::Settled => false,
+            Confirmation::Expected(deadline) | Confirmation::Required(deadline) => now < deadline,
+        }
     }
 
     /// Returns whether clients may be sent to the source (Clustering 18).
     pub(super) fn allows_redirects(&self, now: Time) -> bool {
-        !self.unconfirmed && !self.awaits_confirmation(now)
+        !matches!(self.confirmation, Confirmation::Required(_)) && !self.awaits_confirmation(now)
     }
 
     pub(super) fn follow(&mut self, now: Time, source: NodeId) {
         // The new source may lack grants that this node has. A holder that was redirected too early
         // would be told that its lock is lost (Clustering 18).
-        if self.source.replace(source) != Some(source) && (self.is_synced() || self.unconfirmed) {
-            self.confirm_by = Some(now.after(self.failure_timeout));
+        if self.source.replace(source) != Some(source) {
+            let deadline = now.after(self.failure_timeout);
+            match self.confirmation {
+                Confirmation::Required(_) => self.confirmation = Confirmation::Required(deadline),
+                _ if self.is_synced() => self.confirmation = Confirmation::Expected(deadline),
+                _ => {}
+            }
         }
         self.restart();
     }
@@ -176,7 +191,7 @@ impl Replica {
 
     pub(super) fn promote(&mut self) {
         self.source = None;
-        (self.confirm_by, self.unconfirmed) = (None, false);
+        self.confirmation = Confirmation::Settled;
         self.reset_state();
         self.condition = Condition::Synced;
     }
@@ -188,7 +203,8 @@ impl Replica {
 
     /// Withholds redirects until a source has this node's grants, however long that takes.
     pub(super) fn require_confirmation(&mut self) {
-        self.unconfirmed = true;
+        // Following the successor sets the deadline.
+        self.confirmation = Confirmation::Required(Time(0));
     }
 
     /// Returns the peer to send to. `relay` can reach the source, if this node cannot.
@@ -213,8 +229,11 @@ impl Replica {
             (MergeMessage::Ack { round, parts }, State::Merging(sender)) if round == current => {
                 let progressed = sender.acknowledge(parts);
                 // The timeout limits a lack of progress, not the duration of a large merge.
-                if progressed {
-                    self.confirm_by = self.confirm_by.and(Some(now.after(self.failure_timeout)));
+                if progressed
+                    && let Confirmation::Expected(deadline) | Confirmation::Required(deadline) =
+                        &mut self.confirmation
+                {
+                    *deadline = now.after(self.failure_timeout);
                 }
             }
             (MergeMessage::Abort { round }, State::Merging(_)) if round == current => {
@@ -226,7 +245,7 @@ impl Replica {
             (MergeMessage::Done { round }, State::Requesting | State::Merging(_))
                 if round == current =>
             {
-                (self.confirm_by, self.unconfirmed) = (None, false);
+                self.confirmation = Confirmation::Settled;
                 tracing::debug!("the active node confirmed this node's grants through a relay");
                 self.state = State::Merged;
             }
@@ -247,7 +266,7 @@ impl Replica {
             return;
         }
         // The source starts replication only once it has this node's history or its merge.
-        (self.confirm_by, self.unconfirmed) = (None, false);
+        self.confirmation = Confirmation::Settled;
         if self.condition == Condition::Recovered && !start.in_history {
             let held = cx.engine.table().held();
             tracing::warn!(

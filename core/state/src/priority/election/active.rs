@@ -3,8 +3,6 @@
 use super::context::Context;
 use super::event::{Effect, ServingMode};
 use super::handoff::Outgoing;
-#[cfg(test)]
-use super::normalize::{Normalize, Normalizer};
 use super::peers::Peer;
 use crate::cluster::{HandoffError, NodeId, NodeSet};
 use crate::priority::message::{Heartbeat, Message, NodeState, RelayedProbe};
@@ -23,8 +21,8 @@ const REPORTED_TERM_INTERVAL: Millis = Millis(1000);
 ///   merge. Otherwise it freezes: it keeps its role and its table, and defers requests.
 /// - There is at most one handoff. Once that has frozen the log, the term does not advance, because
 ///   the successor would miss the entry.
-/// - No term advance or handoff starts while `leadership_check` or `split_brain` is set, because
-///   the table may be outdated.
+/// - No term advance or handoff starts unless the leadership is undisputed, because the table may
+///   be outdated.
 /// - Heartbeats can be outdated, so a rival's alone does not depose the node: it probes first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Active {
@@ -35,31 +33,91 @@ pub(super) struct Active {
     /// A higher term that is being persisted.
     advancing_to: Option<u32>,
     advanced_at: Option<Time>,
+    leadership: Leadership,
+    /// The peers whose grants this node may lack, and until when it waits for them to merge.
+    pending_merges: Option<(NodeSet, Time)>,
+    tenure: Tenure,
     handoff: Option<Outgoing>,
     /// The standbys to skip while this node must leave. Preemption uses a backoff instead.
     failed_successors: NodeSet,
     /// The successor that an administrator has chosen, and until when it may become ready.
     requested: Option<(NodeId, Time)>,
-    /// Whether an administrator has chosen this node, which suspends preemption.
-    pinned: bool,
-    /// After a pause, the probe of all peers that shows whether this node has been replaced.
-    leadership_check: Option<Probe>,
-    /// The active node that outranks this one, and the probe that confirms it.
-    split_brain: Option<(NodeId, Probe)>,
-    /// The probe of a higher-priority active node that only a peer can reach.
-    indirect_probe: Option<Probe>,
-    /// The peers that have not answered their latest probe. It has no meaning once that has ended.
-    unanswered: NodeSet,
-    /// The peers whose grants this node may lack, and until when it waits for them to merge.
-    pending_merges: Option<(NodeSet, Time)>,
-    /// During a shutdown, when to stop looking for a successor.
-    shutdown_deadline: Option<Time>,
+}
+
+/// Whether another node may have a better claim to the role.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Leadership {
+    Undisputed {
+        /// The probe of a higher-priority active node that only a peer can reach. It is a
+        /// third party's report, so this node keeps serving meanwhile.
+        indirect_probe: Option<Probe>,
+    },
+    /// After a pause, a probe of all peers shows whether this node has been replaced.
+    Checking {
+        probe: Probe,
+        unanswered: NodeSet,
+        rival: Option<Rival>,
+    },
+    /// A probe confirms the rival before this node steps down.
+    SplitBrain {
+        rival: Rival,
+        round: u64,
+        answered: bool,
+    },
+}
+
+/// An active node that outranks this one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Rival {
+    id: NodeId,
+    /// When to step down even without its reply.
+    deadline: Time,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Probe {
     round: u64,
     deadline: Time,
+}
+
+impl Leadership {
+    fn is_checking(self) -> bool {
+        matches!(self, Self::Checking { .. })
+    }
+
+    fn rival(self) -> Option<Rival> {
+        match self {
+            Self::Undisputed { .. } => None,
+            Self::Checking { rival, .. } => rival,
+            Self::SplitBrain { rival, .. } => Some(rival),
+        }
+    }
+
+    /// Returns the round in which `peer` is probed directly, and whether it has answered.
+    fn probe_of(self, peer: NodeId) -> Option<(u64, bool)> {
+        match self {
+            Self::Undisputed { .. } => None,
+            Self::Checking {
+                probe, unanswered, ..
+            } => Some((probe.round, !unanswered.contains(peer))),
+            Self::SplitBrain {
+                rival,
+                round,
+                answered,
+            } => (rival.id == peer).then_some((round, answered)),
+        }
+    }
+}
+
+/// How long the node intends to stay active. A failed disk overrides it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Tenure {
+    /// Until a higher-priority node is ready.
+    Preemptible,
+    /// An administrator has chosen this node, which suspends preemption.
+    Pinned,
+    /// Until it has a successor. It stops looking for one at the deadline.
+    ShuttingDown { deadline: Time },
 }
 
 /// Why a node stops being active.
@@ -76,16 +134,14 @@ impl Active {
             term,
             advancing_to: None,
             advanced_at: None,
+            leadership: Leadership::Undisputed {
+                indirect_probe: None,
+            },
+            pending_merges: Some(expected_merges(cx)),
+            tenure: Tenure::Preemptible,
             handoff: None,
             failed_successors: NodeSet::default(),
             requested: None,
-            pinned: false,
-            leadership_check: None,
-            split_brain: None,
-            indirect_probe: None,
-            unanswered: NodeSet::default(),
-            pending_merges: Some(expected_merges(cx)),
-            shutdown_deadline: None,
         }
     }
 
@@ -99,7 +155,7 @@ impl Active {
             return Some(Demotion::HandedOff(handoff.successor()));
         }
         // No probe is needed, and during one the peer could replace its replica with this table.
-        if self.leadership_check.is_some()
+        if self.leadership.is_checking()
             && let Some(to) = newer_replica_source(cx)
         {
             return Some(Demotion::SteppedDown(to));
@@ -107,29 +163,44 @@ impl Active {
         if let Some(rival) = self.rival(cx) {
             return self.resolve_split_brain(cx, rival);
         }
-        // Wait for failed peers too, because they may have restarted during the pause.
-        if self
-            .leadership_check
-            .is_some_and(|check| cx.now < check.deadline)
-            && self.unanswered != NodeSet::default()
-        {
-            return None;
-        }
-        // No peer has replaced this node, but one may have served during the pause and stepped down
-        // since (Clustering 19).
-        if self.leadership_check.take().is_some() {
-            self.pending_merges = Some(expected_merges(cx));
-        }
+        let indirect_probe = match self.leadership {
+            Leadership::Undisputed { indirect_probe } => indirect_probe,
+            Leadership::Checking {
+                probe, unanswered, ..
+            } => {
+                // Wait for failed peers too, because they may have restarted during the pause.
+                if cx.now < probe.deadline && unanswered != NodeSet::default() {
+                    return None;
+                }
+                // No peer has replaced this node, but one may have served during the pause and
+                // stepped down since (Clustering 19).
+                self.pending_merges = Some(expected_merges(cx));
+                None
+            }
+            // The rival has failed or given up its role, so this node must keep its own.
+            Leadership::SplitBrain { .. } => None,
+        };
+        let indirect_probe = indirect_probe
+            .filter(|probe| cx.now < probe.deadline)
+            .or_else(|| probe_indirect_rival(cx));
+        self.leadership = Leadership::Undisputed { indirect_probe };
         self.pending_merges.take_if(|(peers, deadline)| {
             // A diverged peer can sync only after its merge, so being synced shows that it is over.
             let is_pending = |peer: &Peer| peers.contains(peer.id) && peer.synced_since.is_none();
             cx.now >= *deadline || !cx.live_peers().any(is_pending)
         });
-        // Any rival has failed or given up its role, so this node must keep its own.
-        self.split_brain = None;
-        self.probe_indirect_rival(cx);
         self.advance_term(cx);
         self.hand_off(cx)
+    }
+
+    /// Checks the type's invariants in debug builds.
+    pub(super) fn debug_check(&self, cx: &Context) {
+        let (term, persisted) = (self.term, cx.terms.persisted());
+        debug_assert!(term <= persisted, "node has not persisted term {term}");
+        debug_assert!((self.promotion_term..=cx.terms.used()).contains(&term));
+        debug_assert!(self.advancing_to.is_none_or(|next| next > term));
+        let is_advance = |effect: &Effect| matches!(effect, Effect::AdvanceTerm(_));
+        debug_assert!(!self.is_handing_off() || !cx.effects.iter().any(is_advance));
     }
 
     /// Returns whether a peer was promoted after this node, and is still active.
@@ -140,7 +211,7 @@ impl Active {
 
     /// Returns an active node that has a higher priority, or replaced this one during a pause.
     fn rival(&self, cx: &Context) -> Option<NodeId> {
-        let was_paused = self.leadership_check.is_some();
+        let was_paused = self.leadership.is_checking();
         // A suspended peer is no rival: it may be about to give up its role, and then neither node
         // would be active.
         let live = cx
@@ -153,73 +224,56 @@ impl Active {
             });
         // A replacement makes this node's table outdated, even if it has failed since.
         let replacement = || {
-            let (rival, _) = self.split_brain.filter(|_| was_paused)?;
-            cx.peers.get(rival).filter(|peer| peer.is_serving())
+            let rival = self.leadership.rival().filter(|_| was_paused)?;
+            cx.peers.get(rival.id).filter(|peer| peer.is_serving())
         };
         live.or_else(replacement).map(|peer| peer.id)
     }
 
     /// Freezes, and steps down once a probe confirms that `rival` is active and reachable. Its
     /// heartbeat may be outdated, and stepping down at once could leave no node with the grants.
-    fn resolve_split_brain(&mut self, cx: &mut Context, rival: NodeId) -> Option<Demotion> {
-        let probe = match self.split_brain {
-            Some((known, probe)) if known == rival => probe,
-            previous => {
-                // The leadership check has already probed every peer.
-                let round = match self.leadership_check {
-                    Some(check) => check.round,
-                    None => {
-                        let round = cx.new_round();
-                        self.unanswered.insert(rival);
-                        cx.send(rival, Message::Heartbeat(self.heartbeat(cx)));
-                        cx.send(rival, Message::Probe { round });
-                        round
-                    }
+    fn resolve_split_brain(&mut self, cx: &mut Context, id: NodeId) -> Option<Demotion> {
+        // A change of rival does not restart the timeout.
+        let previous = self.leadership.rival();
+        let deadline = previous.map_or(cx.failure_deadline(), |rival| rival.deadline);
+        let rival = Rival { id, deadline };
+        match &mut self.leadership {
+            // The leadership check has already probed every peer.
+            Leadership::Checking { rival: known, .. } => *known = Some(rival),
+            _ if previous == Some(rival) => {}
+            _ => {
+                let round = cx.new_round();
+                self.leadership = Leadership::SplitBrain {
+                    rival,
+                    round,
+                    answered: false,
                 };
-                // A change of rival does not restart the timeout.
-                let deadline = previous.map_or(cx.failure_deadline(), |(_, probe)| probe.deadline);
-                Probe { round, deadline }
+                // The heartbeat goes first, so that the rival acts on this node's state before it
+                // replies. If this node replaced it during a pause, it is the one to give way, and
+                // its own heartbeat then announces that ahead of the reply.
+                cx.send(id, Message::Heartbeat(self.heartbeat(cx)));
+                cx.send(id, Message::Probe { round });
             }
-        };
-        self.split_brain = Some((rival, probe));
+        }
 
-        let detector = &cx.peers.get(rival)?.detector;
-        let confirmed = detector.is_connected() && !self.unanswered.contains(rival);
+        let detector = &cx.peers.get(id)?.detector;
+        let (_, answered) = self.leadership.probe_of(id)?;
+        let confirmed = answered && detector.is_connected();
         // Heartbeats without a reply mean that the link works in one direction only, and the rival
         // will keep serving. But after a closed connection, the last heartbeat may be from a
         // process that has exited.
-        let timed_out = cx.now >= probe.deadline && !detector.is_stale();
+        let timed_out = cx.now >= deadline && !detector.is_stale();
         // Only a node that replaced this one during a pause remains a rival after it has failed.
-        (confirmed || timed_out || !detector.is_alive(cx.now))
-            .then_some(Demotion::SteppedDown(rival))
-    }
-
-    /// Probes a higher-priority active node through a peer that follows it. The peer's report is
-    /// not enough: it may be outdated, and the merge needs a path in both directions.
-    fn probe_indirect_rival(&mut self, cx: &mut Context) {
-        self.indirect_probe
-            .take_if(|probe| cx.now >= probe.deadline);
-        if self.indirect_probe.is_none()
-            && !cx.excluded
-            && let Some(target) = cx.peers.indirect_active(cx.now, cx.id)
-            && target < cx.id
-            && let Some(relay) = cx.peers.witness_of(cx.now, target).map(|peer| peer.id)
-        {
-            let (origin, round, deadline) = (cx.id, cx.new_round(), cx.failure_deadline());
-            self.indirect_probe = Some(Probe { round, deadline });
-            let probe = RelayedProbe {
-                origin,
-                target,
-                round,
-            };
-            cx.send(relay, Message::IndirectProbe(probe));
-        }
+        (confirmed || timed_out || !detector.is_alive(cx.now)).then_some(Demotion::SteppedDown(id))
     }
 
     /// Returns whether a reply answers the current indirect probe in time.
     pub(super) fn awaits_indirect_reply(&self, now: Time, round: u64) -> bool {
-        self.indirect_probe
-            .is_some_and(|probe| probe.round == round && now < probe.deadline)
+        matches!(
+            self.leadership,
+            Leadership::Undisputed { indirect_probe: Some(probe) }
+                if probe.round == round && now < probe.deadline
+        )
     }
 
     /// Starts persisting a new term if a higher one is in use elsewhere, or tokens are running out.
@@ -264,7 +318,9 @@ impl Active {
             // A request follows the role through a redirect, so it succeeds only on its target
             // (Clustering 20).
             Some((to, _)) if to == cx.id => {
-                self.pinned = true;
+                if !self.is_shutting_down() {
+                    self.tenure = Tenure::Pinned;
+                }
                 self.end_request(cx, Ok(()));
             }
             Some((_, deadline)) if cx.now >= deadline => {
@@ -275,7 +331,7 @@ impl Active {
         // During a shutdown, wait for an eligible peer even if it is not synced yet. A handoff that
         // has started may outlast the deadline.
         let keep_trying =
-            cx.now < self.shutdown_deadline? && cx.live_peers().any(|peer| peer.status.eligible);
+            cx.now < self.shutdown_deadline()? && cx.live_peers().any(|peer| peer.status.eligible);
         (self.handoff.is_none() && !keep_trying).then_some(Demotion::ShutdownWithoutSuccessor)
     }
 
@@ -297,7 +353,7 @@ impl Active {
         if !self.is_shutting_down() && cx.disk.is_healthy() {
             let is_due = |peer: &&Peer| match self.requested {
                 Some((to, _)) => peer.id == to,
-                None => !self.pinned && preempts_at(cx, peer).is_some_and(|at| cx.now >= at),
+                None => !self.is_pinned() && preempts_at(cx, peer).is_some_and(|at| cx.now >= at),
             };
             return standbys().find(is_due).map(|peer| peer.id);
         }
@@ -310,7 +366,7 @@ impl Active {
         };
         if untried(self.failed_successors).is_none()
             && self
-                .shutdown_deadline
+                .shutdown_deadline()
                 .is_none_or(|deadline| cx.now < deadline)
         {
             self.failed_successors = NodeSet::default();
@@ -338,44 +394,41 @@ impl Active {
             peer.synced_since = synced.then(|| peer.synced_since.unwrap_or(cx.now));
         }
         // The peer may have had no connection to reply on until now.
-        if self.unanswered.contains(from) {
-            self.resend_probe(cx, from);
+        if let Some((round, false)) = self.leadership.probe_of(from) {
+            cx.send(from, Message::Probe { round });
         }
     }
 
     pub(super) fn resend_probe(&self, cx: &mut Context, to: NodeId) {
-        if let Some(round) = self.probe_round(to) {
+        if let Some((round, _)) = self.leadership.probe_of(to) {
             cx.send(to, Message::Probe { round });
         }
     }
 
     pub(super) fn handle_reply(&mut self, from: NodeId, round: u64) {
-        if self.probe_round(from) == Some(round) {
-            self.unanswered.remove(from);
-        }
-    }
-
-    fn probe_round(&self, peer: NodeId) -> Option<u64> {
-        match (self.leadership_check, self.split_brain) {
-            (Some(check), _) => Some(check.round),
-            (None, Some((rival, probe))) if rival == peer => Some(probe.round),
-            _ => None,
+        if self.leadership.probe_of(from) == Some((round, false)) {
+            match &mut self.leadership {
+                Leadership::Undisputed { .. } => {}
+                Leadership::Checking { unanswered, .. } => unanswered.remove(from),
+                Leadership::SplitBrain { answered, .. } => *answered = true,
+            }
         }
     }
 
     /// Freezes until every peer has answered a probe, much like Raft's ReadIndex. Heartbeats are
     /// not enough, because they may have waited in a socket buffer throughout the pause.
     pub(super) fn check_leadership(&mut self, cx: &mut Context) {
-        let round = cx.new_round();
-        self.leadership_check = Some(Probe {
-            round,
-            deadline: cx.failure_deadline(),
-        });
-        // Replies to the earlier probes may have been buffered, too.
-        (self.split_brain, self.indirect_probe) = (None, None);
+        let (round, deadline) = (cx.new_round(), cx.failure_deadline());
+        let mut unanswered = NodeSet::default();
         for peer in cx.peers.iter() {
-            self.unanswered.insert(peer.id);
+            unanswered.insert(peer.id);
         }
+        // This ends any earlier probe, whose replies may have been buffered, too.
+        self.leadership = Leadership::Checking {
+            probe: Probe { round, deadline },
+            unanswered,
+            rival: None,
+        };
         // The heartbeat goes first, so that a candidate withdraws before it replies.
         cx.broadcast(Message::Heartbeat(self.heartbeat(cx)));
         cx.broadcast(Message::Probe { round });
@@ -397,8 +450,10 @@ impl Active {
     }
 
     pub(super) fn shut_down(&mut self, cx: &Context) {
-        self.shutdown_deadline
-            .get_or_insert(cx.now.after(cx.timing.drain_timeout));
+        if !self.is_shutting_down() {
+            let deadline = cx.now.after(cx.timing.drain_timeout);
+            self.tenure = Tenure::ShuttingDown { deadline };
+        }
     }
 
     pub(super) fn handoff_mut(&mut self) -> Option<&mut Outgoing> {
@@ -410,11 +465,18 @@ impl Active {
     }
 
     pub(super) fn is_shutting_down(&self) -> bool {
-        self.shutdown_deadline.is_some()
+        self.shutdown_deadline().is_some()
+    }
+
+    fn shutdown_deadline(&self) -> Option<Time> {
+        match self.tenure {
+            Tenure::ShuttingDown { deadline } => Some(deadline),
+            Tenure::Preemptible | Tenure::Pinned => None,
+        }
     }
 
     pub(super) fn is_pinned(&self) -> bool {
-        self.pinned
+        self.tenure == Tenure::Pinned
     }
 
     fn is_handing_off(&self) -> bool {
@@ -422,7 +484,7 @@ impl Active {
     }
 
     pub(super) fn node_state(&self) -> NodeState {
-        if self.is_handing_off() || self.leadership_check.is_some() {
+        if self.is_handing_off() || self.leadership.is_checking() {
             NodeState::Suspended
         } else {
             NodeState::Active
@@ -431,9 +493,10 @@ impl Active {
 
     pub(super) fn mode(&self, cx: &Context) -> ServingMode {
         let suspended = self.node_state() == NodeState::Suspended;
-        let incomplete = self.split_brain.is_some() || self.pending_merges.is_some() || cx.merging;
+        let disputed = self.leadership.rival().is_some();
+        let incomplete = self.pending_merges.is_some() || cx.merging;
         // In an overtaken term, new tokens would be below existing ones (Fencing tokens 6).
-        if suspended || incomplete || cx.terms.used() > self.term {
+        if suspended || disputed || incomplete || cx.terms.used() > self.term {
             ServingMode::Freeze
         } else {
             ServingMode::Serve
@@ -450,14 +513,18 @@ impl Active {
 
     pub(super) fn next_deadline(&self, cx: &Context) -> Option<Time> {
         let after_advance = |interval| self.advanced_at.map(|at| at.after(interval));
+        let probe = match self.leadership {
+            Leadership::Undisputed { indirect_probe } => indirect_probe,
+            Leadership::Checking { probe, .. } => Some(probe),
+            Leadership::SplitBrain { .. } => None,
+        };
         let deadlines = [
             self.handoff.map(|handoff| handoff.deadline()),
-            self.leadership_check.map(|check| check.deadline),
-            self.split_brain.map(|(_, probe)| probe.deadline),
-            self.indirect_probe.map(|probe| probe.deadline),
+            probe.map(|probe| probe.deadline),
+            self.leadership.rival().map(|rival| rival.deadline),
             self.pending_merges.map(|(_, deadline)| deadline),
             self.requested.map(|(_, deadline)| deadline),
-            self.shutdown_deadline,
+            self.shutdown_deadline(),
             after_advance(cx.timing.heartbeat_interval),
             after_advance(REPORTED_TERM_INTERVAL).filter(|_| cx.terms.reported() > cx.terms.used()),
         ];
@@ -468,6 +535,22 @@ impl Active {
                 .chain(deadlines),
         )
     }
+}
+
+/// Probes a higher-priority active node through a peer that follows it. The peer's report is not
+/// enough: it may be outdated, and the merge needs a path in both directions.
+fn probe_indirect_rival(cx: &mut Context) -> Option<Probe> {
+    let active = cx.peers.indirect_active(cx.now, cx.id);
+    let target = active.filter(|target| *target < cx.id && !cx.excluded)?;
+    let relay = cx.peers.witness_of(cx.now, target)?.id;
+    let (origin, round, deadline) = (cx.id, cx.new_round(), cx.failure_deadline());
+    let probe = RelayedProbe {
+        origin,
+        target,
+        round,
+    };
+    cx.send(relay, Message::IndirectProbe(probe));
+    Some(Probe { round, deadline })
 }
 
 /// Returns the peers whose logs may have branched off this node's, and the deadline for their
@@ -506,23 +589,37 @@ fn preempts_at(cx: &Context, peer: &Peer) -> Option<Time> {
 }
 
 #[cfg(test)]
-impl Normalize for Active {
-    fn normalize(&mut self, n: &Normalizer<'_>) {
-        n.ages(
-            &mut self.advanced_at,
-            n.timing.heartbeat_interval.max(REPORTED_TERM_INTERVAL),
-        );
-        n.deadlines(&mut self.shutdown_deadline);
-        n.deadlines(self.requested.as_mut().map(|(_, deadline)| deadline));
-        n.deadlines(self.pending_merges.as_mut().map(|(_, deadline)| deadline));
-        if let Some(handoff) = &mut self.handoff {
-            handoff.normalize(n);
-        }
-        let split_brain = self.split_brain.as_mut().map(|(_, probe)| probe);
-        let probes = self.leadership_check.iter_mut().chain(split_brain);
-        for probe in probes.chain(&mut self.indirect_probe) {
-            n.deadlines([&mut probe.deadline]);
-            n.round(n.own, &mut probe.round);
+mod normalize {
+    use super::*;
+    use crate::priority::election::normalize::{Normalize, Normalizer};
+
+    impl Normalize for Active {
+        fn normalize(&mut self, n: &Normalizer<'_>) {
+            n.ages(
+                &mut self.advanced_at,
+                n.timing.heartbeat_interval.max(REPORTED_TERM_INTERVAL),
+            );
+            if let Tenure::ShuttingDown { deadline } = &mut self.tenure {
+                n.deadlines([deadline]);
+            }
+            n.deadlines(self.requested.as_mut().map(|(_, deadline)| deadline));
+            n.deadlines(self.pending_merges.as_mut().map(|(_, deadline)| deadline));
+            if let Some(handoff) = &mut self.handoff {
+                handoff.normalize(n);
+            }
+            let (probe, rival) = match &mut self.leadership {
+                Leadership::Undisputed { indirect_probe } => (indirect_probe.as_mut(), None),
+                Leadership::Checking { probe, rival, .. } => (Some(probe), rival.as_mut()),
+                Leadership::SplitBrain { rival, round, .. } => {
+                    n.round(n.own, round);
+                    (None, Some(rival))
+                }
+            };
+            n.deadlines(rival.map(|rival| &mut rival.deadline));
+            if let Some(probe) = probe {
+                n.deadlines([&mut probe.deadline]);
+                n.round(n.own, &mut probe.round);
+            }
         }
     }
 }

@@ -1,7 +1,5 @@
 //! The preemption backoff, which stops a crash-looping node from repeatedly becoming active.
 
-#[cfg(test)]
-use super::normalize::{Normalize, Normalizer};
 use crate::cluster::Timing;
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -31,8 +29,13 @@ impl PreemptBackoff {
 }
 
 #[cfg(test)]
-impl Normalize for PreemptBackoff {
-    fn normalize(&mut self, n: &Normalizer<'_>) {
-        n.deadlines(self.penalty.as_mut().map(|(_, reset_at)| reset_at));
+mod normalize {
+    use super::*;
+    use crate::priority::election::normalize::{Normalize, Normalizer};
+
+    impl Normalize for PreemptBackoff {
+        fn normalize(&mut self, n: &Normalizer<'_>) {
+            n.deadlines(self.penalty.as_mut().map(|(_, reset_at)| reset_at));
+        }
     }
 }

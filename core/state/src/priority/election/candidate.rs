@@ -8,8 +8,6 @@
 
 use super::context::Context;
 use super::event::{Effect, PromotionReason};
-#[cfg(test)]
-use super::normalize::{Normalize, Normalizer};
 use crate::cluster::{NodeId, NodeSet};
 use crate::log::Position;
 use crate::priority::message::{Heartbeat, Message, NodeState};
@@ -171,10 +169,15 @@ fn is_discovery_complete(cx: &Context, since: Time) -> bool {
 }
 
 #[cfg(test)]
-impl Normalize for Candidate {
-    fn normalize(&mut self, n: &Normalizer<'_>) {
-        n.ages([&mut self.searching_since], n.timing.discovery_timeout);
-        n.deadlines([&mut self.catch_up_deadline]);
-        n.round(n.own, &mut self.round);
+mod normalize {
+    use super::*;
+    use crate::priority::election::normalize::{Normalize, Normalizer};
+
+    impl Normalize for Candidate {
+        fn normalize(&mut self, n: &Normalizer<'_>) {
+            n.ages([&mut self.searching_since], n.timing.discovery_timeout);
+            n.deadlines([&mut self.catch_up_deadline]);
+            n.round(n.own, &mut self.round);
+        }
     }
 }

@@ -1,8 +1,6 @@
 //! The part of the election's state that outlives role changes.
 
 use super::event::{Effect, Notice};
-#[cfg(test)]
-use super::normalize::{Normalize, Normalizer};
 use super::peers::{Peer, Peers};
 use super::terms::{DiskHealth, Terms};
 use crate::cluster::{NodeId, Timing};
@@ -117,23 +115,6 @@ impl Context {
             replica: self.replica,
             recovered: self.recovered == Some(self.replica),
             eligible: self.disk.is_healthy() && !self.excluded && state != NodeState::Leaving,
-        }
-    }
-}
-
-#[cfg(test)]
-impl Normalize for Context {
-    fn normalize(&mut self, n: &Normalizer<'_>) {
-        n.ages([&mut self.now], self.timing.heartbeat_interval);
-        self.wall = 0;
-        n.deadlines([&mut self.no_election_until]);
-        n.round(self.id, &mut self.last_round);
-        self.disk.normalize(n);
-        for peer in self.peers.iter_mut() {
-            n.deadlines([&mut peer.incarnation_trusted_until]);
-            n.ages(&mut peer.synced_since, n.timing.preempt_delay_max);
-            peer.detector.normalize(n);
-            peer.backoff.normalize(n);
         }
     }
 }

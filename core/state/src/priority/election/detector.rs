@@ -4,8 +4,6 @@
 //! detects a crash within milliseconds, or has been silent for the failure timeout.
 
 use super::event::LinkEvent;
-#[cfg(test)]
-use super::normalize::{Normalize, Normalizer};
 use crate::cluster::Timing;
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -22,15 +20,21 @@ enum Contact {
     Refused,
 }
 
+/// How well this node knows the peer's state.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum LastHeartbeat {
+    /// None has arrived since startup, or since the peer was last known to be down.
+    Missing,
+    /// A connection has closed since, so a later one may have been lost.
+    Stale,
+    Current,
+}
+
 #[derive(Clone, Hash, Debug)]
 pub(super) struct FailureDetector {
     timeout: Millis,
     contact: Contact,
-    /// Whether a heartbeat has arrived since the peer was last known to be down.
-    has_heartbeat: bool,
-    /// Whether the peer's latest heartbeat may be missing, because none has arrived since startup
-    /// or since a connection closed.
-    stale: bool,
+    heartbeat: LastHeartbeat,
     silent_since: Time,
     rejected_at: Option<Time>,
     dialer: Dialer,
@@ -41,8 +45,7 @@ impl FailureDetector {
         Self {
             timeout: timing.failure_timeout,
             contact: Contact::Open,
-            has_heartbeat: false,
-            stale: true,
+            heartbeat: LastHeartbeat::Missing,
             silent_since: now,
             rejected_at: None,
             dialer: Dialer::new(now, timing.heartbeat_interval),
@@ -51,8 +54,7 @@ impl FailureDetector {
 
     pub(super) fn record_heartbeat(&mut self, now: Time) {
         self.contact = Contact::Open;
-        self.has_heartbeat = true;
-        self.stale = false;
+        self.heartbeat = LastHeartbeat::Current;
         self.silent_since = now;
     }
 
@@ -74,7 +76,7 @@ impl FailureDetector {
                 self.contact = Contact::Open;
                 self.rejected_at = None;
                 // Redials of a peer that stays silent must not delay an election forever.
-                if !self.has_heartbeat && !was_connected {
+                if !self.has_heartbeat() && !was_connected {
                     self.silent_since = now;
                 }
             }
@@ -82,15 +84,16 @@ impl FailureDetector {
                 self.rejected_at = None;
                 if !outdated {
                     self.contact = Contact::Refused;
-                    self.has_heartbeat = false;
-                    self.stale = true;
+                    self.heartbeat = LastHeartbeat::Missing;
                 }
             }
             LinkEvent::Rejected if !outdated => self.rejected_at = Some(now),
             LinkEvent::Rejected | LinkEvent::HandshakeAborted => {}
             LinkEvent::OutboundClosed | LinkEvent::InboundClosed => {
-                self.stale = true;
-                if self.contact == Contact::Open && self.has_heartbeat {
+                if self.has_heartbeat() {
+                    // A refusal discards the heartbeat, and the next one ends the refusal.
+                    debug_assert!(!self.is_refused());
+                    self.heartbeat = LastHeartbeat::Stale;
                     self.contact = Contact::Suspect;
                 }
             }
@@ -101,8 +104,7 @@ impl FailureDetector {
     pub(super) fn reset_after_pause(&mut self, paused_at: Time, now: Time) {
         self.redial_if_refused(now);
         if !self.is_alive(paused_at) {
-            self.has_heartbeat = false;
-            self.stale = true;
+            self.heartbeat = LastHeartbeat::Missing;
         }
         self.silent_since = self.silent_since.max(now);
         if self.dialer.attempt == Attempt::Pending {
@@ -129,7 +131,7 @@ impl FailureDetector {
     }
 
     pub(super) fn is_alive(&self, now: Time) -> bool {
-        self.has_heartbeat && !self.has_failed(now)
+        self.has_heartbeat() && !self.has_failed(now)
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -137,12 +139,12 @@ impl FailureDetector {
     }
 
     pub(super) fn is_stale(&self) -> bool {
-        self.stale
+        self.heartbeat != LastHeartbeat::Current
     }
 
     /// Returns whether the peer may be running in a state that this node does not know.
     pub(super) fn awaits_heartbeat(&self, now: Time) -> bool {
-        self.stale && !self.has_failed(now)
+        self.is_stale() && !self.has_failed(now)
     }
 
     pub(super) fn is_refused(&self) -> bool {
@@ -155,7 +157,11 @@ impl FailureDetector {
     }
 
     pub(super) fn was_seen_since(&self, time: Time) -> bool {
-        self.has_heartbeat && self.contact == Contact::Open && self.silent_since >= time
+        self.has_heartbeat() && self.contact == Contact::Open && self.silent_since >= time
+    }
+
+    fn has_heartbeat(&self) -> bool {
+        self.heartbeat != LastHeartbeat::Missing
     }
 
     fn has_failed(&self, now: Time) -> bool {
@@ -255,15 +261,20 @@ impl Dialer {
 }
 
 #[cfg(test)]
-impl Normalize for FailureDetector {
-    fn normalize(&mut self, n: &Normalizer<'_>) {
-        n.ages(
-            [&mut self.silent_since],
-            self.timeout.max(n.timing.discovery_timeout),
-        );
-        n.ages(&mut self.rejected_at, self.timeout);
-        n.ages(&mut self.dialer.connected_at, self.dialer.interval);
-        n.deadlines(&mut self.dialer.next);
+mod normalize {
+    use super::*;
+    use crate::priority::election::normalize::{Normalize, Normalizer};
+
+    impl Normalize for FailureDetector {
+        fn normalize(&mut self, n: &Normalizer<'_>) {
+            n.ages(
+                [&mut self.silent_since],
+                self.timeout.max(n.timing.discovery_timeout),
+            );
+            n.ages(&mut self.rejected_at, self.timeout);
+            n.ages(&mut self.dialer.connected_at, self.dialer.interval);
+            n.deadlines(&mut self.dialer.next);
+        }
     }
 }
 

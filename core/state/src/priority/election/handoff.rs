@@ -9,8 +9,6 @@
 
 use super::context::Context;
 use super::event::{Effect, Notice};
-#[cfg(test)]
-use super::normalize::{Normalize, Normalizer};
 use crate::cluster::NodeId;
 use crate::log::Position;
 use crate::priority::message::{HandoffStep, Heartbeat, NodeState};
@@ -161,9 +159,14 @@ fn is_synced_with(cx: &Context, active: NodeId) -> bool {
 }
 
 #[cfg(test)]
-impl Normalize for Outgoing {
-    fn normalize(&mut self, n: &Normalizer<'_>) {
-        n.deadlines([&mut self.deadline]);
-        n.round(n.own, &mut self.round);
+mod normalize {
+    use super::*;
+    use crate::priority::election::normalize::{Normalize, Normalizer};
+
+    impl Normalize for Outgoing {
+        fn normalize(&mut self, n: &Normalizer<'_>) {
+            n.deadlines([&mut self.deadline]);
+            n.round(n.own, &mut self.round);
+        }
     }
 }

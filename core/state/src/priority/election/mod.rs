@@ -45,8 +45,6 @@ use active::{Active, Demotion};
 use candidate::{Candidate, Outcome};
 use context::Context;
 use handoff::Incoming;
-#[cfg(test)]
-use normalize::{Normalize, Normalizer};
 use peers::Peers;
 use std::collections::VecDeque;
 use terms::{DiskHealth, Terms};
@@ -200,6 +198,9 @@ impl Election {
             if self.state == before {
                 break;
             }
+        }
+        if let State::Active(active) = &self.state {
+            active.debug_check(&self.cx);
         }
         self.update_mode();
         self.send_heartbeats();
@@ -415,7 +416,9 @@ impl Election {
             .filter(|handoff| (handoff.from, handoff.round) == (from, round));
         match (step, current) {
             (HandoffStep::Offer, _) if following => {
-                self.incoming = Incoming::accept(&mut self.cx, from, round).or(self.incoming);
+                // The sender has one handoff at a time, so even an offer that this node declines
+                // ends the previous one, whose `Abort` may have been lost.
+                self.incoming = Incoming::accept(&mut self.cx, from, round);
             }
             (HandoffStep::Commit(last), Some(handoff)) => handoff.commit(last),
             (HandoffStep::Abort, Some(_)) => self.incoming = None,
@@ -694,25 +697,6 @@ impl Election {
             self.announced = Some(summary);
             self.next_heartbeat = self.cx.now.after(self.cx.timing.heartbeat_interval);
             self.cx.broadcast(Message::Heartbeat(heartbeat));
-        }
-    }
-}
-
-#[cfg(test)]
-impl Normalize for Election {
-    fn normalize(&mut self, n: &Normalizer<'_>) {
-        self.cx.normalize(n);
-        n.deadlines([&mut self.next_heartbeat]);
-        n.deadlines(self.probation.as_mut().map(|(_, until)| until));
-        if let Some(handoff) = &mut self.incoming {
-            n.round(handoff.from, &mut handoff.round);
-        }
-        match &mut self.state {
-            State::Searching { since } => n.ages([since], n.timing.discovery_timeout),
-            State::Candidate(candidate) => candidate.normalize(n),
-            State::Active(active) => active.normalize(n),
-            State::Leaving { deadline, .. } => n.deadlines([deadline]),
-            State::Following { .. } | State::Exited => {}
         }
     }
 }

@@ -1,10 +1,13 @@
 //! Makes times and rounds relative, so that the model checker recognizes equivalent states.
 
+use super::context::Context;
+use super::{Election, State};
 use crate::cluster::{NodeId, Timing};
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
 /// Implementations must pass every time and round to the [`Normalizer`]. The result is only hashed.
+/// Those that need private fields are in a `normalize` module beside their type.
 pub(super) trait Normalize {
     fn normalize(&mut self, n: &Normalizer<'_>);
 }
@@ -33,5 +36,39 @@ impl Normalizer<'_> {
 
     pub(super) fn round(&self, issuer: NodeId, round: &mut u64) {
         *round = self.last_rounds[issuer.index()].wrapping_sub(*round);
+    }
+}
+
+impl Normalize for Context {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        n.ages([&mut self.now], self.timing.heartbeat_interval);
+        self.wall = 0;
+        n.deadlines([&mut self.no_election_until]);
+        n.round(self.id, &mut self.last_round);
+        self.disk.normalize(n);
+        for peer in self.peers.iter_mut() {
+            n.deadlines([&mut peer.incarnation_trusted_until]);
+            n.ages(&mut peer.synced_since, n.timing.preempt_delay_max);
+            peer.detector.normalize(n);
+            peer.backoff.normalize(n);
+        }
+    }
+}
+
+impl Normalize for Election {
+    fn normalize(&mut self, n: &Normalizer<'_>) {
+        self.cx.normalize(n);
+        n.deadlines([&mut self.next_heartbeat]);
+        n.deadlines(self.probation.as_mut().map(|(_, until)| until));
+        if let Some(handoff) = &mut self.incoming {
+            n.round(handoff.from, &mut handoff.round);
+        }
+        match &mut self.state {
+            State::Searching { since } => n.ages([since], n.timing.discovery_timeout),
+            State::Candidate(candidate) => candidate.normalize(n),
+            State::Active(active) => active.normalize(n),
+            State::Leaving { deadline, .. } => n.deadlines([deadline]),
+            State::Following { .. } | State::Exited => {}
+        }
     }
 }

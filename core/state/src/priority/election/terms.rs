@@ -4,8 +4,6 @@
 //! above every term it knows. Unlike in Raft, a higher term does not depose the active node, which
 //! advances past it instead.
 
-#[cfg(test)]
-use super::normalize::{Normalize, Normalizer};
 use crate::engine::MAX_TERM;
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -138,9 +136,14 @@ impl DiskHealth {
 }
 
 #[cfg(test)]
-impl Normalize for DiskHealth {
-    fn normalize(&mut self, n: &Normalizer<'_>) {
-        n.deadlines(self.writing.as_mut().map(|(_, deadline)| deadline));
-        n.deadlines(&mut self.retry_at);
+mod normalize {
+    use super::*;
+    use crate::priority::election::normalize::{Normalize, Normalizer};
+
+    impl Normalize for DiskHealth {
+        fn normalize(&mut self, n: &Normalizer<'_>) {
+            n.deadlines(self.writing.as_mut().map(|(_, deadline)| deadline));
+            n.deadlines(&mut self.retry_at);
+        }
     }
 }

@@ -63,7 +63,8 @@ impl Pair {
         }
         self.replica.send(cx, &mut self.outbox);
         if let [Frame::Ack { round, position }] = drain(&mut self.outbox)[..] {
-            assert!(self.progress.acknowledge(round, position));
+            self.progress.acknowledge(round, position);
+            assert_eq!(self.progress.acknowledged_index(), Some(position.index));
         }
     }
 
@@ -215,8 +216,10 @@ fn acknowledgement_from_before_a_snapshot_is_ignored() {
         drain(&mut pair.outbox);
     }
     let round = pair.progress.round();
-    assert!(!pair.progress.acknowledge(round, late) && !pair.progress.is_synced());
-    assert!(pair.progress.acknowledge(round, pair.active.log.last()));
+    pair.progress.acknowledge(round, late);
+    assert!(!pair.progress.is_synced());
+    pair.progress.acknowledge(round, pair.active.log.last());
+    assert!(pair.progress.is_synced());
 }
 
 #[test]
@@ -235,16 +238,15 @@ fn entries_are_batched_unless_urgent() {
     let mut pair = Pair::synced();
     pair.active.acquire("next");
     let cx = pair.active.cx();
-    assert!(
-        !pair
-            .progress
-            .send(&cx, &mut pair.outbox, false, CHUNK_BYTES)
-    );
+    pair.progress
+        .send(&cx, &mut pair.outbox, false, CHUNK_BYTES);
+    assert_eq!(drain(&mut pair.outbox), []);
     assert_eq!(
         pair.progress.poll_timeout(),
         Some(cx.now.time.after(Millis(1)))
     );
-    assert!(pair.progress.send(&cx, &mut pair.outbox, true, CHUNK_BYTES));
+    pair.progress.send(&cx, &mut pair.outbox, true, CHUNK_BYTES);
+    assert!(matches!(drain(&mut pair.outbox)[..], [Frame::Append(_)]));
 }
 
 #[test]
@@ -253,11 +255,10 @@ fn full_outbox_pauses_replication() {
     pair.outbox
         .push(&Frame::SnapshotChunk(vec![0; 4 << 20].into()));
     pair.active.acquire("next");
-    assert!(
-        !pair
-            .progress
-            .send(&pair.active.cx(), &mut pair.outbox, true, CHUNK_BYTES)
-    );
+    let unsent = pair.outbox.unsent();
+    pair.progress
+        .send(&pair.active.cx(), &mut pair.outbox, true, CHUNK_BYTES);
+    assert_eq!(pair.outbox.unsent(), unsent);
     assert_eq!(pair.progress.poll_timeout(), None);
 }
 
