@@ -1,7 +1,7 @@
 //! The frames that follow the peer handshake: a little-endian `u32` length, then a postcard body.
 
 use super::merge::MergeMessage;
-use super::message::Message;
+use super::message::ElectionMessage;
 use crate::buffer;
 use crate::cluster::{MAX_NODES, NodeId};
 use crate::engine::MAX_TERM;
@@ -22,7 +22,7 @@ const MAX_INDEX: u64 = u64::MAX >> 1;
 /// A message between peers. A `round` ties responses to the request that caused them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Frame {
-    Election(Message),
+    Election(ElectionMessage),
     /// Standby to active: start replicating.
     SyncRequest(SyncRequest),
     /// Active to standby: entries follow, interleaved with chunks if a snapshot is needed.
@@ -148,7 +148,7 @@ impl Frame {
                 && position.index <= MAX_INDEX
         };
         match self {
-            Frame::Election(Message::Heartbeat(heartbeat)) => {
+            Frame::Election(ElectionMessage::Heartbeat(heartbeat)) => {
                 heartbeat.term.max(heartbeat.client_reported_term) <= MAX_TERM
                     && heartbeat
                         .active

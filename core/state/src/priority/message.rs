@@ -112,7 +112,7 @@ pub struct RelayedProbe {
 
 /// An election message. The requester picks a new `round` for each attempt, and replies echo it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-pub enum Message {
+pub enum ElectionMessage {
     /// The sender's status.
     Heartbeat(Heartbeat),
     /// A step of a handoff.

@@ -43,15 +43,16 @@ use crate::time::Time;
 use crate::version::RELEASE;
 use admission::Admission;
 use election::{
-    Effect, Election, Event, InitialState, LinkEvent, Notice, PromotionReason, RoleChange,
+    Effect, ElectionEvent, InitialState, LinkEvent, Notice, PriorityElection, PromotionReason,
+    RoleChange,
 };
 use fairlock_protocol::{ClusterId, Millis, Role};
 use frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME, SyncRequest};
 use link::{Incoming, Link};
 use merge::{MergeMessage, MergePart, MergeReceiver};
-use message::{Message, NodeState, ReplicaStatus};
-use progress::Progress;
-use replica::{Applied, Replica};
+use message::{ElectionMessage, NodeState, ReplicaStatus};
+use progress::StandbyProgress;
+use replica::{Applied, LocalReplica};
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, VecDeque};
 use terms::ClientTerms;
@@ -63,14 +64,14 @@ use trace::ElectionTrace;
 /// [`flush`](Self::flush), and drain [`poll_output`](Self::poll_output).
 pub struct Cluster {
     config: ClusterConfig,
-    election: Election,
+    election: PriorityElection,
     links: BTreeMap<NodeId, Link>,
     nonces: NonceSource,
     /// Empty unless this node is active.
-    standbys: BTreeMap<NodeId, Progress>,
+    standbys: BTreeMap<NodeId, StandbyProgress>,
     /// The unfinished merges of other nodes. Empty unless this node is active.
     merges: BTreeMap<NodeId, MergeReceiver>,
-    replica: Replica,
+    replica: LocalReplica,
     client_terms: ClientTerms,
     journal_failed: bool,
     /// The last [`Output::Mode`].
@@ -106,7 +107,7 @@ impl Cluster {
             replica: replica_status(cx.log, false),
         };
         let mut cluster = Self {
-            election: Election::new(
+            election: PriorityElection::new(
                 cx.now,
                 members.own_id(),
                 members.peers(),
@@ -120,7 +121,7 @@ impl Cluster {
             nonces,
             standbys: BTreeMap::new(),
             merges: BTreeMap::new(),
-            replica: Replica::new(cx, incarnation, &config),
+            replica: LocalReplica::new(cx, incarnation, &config),
             client_terms: ClientTerms::new(disk_term.max(cx.now.wall)),
             journal_failed: false,
             announced_mode: ServingMode::Defer,
@@ -150,13 +151,13 @@ impl Cluster {
             for link in self.links.values_mut() {
                 link.reset_silence(now);
             }
-            self.dispatch(cx, Event::PauseDetected);
+            self.dispatch(cx, ElectionEvent::PauseDetected);
         }
         if now >= self.next_tick {
             for peer in (0..MAX_NODES as u8).map(NodeId) {
                 self.with_link(cx, peer, |link| link.handle_timeout(now));
             }
-            self.dispatch(cx, Event::Tick);
+            self.dispatch(cx, ElectionEvent::Tick);
         }
     }
 
@@ -185,15 +186,15 @@ impl Cluster {
                 }
                 self.drain_link(cx, id.peer);
             }
-            Input::TermWritten(term) => self.dispatch(cx, Event::TermWritten(term)),
-            Input::TermFailed(term) => self.dispatch(cx, Event::TermFailed(term)),
+            Input::TermWritten(term) => self.dispatch(cx, ElectionEvent::TermWritten(term)),
+            Input::TermFailed(term) => self.dispatch(cx, ElectionEvent::TermFailed(term)),
             Input::TokenSeen(token) => {
                 self.client_terms
                     .report(cx.now, term_of(token), cx.engine.term())
             }
-            Input::Handoff(to) => self.dispatch(cx, Event::HandoffRequested(to)),
-            Input::Shutdown => self.dispatch(cx, Event::Shutdown),
-            Input::Drained => self.dispatch(cx, Event::Drained),
+            Input::Handoff(to) => self.dispatch(cx, ElectionEvent::HandoffRequested(to)),
+            Input::Shutdown => self.dispatch(cx, ElectionEvent::Shutdown),
+            Input::Drained => self.dispatch(cx, ElectionEvent::Drained),
         }
         self.run_election(cx);
     }
@@ -285,7 +286,7 @@ impl Cluster {
         let indexes = || {
             self.standbys
                 .values()
-                .filter_map(Progress::acknowledged_index)
+                .filter_map(StandbyProgress::acknowledged_index)
         };
         indexes()
             .filter(|index| indexes().filter(|other| other >= index).count() >= required)
@@ -436,7 +437,11 @@ impl Cluster {
             role,
             active: self.active() == Some(node),
             term,
-            synced: synced || self.standbys.get(&node).is_some_and(Progress::is_synced),
+            synced: synced
+                || self
+                    .standbys
+                    .get(&node)
+                    .is_some_and(StandbyProgress::is_synced),
             lag: self.standbys.get(&node).map(|progress| progress.lag(log)),
         };
         let own = view(
@@ -545,7 +550,7 @@ impl Cluster {
                     if event == LinkEvent::Connected {
                         self.resync(peer);
                     }
-                    self.dispatch(cx, Event::Link(peer, event));
+                    self.dispatch(cx, ElectionEvent::Link(peer, event));
                 }
                 None => break,
             }
@@ -559,12 +564,12 @@ impl Cluster {
             Frame::Election(message) => {
                 // Report the entries that preceded the message first.
                 self.run_election(cx);
-                self.dispatch(cx, Event::Received(peer, message));
+                self.dispatch(cx, ElectionEvent::Received(peer, message));
             }
             // A standby repeats its request until the answer arrives. Starting again would send it
             // entries twice.
             Frame::SyncRequest(request)
-                if self.standbys.get(&peer).map(Progress::round) == Some(request.round) => {}
+                if self.standbys.get(&peer).map(StandbyProgress::round) == Some(request.round) => {}
             Frame::SyncRequest(request) if cx.engine.is_active() => {
                 self.standbys.remove(&peer);
                 self.answer_standby(cx, peer, peer, request);
@@ -695,7 +700,7 @@ impl Cluster {
             self.send_merge(peer, via, MergeMessage::Done { round });
         } else if let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox) {
             self.standbys
-                .insert(peer, Progress::start(request, cx.log, outbox));
+                .insert(peer, StandbyProgress::start(request, cx.log, outbox));
         }
     }
 
@@ -718,7 +723,7 @@ impl Cluster {
             .into_iter()
             .chain([(end.term, end.node)]);
         if issuers.any(|(used, node)| used == term && node != self.own_id().0) {
-            self.dispatch(cx, Event::TermSeen(term + 1));
+            self.dispatch(cx, ElectionEvent::TermSeen(term + 1));
         }
         merged.ok().map(|()| parts)
     }
@@ -758,7 +763,7 @@ impl Cluster {
         }
     }
 
-    fn dispatch(&mut self, cx: &mut Context<'_>, event: Event) {
+    fn dispatch(&mut self, cx: &mut Context<'_>, event: ElectionEvent) {
         self.election.handle(cx.now, event);
         if tracing::enabled!(tracing::Level::DEBUG) {
             let members = &self.config.membership;
@@ -793,30 +798,30 @@ impl Cluster {
         self.next_tick = deadlines.min().unwrap_or(Time::NEVER);
     }
 
-    fn poll_local_event(&mut self, cx: &Context<'_>) -> Option<Event> {
+    fn poll_local_event(&mut self, cx: &Context<'_>) -> Option<ElectionEvent> {
         let serving_term = self.election.serving_term();
         let status = replica_status(cx.log, self.replica.is_synced());
         let mut merges = self.merges.values();
         let merging = merges.any(|merge| merge.defers_requests(cx.now.time));
         if cx.engine.highest_term() > self.election.used_term() {
-            Some(Event::TermSeen(cx.engine.highest_term()))
+            Some(ElectionEvent::TermSeen(cx.engine.highest_term()))
         } else if self.admission().exclusion().is_some() != self.election.is_excluded() {
-            Some(Event::Excluded(!self.election.is_excluded()))
+            Some(ElectionEvent::Excluded(!self.election.is_excluded()))
         } else if self.has_peers() && status != self.election.replica() {
-            Some(Event::ReplicaChanged(status))
+            Some(ElectionEvent::ReplicaChanged(status))
         } else if let Some(term) = self.client_terms.poll(cx.now.time, serving_term.is_some()) {
             Some(match serving_term {
-                Some(_) => Event::TermSeen(term),
-                None => Event::TermReported(term),
+                Some(_) => ElectionEvent::TermSeen(term),
+                None => ElectionEvent::TermReported(term),
             })
         } else if cx.engine.needs_next_term() != self.election.is_low_on_tokens() {
-            Some(Event::LowOnTokens(cx.engine.needs_next_term()))
+            Some(ElectionEvent::LowOnTokens(cx.engine.needs_next_term()))
         } else if self.journal_failed != self.election.is_journal_failed() {
-            Some(Event::JournalFailed(self.journal_failed))
+            Some(ElectionEvent::JournalFailed(self.journal_failed))
         } else if merging != self.election.is_merging() {
             // This is last, so that the terms of the merged tokens are known before serving
             // resumes.
-            Some(Event::Merging(merging))
+            Some(ElectionEvent::Merging(merging))
         } else {
             None
         }
@@ -840,7 +845,7 @@ impl Cluster {
             } => {
                 if let Some(outbox) = self.links.get_mut(&to).and_then(Link::outbox) {
                     outbox.push_catch_up(now, cx.log, position);
-                    outbox.push(&Frame::Election(Message::Reply { round }));
+                    outbox.push(&Frame::Election(ElectionMessage::Reply { round }));
                 }
             }
             Effect::Promote { term, reason } => self.promote(cx, term, reason),
@@ -873,7 +878,8 @@ impl Cluster {
             Effect::Freeze => {
                 cx.engine.record_disconnect_timers(now);
                 self.seal(cx);
-                self.election.handle(cx.now, Event::Frozen(cx.log.last()));
+                self.election
+                    .handle(cx.now, ElectionEvent::Frozen(cx.log.last()));
             }
             Effect::Mode(mode) => {
                 cx.engine.set_paused(mode == ServingMode::Freeze);

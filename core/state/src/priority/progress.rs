@@ -33,7 +33,7 @@ enum ProgressState {
 }
 
 /// The replication state of one standby. It ends with the connection to that standby.
-pub(super) struct Progress {
+pub(super) struct StandbyProgress {
     round: u64,
     /// The index at which this round started.
     start_index: u64,
@@ -49,7 +49,7 @@ pub(super) struct Progress {
     sent_chunk: bool,
 }
 
-impl Progress {
+impl StandbyProgress {
     /// Answers a standby's request.
     pub(super) fn start(request: SyncRequest, log: &Log, outbox: &mut Outbox) -> Self {
         let (round, last) = (request.round, log.last());

@@ -47,7 +47,7 @@ enum Confirmation {
     Required(Time),
 }
 
-enum State {
+enum SyncPhase {
     Requesting,
     Merging(MergeSender),
     /// The source has this node's grants, but is reachable only through a relay.
@@ -76,14 +76,14 @@ enum State {
 ///   chunks carry no round: the link is ordered, so they belong to the last `SyncStart`.
 /// - `state` belongs to the round, whereas `condition` outlives it. A synced standby therefore
 ///   stays eligible for a failover while it reconnects or loads a snapshot.
-pub(super) struct Replica {
+pub(super) struct LocalReplica {
     id: NodeId,
     source: Option<NodeId>,
     /// The peer that relays this round's messages, if the source is unreachable.
     relay: Option<NodeId>,
-    state: State,
+    state: SyncPhase,
     /// Incomplete snapshots, which are too large to drop on this thread.
-    abandoned: Vec<State>,
+    abandoned: Vec<SyncPhase>,
     condition: Condition,
     round: u64,
     ack_interval: Millis,
@@ -97,14 +97,14 @@ pub(super) struct Replica {
 /// A change for the journal, if any. After an error the replica must be restarted.
 pub(super) type Applied = Result<Option<Output>, RecordError>;
 
-impl Replica {
+impl LocalReplica {
     pub(super) fn new(cx: &Context<'_>, first_round: u64, config: &ClusterConfig) -> Self {
         let recovered = cx.engine.table().held() > 0;
         Self {
             id: config.membership.own_id(),
             source: None,
             relay: None,
-            state: State::Requesting,
+            state: SyncPhase::Requesting,
             abandoned: Vec::new(),
             condition: if recovered {
                 Condition::Recovered
@@ -135,7 +135,7 @@ impl Replica {
     /// its source, so the snapshot's ID applies.
     pub(super) fn cluster_id(&self, engine: &Engine) -> Option<ClusterId> {
         let incoming = match &self.state {
-            State::Loading { loader, .. } => loader.cluster_id(),
+            SyncPhase::Loading { loader, .. } => loader.cluster_id(),
             _ => None,
         };
         incoming.or_else(|| engine.table().cluster_id())
@@ -176,8 +176,8 @@ impl Replica {
     }
 
     fn reset_state(&mut self) {
-        let previous = std::mem::replace(&mut self.state, State::Requesting);
-        if matches!(previous, State::Loading { .. }) {
+        let previous = std::mem::replace(&mut self.state, SyncPhase::Requesting);
+        if matches!(previous, SyncPhase::Loading { .. }) {
             self.abandoned.push(previous);
         }
     }
@@ -221,12 +221,16 @@ impl Replica {
     pub(super) fn handle_merge(&mut self, cx: &Context<'_>, message: MergeMessage) {
         let (now, current) = (cx.now.time, self.round);
         match (message, &mut self.state) {
-            (MergeMessage::Request { round, history }, State::Requesting) if round == current => {
+            (MergeMessage::Request { round, history }, SyncPhase::Requesting)
+                if round == current =>
+            {
                 let recovered = self.condition == Condition::Recovered;
                 tracing::debug!(recovered, "merging into the active node");
-                self.state = State::Merging(MergeSender::new(cx, history, recovered));
+                self.state = SyncPhase::Merging(MergeSender::new(cx, history, recovered));
             }
-            (MergeMessage::Ack { round, parts }, State::Merging(sender)) if round == current => {
+            (MergeMessage::Ack { round, parts }, SyncPhase::Merging(sender))
+                if round == current =>
+            {
                 let progressed = sender.acknowledge(parts);
                 // The timeout limits a lack of progress, not the duration of a large merge.
                 if progressed
@@ -236,18 +240,18 @@ impl Replica {
                     *deadline = now.after(self.failure_timeout);
                 }
             }
-            (MergeMessage::Abort { round }, State::Merging(_)) if round == current => {
+            (MergeMessage::Abort { round }, SyncPhase::Merging(_)) if round == current => {
                 tracing::debug!("the active node missed part of the merge, restarting");
                 self.restart();
                 // A suspended source aborts every round, so an immediate retry would spin.
                 self.next_send = now.after(RETRY_INTERVAL);
             }
-            (MergeMessage::Done { round }, State::Requesting | State::Merging(_))
+            (MergeMessage::Done { round }, SyncPhase::Requesting | SyncPhase::Merging(_))
                 if round == current =>
             {
                 self.confirmation = Confirmation::Settled;
                 tracing::debug!("the active node confirmed this node's grants through a relay");
-                self.state = State::Merged;
+                self.state = SyncPhase::Merged;
             }
             _ => {}
         }
@@ -256,7 +260,7 @@ impl Replica {
     fn is_before_start(&self) -> bool {
         matches!(
             self.state,
-            State::Requesting | State::Merging(_) | State::Merged
+            SyncPhase::Requesting | SyncPhase::Merging(_) | SyncPhase::Merged
         )
     }
 
@@ -280,12 +284,12 @@ impl Replica {
         // This also happens within a round, if this node falls out of the source's backlog.
         self.reset_state();
         if snapshot {
-            self.state = State::Loading {
+            self.state = SyncPhase::Loading {
                 loader: Box::default(),
                 position: start.last,
             };
         } else {
-            self.state = State::CatchingUp {
+            self.state = SyncPhase::CatchingUp {
                 target: start.last.index,
             };
             self.check_caught_up(cx);
@@ -293,7 +297,7 @@ impl Replica {
     }
 
     pub(super) fn load_chunk(&mut self, cx: &mut Context<'_>, chunk: &[u8]) -> Applied {
-        let State::Loading { loader, position } = &mut self.state else {
+        let SyncPhase::Loading { loader, position } = &mut self.state else {
             return Ok(None);
         };
         let position = *position;
@@ -311,10 +315,10 @@ impl Replica {
     pub(super) fn append(&mut self, cx: &mut Context<'_>, append: Append) -> Applied {
         match &mut self.state {
             // Left over from an earlier round.
-            State::Requesting | State::Merging(_) | State::Merged => Ok(None),
+            SyncPhase::Requesting | SyncPhase::Merging(_) | SyncPhase::Merged => Ok(None),
             // The source keeps serving during a snapshot. Its entries update the chunks that have
             // arrived, and reach neither the old table nor the journal.
-            State::Loading { loader, position } if append.previous == *position => {
+            SyncPhase::Loading { loader, position } if append.previous == *position => {
                 *position = append.entry.position;
                 loader.apply(
                     append.created(cx.now.time),
@@ -324,7 +328,7 @@ impl Replica {
                 Ok(None)
             }
             // The source sends no duplicates, so a mismatch is a gap that only a new round closes.
-            State::Loading { .. } => Err(RecordError::Inconsistent),
+            SyncPhase::Loading { .. } => Err(RecordError::Inconsistent),
             _ if append.previous == cx.log.last() => self.apply(cx, append),
             _ => Err(RecordError::Inconsistent),
         }
@@ -362,10 +366,10 @@ impl Replica {
         let merge = |message| Frame::Merge { from, to, message };
         match &mut self.state {
             // The source takes the first acknowledgement to mean that this node is synced.
-            State::Merged | State::Loading { .. } | State::CatchingUp { .. } => None,
-            State::Streaming { acknowledged } if *acknowledged == Some(position) => None,
+            SyncPhase::Merged | SyncPhase::Loading { .. } | SyncPhase::CatchingUp { .. } => None,
+            SyncPhase::Streaming { acknowledged } if *acknowledged == Some(position) => None,
             _ if !outbox.has_room() => None,
-            State::Merging(sender) => {
+            SyncPhase::Merging(sender) => {
                 if now >= sender.next_send() {
                     let part = sender.next_part(cx, round, self.merge_bytes);
                     outbox.push(&merge(MergeMessage::Part(part)));
@@ -373,7 +377,7 @@ impl Replica {
                 Some(sender.next_send())
             }
             _ if now < self.next_send => Some(self.next_send),
-            State::Requesting => {
+            SyncPhase::Requesting => {
                 let request = self.request(cx);
                 outbox.push(&match self.relay {
                     Some(_) => merge(MergeMessage::Offer(request)),
@@ -382,7 +386,7 @@ impl Replica {
                 self.next_send = now.after(RETRY_INTERVAL);
                 Some(self.next_send)
             }
-            State::Streaming { acknowledged } => {
+            SyncPhase::Streaming { acknowledged } => {
                 outbox.push(&Frame::Ack { round, position });
                 *acknowledged = Some(position);
                 self.next_send = now.after(self.ack_interval);
@@ -402,14 +406,14 @@ impl Replica {
     }
 
     fn check_caught_up(&mut self, cx: &Context<'_>) {
-        if matches!(self.state, State::CatchingUp { target } if cx.log.last().index >= target) {
+        if matches!(self.state, SyncPhase::CatchingUp { target } if cx.log.last().index >= target) {
             self.start_streaming();
         }
     }
 
     fn start_streaming(&mut self) {
         tracing::debug!("replica is synced");
-        self.state = State::Streaming { acknowledged: None };
+        self.state = SyncPhase::Streaming { acknowledged: None };
         self.condition = Condition::Synced;
         self.next_send = Time(0);
     }

@@ -1,7 +1,7 @@
 //! The election's debug log. It omits what repeats while nothing changes: heartbeats and dials.
 
-use super::election::{Effect, Election, Event, LinkEvent};
-use super::message::{Message, NodeState};
+use super::election::{Effect, ElectionEvent, LinkEvent, PriorityElection};
+use super::message::{ElectionMessage, NodeState};
 use crate::cluster::{Membership, NodeId};
 use crate::time::Time;
 use std::collections::BTreeMap;
@@ -31,19 +31,19 @@ impl ElectionTrace {
         &mut self,
         now: Time,
         members: &Membership,
-        event: Event,
-        election: &Election,
+        event: ElectionEvent,
+        election: &PriorityElection,
     ) {
         match event {
-            Event::Received(_, Message::Heartbeat(_)) => {}
-            Event::Received(peer, content) => {
+            ElectionEvent::Received(_, ElectionMessage::Heartbeat(_)) => {}
+            ElectionEvent::Received(peer, content) => {
                 let peer = members.address(peer);
                 debug!(peer, ?content, "received election message");
             }
-            Event::Link(peer, event) if self.links.insert(peer, event) != Some(event) => {
+            ElectionEvent::Link(peer, event) if self.links.insert(peer, event) != Some(event) => {
                 debug!(peer = members.address(peer), ?event, "peer link changed");
             }
-            Event::TermWritten(term) => debug!(term, "term persisted"),
+            ElectionEvent::TermWritten(term) => debug!(term, "term persisted"),
             _ => {}
         }
         for (peer, heartbeat, alive) in election.peers(now) {
@@ -75,7 +75,7 @@ impl ElectionTrace {
 /// Logs an effect, unless it has its own message.
 pub(super) fn effect(members: &Membership, effect: Effect) {
     match effect {
-        Effect::Send(_, Message::Heartbeat(_)) => {}
+        Effect::Send(_, ElectionMessage::Heartbeat(_)) => {}
         Effect::Send(peer, content) => {
             let peer = members.address(peer);
             debug!(peer, ?content, "sent election message");

@@ -1,11 +1,11 @@
 //! The active node: when it advances its term, hands off and steps down.
 
-use super::context::Context;
+use super::context::ElectionContext;
 use super::event::{Effect, ServingMode};
-use super::handoff::Outgoing;
-use super::peers::Peer;
+use super::handoff::OutgoingHandoff;
+use super::peers::ElectionPeer;
 use crate::cluster::{HandoffError, NodeId, NodeSet};
-use crate::priority::message::{Heartbeat, Message, NodeState, RelayedProbe};
+use crate::priority::message::{ElectionMessage, Heartbeat, NodeState, RelayedProbe};
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
@@ -37,7 +37,7 @@ pub(super) struct Active {
     /// The peers whose grants this node may lack, and until when it waits for them to merge.
     pending_merges: Option<(NodeSet, Time)>,
     tenure: Tenure,
-    handoff: Option<Outgoing>,
+    handoff: Option<OutgoingHandoff>,
     /// The standbys to skip while this node must leave. Preemption uses a backoff instead.
     failed_successors: NodeSet,
     /// The successor that an administrator has chosen, and until when it may become ready.
@@ -50,11 +50,11 @@ enum Leadership {
     Undisputed {
         /// The probe of a higher-priority active node that only a peer can reach. It is a
         /// third party's report, so this node keeps serving meanwhile.
-        indirect_probe: Option<Probe>,
+        indirect_probe: Option<PendingProbe>,
     },
     /// After a pause, a probe of all peers shows whether this node has been replaced.
     Checking {
-        probe: Probe,
+        probe: PendingProbe,
         unanswered: NodeSet,
         rival: Option<Rival>,
     },
@@ -75,7 +75,7 @@ struct Rival {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Probe {
+struct PendingProbe {
     round: u64,
     deadline: Time,
 }
@@ -121,14 +121,14 @@ enum Tenure {
 }
 
 /// Why a node stops being active.
-pub(super) enum Demotion {
+pub(super) enum DemotionReason {
     HandedOff(NodeId),
     SteppedDown(NodeId),
     ShutdownWithoutSuccessor,
 }
 
 impl Active {
-    pub(super) fn new(cx: &Context, term: u32) -> Self {
+    pub(super) fn new(cx: &ElectionContext, term: u32) -> Self {
         Self {
             promotion_term: term,
             term,
@@ -146,19 +146,19 @@ impl Active {
     }
 
     /// Applies the active node's rules in order of precedence.
-    pub(super) fn poll(&mut self, cx: &mut Context) -> Option<Demotion> {
+    pub(super) fn poll(&mut self, cx: &mut ElectionContext) -> Option<DemotionReason> {
         // This comes first, because the successor could otherwise count as a rival. Stepping down
         // would mark this node's replica as not synced.
         if let Some(handoff) = self.handoff
             && handoff.is_complete(cx)
         {
-            return Some(Demotion::HandedOff(handoff.successor()));
+            return Some(DemotionReason::HandedOff(handoff.successor()));
         }
         // No probe is needed, and during one the peer could replace its replica with this table.
         if self.leadership.is_checking()
             && let Some(to) = newer_replica_source(cx)
         {
-            return Some(Demotion::SteppedDown(to));
+            return Some(DemotionReason::SteppedDown(to));
         }
         if let Some(rival) = self.rival(cx) {
             return self.resolve_split_brain(cx, rival);
@@ -186,7 +186,8 @@ impl Active {
         self.leadership = Leadership::Undisputed { indirect_probe };
         self.pending_merges.take_if(|(peers, deadline)| {
             // A diverged peer can sync only after its merge, so being synced shows that it is over.
-            let is_pending = |peer: &Peer| peers.contains(peer.id) && peer.synced_since.is_none();
+            let is_pending =
+                |peer: &ElectionPeer| peers.contains(peer.id) && peer.synced_since.is_none();
             cx.now >= *deadline || !cx.live_peers().any(is_pending)
         });
         self.advance_term(cx);
@@ -194,7 +195,7 @@ impl Active {
     }
 
     /// Checks the type's invariants in debug builds.
-    pub(super) fn debug_check(&self, cx: &Context) {
+    pub(super) fn debug_check(&self, cx: &ElectionContext) {
         let (term, persisted) = (self.term, cx.terms.persisted());
         debug_assert!(term <= persisted, "node has not persisted term {term}");
         debug_assert!((self.promotion_term..=cx.terms.used()).contains(&term));
@@ -204,13 +205,13 @@ impl Active {
     }
 
     /// Returns whether a peer was promoted after this node, and is still active.
-    pub(super) fn sees_later_promotion(&self, cx: &Context) -> bool {
+    pub(super) fn sees_later_promotion(&self, cx: &ElectionContext) -> bool {
         cx.live_peers()
             .any(|peer| peer.status.promotion_term > self.promotion_term)
     }
 
     /// Returns an active node that has a higher priority, or replaced this one during a pause.
-    fn rival(&self, cx: &Context) -> Option<NodeId> {
+    fn rival(&self, cx: &ElectionContext) -> Option<NodeId> {
         let was_paused = self.leadership.is_checking();
         // A suspended peer is no rival: it may be about to give up its role, and then neither node
         // would be active.
@@ -232,7 +233,11 @@ impl Active {
 
     /// Freezes, and steps down once a probe confirms that `rival` is active and reachable. Its
     /// heartbeat may be outdated, and stepping down at once could leave no node with the grants.
-    fn resolve_split_brain(&mut self, cx: &mut Context, id: NodeId) -> Option<Demotion> {
+    fn resolve_split_brain(
+        &mut self,
+        cx: &mut ElectionContext,
+        id: NodeId,
+    ) -> Option<DemotionReason> {
         // A change of rival does not restart the timeout.
         let previous = self.leadership.rival();
         let deadline = previous.map_or(cx.failure_deadline(), |rival| rival.deadline);
@@ -251,8 +256,8 @@ impl Active {
                 // The heartbeat goes first, so that the rival acts on this node's state before it
                 // replies. If this node replaced it during a pause, it is the one to give way, and
                 // its own heartbeat then announces that ahead of the reply.
-                cx.send(id, Message::Heartbeat(self.heartbeat(cx)));
-                cx.send(id, Message::Probe { round });
+                cx.send(id, ElectionMessage::Heartbeat(self.heartbeat(cx)));
+                cx.send(id, ElectionMessage::Probe { round });
             }
         }
 
@@ -264,7 +269,8 @@ impl Active {
         // process that has exited.
         let timed_out = cx.now >= deadline && !detector.is_stale();
         // Only a node that replaced this one during a pause remains a rival after it has failed.
-        (confirmed || timed_out || !detector.is_alive(cx.now)).then_some(Demotion::SteppedDown(id))
+        (confirmed || timed_out || !detector.is_alive(cx.now))
+            .then_some(DemotionReason::SteppedDown(id))
     }
 
     /// Returns whether a reply answers the current indirect probe in time.
@@ -277,7 +283,7 @@ impl Active {
     }
 
     /// Starts persisting a new term if a higher one is in use elsewhere, or tokens are running out.
-    fn advance_term(&mut self, cx: &mut Context) {
+    fn advance_term(&mut self, cx: &mut ElectionContext) {
         let elapsed = |interval| {
             self.advanced_at
                 .is_none_or(|at| cx.now >= at.after(interval))
@@ -299,7 +305,7 @@ impl Active {
     }
 
     /// Aborts a failed handoff, and starts one if needed.
-    fn hand_off(&mut self, cx: &mut Context) -> Option<Demotion> {
+    fn hand_off(&mut self, cx: &mut ElectionContext) -> Option<DemotionReason> {
         if let Some(failed) = self.handoff.take_if(|handoff| handoff.has_failed(cx)) {
             self.failed_successors.insert(failed.successor());
             failed.abort(cx);
@@ -311,7 +317,9 @@ impl Active {
             }
         }
         if self.handoff.is_none() {
-            self.handoff = self.choose_successor(cx).map(|to| Outgoing::offer(cx, to));
+            self.handoff = self
+                .choose_successor(cx)
+                .map(|to| OutgoingHandoff::offer(cx, to));
         }
         // An offer may still be accepted, so a request has no result until that has ended.
         match self.requested.filter(|_| self.handoff.is_none()) {
@@ -332,26 +340,26 @@ impl Active {
         // has started may outlast the deadline.
         let keep_trying =
             cx.now < self.shutdown_deadline()? && cx.live_peers().any(|peer| peer.status.eligible);
-        (self.handoff.is_none() && !keep_trying).then_some(Demotion::ShutdownWithoutSuccessor)
+        (self.handoff.is_none() && !keep_trying).then_some(DemotionReason::ShutdownWithoutSuccessor)
     }
 
-    pub(super) fn request_handoff(&mut self, cx: &Context, to: NodeId) {
+    pub(super) fn request_handoff(&mut self, cx: &ElectionContext, to: NodeId) {
         self.requested = Some((to, cx.failure_deadline()));
     }
 
-    fn end_request(&mut self, cx: &mut Context, result: Result<(), HandoffError>) {
+    fn end_request(&mut self, cx: &mut ElectionContext, result: Result<(), HandoffError>) {
         self.requested = None;
         cx.emit(Effect::HandoffEnded(result));
     }
 
-    fn choose_successor(&mut self, cx: &Context) -> Option<NodeId> {
+    fn choose_successor(&mut self, cx: &ElectionContext) -> Option<NodeId> {
         let standbys = || {
             cx.live_peers()
                 .filter(|peer| peer.status.eligible && peer.synced_since.is_some())
         };
         // A node that can stay hands off only on request or to a higher priority (Clustering 12).
         if !self.is_shutting_down() && cx.disk.is_healthy() {
-            let is_due = |peer: &&Peer| match self.requested {
+            let is_due = |peer: &&ElectionPeer| match self.requested {
                 Some((to, _)) => peer.id == to,
                 None => !self.is_pinned() && preempts_at(cx, peer).is_some_and(|at| cx.now >= at),
             };
@@ -374,7 +382,12 @@ impl Active {
         untried(self.failed_successors)
     }
 
-    pub(super) fn handle_heartbeat(&self, cx: &mut Context, from: NodeId, heartbeat: &Heartbeat) {
+    pub(super) fn handle_heartbeat(
+        &self,
+        cx: &mut ElectionContext,
+        from: NodeId,
+        heartbeat: &Heartbeat,
+    ) {
         // Both nodes have issued tokens in this term, so neither may continue in it. The log
         // shows the peer's own term, whereas `heartbeat.term` may only echo this node's.
         let terms = [heartbeat.term, heartbeat.replica.position.term];
@@ -395,13 +408,13 @@ impl Active {
         }
         // The peer may have had no connection to reply on until now.
         if let Some((round, false)) = self.leadership.probe_of(from) {
-            cx.send(from, Message::Probe { round });
+            cx.send(from, ElectionMessage::Probe { round });
         }
     }
 
-    pub(super) fn resend_probe(&self, cx: &mut Context, to: NodeId) {
+    pub(super) fn resend_probe(&self, cx: &mut ElectionContext, to: NodeId) {
         if let Some((round, _)) = self.leadership.probe_of(to) {
-            cx.send(to, Message::Probe { round });
+            cx.send(to, ElectionMessage::Probe { round });
         }
     }
 
@@ -417,7 +430,7 @@ impl Active {
 
     /// Freezes until every peer has answered a probe, much like Raft's ReadIndex. Heartbeats are
     /// not enough, because they may have waited in a socket buffer throughout the pause.
-    pub(super) fn check_leadership(&mut self, cx: &mut Context) {
+    pub(super) fn check_leadership(&mut self, cx: &mut ElectionContext) {
         let (round, deadline) = (cx.new_round(), cx.failure_deadline());
         let mut unanswered = NodeSet::default();
         for peer in cx.peers.iter() {
@@ -425,16 +438,16 @@ impl Active {
         }
         // This ends any earlier probe, whose replies may have been buffered, too.
         self.leadership = Leadership::Checking {
-            probe: Probe { round, deadline },
+            probe: PendingProbe { round, deadline },
             unanswered,
             rival: None,
         };
         // The heartbeat goes first, so that a candidate withdraws before it replies.
-        cx.broadcast(Message::Heartbeat(self.heartbeat(cx)));
-        cx.broadcast(Message::Probe { round });
+        cx.broadcast(ElectionMessage::Heartbeat(self.heartbeat(cx)));
+        cx.broadcast(ElectionMessage::Probe { round });
     }
 
-    pub(super) fn handle_term_written(&mut self, cx: &mut Context, term: u32) {
+    pub(super) fn handle_term_written(&mut self, cx: &mut ElectionContext, term: u32) {
         let expected = self.advancing_to.take_if(|next| *next == term).is_some();
         // Discard a term that was overtaken during the write, or that a successor may also use.
         if expected && term > cx.terms.used_anywhere() && !self.is_handing_off() {
@@ -449,14 +462,14 @@ impl Active {
         self.advancing_to = None;
     }
 
-    pub(super) fn shut_down(&mut self, cx: &Context) {
+    pub(super) fn shut_down(&mut self, cx: &ElectionContext) {
         if !self.is_shutting_down() {
             let deadline = cx.now.after(cx.timing.drain_timeout);
             self.tenure = Tenure::ShuttingDown { deadline };
         }
     }
 
-    pub(super) fn handoff_mut(&mut self) -> Option<&mut Outgoing> {
+    pub(super) fn handoff_mut(&mut self) -> Option<&mut OutgoingHandoff> {
         self.handoff.as_mut()
     }
 
@@ -491,7 +504,7 @@ impl Active {
         }
     }
 
-    pub(super) fn mode(&self, cx: &Context) -> ServingMode {
+    pub(super) fn mode(&self, cx: &ElectionContext) -> ServingMode {
         let suspended = self.node_state() == NodeState::Suspended;
         let disputed = self.leadership.rival().is_some();
         let incomplete = self.pending_merges.is_some() || cx.merging;
@@ -503,7 +516,7 @@ impl Active {
         }
     }
 
-    pub(super) fn heartbeat(&self, cx: &Context) -> Heartbeat {
+    pub(super) fn heartbeat(&self, cx: &ElectionContext) -> Heartbeat {
         Heartbeat {
             promotion_term: self.promotion_term,
             active: Some((cx.id, cx.incarnation)),
@@ -511,7 +524,7 @@ impl Active {
         }
     }
 
-    pub(super) fn next_deadline(&self, cx: &Context) -> Option<Time> {
+    pub(super) fn next_deadline(&self, cx: &ElectionContext) -> Option<Time> {
         let after_advance = |interval| self.advanced_at.map(|at| at.after(interval));
         let probe = match self.leadership {
             Leadership::Undisputed { indirect_probe } => indirect_probe,
@@ -539,7 +552,7 @@ impl Active {
 
 /// Probes a higher-priority active node through a peer that follows it. The peer's report is not
 /// enough: it may be outdated, and the merge needs a path in both directions.
-fn probe_indirect_rival(cx: &mut Context) -> Option<Probe> {
+fn probe_indirect_rival(cx: &mut ElectionContext) -> Option<PendingProbe> {
     let active = cx.peers.indirect_active(cx.now, cx.id);
     let target = active.filter(|target| *target < cx.id && !cx.excluded)?;
     let relay = cx.peers.witness_of(cx.now, target)?.id;
@@ -549,13 +562,13 @@ fn probe_indirect_rival(cx: &mut Context) -> Option<Probe> {
         target,
         round,
     };
-    cx.send(relay, Message::IndirectProbe(probe));
-    Some(Probe { round, deadline })
+    cx.send(relay, ElectionMessage::IndirectProbe(probe));
+    Some(PendingProbe { round, deadline })
 }
 
 /// Returns the peers whose logs may have branched off this node's, and the deadline for their
 /// merges (Clustering 19). Recovered grants are never merged.
-fn expected_merges(cx: &Context) -> (NodeSet, Time) {
+fn expected_merges(cx: &ElectionContext) -> (NodeSet, Time) {
     let own = cx.replica.position;
     let mut peers = NodeSet::default();
     for peer in cx.live_peers().filter(|peer| !peer.status.recovered) {
@@ -571,7 +584,7 @@ fn expected_merges(cx: &Context) -> (NodeSet, Time) {
 
 /// If a peer that is not serving has a newer replica than this node, returns the node that wrote
 /// it. That node may have failed since, in which case stepping down leads to an election.
-fn newer_replica_source(cx: &Context) -> Option<NodeId> {
+fn newer_replica_source(cx: &ElectionContext) -> Option<NodeId> {
     let newest = cx
         .live_peers()
         .filter(|peer| !peer.is_serving() && peer.status.is_authoritative())
@@ -582,7 +595,7 @@ fn newer_replica_source(cx: &Context) -> Option<NodeId> {
 }
 
 /// Returns when `peer` is due a handoff because of its higher priority.
-fn preempts_at(cx: &Context, peer: &Peer) -> Option<Time> {
+fn preempts_at(cx: &ElectionContext, peer: &ElectionPeer) -> Option<Time> {
     let since = peer.synced_since?;
     (cx.timing.preempt && peer.id < cx.id)
         .then(|| since.after(peer.backoff.delay(cx.now, &cx.timing)))

@@ -6,11 +6,11 @@
 //! event, and the candidate withdraws if it no longer leads or learns of an active node. It is
 //! promoted only in a term that is persisted and still exceeds every term that it knows.
 
-use super::context::Context;
+use super::context::ElectionContext;
 use super::event::{Effect, PromotionReason};
 use crate::cluster::{NodeId, NodeSet};
 use crate::log::Position;
-use crate::priority::message::{Heartbeat, Message, NodeState};
+use crate::priority::message::{ElectionMessage, Heartbeat, NodeState};
 use crate::time::Time;
 use std::cmp::Reverse;
 
@@ -28,14 +28,14 @@ pub(super) struct Candidate {
     catch_up_deadline: Time,
 }
 
-pub(super) enum Outcome {
+pub(super) enum CandidacyOutcome {
     Elected(u32, PromotionReason),
     Withdrawn,
 }
 
 impl Candidate {
     /// Starts a candidacy if this node is the best choice.
-    pub(super) fn start(cx: &mut Context, searching_since: Time) -> Option<Self> {
+    pub(super) fn start(cx: &mut ElectionContext, searching_since: Time) -> Option<Self> {
         let reason = promotion_reason(cx, searching_since)?;
         let Some(term) = cx.write_next_term() else {
             // Terms are exhausted. Reporting this node as ineligible keeps its peers from waiting
@@ -47,7 +47,7 @@ impl Candidate {
         let mut pending = NodeSet::default();
         if reason == PromotionReason::Failover {
             // Positions in heartbeats lag, so also ask the peers that appear to be behind.
-            let request = Message::CatchUpRequest {
+            let request = ElectionMessage::CatchUpRequest {
                 round,
                 position: cx.replica.position,
             };
@@ -80,12 +80,12 @@ impl Candidate {
         self.persisted |= term == self.term;
     }
 
-    pub(super) fn poll(&self, cx: &Context) -> Option<Outcome> {
+    pub(super) fn poll(&self, cx: &ElectionContext) -> Option<CandidacyOutcome> {
         if cx.peers.direct_active(cx.now).is_some()
             || cx.peers.indirect_active(cx.now, cx.id).is_some()
             || promotion_reason(cx, self.searching_since).is_none()
         {
-            return Some(Outcome::Withdrawn);
+            return Some(CandidacyOutcome::Withdrawn);
         }
         // A slow peer delays the promotion only briefly. If it has entries that this node lacks, it
         // merges them after the promotion (Clustering 13).
@@ -94,10 +94,10 @@ impl Candidate {
         if !self.persisted || catching_up {
             None
         } else if cx.terms.is_fresh(self.term) {
-            Some(Outcome::Elected(self.term, self.reason))
+            Some(CandidacyOutcome::Elected(self.term, self.reason))
         } else {
             // The term was overtaken during the write. Start again with a higher one.
-            Some(Outcome::Withdrawn)
+            Some(CandidacyOutcome::Withdrawn)
         }
     }
 
@@ -111,7 +111,7 @@ impl Candidate {
 }
 
 /// Returns why this node should become active, or `None` if it should wait or another node should.
-fn promotion_reason(cx: &Context, searching_since: Time) -> Option<PromotionReason> {
+fn promotion_reason(cx: &ElectionContext, searching_since: Time) -> Option<PromotionReason> {
     // Delay the election while a peer's last heartbeat may be stale.
     let uncertain = cx
         .peers
@@ -150,7 +150,7 @@ fn promotion_reason(cx: &Context, searching_since: Time) -> Option<PromotionReas
 
 /// Returns the nodes to rank. An ineligible peer is left out, because it would never take over and
 /// the others would wait for it.
-fn contenders(cx: &Context) -> impl Iterator<Item = (NodeId, Heartbeat)> {
+fn contenders(cx: &ElectionContext) -> impl Iterator<Item = (NodeId, Heartbeat)> {
     cx.live_peers()
         .filter(|peer| peer.status.eligible)
         .map(|peer| (peer.id, peer.status))
@@ -158,7 +158,7 @@ fn contenders(cx: &Context) -> impl Iterator<Item = (NodeId, Heartbeat)> {
 }
 
 /// Returns whether to stop waiting for peers that may be active or have newer state (Clustering 3).
-fn is_discovery_complete(cx: &Context, since: Time) -> bool {
+fn is_discovery_complete(cx: &ElectionContext, since: Time) -> bool {
     let timed_out = cx.now >= since.after(cx.timing.discovery_timeout);
     cx.peers.iter().map(|peer| &peer.detector).all(|peer| {
         // A peer that is down may be about to return with a newer journal.

@@ -1,15 +1,15 @@
 //! The part of the election's state that outlives role changes.
 
 use super::event::{Effect, Notice};
-use super::peers::{Peer, Peers};
+use super::peers::{ElectionPeer, Peers};
 use super::terms::{DiskHealth, Terms};
 use crate::cluster::{NodeId, Timing};
-use crate::priority::message::{HandoffStep, Heartbeat, Message, NodeState, ReplicaStatus};
+use crate::priority::message::{ElectionMessage, HandoffStep, Heartbeat, NodeState, ReplicaStatus};
 use crate::time::Time;
 use std::collections::VecDeque;
 
 #[derive(Clone, Hash, Debug)]
-pub(super) struct Context {
+pub(super) struct ElectionContext {
     pub(super) id: NodeId,
     pub(super) incarnation: u64,
     pub(super) timing: Timing,
@@ -36,7 +36,7 @@ pub(super) struct Context {
     pub(super) effects: VecDeque<Effect>,
 }
 
-impl Context {
+impl ElectionContext {
     pub(super) fn emit(&mut self, effect: Effect) {
         self.effects.push_back(effect);
     }
@@ -45,15 +45,15 @@ impl Context {
         self.emit(Effect::Notice(notice));
     }
 
-    pub(super) fn send(&mut self, to: NodeId, message: Message) {
+    pub(super) fn send(&mut self, to: NodeId, message: ElectionMessage) {
         self.emit(Effect::Send(to, message));
     }
 
     pub(super) fn send_handoff(&mut self, to: NodeId, round: u64, step: HandoffStep) {
-        self.send(to, Message::Handoff { round, step });
+        self.send(to, ElectionMessage::Handoff { round, step });
     }
 
-    pub(super) fn broadcast(&mut self, message: Message) {
+    pub(super) fn broadcast(&mut self, message: ElectionMessage) {
         self.effects
             .extend(self.peers.iter().map(|peer| Effect::Send(peer.id, message)));
     }
@@ -73,7 +73,7 @@ impl Context {
         deadlines.flatten().filter(|at| *at > self.now).min()
     }
 
-    pub(super) fn live_peers(&self) -> impl Iterator<Item = &Peer> {
+    pub(super) fn live_peers(&self) -> impl Iterator<Item = &ElectionPeer> {
         self.peers.alive(self.now)
     }
 

@@ -13,7 +13,7 @@ const IMMEDIATE_REDIALS: u32 = 3;
 const MAX_BACKOFF_EXPONENT: u32 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Contact {
+enum PeerContact {
     Open,
     /// A connection closed. The next dial shows whether the process is still running.
     Suspect,
@@ -33,27 +33,27 @@ enum LastHeartbeat {
 #[derive(Clone, Hash, Debug)]
 pub(super) struct FailureDetector {
     timeout: Millis,
-    contact: Contact,
+    contact: PeerContact,
     heartbeat: LastHeartbeat,
     silent_since: Time,
     rejected_at: Option<Time>,
-    dialer: Dialer,
+    dialer: DialSchedule,
 }
 
 impl FailureDetector {
     pub(super) fn new(now: Time, timing: &Timing) -> Self {
         Self {
             timeout: timing.failure_timeout,
-            contact: Contact::Open,
+            contact: PeerContact::Open,
             heartbeat: LastHeartbeat::Missing,
             silent_since: now,
             rejected_at: None,
-            dialer: Dialer::new(now, timing.heartbeat_interval),
+            dialer: DialSchedule::new(now, timing.heartbeat_interval),
         }
     }
 
     pub(super) fn record_heartbeat(&mut self, now: Time) {
-        self.contact = Contact::Open;
+        self.contact = PeerContact::Open;
         self.heartbeat = LastHeartbeat::Current;
         self.silent_since = now;
     }
@@ -61,7 +61,7 @@ impl FailureDetector {
     /// Other traffic keeps a peer alive but does not revive it: it may be a new process, whose
     /// state is unknown until its first heartbeat.
     pub(super) fn record_activity(&mut self, now: Time) {
-        if self.contact == Contact::Open && self.is_alive(now) {
+        if self.contact == PeerContact::Open && self.is_alive(now) {
             self.silent_since = now;
         }
     }
@@ -73,7 +73,7 @@ impl FailureDetector {
         self.dialer.handle(now, event);
         match event {
             LinkEvent::Connected => {
-                self.contact = Contact::Open;
+                self.contact = PeerContact::Open;
                 self.rejected_at = None;
                 // Redials of a peer that stays silent must not delay an election forever.
                 if !self.has_heartbeat() && !was_connected {
@@ -83,7 +83,7 @@ impl FailureDetector {
             LinkEvent::Refused => {
                 self.rejected_at = None;
                 if !outdated {
-                    self.contact = Contact::Refused;
+                    self.contact = PeerContact::Refused;
                     self.heartbeat = LastHeartbeat::Missing;
                 }
             }
@@ -94,7 +94,7 @@ impl FailureDetector {
                     // A refusal discards the heartbeat, and the next one ends the refusal.
                     debug_assert!(!self.is_refused());
                     self.heartbeat = LastHeartbeat::Stale;
-                    self.contact = Contact::Suspect;
+                    self.contact = PeerContact::Suspect;
                 }
             }
         }
@@ -110,13 +110,13 @@ impl FailureDetector {
         if self.dialer.attempt == Attempt::Pending {
             self.dialer.attempt = Attempt::PendingSincePause;
         }
-        if self.contact == Contact::Refused {
-            self.contact = Contact::Suspect;
+        if self.contact == PeerContact::Refused {
+            self.contact = PeerContact::Suspect;
         }
     }
 
     pub(super) fn redial_if_refused(&mut self, now: Time) {
-        if self.contact == Contact::Refused {
+        if self.contact == PeerContact::Refused {
             self.dialer.next = Some(now);
         }
     }
@@ -148,7 +148,7 @@ impl FailureDetector {
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        self.contact == Contact::Refused
+        self.contact == PeerContact::Refused
     }
 
     pub(super) fn is_rejecting(&self, now: Time) -> bool {
@@ -157,7 +157,7 @@ impl FailureDetector {
     }
 
     pub(super) fn was_seen_since(&self, time: Time) -> bool {
-        self.has_heartbeat() && self.contact == Contact::Open && self.silent_since >= time
+        self.has_heartbeat() && self.contact == PeerContact::Open && self.silent_since >= time
     }
 
     fn has_heartbeat(&self) -> bool {
@@ -182,7 +182,7 @@ enum Attempt {
 
 /// Schedules connection attempts.
 #[derive(Clone, Hash, Debug)]
-struct Dialer {
+struct DialSchedule {
     interval: Millis,
     /// `None` while connected.
     next: Option<Time>,
@@ -192,7 +192,7 @@ struct Dialer {
     aborted_handshakes: u32,
 }
 
-impl Dialer {
+impl DialSchedule {
     fn new(now: Time, interval: Millis) -> Self {
         Self {
             interval,
@@ -282,14 +282,14 @@ mod normalize {
 mod tests {
     use super::*;
 
-    fn delay_after(dialer: &mut Dialer, event: LinkEvent) -> u64 {
+    fn delay_after(dialer: &mut DialSchedule, event: LinkEvent) -> u64 {
         dialer.handle(Time(0), event);
         dialer.next.expect("disconnected").since(Time(0)).0
     }
 
     #[test]
     fn backs_off_after_aborted_handshakes() {
-        let mut dialer = Dialer::new(Time(0), Millis(250));
+        let mut dialer = DialSchedule::new(Time(0), Millis(250));
         for expected in [1, 2, 4, 8, 16, 32, 64, 128].into_iter().chain([250; 100]) {
             assert_eq!(
                 delay_after(&mut dialer, LinkEvent::HandshakeAborted),
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn backs_off_after_short_connections() {
-        let mut dialer = Dialer::new(Time(0), Millis(250));
+        let mut dialer = DialSchedule::new(Time(0), Millis(250));
         for expected in [0, 0, 0, 250, 250] {
             dialer.handle(Time(0), LinkEvent::Connected);
             assert_eq!(

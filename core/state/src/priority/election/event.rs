@@ -2,16 +2,16 @@
 
 use crate::cluster::{HandoffError, NodeId};
 use crate::log::Position;
-use crate::priority::message::{Message, ReplicaStatus};
+use crate::priority::message::{ElectionMessage, ReplicaStatus};
 use fairlock_protocol::Role;
 
 /// An input to the election.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Event {
+pub enum ElectionEvent {
     /// Time has passed.
     Tick,
     /// A message arrived from a peer.
-    Received(NodeId, Message),
+    Received(NodeId, ElectionMessage),
     /// A connection to or from a peer changed state.
     Link(NodeId, LinkEvent),
     /// The term was fsynced.
@@ -94,12 +94,12 @@ pub enum PromotionReason {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
     /// Send a message, or drop it if the peer is not connected.
-    Send(NodeId, Message),
+    Send(NodeId, ElectionMessage),
     /// Dial a peer, and report the result as a [`LinkEvent`].
     Dial(NodeId),
-    /// Persist a term, and report [`Event::TermWritten`] or [`Event::TermFailed`].
+    /// Persist a term, and report [`ElectionEvent::TermWritten`] or [`ElectionEvent::TermFailed`].
     WriteTerm(u32),
-    /// Send any entries that follow `position`, and then [`Message::Reply`].
+    /// Send any entries that follow `position`, and then [`ElectionMessage::Reply`].
     SendCatchUp {
         /// The candidate.
         to: NodeId,
@@ -129,9 +129,10 @@ pub enum Effect {
         /// The successor. It may have taken over by failover, without the whole log.
         to: NodeId,
     },
-    /// Stop changing the lock table, flush the log to the standbys, and report [`Event::Frozen`].
+    /// Stop changing the lock table, flush the log to the standbys, and report
+    /// [`ElectionEvent::Frozen`].
     Freeze,
-    /// Answers [`Event::HandoffRequested`], unless this node stops being active first.
+    /// Answers [`ElectionEvent::HandoffRequested`], unless this node stops being active first.
     HandoffEnded(Result<(), HandoffError>),
     /// Switch to this serving mode.
     Mode(ServingMode),

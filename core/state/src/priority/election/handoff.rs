@@ -7,7 +7,7 @@
 //! have been aborted meanwhile. An abort can still cross the promotion. Both nodes are then active,
 //! and the rules for a split brain apply.
 
-use super::context::Context;
+use super::context::ElectionContext;
 use super::event::{Effect, Notice};
 use crate::cluster::NodeId;
 use crate::log::Position;
@@ -15,7 +15,7 @@ use crate::priority::message::{HandoffStep, Heartbeat, NodeState};
 use crate::time::Time;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Phase {
+enum HandoffPhase {
     /// The successor is persisting its term. Clients do not wait for that fsync.
     Offered,
     /// Waiting for the owner to report the end of the log.
@@ -26,35 +26,41 @@ enum Phase {
 
 /// The active node's side.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingHandoff {
     to: NodeId,
     round: u64,
-    phase: Phase,
+    phase: HandoffPhase,
     deadline: Time,
 }
 
-impl Outgoing {
-    pub(super) fn offer(cx: &mut Context, to: NodeId) -> Self {
+impl OutgoingHandoff {
+    pub(super) fn offer(cx: &mut ElectionContext, to: NodeId) -> Self {
         let round = cx.new_round();
         cx.send_handoff(to, round, HandoffStep::Offer);
         Self {
             to,
             round,
-            phase: Phase::Offered,
+            phase: HandoffPhase::Offered,
             deadline: cx.failure_deadline(),
         }
     }
 
-    pub(super) fn handle(&mut self, cx: &mut Context, from: NodeId, round: u64, step: HandoffStep) {
+    pub(super) fn handle(
+        &mut self,
+        cx: &mut ElectionContext,
+        from: NodeId,
+        round: u64,
+        step: HandoffStep,
+    ) {
         if (from, round) != (self.to, self.round) {
             return;
         }
         match (self.phase, step) {
-            (Phase::Offered, HandoffStep::Ready) => {
-                self.phase = Phase::Freezing;
+            (HandoffPhase::Offered, HandoffStep::Ready) => {
+                self.phase = HandoffPhase::Freezing;
                 cx.emit(Effect::Freeze);
             }
-            (Phase::Committed, HandoffStep::Done) => {
+            (HandoffPhase::Committed, HandoffStep::Done) => {
                 // This stands in for the successor's first heartbeat as the active node.
                 if let Some(peer) = cx.peers.get_mut(from) {
                     let status = Heartbeat {
@@ -68,16 +74,16 @@ impl Outgoing {
         }
     }
 
-    pub(super) fn commit(&mut self, cx: &mut Context, last: Position) {
-        if self.phase == Phase::Freezing {
-            self.phase = Phase::Committed;
+    pub(super) fn commit(&mut self, cx: &mut ElectionContext, last: Position) {
+        if self.phase == HandoffPhase::Freezing {
+            self.phase = HandoffPhase::Committed;
             // The successor's fsync may have used up most of the first timeout.
             self.deadline = cx.failure_deadline();
             cx.send_handoff(self.to, self.round, HandoffStep::Commit(last));
         }
     }
 
-    pub(super) fn abort(self, cx: &mut Context) {
+    pub(super) fn abort(self, cx: &mut ElectionContext) {
         cx.send_handoff(self.to, self.round, HandoffStep::Abort);
         cx.notify(Notice::HandoffFailed(self.to));
         // Otherwise preemption would repeat the attempt, and possibly the freeze, at once.
@@ -85,16 +91,16 @@ impl Outgoing {
     }
 
     pub(super) fn is_frozen(&self) -> bool {
-        self.phase != Phase::Offered
+        self.phase != HandoffPhase::Offered
     }
 
     /// Relies on the successor's status, because `Done` may have been lost.
-    pub(super) fn is_complete(&self, cx: &Context) -> bool {
-        self.phase == Phase::Committed
+    pub(super) fn is_complete(&self, cx: &ElectionContext) -> bool {
+        self.phase == HandoffPhase::Committed
             && cx.peers.get(self.to).is_some_and(|peer| peer.is_serving())
     }
 
-    pub(super) fn has_failed(&self, cx: &Context) -> bool {
+    pub(super) fn has_failed(&self, cx: &ElectionContext) -> bool {
         cx.now >= self.deadline || !cx.is_alive(self.to)
     }
 
@@ -109,7 +115,7 @@ impl Outgoing {
 
 /// The successor's side.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Incoming {
+pub(super) struct IncomingHandoff {
     pub(super) from: NodeId,
     pub(super) round: u64,
     pub(super) term: u32,
@@ -118,9 +124,9 @@ pub(super) struct Incoming {
     last: Option<Position>,
 }
 
-impl Incoming {
+impl IncomingHandoff {
     /// Accepts an offer if this node is able to take over.
-    pub(super) fn accept(cx: &mut Context, from: NodeId, round: u64) -> Option<Self> {
+    pub(super) fn accept(cx: &mut ElectionContext, from: NodeId, round: u64) -> Option<Self> {
         if !is_synced_with(cx, from) || !cx.disk.is_healthy() {
             return None;
         }
@@ -134,7 +140,7 @@ impl Incoming {
         })
     }
 
-    pub(super) fn handle_term_written(&mut self, cx: &mut Context, term: u32) {
+    pub(super) fn handle_term_written(&mut self, cx: &mut ElectionContext, term: u32) {
         if term == self.term && !self.persisted {
             self.persisted = true;
             cx.send_handoff(self.from, self.round, HandoffStep::Ready);
@@ -146,7 +152,7 @@ impl Incoming {
     }
 
     /// `Commit` can overtake the last entries, which are sent only as the connection accepts them.
-    pub(super) fn can_take_over(&self, cx: &Context) -> bool {
+    pub(super) fn can_take_over(&self, cx: &ElectionContext) -> bool {
         self.persisted
             && is_synced_with(cx, self.from)
             && self.last.is_some_and(|last| cx.replica.position >= last)
@@ -154,7 +160,7 @@ impl Incoming {
 }
 
 /// The `synced` flag alone may refer to an earlier active node.
-fn is_synced_with(cx: &Context, active: NodeId) -> bool {
+fn is_synced_with(cx: &ElectionContext, active: NodeId) -> bool {
     cx.replica.synced && cx.replica.position.node == active.0
 }
 
@@ -163,7 +169,7 @@ mod normalize {
     use super::*;
     use crate::priority::election::normalize::{Normalize, Normalizer};
 
-    impl Normalize for Outgoing {
+    impl Normalize for OutgoingHandoff {
         fn normalize(&mut self, n: &Normalizer<'_>) {
             n.deadlines([&mut self.deadline]);
             n.round(n.own, &mut self.round);

@@ -35,16 +35,20 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
-pub use event::{Effect, Event, LinkEvent, Notice, PromotionReason, RoleChange, ServingMode};
+pub use event::{
+    Effect, ElectionEvent, LinkEvent, Notice, PromotionReason, RoleChange, ServingMode,
+};
 
-use super::message::{HandoffStep, Heartbeat, Message, NodeState, RelayedProbe, ReplicaStatus};
+use super::message::{
+    ElectionMessage, HandoffStep, Heartbeat, NodeState, RelayedProbe, ReplicaStatus,
+};
 use crate::cluster::{NodeId, Timing};
 use crate::log::Position;
 use crate::time::{Now, Time};
-use active::{Active, Demotion};
-use candidate::{Candidate, Outcome};
-use context::Context;
-use handoff::Incoming;
+use active::{Active, DemotionReason};
+use candidate::{CandidacyOutcome, Candidate};
+use context::ElectionContext;
+use handoff::IncomingHandoff;
 use peers::Peers;
 use std::collections::VecDeque;
 use terms::{DiskHealth, Terms};
@@ -66,7 +70,7 @@ pub struct InitialState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum State {
+enum ElectionState {
     Searching {
         since: Time,
     },
@@ -86,12 +90,12 @@ enum State {
 
 /// One node's election state machine.
 #[derive(Clone, Hash, Debug)]
-pub struct Election {
-    cx: Context,
-    state: State,
+pub struct PriorityElection {
+    cx: ElectionContext,
+    state: ElectionState,
     mode: ServingMode,
     /// An accepted handoff to this node.
-    incoming: Option<Incoming>,
+    incoming: Option<IncomingHandoff>,
     /// The node followed last, and until when its failure increases its preemption backoff.
     probation: Option<(NodeId, Time)>,
     /// The last heartbeat broadcast, without the fields that change with every entry.
@@ -99,7 +103,7 @@ pub struct Election {
     next_heartbeat: Time,
 }
 
-impl Election {
+impl PriorityElection {
     /// Starts the election for node `id`. `peers` lists the other nodes in priority order.
     pub fn new(
         now: Now,
@@ -114,7 +118,7 @@ impl Election {
             has_journal,
             replica,
         } = initial;
-        let cx = Context {
+        let cx = ElectionContext {
             id,
             incarnation,
             timing,
@@ -136,60 +140,60 @@ impl Election {
         };
         let mut election = Self {
             cx,
-            state: State::Searching { since: now.time },
+            state: ElectionState::Searching { since: now.time },
             mode: ServingMode::Defer,
             incoming: None,
             probation: None,
             announced: None,
             next_heartbeat: now.time,
         };
-        election.handle(now, Event::Tick);
+        election.handle(now, ElectionEvent::Tick);
         election
     }
 
     /// Processes an event. Drain [`poll_effect`](Self::poll_effect) afterwards.
-    pub fn handle(&mut self, now: Now, event: Event) {
+    pub fn handle(&mut self, now: Now, event: ElectionEvent) {
         let previous = std::mem::replace(&mut self.cx.now, now.time);
         self.cx.wall = now.wall;
         match event {
-            Event::Tick => {}
-            Event::Received(from, message) => self.handle_message(from, message),
-            Event::Link(peer, event) => self.handle_link(peer, event),
-            Event::TermWritten(term) => self.handle_term_written(term),
-            Event::TermFailed(term) => {
+            ElectionEvent::Tick => {}
+            ElectionEvent::Received(from, message) => self.handle_message(from, message),
+            ElectionEvent::Link(peer, event) => self.handle_link(peer, event),
+            ElectionEvent::TermWritten(term) => self.handle_term_written(term),
+            ElectionEvent::TermFailed(term) => {
                 self.cx.disk.finish_write();
                 self.handle_disk_failure(term);
             }
-            Event::JournalFailed(failed) => self.cx.disk.journal_failed = failed,
-            Event::LowOnTokens(low) => self.cx.low_on_tokens = low,
-            Event::TermSeen(term) => self.cx.terms.record_used(term),
-            Event::TermReported(term) => self.cx.terms.record_reported(term),
-            Event::ReplicaChanged(replica) => {
+            ElectionEvent::JournalFailed(failed) => self.cx.disk.journal_failed = failed,
+            ElectionEvent::LowOnTokens(low) => self.cx.low_on_tokens = low,
+            ElectionEvent::TermSeen(term) => self.cx.terms.record_used(term),
+            ElectionEvent::TermReported(term) => self.cx.terms.record_reported(term),
+            ElectionEvent::ReplicaChanged(replica) => {
                 // An entry can arrive before the heartbeat that announces its term.
                 self.cx.terms.record_used(replica.position.term);
                 self.cx.replica = replica;
             }
-            Event::Frozen(last) => {
-                if let State::Active(active) = &mut self.state
+            ElectionEvent::Frozen(last) => {
+                if let ElectionState::Active(active) = &mut self.state
                     && let Some(handoff) = active.handoff_mut()
                 {
                     handoff.commit(&mut self.cx, last);
                 }
             }
-            Event::Excluded(excluded) => self.set_excluded(excluded),
-            Event::Merging(merging) => self.cx.merging = merging,
-            Event::HandoffRequested(to) => {
-                if let State::Active(active) = &mut self.state {
+            ElectionEvent::Excluded(excluded) => self.set_excluded(excluded),
+            ElectionEvent::Merging(merging) => self.cx.merging = merging,
+            ElectionEvent::HandoffRequested(to) => {
+                if let ElectionState::Active(active) = &mut self.state {
                     active.request_handoff(&self.cx, to);
                 }
             }
-            Event::Shutdown => self.shut_down(),
-            Event::Drained => {
-                if matches!(self.state, State::Leaving { .. }) {
+            ElectionEvent::Shutdown => self.shut_down(),
+            ElectionEvent::Drained => {
+                if matches!(self.state, ElectionState::Leaving { .. }) {
                     self.exit();
                 }
             }
-            Event::PauseDetected => self.handle_pause(previous),
+            ElectionEvent::PauseDetected => self.handle_pause(previous),
         }
         self.run_timers();
         for _ in 0..MAX_TRANSITIONS {
@@ -199,7 +203,7 @@ impl Election {
                 break;
             }
         }
-        if let State::Active(active) = &self.state {
+        if let ElectionState::Active(active) = &self.state {
             active.debug_check(&self.cx);
         }
         self.update_mode();
@@ -218,16 +222,16 @@ impl Election {
         self.cx.effects.pop_front()
     }
 
-    /// Returns when the next [`Event::Tick`] is due.
+    /// Returns when the next [`ElectionEvent::Tick`] is due.
     pub fn poll_timeout(&self) -> Option<Time> {
         let cx = &self.cx;
         let state = match &self.state {
-            State::Searching { since } => Some(since.after(cx.timing.discovery_timeout)),
-            State::Following { .. } => None,
-            State::Candidate(candidate) => Some(candidate.deadline()),
-            State::Active(active) => active.next_deadline(cx),
-            State::Leaving { deadline, .. } => Some(*deadline),
-            State::Exited => return None,
+            ElectionState::Searching { since } => Some(since.after(cx.timing.discovery_timeout)),
+            ElectionState::Following { .. } => None,
+            ElectionState::Candidate(candidate) => Some(candidate.deadline()),
+            ElectionState::Active(active) => active.next_deadline(cx),
+            ElectionState::Leaving { deadline, .. } => Some(*deadline),
+            ElectionState::Exited => return None,
         };
         let heartbeat = (!cx.peers.is_empty()).then_some(self.next_heartbeat);
         let own = [state, heartbeat, Some(cx.no_election_until)];
@@ -253,22 +257,24 @@ impl Election {
     /// Returns the state that this node reports to its peers.
     pub fn node_state(&self) -> NodeState {
         match &self.state {
-            State::Searching { .. } if self.cx.replica == ReplicaStatus::default() => {
+            ElectionState::Searching { .. } if self.cx.replica == ReplicaStatus::default() => {
                 NodeState::Starting
             }
-            State::Searching { .. } | State::Following { .. } => NodeState::Standby,
-            State::Candidate(_) => NodeState::Candidate,
-            State::Active(active) => active.node_state(),
-            State::Leaving { .. } | State::Exited => NodeState::Leaving,
+            ElectionState::Searching { .. } | ElectionState::Following { .. } => NodeState::Standby,
+            ElectionState::Candidate(_) => NodeState::Candidate,
+            ElectionState::Active(active) => active.node_state(),
+            ElectionState::Leaving { .. } | ElectionState::Exited => NodeState::Leaving,
         }
     }
 
     /// Returns the active node, if it is known and in this node's peer list.
     pub fn active(&self) -> Option<NodeId> {
         match self.state {
-            State::Following { active, .. } => self.cx.peers.get(active).map(|peer| peer.id),
-            State::Active(_) => Some(self.cx.id),
-            State::Leaving { successor, .. } => successor,
+            ElectionState::Following { active, .. } => {
+                self.cx.peers.get(active).map(|peer| peer.id)
+            }
+            ElectionState::Active(_) => Some(self.cx.id),
+            ElectionState::Leaving { successor, .. } => successor,
             _ => None,
         }
     }
@@ -276,21 +282,24 @@ impl Election {
     /// Returns the term of new tokens if this node is active.
     pub fn serving_term(&self) -> Option<u32> {
         match &self.state {
-            State::Active(active) => Some(active.term()),
+            ElectionState::Active(active) => Some(active.term()),
             _ => None,
         }
     }
 
     /// Returns whether this node is active, and a peer that was promoted later is active too.
     pub fn sees_later_promotion(&self) -> bool {
-        matches!(&self.state, State::Active(active) if active.sees_later_promotion(&self.cx))
+        matches!(
+            &self.state,
+            ElectionState::Active(active) if active.sees_later_promotion(&self.cx)
+        )
     }
 
     /// Returns whether this node is active, and keeps the role from higher-priority nodes because an
     /// administrator chose it.
     pub fn is_preemption_suspended(&self) -> bool {
         let outranked = self.cx.peers.iter().any(|peer| peer.id < self.cx.id);
-        let pinned = matches!(&self.state, State::Active(active) if active.is_pinned());
+        let pinned = matches!(&self.state, ElectionState::Active(active) if active.is_pinned());
         pinned && outranked && self.cx.timing.preempt
     }
 
@@ -299,17 +308,17 @@ impl Election {
         self.cx.terms.used()
     }
 
-    /// Returns the value of the last [`Event::LowOnTokens`].
+    /// Returns the value of the last [`ElectionEvent::LowOnTokens`].
     pub fn is_low_on_tokens(&self) -> bool {
         self.cx.low_on_tokens
     }
 
-    /// Returns the value of the last [`Event::JournalFailed`].
+    /// Returns the value of the last [`ElectionEvent::JournalFailed`].
     pub fn is_journal_failed(&self) -> bool {
         self.cx.disk.journal_failed
     }
 
-    /// Returns the value of the last [`Event::Merging`].
+    /// Returns the value of the last [`ElectionEvent::Merging`].
     pub fn is_merging(&self) -> bool {
         self.cx.merging
     }
@@ -333,7 +342,7 @@ impl Election {
             .map(move |peer| (peer.id, peer.status, peer.detector.is_alive(now)))
     }
 
-    fn handle_message(&mut self, from: NodeId, message: Message) {
+    fn handle_message(&mut self, from: NodeId, message: ElectionMessage) {
         let own_active = self.active();
         let cx = &mut self.cx;
         let Some(peer) = cx.peers.get_mut(from) else {
@@ -347,39 +356,43 @@ impl Election {
         }
         peer.detector.record_activity(cx.now);
         match (message, &mut self.state) {
-            (Message::Heartbeat(heartbeat), state) => {
+            (ElectionMessage::Heartbeat(heartbeat), state) => {
                 peer.record_heartbeat(cx.now, heartbeat, &cx.timing);
                 let foreign = own_active.is_some_and(|active| heartbeat.follows_other_than(active));
                 cx.terms.record_peer(heartbeat.term, foreign);
                 cx.terms.record_reported(heartbeat.client_reported_term);
-                if let State::Active(active) = state {
+                if let ElectionState::Active(active) = state {
                     active.handle_heartbeat(cx, from, &heartbeat);
                 }
             }
-            (Message::Handoff { round, step }, State::Active(active)) => {
+            (ElectionMessage::Handoff { round, step }, ElectionState::Active(active)) => {
                 if let Some(handoff) = active.handoff_mut() {
                     handoff.handle(cx, from, round, step);
                 }
             }
-            (Message::Handoff { round, step }, _) => self.handle_incoming(from, round, step),
-            (Message::Probe { round }, _)
-            | (Message::CatchUpRequest { round, .. }, State::Active(_)) => {
-                cx.send(from, Message::Reply { round });
+            (ElectionMessage::Handoff { round, step }, _) => {
+                self.handle_incoming(from, round, step)
             }
-            (Message::CatchUpRequest { round, position }, _) => {
+            (ElectionMessage::Probe { round }, _)
+            | (ElectionMessage::CatchUpRequest { round, .. }, ElectionState::Active(_)) => {
+                cx.send(from, ElectionMessage::Reply { round });
+            }
+            (ElectionMessage::CatchUpRequest { round, position }, _) => {
                 cx.emit(Effect::SendCatchUp {
                     to: from,
                     round,
                     position,
                 });
             }
-            (Message::Reply { round }, State::Candidate(candidate)) => {
+            (ElectionMessage::Reply { round }, ElectionState::Candidate(candidate)) => {
                 candidate.handle_reply(from, round)
             }
-            (Message::Reply { round }, State::Active(active)) => active.handle_reply(from, round),
-            (Message::Reply { .. }, _) => {}
-            (Message::IndirectProbe(probe), _) => self.handle_indirect_probe(from, probe),
-            (Message::IndirectReply(probe), _) => self.handle_indirect_reply(from, probe),
+            (ElectionMessage::Reply { round }, ElectionState::Active(active)) => {
+                active.handle_reply(from, round)
+            }
+            (ElectionMessage::Reply { .. }, _) => {}
+            (ElectionMessage::IndirectProbe(probe), _) => self.handle_indirect_probe(from, probe),
+            (ElectionMessage::IndirectReply(probe), _) => self.handle_indirect_reply(from, probe),
         }
     }
 
@@ -387,29 +400,33 @@ impl Election {
         let serving = self.node_state() == NodeState::Active && !self.cx.excluded;
         if probe.target == self.cx.id {
             if serving {
-                self.cx.send(from, Message::IndirectReply(probe));
+                self.cx.send(from, ElectionMessage::IndirectReply(probe));
             }
         } else if probe.origin == from {
-            self.cx.send(probe.target, Message::IndirectProbe(probe));
+            self.cx
+                .send(probe.target, ElectionMessage::IndirectProbe(probe));
         }
     }
 
     fn handle_indirect_reply(&mut self, from: NodeId, probe: RelayedProbe) {
         if probe.origin == self.cx.id {
-            if let State::Active(active) = self.state
+            if let ElectionState::Active(active) = self.state
                 && active.awaits_indirect_reply(self.cx.now, probe.round)
             {
-                let demotion = Demotion::SteppedDown(probe.target);
+                let demotion = DemotionReason::SteppedDown(probe.target);
                 self.demote(demotion, active.is_shutting_down());
             }
         } else if probe.target == from {
-            self.cx.send(probe.origin, Message::IndirectReply(probe));
+            self.cx
+                .send(probe.origin, ElectionMessage::IndirectReply(probe));
         }
     }
 
     fn handle_incoming(&mut self, from: NodeId, round: u64, step: HandoffStep) {
-        let following =
-            matches!(self.state, State::Following { active, direct: true } if active == from);
+        let following = matches!(
+            self.state,
+            ElectionState::Following { active, direct: true } if active == from
+        );
         let current = self
             .incoming
             .as_mut()
@@ -418,7 +435,7 @@ impl Election {
             (HandoffStep::Offer, _) if following => {
                 // The sender has one handoff at a time, so even an offer that this node declines
                 // ends the previous one, whose `Abort` may have been lost.
-                self.incoming = Incoming::accept(&mut self.cx, from, round);
+                self.incoming = IncomingHandoff::accept(&mut self.cx, from, round);
             }
             (HandoffStep::Commit(last), Some(handoff)) => handoff.commit(last),
             (HandoffStep::Abort, Some(_)) => self.incoming = None,
@@ -432,8 +449,9 @@ impl Election {
         };
         peer.detector.handle(self.cx.now, event);
         if event == LinkEvent::Connected {
-            self.cx.send(id, Message::Heartbeat(self.heartbeat()));
-            if let State::Active(active) = &self.state {
+            self.cx
+                .send(id, ElectionMessage::Heartbeat(self.heartbeat()));
+            if let ElectionState::Active(active) = &self.state {
                 active.resend_probe(&mut self.cx, id);
             }
         }
@@ -445,8 +463,8 @@ impl Election {
         cx.disk.mark_healthy();
         cx.terms.record_persisted(term);
         match &mut self.state {
-            State::Candidate(candidate) => candidate.handle_term_written(term),
-            State::Active(active) => active.handle_term_written(cx, term),
+            ElectionState::Candidate(candidate) => candidate.handle_term_written(term),
+            ElectionState::Active(active) => active.handle_term_written(cx, term),
             _ => {}
         }
         if let Some(handoff) = &mut self.incoming {
@@ -460,7 +478,7 @@ impl Election {
         }
         self.cx.disk.mark_unhealthy(self.cx.now);
         self.incoming = None;
-        if let State::Active(active) = &mut self.state {
+        if let ElectionState::Active(active) = &mut self.state {
             active.handle_term_failed();
         }
     }
@@ -477,10 +495,10 @@ impl Election {
             cx.no_election_until = cx.failure_deadline();
         }
         match &mut self.state {
-            State::Searching { .. } | State::Candidate(_) => {
-                self.state = State::Searching { since: cx.now }
+            ElectionState::Searching { .. } | ElectionState::Candidate(_) => {
+                self.state = ElectionState::Searching { since: cx.now }
             }
-            State::Active(active) => active.check_leadership(cx),
+            ElectionState::Active(active) => active.check_leadership(cx),
             _ => {}
         }
     }
@@ -496,11 +514,11 @@ impl Election {
 
     fn shut_down(&mut self) {
         match self.state {
-            State::Active(ref mut active) => active.shut_down(&self.cx),
-            State::Searching { .. } | State::Candidate(_) => self.leave(None),
-            State::Following { active, .. } => self.leave(Some(active)),
-            State::Leaving { .. } => self.exit(),
-            State::Exited => {}
+            ElectionState::Active(ref mut active) => active.shut_down(&self.cx),
+            ElectionState::Searching { .. } | ElectionState::Candidate(_) => self.leave(None),
+            ElectionState::Following { active, .. } => self.leave(Some(active)),
+            ElectionState::Leaving { .. } => self.exit(),
+            ElectionState::Exited => {}
         }
     }
 
@@ -522,25 +540,25 @@ impl Election {
 
     fn transition(&mut self) {
         match self.state {
-            State::Searching { since } => self.search(since),
-            State::Following { .. } => self.search(self.cx.now),
-            State::Candidate(candidate) => match candidate.poll(&self.cx) {
-                Some(Outcome::Elected(term, reason)) => self.promote(term, reason),
-                Some(Outcome::Withdrawn) => {
-                    self.state = State::Searching {
+            ElectionState::Searching { since } => self.search(since),
+            ElectionState::Following { .. } => self.search(self.cx.now),
+            ElectionState::Candidate(candidate) => match candidate.poll(&self.cx) {
+                Some(CandidacyOutcome::Elected(term, reason)) => self.promote(term, reason),
+                Some(CandidacyOutcome::Withdrawn) => {
+                    self.state = ElectionState::Searching {
                         since: candidate.searching_since(),
                     }
                 }
                 None => {}
             },
-            State::Active(ref mut active) => {
+            ElectionState::Active(ref mut active) => {
                 if let Some(demotion) = active.poll(&mut self.cx) {
                     let shutting_down = active.is_shutting_down();
                     self.demote(demotion, shutting_down);
                 }
             }
-            State::Leaving { deadline, .. } if self.cx.now >= deadline => self.exit(),
-            State::Leaving { .. } | State::Exited => {}
+            ElectionState::Leaving { deadline, .. } if self.cx.now >= deadline => self.exit(),
+            ElectionState::Leaving { .. } | ElectionState::Exited => {}
         }
     }
 
@@ -563,19 +581,20 @@ impl Election {
             self.follow(active, direct.is_some(), RoleChange::FoundActive);
         } else {
             self.incoming = None;
-            self.state =
-                Candidate::start(cx, since).map_or(State::Searching { since }, State::Candidate);
+            self.state = Candidate::start(cx, since)
+                .map_or(ElectionState::Searching { since }, ElectionState::Candidate);
         }
     }
 
     fn follow(&mut self, active: NodeId, direct: bool, change: RoleChange) {
         let cx = &mut self.cx;
-        if !matches!(self.state, State::Following { active: current, .. } if current == active) {
+        if !matches!(self.state, ElectionState::Following { active: current, .. } if current == active)
+        {
             self.probation = Some((active, cx.now.after(cx.timing.backoff_reset_after)));
             cx.emit(Effect::Follow(active));
             cx.notify(Notice::RoleChanged(change));
         }
-        self.state = State::Following { active, direct };
+        self.state = ElectionState::Following { active, direct };
     }
 
     fn promote(&mut self, term: u32, reason: PromotionReason) {
@@ -592,30 +611,30 @@ impl Election {
                 cx.increase_backoff(failed);
             }
         }
-        self.state = State::Active(Active::new(cx, term));
+        self.state = ElectionState::Active(Active::new(cx, term));
         cx.terms.record_used(term);
         cx.replica.synced = true;
         cx.emit(Effect::Promote { term, reason });
         cx.notify(Notice::RoleChanged(RoleChange::Promoted(reason)));
     }
 
-    fn demote(&mut self, demotion: Demotion, shutting_down: bool) {
+    fn demote(&mut self, demotion: DemotionReason, shutting_down: bool) {
         for peer in self.cx.peers.iter_mut() {
             peer.synced_since = None;
         }
         let (successor, change) = match demotion {
-            Demotion::HandedOff(to) => {
+            DemotionReason::HandedOff(to) => {
                 self.cx.emit(Effect::Retire { to });
                 (to, RoleChange::HandedOff)
             }
-            Demotion::SteppedDown(to) => {
+            DemotionReason::SteppedDown(to) => {
                 // Until it has merged and synced, this node must not win a failover by priority
                 // against the standbys of the other side.
                 self.cx.replica.synced = false;
                 self.cx.emit(Effect::StepDown { to });
                 (to, RoleChange::SteppedDown)
             }
-            Demotion::ShutdownWithoutSuccessor => return self.leave(None),
+            DemotionReason::ShutdownWithoutSuccessor => return self.leave(None),
         };
         if shutting_down {
             self.leave(Some(successor));
@@ -626,7 +645,7 @@ impl Election {
 
     fn leave(&mut self, successor: Option<NodeId>) {
         let deadline = self.cx.now.after(self.cx.timing.drain_timeout);
-        self.state = State::Leaving {
+        self.state = ElectionState::Leaving {
             successor,
             deadline,
         };
@@ -634,16 +653,16 @@ impl Election {
     }
 
     fn exit(&mut self) {
-        self.state = State::Exited;
+        self.state = ElectionState::Exited;
         self.cx.emit(Effect::Exit);
     }
 
     fn update_mode(&mut self) {
         let mode = match &self.state {
-            State::Active(_) if self.cx.excluded => ServingMode::Freeze,
-            State::Active(active) => active.mode(&self.cx),
-            State::Leaving { successor, .. } => ServingMode::Leave(*successor),
-            State::Exited => return,
+            ElectionState::Active(_) if self.cx.excluded => ServingMode::Freeze,
+            ElectionState::Active(active) => active.mode(&self.cx),
+            ElectionState::Leaving { successor, .. } => ServingMode::Leave(*successor),
+            ElectionState::Exited => return,
             _ => self
                 .active()
                 .map_or(ServingMode::Defer, ServingMode::Redirect),
@@ -657,9 +676,9 @@ impl Election {
     fn heartbeat(&self) -> Heartbeat {
         let own = self.cx.heartbeat(self.node_state());
         let active = match self.state {
-            State::Active(active) => return active.heartbeat(&self.cx),
+            ElectionState::Active(active) => return active.heartbeat(&self.cx),
             // Forwarding indirect reports would let standbys keep a failed node alive forever.
-            State::Following {
+            ElectionState::Following {
                 active,
                 direct: true,
             } => self
@@ -669,7 +688,7 @@ impl Election {
                 .map(|peer| (active, peer.status.incarnation)),
             // A node that has stepped down does forward one, once. Its former standbys may reach
             // no other node, and would replace it.
-            State::Following { active, .. }
+            ElectionState::Following { active, .. }
                 if !own.is_authoritative() && own.replica.position != Position::default() =>
             {
                 let witness = self.cx.peers.witness_of(self.cx.now, active);
@@ -685,7 +704,7 @@ impl Election {
     }
 
     fn send_heartbeats(&mut self) {
-        if self.cx.peers.is_empty() || self.state == State::Exited {
+        if self.cx.peers.is_empty() || self.state == ElectionState::Exited {
             return;
         }
         let heartbeat = self.heartbeat();
@@ -696,7 +715,7 @@ impl Election {
         if self.announced != Some(summary) || self.cx.now >= self.next_heartbeat {
             self.announced = Some(summary);
             self.next_heartbeat = self.cx.now.after(self.cx.timing.heartbeat_interval);
-            self.cx.broadcast(Message::Heartbeat(heartbeat));
+            self.cx.broadcast(ElectionMessage::Heartbeat(heartbeat));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Makes times and rounds relative, so that the model checker recognizes equivalent states.
 
-use super::context::Context;
-use super::{Election, State};
+use super::context::ElectionContext;
+use super::{ElectionState, PriorityElection};
 use crate::cluster::{NodeId, Timing};
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -39,7 +39,7 @@ impl Normalizer<'_> {
     }
 }
 
-impl Normalize for Context {
+impl Normalize for ElectionContext {
     fn normalize(&mut self, n: &Normalizer<'_>) {
         n.ages([&mut self.now], self.timing.heartbeat_interval);
         self.wall = 0;
@@ -55,7 +55,7 @@ impl Normalize for Context {
     }
 }
 
-impl Normalize for Election {
+impl Normalize for PriorityElection {
     fn normalize(&mut self, n: &Normalizer<'_>) {
         self.cx.normalize(n);
         n.deadlines([&mut self.next_heartbeat]);
@@ -64,11 +64,11 @@ impl Normalize for Election {
             n.round(handoff.from, &mut handoff.round);
         }
         match &mut self.state {
-            State::Searching { since } => n.ages([since], n.timing.discovery_timeout),
-            State::Candidate(candidate) => candidate.normalize(n),
-            State::Active(active) => active.normalize(n),
-            State::Leaving { deadline, .. } => n.deadlines([deadline]),
-            State::Following { .. } | State::Exited => {}
+            ElectionState::Searching { since } => n.ages([since], n.timing.discovery_timeout),
+            ElectionState::Candidate(candidate) => candidate.normalize(n),
+            ElectionState::Active(active) => active.normalize(n),
+            ElectionState::Leaving { deadline, .. } => n.deadlines([deadline]),
+            ElectionState::Following { .. } | ElectionState::Exited => {}
         }
     }
 }

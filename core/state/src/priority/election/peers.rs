@@ -7,7 +7,7 @@ use crate::priority::message::{Heartbeat, NodeState};
 use crate::time::Time;
 
 #[derive(Clone, Hash, Debug)]
-pub(super) struct Peer {
+pub(super) struct ElectionPeer {
     pub(super) id: NodeId,
     /// Its last heartbeat, or the default if there was none.
     pub(super) status: Heartbeat,
@@ -19,7 +19,7 @@ pub(super) struct Peer {
     pub(super) synced_since: Option<Time>,
 }
 
-impl Peer {
+impl ElectionPeer {
     pub(super) fn is_serving(&self) -> bool {
         self.status.state == NodeState::Active
     }
@@ -50,11 +50,11 @@ impl Peer {
 
 /// The peers, highest priority first.
 #[derive(Clone, Hash, Debug)]
-pub(super) struct Peers(Vec<Peer>);
+pub(super) struct Peers(Vec<ElectionPeer>);
 
 impl Peers {
     pub(super) fn new(now: Time, ids: impl IntoIterator<Item = NodeId>, timing: &Timing) -> Self {
-        let peer = |id| Peer {
+        let peer = |id| ElectionPeer {
             id,
             status: Heartbeat::default(),
             incarnation_trusted_until: now,
@@ -69,23 +69,23 @@ impl Peers {
         self.0.is_empty()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Peer> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ElectionPeer> {
         self.0.iter()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ElectionPeer> {
         self.0.iter_mut()
     }
 
-    pub(super) fn get(&self, id: NodeId) -> Option<&Peer> {
+    pub(super) fn get(&self, id: NodeId) -> Option<&ElectionPeer> {
         self.iter().find(|peer| peer.id == id)
     }
 
-    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut Peer> {
+    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut ElectionPeer> {
         self.iter_mut().find(|peer| peer.id == id)
     }
 
-    pub(super) fn alive(&self, now: Time) -> impl Iterator<Item = &Peer> {
+    pub(super) fn alive(&self, now: Time) -> impl Iterator<Item = &ElectionPeer> {
         self.iter().filter(move |peer| peer.detector.is_alive(now))
     }
 
@@ -99,7 +99,7 @@ impl Peers {
 
     /// Returns a live peer that is in direct contact with the active node `active`, preferring one
     /// that this node is connected to.
-    pub(super) fn witness_of(&self, now: Time, active: NodeId) -> Option<&Peer> {
+    pub(super) fn witness_of(&self, now: Time, active: NodeId) -> Option<&ElectionPeer> {
         self.alive(now)
             .filter(|peer| peer.id != active && !peer.status.secondhand)
             .filter(|peer| peer.status.active.is_some_and(|(id, _)| id == active))

@@ -43,14 +43,14 @@ fn frames_are_unchanged() {
     };
     let probe = RelayedProbe { origin: from, target: to, round };
     samples.add_enum("Message", [
-        Message::Heartbeat(heartbeat),
-        Message::Heartbeat(Heartbeat { secondhand: true, ..heartbeat }),
-        Message::Handoff { round, step: Ready },
-        Message::CatchUpRequest { round, position: end },
-        Message::Probe { round },
-        Message::IndirectProbe(probe),
-        Message::IndirectReply(probe),
-        Message::Reply { round },
+        ElectionMessage::Heartbeat(heartbeat),
+        ElectionMessage::Heartbeat(Heartbeat { secondhand: true, ..heartbeat }),
+        ElectionMessage::Handoff { round, step: Ready },
+        ElectionMessage::CatchUpRequest { round, position: end },
+        ElectionMessage::Probe { round },
+        ElectionMessage::IndirectProbe(probe),
+        ElectionMessage::IndirectReply(probe),
+        ElectionMessage::Reply { round },
     ]);
 
     let request = SyncRequest { round, position: end, snapshot: true, has_grants: false };
@@ -68,7 +68,7 @@ fn frames_are_unchanged() {
     let entry = Entry { position: position(41), payload: payload.clone() };
     let append = Append::new(Time(800), end, &(Time(200), entry));
     let frames = [
-        Frame::Election(Message::Probe { round }),
+        Frame::Election(ElectionMessage::Probe { round }),
         Frame::SyncRequest(request),
         Frame::SyncStart(SyncStart { round, last: end, snapshot: true, in_history: false }),
         Frame::SnapshotChunk(payload),

@@ -9,7 +9,7 @@ const PEER: Responder = Responder {
     incarnation: 2,
     standing: Standing::Member,
 };
-const FRAME: Frame = Frame::Election(Message::Probe { round: 1 });
+const FRAME: Frame = Frame::Election(ElectionMessage::Probe { round: 1 });
 
 fn config(own: &str) -> ClusterConfig {
     ClusterConfig {

@@ -5,26 +5,26 @@ const CHUNK_BYTES: usize = 128 << 10;
 struct Pair {
     active: Host,
     standby: Host,
-    progress: Progress,
-    replica: Replica,
+    progress: StandbyProgress,
+    replica: LocalReplica,
     outbox: Outbox,
     snapshots: usize,
 }
 
 impl Pair {
     fn new(active: Host, mut standby: Host) -> Self {
-        let replica = Replica::new(&standby.cx(), 0, &ClusterConfig::default());
+        let replica = LocalReplica::new(&standby.cx(), 0, &ClusterConfig::default());
         Self::connect(active, standby, replica)
     }
 
-    fn connect(active: Host, mut standby: Host, mut replica: Replica) -> Self {
+    fn connect(active: Host, mut standby: Host, mut replica: LocalReplica) -> Self {
         let mut outbox = Outbox::default();
         replica.follow(standby.now, NodeId(active.id));
         replica.send(&standby.cx(), &mut outbox);
         let [Frame::SyncRequest(request)] = drain(&mut outbox)[..] else {
             panic!("no request")
         };
-        let progress = Progress::start(request, &active.log, &mut outbox);
+        let progress = StandbyProgress::start(request, &active.log, &mut outbox);
         Self {
             active,
             standby,

@@ -82,7 +82,7 @@ fn witness_prevents_failover() {
 fn witness_counts_across_reconnect() {
     let mut s = Scenario::converged(3);
     s.link(Reset, 1, 2);
-    s.inject(1, Event::Link(id(0), LinkEvent::Refused));
+    s.inject(1, ElectionEvent::Link(id(0), LinkEvent::Refused));
     s.run(100);
     assert_eq!(s.promotions().len(), 1);
 }
@@ -92,7 +92,7 @@ fn witness_overrides_old_incarnation() {
     let mut s = Scenario::converged(3);
     s.link(Partition, 0, 1);
     s.node(FailDisk, 1);
-    s.inject(1, Event::TermFailed(1));
+    s.inject(1, ElectionEvent::TermFailed(1));
     s.run(3000);
     s.reboot(0);
     s.until_serving(2);
@@ -148,7 +148,7 @@ fn standby_behind_backlog_loses() {
 #[test]
 fn standby_in_older_term_loses() {
     let mut s = lagging_standby();
-    s.inject(0, Event::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(1000));
     s.run(500);
     s.node(Crash, 0);
     s.run(0);

@@ -3,7 +3,7 @@
 use super::world::{Packet, World, id};
 use crate::cluster::NodeId;
 use crate::priority::election::normalize::{Normalize, Normalizer};
-use crate::priority::message::{HandoffStep, Message};
+use crate::priority::message::{ElectionMessage, HandoffStep};
 use std::hash::{Hash, Hasher};
 
 /// `ordered` includes the global order of packets and writes, which matters if the search limits
@@ -58,20 +58,20 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
     hasher.finish()
 }
 
-fn normalize_round(message: &mut Message, receiver: NodeId, n: &Normalizer<'_>) {
+fn normalize_round(message: &mut ElectionMessage, receiver: NodeId, n: &Normalizer<'_>) {
     match message {
-        Message::Heartbeat(_) => {}
-        Message::IndirectProbe(probe) | Message::IndirectReply(probe) => {
+        ElectionMessage::Heartbeat(_) => {}
+        ElectionMessage::IndirectProbe(probe) | ElectionMessage::IndirectReply(probe) => {
             n.round(probe.origin, &mut probe.round)
         }
-        Message::Reply { round }
-        | Message::Handoff {
+        ElectionMessage::Reply { round }
+        | ElectionMessage::Handoff {
             round,
             step: HandoffStep::Ready | HandoffStep::Done,
         } => n.round(receiver, round),
-        Message::Probe { round }
-        | Message::CatchUpRequest { round, .. }
-        | Message::Handoff { round, .. } => n.round(n.own, round),
+        ElectionMessage::Probe { round }
+        | ElectionMessage::CatchUpRequest { round, .. }
+        | ElectionMessage::Handoff { round, .. } => n.round(n.own, round),
     }
 }
 

@@ -84,7 +84,7 @@ fn no_term_advance_while_frozen() {
     let mut s = Scenario::converged(3);
     s.world.hosts[0].disk = Disk::Hung;
     s.node(Shutdown, 0);
-    s.inject(0, Event::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(1000));
     s.until(|s| s.election(0).node_state() == NodeState::Suspended);
     s.step(Step::FinishWrite(0));
     assert_eq!(s.world.hosts[0].term, 1001);
@@ -173,7 +173,7 @@ fn failed_disk_retries_handoff() {
     let mut s = Scenario::converged(2);
     s.node(FailDisk, 0);
     s.world.hosts[1].disk = Disk::Hung;
-    s.inject(0, Event::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(1000));
     s.always(2000, |s| s.world.serving().is_empty());
     s.step(Step::RepairDisk(1));
     assert!(s.until_serving(1) <= 1000);

@@ -1,4 +1,4 @@
-//! Tests that run [`Election`](super::Election) in a model of the network, disks and replication.
+//! Tests that run the election in a model of the network, disks and replication.
 //!
 //! `model` explores every interleaving within a fault budget. The scripted tests follow a single
 //! one, and check timing and particular rules. Both check the same invariants after every step.

@@ -18,7 +18,7 @@ fn replaced_node_steps_down() {
 fn steps_down_despite_higher_term() {
     let mut s = Scenario::converged(2);
     s.link(Partition, 0, 1);
-    s.inject(0, Event::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(1000));
     s.run(0);
     s.node(Pause, 0);
     s.run(2000);
@@ -90,7 +90,7 @@ fn probes_peers_that_were_down() {
 fn does_not_revive_failed_peer() {
     let mut s = Scenario::split(3);
     for node in [1, 2] {
-        s.inject(node, Event::PauseDetected);
+        s.inject(node, ElectionEvent::PauseDetected);
         assert_eq!(s.world.view(node, 0), None);
         s.always(1100, |s| {
             s.is_active(1) && s.mode(2) == ServingMode::Redirect(id(1))
@@ -139,7 +139,7 @@ fn yields_to_restarted_replacement() {
 fn term_advance_does_not_hide_newer_replica() {
     let mut s = Scenario::converged(3);
     s.node(Isolate, 0);
-    s.inject(0, Event::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(1000));
     s.node(Pause, 0);
     s.run(2000);
     let newest = s.election(1).replica().position;

@@ -5,11 +5,11 @@ use super::step::{LinkFault, NodeAction};
 pub(super) use super::step::{LinkFault::*, NodeAction::*, Step};
 pub(super) use super::world::{Disk, Packet, World, id};
 pub(super) use crate::cluster::{HandoffError, Timing};
-use crate::priority::election::Election;
+use crate::priority::election::PriorityElection;
 pub(super) use crate::priority::election::{
-    Effect, Event, LinkEvent, Notice, PromotionReason, ServingMode,
+    Effect, ElectionEvent, LinkEvent, Notice, PromotionReason, ServingMode,
 };
-pub(super) use crate::priority::message::{HandoffStep, Heartbeat, Message, NodeState};
+pub(super) use crate::priority::message::{ElectionMessage, HandoffStep, Heartbeat, NodeState};
 use fairlock_protocol::Millis;
 
 pub(super) struct Scenario {
@@ -63,13 +63,16 @@ impl Scenario {
         self.step(Step::Link(fault, from, to));
     }
 
-    pub(super) fn inject(&mut self, node: usize, event: Event) {
+    pub(super) fn inject(&mut self, node: usize, event: ElectionEvent) {
         self.world.inject(node, event);
         self.collect_effects();
     }
 
     pub(super) fn inject_heartbeat(&mut self, from: usize, to: usize, heartbeat: Heartbeat) {
-        self.inject(to, Event::Received(id(from), Message::Heartbeat(heartbeat)));
+        self.inject(
+            to,
+            ElectionEvent::Received(id(from), ElectionMessage::Heartbeat(heartbeat)),
+        );
     }
 
     /// Restarts a node without closing its connections, like a power cycle.
@@ -119,7 +122,7 @@ impl Scenario {
         wanted: fn(HandoffStep) -> bool,
     ) {
         self.until(|s| match s.world.link(from, to).packets.first() {
-            Some((_, Packet::Election(Message::Handoff { step, .. }))) => wanted(*step),
+            Some((_, Packet::Election(ElectionMessage::Handoff { step, .. }))) => wanted(*step),
             _ => false,
         });
     }
@@ -130,7 +133,7 @@ impl Scenario {
         self.until(|s| s.world.has_converged());
     }
 
-    pub(super) fn election(&self, node: usize) -> &Election {
+    pub(super) fn election(&self, node: usize) -> &PriorityElection {
         &self.world.node(node).expect("node is up").election
     }
 

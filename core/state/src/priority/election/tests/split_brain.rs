@@ -106,16 +106,16 @@ fn only_heartbeat_revives_peer() {
         HandoffStep::Abort,
     ];
     let others = [
-        Message::CatchUpRequest { round, position },
-        Message::Probe { round },
-        Message::Reply { round },
+        ElectionMessage::CatchUpRequest { round, position },
+        ElectionMessage::Probe { round },
+        ElectionMessage::Reply { round },
     ];
     for message in steps
-        .map(|step| Message::Handoff { round, step })
+        .map(|step| ElectionMessage::Handoff { round, step })
         .into_iter()
         .chain(others)
     {
-        s.inject(1, Event::Received(id(0), message));
+        s.inject(1, ElectionEvent::Received(id(0), message));
         assert_eq!(s.world.view(1, 0), None, "{message:?}");
         s.always(100, |s| s.world.serving() == [0, 1]);
     }

@@ -5,8 +5,8 @@ use super::scenario::*;
 #[test]
 fn overtaken_term_is_skipped() {
     let mut s = Scenario::converged(1);
-    s.inject(0, Event::TermSeen(1000));
-    s.inject(0, Event::TermSeen(1001));
+    s.inject(0, ElectionEvent::TermSeen(1000));
+    s.inject(0, ElectionEvent::TermSeen(1001));
     s.until_serving(0);
     assert_eq!(s.term(0), 1002);
 }
@@ -15,7 +15,7 @@ fn overtaken_term_is_skipped() {
 fn reported_terms_are_rate_limited() {
     let mut s = Scenario::converged(2);
     for term in (1000..=2000).step_by(10) {
-        s.inject(1, Event::TermReported(term));
+        s.inject(1, ElectionEvent::TermReported(term));
         s.run(100);
         assert_eq!(s.mode(0), ServingMode::Serve);
     }
@@ -28,9 +28,9 @@ fn reported_terms_are_rate_limited() {
 fn promotion_exceeds_reported_term() {
     let mut s = Scenario::converged(2);
     s.node(Crash, 0);
-    s.inject(1, Event::TermReported(1000));
+    s.inject(1, ElectionEvent::TermReported(1000));
     s.until(|s| s.election(1).node_state() == NodeState::Candidate);
-    s.inject(1, Event::TermReported(2000));
+    s.inject(1, ElectionEvent::TermReported(2000));
     s.until(|s| s.is_active(1));
     assert!(s.term(1) > 2000);
 }
@@ -48,9 +48,9 @@ fn exhausted_terms_prevent_promotion() {
 fn failover_exceeds_a_term_started_for_more_tokens() {
     let mut s = Scenario::converged(2);
     let first = s.term(0);
-    s.inject(0, Event::LowOnTokens(true));
+    s.inject(0, ElectionEvent::LowOnTokens(true));
     s.always(0, |s| s.world.serving() == [0]);
-    s.inject(0, Event::LowOnTokens(false));
+    s.inject(0, ElectionEvent::LowOnTokens(false));
     s.always(3000, |s| s.world.serving() == [0]);
     assert_eq!((s.term(0), s.term_advances()), (first + 1, 1));
     s.node(Crash, 0);

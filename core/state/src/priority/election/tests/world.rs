@@ -7,9 +7,9 @@ use super::step::{LinkFault, NodeAction, Step};
 use crate::cluster::{NodeId, Timing};
 use crate::log::Position;
 use crate::priority::election::{
-    Effect, Election, Event, InitialState, LinkEvent, PromotionReason, ServingMode,
+    Effect, ElectionEvent, InitialState, LinkEvent, PriorityElection, PromotionReason, ServingMode,
 };
-use crate::priority::message::{Heartbeat, Message, ReplicaStatus};
+use crate::priority::message::{ElectionMessage, Heartbeat, ReplicaStatus};
 use crate::time::{Now, Time};
 use fairlock_protocol::Millis;
 use std::fmt;
@@ -23,7 +23,7 @@ pub(super) fn id(index: usize) -> NodeId {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Packet {
-    Election(Message),
+    Election(ElectionMessage),
     SyncRequest(Position),
     /// Ends a sync at this position. It acts as a snapshot if the receiver is elsewhere.
     SyncDone(Position),
@@ -86,7 +86,7 @@ pub(super) struct Host {
 /// A running process.
 #[derive(Clone, Hash)]
 pub(super) struct Node {
-    pub(super) election: Election,
+    pub(super) election: PriorityElection,
     /// The base of the backlog, followed by its entries.
     pub(super) log: Vec<Position>,
     pub(super) synced: bool,
@@ -287,14 +287,14 @@ impl World {
                 let (_, term) = self.node_mut(index).writes.remove(0);
                 let host = &mut self.hosts[index];
                 if host.disk == Disk::Failing {
-                    self.handle(index, Event::TermFailed(term));
+                    self.handle(index, ElectionEvent::TermFailed(term));
                 } else {
                     host.term = host.term.max(term);
-                    self.handle(index, Event::TermWritten(term));
+                    self.handle(index, ElectionEvent::TermWritten(term));
                 }
             }
             Step::Tick(index) => {
-                self.handle(index, Event::Tick);
+                self.handle(index, ElectionEvent::Tick);
                 if self
                     .node(index)
                     .and_then(|node| node.sync_retry)
@@ -304,11 +304,11 @@ impl World {
                 }
             }
             Step::AdvanceTime => self.advance_time(),
-            Step::Drained(index) => self.handle(index, Event::Drained),
+            Step::Drained(index) => self.handle(index, ElectionEvent::Drained),
             Step::Resume(index) => {
                 let paused_at = self.node_mut(index).paused_at.take().unwrap_or(self.now);
                 if self.now.since(paused_at).0 > self.timing.failure_timeout.0 / 2 {
-                    self.handle(index, Event::PauseDetected);
+                    self.handle(index, ElectionEvent::PauseDetected);
                 }
             }
             Step::RepairDisk(index) => self.hosts[index].disk = Disk::Healthy,
@@ -324,7 +324,7 @@ impl World {
     }
 
     /// Passes an event to a node outside of any step.
-    pub(super) fn inject(&mut self, index: usize, event: Event) {
+    pub(super) fn inject(&mut self, index: usize, event: ElectionEvent) {
         self.handle(index, event);
         self.deliver_redundant();
     }
@@ -353,10 +353,10 @@ impl World {
                 self.start(index);
             }
             NodeAction::Crash => self.crash(index),
-            NodeAction::Shutdown => self.handle(index, Event::Shutdown),
+            NodeAction::Shutdown => self.handle(index, ElectionEvent::Shutdown),
             NodeAction::Handoff => {
                 let active = self.serving()[0];
-                self.handle(active, Event::HandoffRequested(id(index)));
+                self.handle(active, ElectionEvent::HandoffRequested(id(index)));
             }
             NodeAction::Pause => self.node_mut(index).paused_at = Some(self.now),
             NodeAction::Isolate => {
@@ -479,7 +479,7 @@ impl World {
         };
         let peers = self.others(index).map(id);
         self.nodes[index] = Some(Rc::new(Node {
-            election: Election::new(self.clocks(), id(index), peers, self.timing, initial),
+            election: PriorityElection::new(self.clocks(), id(index), peers, self.timing, initial),
             log: vec![journal],
             synced: false,
             source: None,
@@ -507,7 +507,7 @@ impl World {
         }
     }
 
-    fn handle(&mut self, index: usize, event: Event) {
+    fn handle(&mut self, index: usize, event: ElectionEvent) {
         let now = self.clocks();
         self.node_mut(index).election.handle(now, event);
         self.run_effects(index);
@@ -525,7 +525,7 @@ impl World {
         if let Some(node) = self.node(index)
             && node.replica() != node.election.replica()
         {
-            self.handle(index, Event::ReplicaChanged(node.replica()));
+            self.handle(index, ElectionEvent::ReplicaChanged(node.replica()));
         }
     }
 
@@ -546,7 +546,7 @@ impl World {
                 self.send(
                     index,
                     to.index(),
-                    Packet::Election(Message::Reply { round }),
+                    Packet::Election(ElectionMessage::Reply { round }),
                 );
             }
             Effect::Promote { term, reason } => self.start_term(index, term, Some(reason)),
@@ -562,7 +562,7 @@ impl World {
             }
             Effect::Freeze => {
                 let last = node.last();
-                self.handle(index, Event::Frozen(last));
+                self.handle(index, ElectionEvent::Frozen(last));
             }
             Effect::Exit => self.crash(index),
             Effect::HandoffEnded(_) | Effect::Mode(_) | Effect::Notice(_) => {}
@@ -628,10 +628,10 @@ impl World {
         let node = self.node_mut(to);
         match packet {
             Packet::Election(message) => {
-                if let Message::Heartbeat(heartbeat) = message {
+                if let ElectionMessage::Heartbeat(heartbeat) = message {
                     node.received_term = node.received_term.max(heartbeat.term);
                 }
-                self.handle(to, Event::Received(id(from), message));
+                self.handle(to, ElectionEvent::Received(id(from), message));
             }
             Packet::SyncRequest(position) if node.is_active() => {
                 node.standbys |= 1 << from;
@@ -665,12 +665,12 @@ impl World {
                 if resync {
                     self.request_sync(to);
                 }
-                self.handle(to, Event::Link(id(from), LinkEvent::Connected));
+                self.handle(to, ElectionEvent::Link(id(from), LinkEvent::Connected));
             }
             Packet::Disconnected(event) => {
                 node.standbys &= !(1 << from);
                 self.link_mut(to, from).state.connection = None;
-                self.handle(to, Event::Link(id(from), event));
+                self.handle(to, ElectionEvent::Link(id(from), event));
             }
         }
     }
@@ -708,7 +708,7 @@ impl World {
             }
             return;
         };
-        if let Packet::Election(Message::Heartbeat(heartbeat)) = packet {
+        if let Packet::Election(ElectionMessage::Heartbeat(heartbeat)) = packet {
             // Coalescing identical heartbeats bounds the queue of a paused receiver.
             if packets.last().is_some_and(|(_, last)| *last == packet) {
                 return;
