@@ -5,7 +5,7 @@ use crate::arguments::{Connection, Handoff};
 use crate::exit::{self, Failure};
 use crate::text;
 use fairlock::__internal::Block;
-use fairlock::{Client, Role};
+use fairlock::{Client, ErrorCode, ErrorKind, Role};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -16,11 +16,11 @@ struct Outcome {
 
 pub(crate) fn handoff(arguments: &Handoff) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
-    let active = match &arguments.address {
-        Some(address) => address.clone(),
-        None => choose_standby(&arguments.connection, &client)?,
+    let targets = match &arguments.address {
+        Some(address) => vec![address.clone()],
+        None => standbys(&arguments.connection, &client)?,
     };
-    client.handoff(&active).block()?;
+    let active = hand_off_to_first(&client, targets)?;
     let mut out = io::stdout().lock();
     if arguments.json {
         json::print(&mut out, &Outcome { active })?;
@@ -30,9 +30,28 @@ pub(crate) fn handoff(arguments: &Handoff) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Returns the highest-priority synced standby. If the server chose it instead, a retried request
-/// would hand off twice.
-fn choose_standby(connection: &Connection, client: &Client) -> Result<String, Failure> {
+/// Returns the first target that takes over. A synced standby can still fail to: it may not know
+/// that its disk is full until it writes its term.
+fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Failure> {
+    let refused = ErrorKind::Refused {
+        code: ErrorCode::Member,
+    };
+    let mut targets = targets.into_iter().peekable();
+    while let Some(target) = targets.next() {
+        match client.handoff(&target).block() {
+            Ok(()) => return Ok(target),
+            Err(error) if *error.kind() == refused && targets.peek().is_some() => {
+                exit::report(error)
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Failure::new(exit::REFUSED, "a single node cannot hand off"))
+}
+
+/// Returns the synced standbys in priority order. If the server chose one instead, a retried
+/// request would hand off twice.
+fn standbys(connection: &Connection, client: &Client) -> Result<Vec<String>, Failure> {
     let mut status = client.status().block()?;
     if status.role != Role::Active {
         let none = || {
@@ -44,9 +63,10 @@ fn choose_standby(connection: &Connection, client: &Client) -> Result<String, Fa
         let active = connection.single_node_client(&status.active.ok_or_else(none)?)?;
         status = active.status().block()?;
     }
-    // Without a synced standby, the server waits briefly for the target, or explains its refusal.
-    let others = status.peers.iter().filter(|peer| **peer != status.node);
-    let target = status.standbys.iter().chain(others).next();
-    let alone = || Failure::new(exit::REFUSED, "a single node cannot hand off");
-    target.cloned().ok_or_else(alone)
+    if status.standbys.is_empty() {
+        // The server waits briefly for the target, or explains its refusal.
+        let other = status.peers.into_iter().find(|peer| *peer != status.node);
+        return Ok(Vec::from_iter(other));
+    }
+    Ok(status.standbys)
 }

@@ -1,9 +1,9 @@
-//! Failover when a standby cannot write its term file.
+//! Failover and handoff when a standby cannot write its term file.
 
 use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::Load;
 use fairlock_processes::skip;
-use fairlock_test_support::{Cluster, field};
+use fairlock_test_support::{Cluster, fairlock, field, outcome};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -101,4 +101,17 @@ fn failover_skips_node_with_full_disk() {
 #[test]
 fn failover_skips_node_with_read_only_disk() {
     check_failover(Disk::make_read_only, Disk::make_writable);
+}
+
+#[test]
+fn handoff_command_skips_node_that_cannot_write_its_term() {
+    let cluster = Cluster::start(3);
+    cluster.until_synced(0);
+    // A directory in place of the temporary file fails the write, and needs no root.
+    fs::create_dir(cluster.data_dir(1).join("term.tmp")).expect("create directory");
+    let servers = cluster.servers();
+    let handoff = outcome(fairlock(["handoff", "--servers", &servers[0]]));
+    assert_eq!(handoff.code, 0, "{handoff:?}");
+    assert_eq!(handoff.out, format!("{} is active\n", servers[2]));
+    cluster.until_logged(1, "cannot persist term");
 }
