@@ -1,7 +1,7 @@
 //! A node in Raft mode, with a scripted log.
 
 use super::harness::Harness;
-use crate::engine::{SnapshotCursor, SnapshotLoader};
+use crate::engine::{SnapshotCursor, SnapshotLoader, Term};
 use crate::journal::Durability;
 use crate::raft::{Event, MemberStatus, RaftStatus, Request};
 use crate::time::Time;
@@ -67,6 +67,29 @@ fn batches_are_bounded_in_bytes() {
         assert!(sizes.iter().sum::<usize>() > 4_000_000, "{sizes:?}");
         assert!(sizes.iter().all(|size| *size < 1_400_000), "{sizes:?}");
         assert_eq!(node.node.status().stats.held, held);
+    }
+}
+
+#[test]
+fn half_used_term_is_replaced() {
+    let mut node = leader();
+    let number = node.node.engine().term() + 1;
+    let term = Term {
+        number,
+        node: 0,
+        first_counter: (1 << 28) - 2,
+    };
+    let engine = &mut node.node.store.engine;
+    engine.advance_term(node.now.time, term).unwrap();
+    let client = node.connect();
+    for (key, term) in [("a", number), ("b", number + 1)] {
+        assert_eq!(node.request(client, &format!("A {key} 30 0")), "");
+        while !node.raft.is_empty() {
+            commit(&mut node);
+        }
+        let reply = node.read(client);
+        let token: u64 = reply.rsplit(' ').next().unwrap().parse().unwrap();
+        assert_eq!(token >> 32, u64::from(term));
     }
 }
 
