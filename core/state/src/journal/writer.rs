@@ -32,6 +32,45 @@ enum Base {
     Durable,
 }
 
+/// Whether the journal can be relied on. Only a new, durable snapshot ends a failure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum JournalHealth {
+    /// The node is ephemeral.
+    Disabled,
+    Healthy,
+    /// A job has failed or timed out.
+    Failed,
+    /// A retry has failed too.
+    RetryFailed,
+    /// Even the discard has failed. Replies leave although the outdated files remain.
+    ReadOnly,
+}
+
+/// The work that is postponed after an error.
+#[derive(Clone, Copy)]
+enum RetryDelay {
+    /// The next segment. Cleanup runs at once, to free space.
+    Segment(Time),
+    /// The cleanup that failed, and with it the next segment.
+    Cleanup(Time),
+}
+
+impl RetryDelay {
+    fn end(self) -> Time {
+        let (Self::Segment(end) | Self::Cleanup(end)) = self;
+        end
+    }
+}
+
+/// The segment to which entries are appended.
+struct OpenSegment {
+    bytes: u64,
+    /// The last fsynced entry. It becomes `durable` once the base is.
+    synced: u64,
+    snapshot: Snapshot,
+    snapshot_bytes: u64,
+}
+
 /// The progress of the snapshot that belongs to the open segment.
 enum Snapshot {
     Idle,
@@ -72,15 +111,16 @@ struct InFlight {
 
 /// The writing side of the journal. Created by [`recover`](super::recover).
 ///
-/// Invariants:
+/// Invariants, some of which `assert_invariants` checks:
 ///
-/// - `durable` and `segment_synced` never exceed `flushed`, which never exceeds `last`.
+/// - `durable` and the segment's `synced` never exceed `flushed`, which never exceeds `last`.
 /// - A segment has consecutive entries. After a failed write or fsync it is abandoned for good, and
 ///   only a new snapshot makes the journal usable again.
 /// - The files that recovery needs are retired only once a newer snapshot is durable, or by a
 ///   discard.
 /// - If the node keeps granting after a failure, the files are discarded before any reply reveals a
 ///   change that they lack. A read-only disk is the exception (Durability 6).
+/// - If it rejects grants instead, the files are kept for as long as any key is held.
 /// - Each queue has at most one job in flight. An entry that is appended during an inline job, as
 ///   when a timer promotes the node, waits in the buffer for the next one.
 pub struct Journal {
@@ -90,10 +130,7 @@ pub struct Journal {
     in_flight: BTreeMap<Queue, InFlight>,
 
     base: Base,
-    /// The size of the open segment, if there is one.
-    segment_bytes: Option<u64>,
-    snapshot: Snapshot,
-    snapshot_bytes: u64,
+    segment: Option<OpenSegment>,
 
     /// The frames of the entries that no job has taken yet, up to `last`.
     buffer: Vec<u8>,
@@ -102,54 +139,41 @@ pub struct Journal {
     flushed: Position,
     /// The highest index for whose fsync a reply waits.
     sync_requested: u64,
-    /// The last fsynced entry. It becomes `durable` once the base is.
-    segment_synced: u64,
     /// The last entry that is known to survive power loss. A failure keeps it, so that the grants
     /// up to it can still be sent.
     durable: u64,
 
-    /// Set from an error until a new snapshot is durable.
-    failed: bool,
+    health: JournalHealth,
     /// Set from a change that the files lack until a new snapshot is durable.
     outdated: bool,
-    /// Lets replies leave although the outdated files remain, as on a read-only disk.
-    discard_failed: bool,
     closing: bool,
-    retry_at: Option<Time>,
-    /// Delays cleanup until `retry_at`. After other errors it runs at once, to free space.
-    cleanup_failed: bool,
+    retry: Option<RetryDelay>,
     errors: u64,
     next_error_log: Time,
 }
 
 impl Journal {
     pub(super) fn new(config: JournalConfig, term: u32, files: FileSet, last: Position) -> Self {
-        let enabled = config.durability.stores_log();
+        let (base, health) = match config.durability {
+            Durability::Ephemeral => (Base::Missing, JournalHealth::Disabled),
+            Durability::Write | Durability::Fsync => (Base::Durable, JournalHealth::Healthy),
+        };
         Self {
             config,
             term: TermWriter::new(term),
             files,
             in_flight: BTreeMap::new(),
-            base: if enabled {
-                Base::Durable
-            } else {
-                Base::Missing
-            },
-            segment_bytes: None,
-            snapshot: Snapshot::Idle,
-            snapshot_bytes: 0,
+            base,
+            segment: None,
             buffer: Vec::new(),
             last,
             flushed: last,
             sync_requested: 0,
-            segment_synced: 0,
             durable: 0,
-            failed: false,
+            health,
             outdated: false,
-            discard_failed: false,
             closing: false,
-            retry_at: None,
-            cleanup_failed: false,
+            retry: None,
             errors: 0,
             next_error_log: Time(0),
         }
@@ -162,7 +186,7 @@ impl Journal {
         // A segment that is being created already names `flushed` as its base.
         let inline = self.in_flight.get(&Queue::Inline);
         let creating = inline.is_some_and(|job| matches!(job.task, Task::CreateSegment));
-        if self.base == Base::Missing && self.segment_bytes.is_none() && !creating {
+        if self.base == Base::Missing && self.segment.is_none() && !creating {
             // The next snapshot will include it.
             self.outdated = true;
             self.flushed = self.last;
@@ -221,7 +245,7 @@ impl Journal {
 
     /// Returns whether grants and renewals after the synced index must be rejected.
     pub fn rejects_grants(&self) -> bool {
-        self.failed && self.config.durability == Durability::Fsync
+        self.is_failed() && self.config.durability == Durability::Fsync
     }
 
     /// Returns the configured durability.
@@ -231,12 +255,15 @@ impl Journal {
 
     /// Returns whether the journal is enabled and has not failed.
     pub fn is_healthy(&self) -> bool {
-        self.config.durability.stores_log() && !self.failed
+        self.health == JournalHealth::Healthy
     }
 
     /// Returns whether a write failed or timed out, and no retry has succeeded yet.
     pub fn is_failed(&self) -> bool {
-        self.failed
+        !matches!(
+            self.health,
+            JournalHealth::Disabled | JournalHealth::Healthy
+        )
     }
 
     /// Returns the number of failed and timed-out jobs, not counting term writes.
@@ -270,12 +297,14 @@ impl Journal {
 
     /// Returns when [`poll_job`](Self::poll_job) must be called again.
     pub fn poll_timeout(&self) -> Option<Time> {
-        self.stall_deadline().into_iter().chain(self.retry_at).min()
+        let retry = self.retry.map(RetryDelay::end);
+        self.stall_deadline().into_iter().chain(retry).min()
     }
 
     /// Runs the timers and returns the next job. `table` must be at the last appended entry.
     pub fn poll_job(&mut self, now: Now, table: &LockTable) -> Option<Job> {
         self.run_timers(now.time);
+        self.assert_invariants();
         if let Some(operations) = self.term.poll_write() {
             return Some(Job {
                 queue: Queue::Term,
@@ -286,7 +315,7 @@ impl Journal {
             return None;
         }
         // Writes come first, so that an fsync covers every entry that a snapshot chunk reflects.
-        self.poll_inline()
+        self.poll_inline(table)
             .or_else(|| self.poll_sync())
             .or_else(|| self.poll_snapshot(now, table))
     }
@@ -301,6 +330,16 @@ impl Journal {
                 Err(error) => self.handle_error(now.time, &task, &error),
             }
         }
+    }
+
+    fn assert_invariants(&self) {
+        let synced = self.segment.as_ref().map_or(0, |segment| segment.synced);
+        debug_assert!(self.durable.max(synced) <= self.flushed.index);
+        debug_assert!(self.flushed.index <= self.last.index);
+        debug_assert!(self.buffer.is_empty() || self.flushed.index < self.last.index);
+        // Grants would otherwise be confirmed by the fsync of a segment that recovery cannot reach.
+        debug_assert!(self.is_healthy() || self.base != Base::Durable);
+        debug_assert!(self.segment.is_some() || self.base != Base::Written);
     }
 
     fn is_busy(&self, queue: Queue) -> bool {
@@ -322,8 +361,8 @@ impl Journal {
         encode_header(self.config.node.as_deref(), self.flushed)
     }
 
-    fn poll_inline(&mut self) -> Option<Job> {
-        if self.must_discard() {
+    fn poll_inline(&mut self, table: &LockTable) -> Option<Job> {
+        if self.must_discard() || self.can_reclaim(table) {
             let operations = self.files.discard().into_iter().collect();
             return self.start(Queue::Inline, Task::Discard, operations);
         }
@@ -339,7 +378,7 @@ impl Journal {
         if self.buffer.is_empty() {
             return None;
         }
-        *self.segment_bytes.as_mut()? += self.buffer.len() as u64;
+        self.segment.as_mut()?.bytes += self.buffer.len() as u64;
         let file = FileId::Segment(self.files.number());
         let append = Operation::Append(file, std::mem::take(&mut self.buffer));
         self.start(
@@ -352,33 +391,33 @@ impl Journal {
     fn needs_segment(&self) -> bool {
         // A job on the snapshot queue is completed with the current file number, which a new
         // segment would change.
-        if !self.config.durability.stores_log() || self.is_busy(Queue::Snapshot) {
+        if self.health == JournalHealth::Disabled || self.is_busy(Queue::Snapshot) {
             return false;
         }
         // Removing old files first keeps repeated failures from filling the disk.
-        let ready = self.retry_at.is_none() && !self.files.has_obsolete() && !self.closing;
-        match self.segment_bytes {
+        let ready = self.retry.is_none() && !self.files.has_obsolete() && !self.closing;
+        match &self.segment {
             // At startup and after a replacement, replies wait for the segment. After a failure
             // they do not, and a retry would only queue behind a stalled fsync.
-            None => !self.failed || (ready && !self.is_busy(Queue::Sync)),
-            Some(bytes) => {
+            None => self.is_healthy() || (ready && !self.is_busy(Queue::Sync)),
+            Some(segment) => {
                 // A large table would otherwise be rewritten for a small amount of log.
-                let limit = self.config.compaction_bytes.max(self.snapshot_bytes);
-                ready && bytes > limit && matches!(self.snapshot, Snapshot::Idle)
+                let limit = self.config.compaction_bytes.max(segment.snapshot_bytes);
+                ready && segment.bytes > limit && matches!(segment.snapshot, Snapshot::Idle)
             }
         }
     }
 
     /// Only this queue fsyncs segments, because the kernel may report a write-back error only once.
     fn poll_sync(&mut self) -> Option<Job> {
-        if self.segment_bytes.is_none() || self.is_busy(Queue::Sync) {
+        if self.is_busy(Queue::Sync) {
             return None;
         }
-        let index = self.flushed.index;
-        let requested = self.closing || self.sync_requested > self.segment_synced;
-        if matches!(self.snapshot, Snapshot::NeedsSync) {
-            self.snapshot = Snapshot::Syncing;
-        } else if !requested || index == self.segment_synced {
+        let (segment, index) = (self.segment.as_mut()?, self.flushed.index);
+        let requested = self.closing || self.sync_requested > segment.synced;
+        if matches!(segment.snapshot, Snapshot::NeedsSync) {
+            segment.snapshot = Snapshot::Syncing;
+        } else if !requested || index == segment.synced {
             // A request can name an entry that has not been written yet.
             return None;
         }
@@ -393,12 +432,14 @@ impl Journal {
         if self.is_busy(Queue::Snapshot) || (self.closing && !replacing) {
             return None;
         }
-        if self.files.has_obsolete() && !self.cleanup_failed && !replacing {
+        let cleanup_failed = matches!(self.retry, Some(RetryDelay::Cleanup(_)));
+        if self.files.has_obsolete() && !cleanup_failed && !replacing {
             let (files, operations) = self.files.cleanup();
             return self.start(Queue::Snapshot, Task::Cleanup(files), operations);
         }
         let file = FileId::TempSnapshot(self.files.number());
-        match &mut self.snapshot {
+        let segment = self.segment.as_mut()?;
+        match &mut segment.snapshot {
             Snapshot::Writing { cursor, header } => {
                 let chunk = cursor.next_chunk(table, now.time, self.config.chunk_bytes)?;
                 let create = header.is_some().then_some(Operation::Create(file));
@@ -408,7 +449,7 @@ impl Journal {
                     wall: now.wall,
                 }
                 .encode(&chunk, &mut data);
-                self.snapshot_bytes += data.len() as u64;
+                segment.snapshot_bytes += data.len() as u64;
                 let task = Task::WriteChunk {
                     last: cursor.is_done(),
                 };
@@ -427,31 +468,47 @@ impl Journal {
         }
     }
 
+    /// Abandoning a segment abandons its jobs, so any other job that needs one still has it.
+    fn segment_of_job(&mut self) -> &mut OpenSegment {
+        self.segment.as_mut().expect("the job's segment is open")
+    }
+
     fn handle_success(&mut self, task: Task) {
         match task {
             Task::CreateSegment => {
                 // Until the snapshot is durable, recovery reaches the new segment only through the
                 // previous one, whose end may not have been fsynced.
-                if self.segment_bytes.replace(0).is_some() {
+                let previous = self.segment.take();
+                if previous.is_some() {
                     self.files.mark_unsynced();
                 }
                 self.files.advance();
-                self.snapshot_bytes = 0;
-                self.snapshot = Snapshot::Writing {
-                    cursor: SnapshotCursor::default(),
-                    header: Some(self.header()),
-                };
+                self.segment = Some(OpenSegment {
+                    bytes: 0,
+                    synced: previous.map_or(0, |previous| previous.synced),
+                    snapshot: Snapshot::Writing {
+                        cursor: SnapshotCursor::default(),
+                        header: Some(self.header()),
+                    },
+                    snapshot_bytes: 0,
+                });
             }
             Task::Append { last } => self.flushed = last,
-            Task::Discard => self.files.discarded(),
+            Task::Discard => {
+                self.files.discarded();
+                if self.rejects_grants() {
+                    tracing::warn!("no lock is held, discarded the journal to free its space");
+                }
+            }
             Task::Sync { index } => {
-                self.segment_synced = index;
-                if matches!(self.snapshot, Snapshot::Syncing) {
-                    self.snapshot = Snapshot::NeedsRename;
+                let segment = self.segment_of_job();
+                segment.synced = index;
+                if matches!(segment.snapshot, Snapshot::Syncing) {
+                    segment.snapshot = Snapshot::NeedsRename;
                 }
             }
             Task::WriteChunk { last: true } => {
-                self.snapshot = Snapshot::NeedsSync;
+                self.segment_of_job().snapshot = Snapshot::NeedsSync;
                 // Recovery accepts a complete temporary snapshot, so replies can resume before the
                 // rename.
                 if self.base == Base::Missing {
@@ -459,21 +516,24 @@ impl Journal {
                 }
             }
             Task::RenameSnapshot => {
-                self.snapshot = Snapshot::Idle;
+                self.segment_of_job().snapshot = Snapshot::Idle;
                 self.base = Base::Durable;
                 self.outdated = false;
                 let number = Some(self.files.number());
                 self.files.retire(|file| file.number() < number);
                 self.next_error_log = Time(0);
-                if std::mem::take(&mut self.failed) {
+                if self.is_failed() {
+                    self.health = JournalHealth::Healthy;
                     tracing::info!("journal writes resumed");
                 }
             }
             Task::Cleanup(files) => self.files.removed(&files),
             Task::WriteChunk { last: false } | Task::Abandoned => {}
         }
-        if self.base == Base::Durable {
-            self.durable = self.segment_synced;
+        if self.base == Base::Durable
+            && let Some(segment) = &self.segment
+        {
+            self.durable = segment.synced;
         }
     }
 
@@ -481,15 +541,15 @@ impl Journal {
         let message = match task {
             Task::Abandoned => return,
             Task::Discard => {
-                self.discard_failed = true;
+                self.health = JournalHealth::ReadOnly;
                 "cannot remove journal files"
             }
             Task::Cleanup(_) => "cannot remove journal files",
             // A failed compaction loses nothing: the older files and the open segment still have
             // every entry.
-            Task::CreateSegment if self.segment_bytes.is_some() => "journal compaction failed",
+            Task::CreateSegment if self.segment.is_some() => "journal compaction failed",
             Task::WriteChunk { .. } | Task::RenameSnapshot if self.base == Base::Durable => {
-                self.snapshot = Snapshot::Idle;
+                self.segment_of_job().snapshot = Snapshot::Idle;
                 let number = self.files.number();
                 // The job may have failed before or after the rename.
                 let snapshot = [FileId::TempSnapshot(number), FileId::Snapshot(number)];
@@ -498,8 +558,10 @@ impl Journal {
             }
             _ => self.fail(),
         };
-        self.retry_at = Some(now.after(RETRY_DELAY));
-        self.cleanup_failed = matches!(task, Task::Cleanup(_));
+        self.retry = Some(match task {
+            Task::Cleanup(_) => RetryDelay::Cleanup(now.after(RETRY_DELAY)),
+            _ => RetryDelay::Segment(now.after(RETRY_DELAY)),
+        });
         self.report_error(now, message, error);
     }
 
@@ -508,9 +570,7 @@ impl Journal {
     }
 
     fn run_timers(&mut self, now: Time) {
-        if self.retry_at.take_if(|at| *at <= now).is_some() {
-            self.cleanup_failed = false;
-        }
+        self.retry.take_if(|retry| retry.end() <= now);
         if self
             .stall_deadline()
             .is_some_and(|deadline| deadline <= now)
@@ -536,14 +596,17 @@ impl Journal {
 
     /// Stops appending, because the segment may lack an entry. Returns the message to log.
     fn fail(&mut self) -> &'static str {
-        // A new failure is logged even if a lesser error has just used up the rate limit.
-        if !std::mem::replace(&mut self.failed, true) {
+        if self.is_healthy() {
+            self.health = JournalHealth::Failed;
+            // A new failure is logged even if a lesser error has just used up the rate limit.
             self.next_error_log = Time(0);
+        } else {
+            self.health = JournalHealth::RetryFailed;
         }
         // An entry is lost if it was not written, or if its segment has no durable base.
-        let unusable = self.segment_bytes.filter(|_| self.base != Base::Durable);
+        let bytes = self.segment.as_ref().map(|segment| segment.bytes);
+        let unusable = bytes.filter(|_| self.base != Base::Durable);
         self.outdated |= self.flushed != self.last || unusable.is_some_and(|bytes| bytes > 0);
-        self.discard_failed = false;
         self.abandon_segment();
         // Failed retries must not accumulate files. A discard retires all of them anyway.
         if unusable.is_some() && !self.must_discard() {
@@ -564,22 +627,32 @@ impl Journal {
     /// Files that lack nothing are kept, so a start on a full disk loses no lock. So are those of a
     /// node that rejects grants, because they have every grant that it has acknowledged.
     fn must_discard(&self) -> bool {
-        self.outdated
-            && !self.is_healthy()
-            && !self.rejects_grants()
-            && !self.discard_failed
-            && self.segment_bytes.is_none()
+        self.outdated && !self.rejects_grants() && self.can_discard()
+    }
+
+    /// The old files may be what keeps the retries from succeeding, by filling the disk. A node that
+    /// rejects grants and renewals soon holds no key, and then has no further use for them.
+    fn can_reclaim(&self, table: &LockTable) -> bool {
+        self.health == JournalHealth::RetryFailed
+            && self.rejects_grants()
+            && table.held() == 0
+            && self.can_discard()
+    }
+
+    fn can_discard(&self) -> bool {
+        matches!(
+            self.health,
+            JournalHealth::Failed | JournalHealth::RetryFailed
+        ) && self.segment.is_none()
             && self.files.discard().is_some()
     }
 
     fn abandon_segment(&mut self) {
         self.base = Base::Missing;
-        self.segment_bytes = None;
-        self.snapshot = Snapshot::Idle;
+        self.segment = None;
         self.buffer.clear();
         self.flushed = self.last;
         self.sync_requested = 0;
-        self.segment_synced = 0;
         self.files.clear_unsynced();
         // A job cannot be cancelled, so it occupies its queue until it completes.
         for job in self.in_flight.values_mut() {

@@ -21,6 +21,8 @@ struct Workload {
     synced: Position,
     /// Whether the journal may have been discarded since it was last up to date.
     may_be_empty: bool,
+    /// Whether the current failure has outlasted every grant, so that none has to survive.
+    grants_ended: bool,
 }
 
 impl Workload {
@@ -34,6 +36,7 @@ impl Workload {
             written: Position::default(),
             synced: Position::default(),
             may_be_empty: false,
+            grants_ended: false,
         }
     }
 
@@ -41,6 +44,16 @@ impl Workload {
         for _ in 0..STEPS {
             self.step(faults);
             while let Some(job) = self.node.poll_job() {
+                if self.node.journal.rejects_grants()
+                    && matches!(
+                        job.operations[..],
+                        [Operation::Rename(_, FileId::Discarded(_))]
+                    )
+                {
+                    assert_eq!(self.node.engine.table().held(), 0);
+                    self.grants_ended = true;
+                    self.acknowledge();
+                }
                 let mut torn = self.node.disk.clone();
                 torn.kill_during(job.clone(), self.rng.u64(..));
                 self.may_be_empty |= self.node.journal.is_failed();
@@ -108,7 +121,10 @@ impl Workload {
             };
             node.history.contains_key(&position).then_some(position)
         };
-        if node.journal.durability() == Durability::Fsync {
+        self.grants_ended &= node.journal.is_failed();
+        if self.grants_ended {
+            self.synced = Position::default();
+        } else if node.journal.durability() == Durability::Fsync {
             self.synced = at(node.journal.synced_index()).unwrap_or(self.synced);
         }
         if node.journal.rejects_grants() {

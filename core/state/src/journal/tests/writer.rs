@@ -106,6 +106,43 @@ fn persistent_errors_block_no_replies_and_leak_no_files() {
 }
 
 #[test]
+fn node_that_rejects_grants_frees_its_journal_once_no_key_is_held() {
+    let mut node = Harness::with_keys(Durability::Fsync, 1);
+    let acknowledged = node.position;
+    node.disk.set_fault(Some(Fault::Full));
+    for _ in 0..2 {
+        node.toggle(9);
+        node.settle();
+        node.expire_timer();
+        node.settle();
+        assert_eq!(node.after_power_loss(0), acknowledged);
+    }
+    node.toggle(0);
+    node.settle();
+    assert!(node.journal.rejects_grants());
+    // Only the torn header from the last retry is left.
+    assert_eq!(node.disk.files().len(), 1);
+    assert_eq!(node.after_kill(), Position::default());
+
+    node.disk.set_fault(None);
+    node.expire_timer();
+    node.settle();
+    assert!(node.journal.is_healthy());
+    assert_eq!(node.after_power_loss(0), node.position);
+}
+
+#[test]
+fn transient_error_keeps_the_journal_of_an_empty_table() {
+    let mut node = Harness::with_keys(Durability::Fsync, 1);
+    let acknowledged = node.position;
+    node.disk.set_fault(Some(Fault::Full));
+    node.toggle(0);
+    node.settle();
+    assert!(node.journal.rejects_grants());
+    assert_eq!(node.after_kill(), acknowledged);
+}
+
+#[test]
 fn start_on_full_disk_keeps_the_journal() {
     let mut node = Harness::with_keys(Durability::Write, 5);
     node.disk.set_fault(Some(Fault::Full));
