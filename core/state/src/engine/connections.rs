@@ -329,12 +329,14 @@ impl Connections {
         waiters.iter(&self.attachments)
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn all_waiters(&self) -> impl Iterator<Item = Slot> {
         self.connections
             .iter()
             .flat_map(|(_, connection)| connection.waiters.iter(&self.attachments))
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn check_invariants(&self) {
         for (index, connection) in self.connections.iter() {
             let closing = self.closing.iter().any(|&(closed, _)| closed == index);

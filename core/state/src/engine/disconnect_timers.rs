@@ -135,6 +135,7 @@ impl DisconnectTimers {
     }
 
     /// Panics unless the indexes agree, and `is_valid` accepts every request.
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn check_invariants(&self, is_valid: impl Fn(Slot) -> bool) {
         assert!(self.requests.keys().all(|&slot| is_valid(slot)));
         let enabled = self.requests.values().filter(|(_, delay)| delay.0 > 0);

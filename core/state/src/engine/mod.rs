@@ -1733,6 +1733,7 @@ impl Engine {
     }
 
     /// Panics if the engine is internally inconsistent. Takes linear time.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn check_invariants(&self) {
         self.table.check_invariants();
         self.connections.check_invariants();

@@ -102,6 +102,7 @@ impl Default for TimingWheel {
 }
 
 impl TimingWheel {
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn len(&self) -> usize {
         self.timers.len()
     }
@@ -111,6 +112,7 @@ impl TimingWheel {
     }
 
     /// Returns whether the timer of `slot` is consistent with firing no later than `deadline`.
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn fires_by(&self, slot: Slot, deadline: Time) -> bool {
         self.timers.get(slot).map_or(MAX_TICK + 1, Timer::tick) <= tick_of(deadline)
     }

@@ -27,21 +27,20 @@ fn widen(hash: u32) -> u64 {
 
 pub(crate) struct HashIndex {
     shards: Box<[HashTable<Entry>]>,
-    len: usize,
 }
 
 impl Default for HashIndex {
     fn default() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| HashTable::new()).collect(),
-            len: 0,
         }
     }
 }
 
 impl HashIndex {
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn len(&self) -> usize {
-        self.len
+        self.shards.iter().map(HashTable::len).sum()
     }
 
     pub(crate) fn find(&self, hash: u64, matches: impl Fn(Slot) -> bool) -> Option<Slot> {
@@ -54,15 +53,14 @@ impl HashIndex {
         let shard = &mut self.shards[shard_of(hash)];
         let hash = hash as u32;
         shard.insert_unique(widen(hash), Entry { hash, slot }, |entry| widen(entry.hash));
-        self.len += 1;
     }
 
     pub(crate) fn remove(&mut self, hash: u64, slot: Slot) {
         let shard = &mut self.shards[shard_of(hash)];
-        if let Ok(entry) = shard.find_entry(widen(hash as u32), |entry| entry.slot == slot) {
-            entry.remove();
-            self.len -= 1;
-        }
+        let entry = shard.find_entry(widen(hash as u32), |entry| entry.slot == slot);
+        let removed = entry.map(|entry| entry.remove()).is_ok();
+        debug_assert!(removed, "slot {slot} was indexed under another hash");
+        // Shrinking to twice the length leaves room, so that a shard does not resize back and forth.
         if shard.capacity() > MIN_CAPACITY && shard.len() < shard.capacity() / 8 {
             shard.shrink_to(shard.len() * 2, |entry| widen(entry.hash));
         }

@@ -15,6 +15,7 @@ impl KeyQueue {
         self.order.is_empty()
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn contains(&self, key: &Key) -> bool {
         self.members.contains(key)
     }

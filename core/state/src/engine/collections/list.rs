@@ -100,6 +100,7 @@ impl List {
         None
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn check_invariants(self, values: &impl Index<Slot, Output: Linked>) {
         for slot in self.iter(values) {
             assert_eq!(values[values[slot].links().next].links().previous, slot);

@@ -76,6 +76,7 @@ impl DedupCache {
         slots.map(|slot| self.entries[slot].0).collect()
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn check_invariants(&self, hasher: SeededHasher) {
         assert_eq!(self.index.len(), self.len());
         assert_eq!(self.by_age.len(), self.len());

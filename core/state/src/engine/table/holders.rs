@@ -228,6 +228,7 @@ impl Holders {
         indexed.map(|(_, &slot)| slot).chain(single)
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn check_invariants(&self, key_of: impl Fn(Slot) -> HolderKey) {
         if let Self::Many(index) = self {
             let mut rebuilt = Index::default();

@@ -489,11 +489,13 @@ impl LockTable {
     }
 
     /// Returns a copy of the grant, if `token` holds `key`.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn grant(&self, now: Time, key: KeyRef<'_>, token: Token) -> Option<Grant> {
         Some(self.to_grant(now, self.grant_id(key, token)?))
     }
 
     /// Returns a copy of every grant.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn grants(&self, now: Time) -> impl Iterator<Item = Grant> {
         let grants = self
             .requests
@@ -601,6 +603,7 @@ impl LockTable {
     }
 
     /// Returns the contents in a canonical order, so that tests can compare tables.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn to_records(&self, now: Time) -> Vec<Record> {
         let mut records = Vec::from_iter(self.records_from(now, &SnapshotPosition::START));
         records.extend(self.metadata.seed.map(|seed| Record::Seeded { seed }));
@@ -616,6 +619,7 @@ impl LockTable {
     }
 
     /// Panics if the lists, indexes and counters disagree. Takes linear time.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn check_invariants(&self) {
         let (mut held, mut linked, mut waiting, mut identified) = (0, 0, 0, 0);
         for (

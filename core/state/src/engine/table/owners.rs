@@ -2,7 +2,6 @@
 
 use crate::engine::collections::{HashIndex, Slab, Slot};
 use crate::record::Owner;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 struct Entry {
@@ -49,8 +48,9 @@ impl Owners {
         }
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn check_invariants(&self, references: impl Iterator<Item = Slot>) {
-        let mut expected = BTreeMap::new();
+        let mut expected = std::collections::BTreeMap::new();
         for slot in references {
             *expected.entry(slot).or_insert(0) += 1;
         }
