@@ -33,9 +33,6 @@ pub const TIME_MIN_MS: u64 = 1;
 /// Maximum lease or bounded wait (365 days), in milliseconds.
 pub const TIME_MAX_MS: u64 = 31_536_000_000;
 
-/// Default of the server's `max_lease` setting (24 hours), in milliseconds.
-pub const DEFAULT_MAX_LEASE_MS: u64 = 86_400_000;
-
 /// Exclusive upper bound of tokens, chosen so that they fit in an `i64`.
 pub const TOKEN_END: u64 = 1 << 63;
 

@@ -4,7 +4,7 @@ use crate::acl::User;
 use crate::cluster::ClusterConfig;
 use crate::engine::EngineConfig;
 pub use crate::secret::Secret;
-use fairlock_protocol::{Millis, limits};
+use fairlock_protocol::Millis;
 
 /// Validated settings, with all files read.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl Default for Config {
             advertise: None,
             secrets: Vec::new(),
             users: None,
-            max_lease: Millis(limits::DEFAULT_MAX_LEASE_MS),
+            max_lease: Millis(24 * 3_600_000),
             idle_timeout: Millis(15_000),
             max_connections: 100_000,
             max_output_buffer: 8 << 20,

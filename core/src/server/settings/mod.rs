@@ -18,7 +18,7 @@ pub use values::{
 };
 
 use super::error::SettingError;
-use crate::protocol::limits;
+use fairlock_state::Config;
 use fairlock_state::secret::Secret;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -144,11 +144,11 @@ settings! {
     /// release any lock.
     insecure: bool = false,
     /// Longest lease that a client may request.
-    max_lease: Duration = Duration::from_millis(limits::DEFAULT_MAX_LEASE_MS),
+    max_lease: Duration = Config::default().max_lease.duration(),
     /// Maximum number of client connections. Reduced if the open file limit is lower.
-    max_connections: u32 = 100_000,
+    max_connections: u32 = Config::default().max_connections,
     /// Maximum size of unsent replies for one client. A client that exceeds it is disconnected.
-    max_output_buffer: ByteSize = ByteSize(8 << 20),
+    max_output_buffer: ByteSize = ByteSize(Config::default().max_output_buffer),
     /// Time for a disconnected waiter to reconnect before it loses its queue position.
     reconnect_grace: Duration = Duration::from_millis(500),
     /// Secret for the admin endpoint, sent as a bearer token or a Basic authentication password.
@@ -189,5 +189,5 @@ settings! {
     /// Maximum number of concurrent TLS handshakes. At the limit, the oldest is closed.
     @hidden max_handshakes: u32 = 1000,
     /// Idle time after which a connection is closed. Applies only to clients that sent a client ID.
-    @hidden idle_timeout: Duration = Duration::from_secs(15),
+    @hidden idle_timeout: Duration = Config::default().idle_timeout.duration(),
 }

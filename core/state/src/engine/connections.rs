@@ -200,6 +200,7 @@ impl Connections {
         let connection = self.get_mut(id)?;
         connection.open = false;
         let owner = connection.owner.clone();
+        // Attachments refer to the index, so it cannot be reused until they are gone.
         if connection.waiters.is_empty() {
             self.connections.remove(id.index);
         } else {
@@ -235,16 +236,10 @@ impl Connections {
         }
         let lists: BTreeMap<_, _> = (self.connections.iter())
             .filter(|(_, connection)| !connection.waiters.is_empty())
-            .map(
-                |(
-                    index,
-                    &Connection {
-                        generation,
-                        waiters,
-                        ..
-                    },
-                )| { (ConnectionId { index, generation }, waiters) },
-            )
+            .map(|(index, connection)| {
+                let generation = connection.generation;
+                (ConnectionId { index, generation }, connection.waiters)
+            })
             .collect();
         for id in lists.keys() {
             let connection = &mut self.connections[id.index];
@@ -261,6 +256,7 @@ impl Connections {
 
     /// Moves a waiter to an open connection.
     pub(super) fn attach(&mut self, waiter: Slot, connection: ConnectionId, campaign: bool) {
+        debug_assert!(self.get(connection).is_some());
         self.detach(waiter);
         let links = Links::default();
         self.attachments.insert(
@@ -278,6 +274,7 @@ impl Connections {
     pub(super) fn detach(&mut self, waiter: Slot) {
         if let Some(attachment) = self.attachments.get(waiter) {
             let connection = &mut self.connections[attachment.connection.index];
+            // The cursor must not be left on a slot that may be reused.
             if connection.unchecked == Some(waiter) {
                 connection.unchecked = connection.waiters.before(&self.attachments, waiter);
             }

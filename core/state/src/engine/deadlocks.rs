@@ -145,6 +145,7 @@ impl DeadlockDetector {
             return;
         }
         let mut sweep = self.sweep.take().unwrap_or_else(|| {
+            // The sweep sets it again if it finds any wait.
             self.due = None;
             Sweep::default()
         });
@@ -160,6 +161,7 @@ impl DeadlockDetector {
         }
         self.due = self.due.map(|due| due.max(now.after(SWEEP_PAUSE)));
 
+        // A cycle is reported once, even if a later sweep enters it at another client.
         let old = std::mem::replace(&mut self.cycles, sweep.found);
         let old_edges = old.iter().flat_map(|cycle| &cycle.edges);
         let known: BTreeSet<_> = old_edges.map(|edge| edge.waiter).collect();
@@ -196,14 +198,10 @@ impl DeadlockDetector {
         };
         let graph = WaitGraph::explore(now, table, connections, client, owner);
         let user = owner.user;
+        let of_user = sweep.found.iter().filter(|cycle| cycle.user == user);
         if let Some(edges) = graph.find_cycle()
             && sweep.found.len() < MAX_CYCLES
-            && sweep
-                .found
-                .iter()
-                .filter(|cycle| cycle.user == user)
-                .count()
-                < MAX_CYCLES_PER_USER
+            && of_user.count() < MAX_CYCLES_PER_USER
         {
             let owners = edges.iter().map(|edge| table.owner(edge.waiter.0));
             let clients = owners.filter_map(|owner| connections.indexes_of(owner).next());

@@ -146,6 +146,7 @@ impl DisconnectTimers {
         assert_eq!(self.deadlines, deadlines.collect());
     }
 
+    /// Changes a client's timer, if it has one, and keeps `deadlines` and `clients` consistent.
     fn update(&mut self, client: ClientIdentity, change: impl FnOnce(&mut ClientTimer)) {
         let Some(timer) = self.clients.get_mut(&client) else {
             return;

@@ -354,7 +354,7 @@ impl Engine {
             mode: acquire.terms.mode,
             value: acquire.terms.value,
         };
-        let slot = self.add_hashed_request(now, acquire.hash, Record::Granted(grant));
+        let slot = self.add_request(now, acquire.hash, Record::Granted(grant));
         self.request_disconnect_timer(
             acquire.connection,
             slot,
@@ -384,7 +384,7 @@ impl Engine {
             mode: acquire.terms.mode,
             value: acquire.terms.value,
         };
-        let slot = self.add_hashed_request(now, acquire.hash, Record::Enqueued(waiter));
+        let slot = self.add_request(now, acquire.hash, Record::Enqueued(waiter));
         self.attach_waiter(now, slot, acquire.connection, acquire.terms.campaign);
         self.request_disconnect_timer(
             acquire.connection,
@@ -395,6 +395,7 @@ impl Engine {
     }
 
     fn attach_waiter(&mut self, now: Time, slot: Slot, connection: ConnectionId, campaign: bool) {
+        debug_assert!(self.table.request(slot).token().is_none());
         self.connections.attach(slot, connection, campaign);
         if !campaign {
             self.deadlocks.wait_started(now);
@@ -409,18 +410,8 @@ impl Engine {
         slot: Slot,
         attempt: u32,
     ) -> Result<AcquireResult, RejectReason> {
-        let Acquire {
-            connection,
-            owner,
-            terms:
-                GrantTerms {
-                    lease,
-                    campaign,
-                    release_after_disconnect,
-                    ..
-                },
-            ..
-        } = acquire;
+        let (connection, owner, terms) = (acquire.connection, acquire.owner, acquire.terms);
+        let (lease, release_after_disconnect) = (terms.lease, terms.release_after_disconnect);
         let key = acquire.key.to_key();
         match self.table.request(slot).state() {
             State::Holding(token) => {
@@ -441,7 +432,7 @@ impl Engine {
             }
             State::Waiting(waiter) => {
                 if self.connections.of_waiter(slot) != Some(connection) {
-                    self.attach_waiter(now, slot, connection, campaign);
+                    self.attach_waiter(now, slot, connection, terms.campaign);
                     // Ends the grace period, if the waiter was detached.
                     self.set_timer(now, slot, Time::NEVER);
                 }
@@ -592,7 +583,7 @@ impl Engine {
         }
         // The queue is not served in between. The tombstone keeps a merge from restoring `old`.
         self.remove_request(now, old.slot, EndedBy::Client);
-        self.add_request(now, Record::Granted(grant));
+        self.add_request(now, self.table.hash(key), Record::Granted(grant));
         self.counters.granted += 1;
         Ok(Some(token))
     }
@@ -635,10 +626,8 @@ impl Engine {
         if !self.table.holds(grant) {
             return false;
         }
-        let (request, deadline) = (
-            self.table.request(grant.slot),
-            self.table.deadline(grant.slot),
-        );
+        let request = self.table.request(grant.slot);
+        let deadline = self.table.deadline(grant.slot);
         // The grant ended while its reply waited. The client gets an error, so `min_hold` must not
         // keep the key for it (Minimum hold time 4).
         if request.retained.is_some() {
@@ -898,7 +887,7 @@ impl Engine {
 
     // Timeouts.
 
-    /// Returns when to call [`Self::handle_timeout`]. `Time(0)` means that work was postponed.
+    /// Returns when to call [`Self::handle_timeout`]. Postponed work is due immediately.
     pub fn poll_timeout(&self) -> Option<Time> {
         if !self.is_running() {
             return None;
@@ -907,7 +896,7 @@ impl Engine {
             || !self.stalled.is_empty()
             || !self.inherited.slots.is_empty()
         {
-            return Some(Time(0));
+            return Some(Time::IMMEDIATELY);
         }
         let dedup = self.next_dedup_expiry().map(|(deadline, _)| deadline);
         let disconnect = self.disconnect_timers.next_deadline();
@@ -963,6 +952,12 @@ impl Engine {
 
     fn expire(&mut self, now: Time, slot: Slot) {
         let request = self.table.request(slot);
+        // A waiter's timer may be the end of its grace period instead.
+        debug_assert!(
+            request.token().is_none()
+                || self.table.deadline(slot).min(self.revocation_time(slot)) <= now,
+            "a timer would end a grant early"
+        );
         match request.state() {
             // Its end was counted and reported when it was retained.
             State::Holding(_) if request.retained.is_some() => {}
@@ -1018,7 +1013,8 @@ impl Engine {
         self.commit_hashed(now, self.table.hash_for(&record), record);
     }
 
-    /// Like [`Self::commit`], given the hash of the record's key. Returns the slot of a new request.
+    /// Like [`Self::commit`], given the hash of the record's key, so that a request hashes its key
+    /// only once. Returns the slot of a new request.
     fn commit_hashed(&mut self, now: Time, hash: u64, record: Record) -> Option<Slot> {
         // In Raft mode, replicas take the time of a record from the log.
         if self.table.clock().is_some_and(|clock| clock.arrived < now) {
@@ -1044,13 +1040,16 @@ impl Engine {
         }
     }
 
-    fn add_request(&mut self, now: Time, record: Record) -> Slot {
-        self.add_hashed_request(now, self.table.hash_for(&record), record)
-    }
-
-    fn add_hashed_request(&mut self, now: Time, hash: u64, record: Record) -> Slot {
+    /// Commits a record that adds a holder or a waiter, and starts its timer.
+    fn add_request(&mut self, now: Time, hash: u64, record: Record) -> Slot {
         let slot = self.commit_hashed(now, hash, record);
         let slot = slot.expect("the record adds a request");
+        debug_assert!(
+            !self.timers.is_set(slot)
+                && !self.revocations.contains_key(&slot)
+                && !self.connections.is_attached(slot),
+            "the slot's previous request was not cleaned up"
+        );
         self.set_timer(now, slot, Time::NEVER);
         slot
     }
@@ -1065,10 +1064,9 @@ impl Engine {
     }
 
     fn retain_grant(&mut self, now: Time, GrantId { token, slot }: GrantId, reason: EndReason) {
-        let (id, attempt) = (
-            self.table.request_id(slot),
-            self.table.request(slot).attempt,
-        );
+        let request = self.table.request(slot);
+        debug_assert_ne!(request.retained, Some(EndReason::Released));
+        let (id, attempt) = (self.table.request_id(slot), request.attempt);
         let key = self.table.key(slot).clone();
         self.settle_grant(now, slot, reason.into());
         self.disconnect_timers.remove(slot);
@@ -1169,6 +1167,8 @@ impl Engine {
     /// Moves a deadline to `remaining` from now, unless that would shorten the lease (Leases 3).
     fn extend_lease(&mut self, now: Time, grant: GrantId, lease: Millis, remaining: Millis) {
         let GrantId { token, slot } = grant;
+        // A retained grant's deadline is the end of its `min_hold`, which no renewal may move.
+        debug_assert!(self.table.holds(grant) && self.table.request(slot).retained.is_none());
         if now.after(remaining) >= self.table.deadline(slot) {
             let (hash, key) = self.table.hashed_key(slot);
             self.commit_hashed(
@@ -1569,13 +1569,23 @@ impl Engine {
                 self.remove_request(now, slot, EndedBy::Node);
             }
         }
-        let slot = self.add_request(now, Record::Granted(foreign));
+        let slot = self.add_request(now, self.table.hash(key), Record::Granted(foreign));
         // The request that was removed may have blocked waiters that are compatible with this one.
         self.serve_queue_later(self.table.request(slot).lock);
     }
 
     /// Combines two copies of a grant. A release on either side ends it, but an expiry does not,
     /// because the client may have renewed the other copy.
+    ///
+    /// | Own copy | Foreign copy | Result |
+    /// |---|---|---|
+    /// | released | any | unchanged |
+    /// | any | expired | unchanged |
+    /// | valid or expired | released | retained as released, until the own `min_hold` ends |
+    /// | valid | valid | the later deadline, and the owner of the later attempt |
+    /// | expired | valid | the foreign copy |
+    ///
+    /// A copy that is released or expired is still in its table only because of its `min_hold`.
     fn merge_same_grant(&mut self, now: Time, own: GrantId, foreign: Grant) {
         let request = self.table.request(own.slot);
         match (request.retained, foreign.retained) {
@@ -1617,7 +1627,8 @@ impl Engine {
                 // No record revives a retained grant, so it is replaced. The queue is not served in
                 // between.
                 self.remove_request(now, own.slot, EndedBy::Node);
-                self.add_request(now, Record::Granted(foreign));
+                let hash = self.table.hash(foreign.key.as_ref());
+                self.add_request(now, hash, Record::Granted(foreign));
             }
         }
     }

@@ -60,7 +60,8 @@ impl Observers {
         let entries = self.by_key.entry(observer.key.clone()).or_default();
         entries.insert((observer.known, connection, number));
         let observers = self.by_connection.entry(connection).or_default();
-        observers.insert((observer.key.clone(), number), observer);
+        let earlier = observers.insert((observer.key.clone(), number), observer);
+        debug_assert!(earlier.is_none());
         self.len += 1;
     }
 
@@ -141,6 +142,7 @@ impl Observers {
         let leader = table.leader(key.as_ref()).map(|leader| leader.token);
         let mut ends = entries.first().into_iter().chain(entries.last());
         let &(_, connection, number) = ends.find(|(known, ..)| *known != leader)?;
+        // The key may have more outdated observers. They wait until the other keys have had a turn.
         self.changed.push(&key);
         self.remove(connection, key.as_ref(), number)
     }

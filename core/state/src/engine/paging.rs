@@ -48,6 +48,7 @@ impl ListCursor {
             while limit > 0
                 && let Some(key) = self.buffer.pop()
             {
+                // The key may have been freed since it was buffered, or may have only waiters.
                 if let Some(row) = table.holders(now, key.as_ref(), None).next() {
                     emit(row);
                     limit -= 1;
@@ -65,6 +66,7 @@ impl ListCursor {
     /// Frees the buffered keys while the reader is not ready for more rows.
     pub fn pause(&mut self) {
         if !std::mem::take(&mut self.buffer).is_empty() {
+            // The shard is read again, and `after` skips the keys that were listed.
             self.next_shard -= 1;
         }
     }

@@ -48,11 +48,8 @@ impl SnapshotCursor {
             // The records of one position must stay together.
             if records.len() >= target_bytes.max(1)
                 && let Some(next) = table.position_of(&record)
-                && last
-                    .as_ref()
-                    .and_then(|last| table.position_of(last))
-                    .as_ref()
-                    != Some(&next)
+                && let Some(last) = &last
+                && table.position_of(last).as_ref() != Some(&next)
             {
                 self.next = next;
                 break;
@@ -98,6 +95,7 @@ impl SnapshotLoader {
         if positions.is_empty() {
             return Err(RecordError::Malformed);
         }
+        // The first chunk determines the index at which the snapshot begins.
         if self.loaded == SnapshotPosition::START {
             self.applied = self.applied.max(index);
         }
@@ -108,6 +106,7 @@ impl SnapshotLoader {
         for record in record::decode(records) {
             let record = record?;
             let position = self.table.position_of(&record);
+            // `apply` relies on the table having nothing at or after `loaded`.
             if !position.is_some_and(|position| positions.contains(&position)) {
                 return Err(RecordError::Inconsistent);
             }

@@ -113,6 +113,7 @@ impl TopKeysScan {
         now: Time,
         limit: usize,
     ) -> Vec<LockRow<'a>> {
+        // A grant can be among the candidates of both rounds.
         let mut seen = BTreeSet::new();
         self.grants
             .iter()

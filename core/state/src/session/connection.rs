@@ -286,12 +286,10 @@ impl Session {
         }
         let (line, len) = match split_line(input) {
             Ok(line) => line?,
-            Err(LineTooLong) => {
+            Err(error @ LineTooLong) => {
                 cx.counters.lines_too_long += 1;
-                self.fail(
-                    cx,
-                    &connection_error(ErrorCode::TooLong, "line exceeds 4096 bytes"),
-                );
+                let text = error.to_string();
+                self.fail(cx, &connection_error(ErrorCode::TooLong, &text));
                 return None;
             }
         };

@@ -84,12 +84,8 @@ impl DeferredQueue {
     }
 
     pub(super) fn pop_expired(&mut self, now: Time) -> Option<DeferredRequest> {
-        let &(deadline, id) = self.by_deadline.first()?;
-        if deadline <= now {
-            self.remove(id)
-        } else {
-            None
-        }
+        let &(_, id) = self.by_deadline.first().filter(|(due, _)| *due <= now)?;
+        self.remove(id)
     }
 
     fn remove(&mut self, id: u64) -> Option<DeferredRequest> {

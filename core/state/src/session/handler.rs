@@ -42,6 +42,14 @@ pub(super) enum UserChange {
     Revoked,
 }
 
+/// The hellos that a connection has exchanged. A client that sent none gets no notifications.
+#[derive(Clone, Copy)]
+struct HelloExchange {
+    has_client_id: bool,
+    /// The cluster ID in the last reply.
+    reported_cluster: Option<ClusterId>,
+}
+
 /// A connection's identity and its unfinished listing.
 pub(super) struct Handler {
     endpoint: Endpoint,
@@ -49,10 +57,7 @@ pub(super) struct Handler {
     user: Option<Arc<User>>,
     /// Identifies the secret or password that the client sent, if the node requires one.
     fingerprint: Option<Fingerprint>,
-    sent_hello: bool,
-    has_client_id: bool,
-    /// The cluster ID in the last hello reply.
-    reported_cluster: Option<ClusterId>,
+    hello: Option<HelloExchange>,
     listing: Option<Listing>,
     /// Deferred requests that wait for the listing before them.
     postponed: VecDeque<DeferredRequest>,
@@ -67,9 +72,7 @@ impl Handler {
             connection,
             user: login.user,
             fingerprint: login.fingerprint,
-            sent_hello: false,
-            has_client_id: false,
-            reported_cluster: None,
+            hello: None,
             listing: None,
             postponed: VecDeque::new(),
         };
@@ -103,12 +106,10 @@ impl Handler {
     }
 
     pub(super) fn has_client_id(&self) -> bool {
-        self.has_client_id
+        self.hello.is_some_and(|hello| hello.has_client_id)
     }
 
     pub(super) fn hello(&mut self, cx: &mut Context<'_>, hello: &Hello<'_>) {
-        self.sent_hello = true;
-        self.has_client_id = hello.id.is_some();
         let user = self.user.as_deref();
         let client = hello.id.map(|id| user.map_or(id, |user| user.scope(id)));
         let name = hello.name.unwrap_or(NameRef::NONE);
@@ -127,21 +128,27 @@ impl Handler {
             cx.store
                 .notify_cluster(cx.now, cluster::Input::TokenSeen(seen));
         }
-        self.send_hello(cx);
+        self.send_hello(cx, hello.id.is_some());
     }
 
     /// Repeats the hello if the cluster ID has changed, so that a client never receives a result
     /// or a redirect from a cluster that it has not seen.
     #[inline(always)]
     fn report_cluster(&mut self, cx: &mut Context<'_>) {
-        if self.sent_hello && self.reported_cluster != cx.store.cluster_id() {
-            self.send_hello(cx);
+        if let Some(hello) = self.hello
+            && hello.reported_cluster != cx.store.cluster_id()
+        {
+            self.send_hello(cx, hello.has_client_id);
         }
     }
 
     #[cold]
-    fn send_hello(&mut self, cx: &mut Context<'_>) {
-        self.reported_cluster = cx.store.cluster_id();
+    fn send_hello(&mut self, cx: &mut Context<'_>, has_client_id: bool) {
+        let reported_cluster = cx.store.cluster_id();
+        self.hello = Some(HelloExchange {
+            has_client_id,
+            reported_cluster,
+        });
         let node = self.node_address(cx);
         let cluster = &cx.store.cluster;
         let peers = cluster.has_peers().then(|| cluster.node_list());
@@ -151,7 +158,7 @@ impl Handler {
             active: cx.store.active_address(Some(&node)),
             peers: AddressList(peers.as_ref().unwrap_or(&node)),
             server: version::RELEASE,
-            cluster: self.reported_cluster,
+            cluster: reported_cluster,
             peers_hash: cluster.peers_hash(),
         });
         cx.gate
@@ -283,7 +290,7 @@ impl Handler {
             return self.reply(cx, &subject().error(ErrorCode::Denied, text));
         }
         // The timer belongs to a client, and only an ID connects that with its other connections.
-        if request.enables_release_after_disconnect() && !self.has_client_id {
+        if request.enables_release_after_disconnect() && !self.has_client_id() {
             let text = "release_after_disconnect requires a client ID in the hello";
             return self.reply(cx, &subject().error(ErrorCode::Syntax, text));
         }
@@ -407,21 +414,10 @@ impl Handler {
                 self.reply(cx, &Reply::Cancelled { key, found, tag });
             }
             Request::Inspect { key, tag } => self.inspect(cx, key, tag),
-            Request::Waiters { key, limit, tag } => {
-                self.listing = Some(Listing::waiters(key, limit, tag))
+            Request::List { .. } | Request::Holders { .. } | Request::Waiters { .. } => {
+                debug_assert!(self.listing.is_none(), "a request overtook a listing");
+                self.listing = Listing::start(request)
             }
-            Request::List {
-                prefix,
-                limit,
-                after,
-                tag,
-            } => self.listing = Some(Listing::locks(prefix, after, limit, tag)),
-            Request::Holders {
-                key,
-                limit,
-                after,
-                tag,
-            } => self.listing = Some(Listing::holders(key, after, limit, tag)),
             Request::Observe { key, known, tag } => self.observe(cx, key, known, tag),
             Request::Hello(_) => {
                 let text = "hello is only allowed as the first request";
@@ -473,7 +469,11 @@ impl Handler {
     }
 
     fn inspect(&self, cx: &mut Context<'_>, key: KeyRef<'_>, tag: Option<Tag>) {
-        let deadlock = cx.store.engine.deadlock_of(key).filter(|_| self.sent_hello);
+        let deadlock = cx
+            .store
+            .engine
+            .deadlock_of(key)
+            .filter(|_| self.hello.is_some());
         let user = self.user.as_deref();
         for wait in deadlock.into_iter().flat_map(Deadlock::waits) {
             if user.is_none_or(|user| user.can(Permission::Inspect, wait.key)) {
@@ -660,7 +660,7 @@ impl Handler {
     }
 
     pub(super) fn announce_active(&self, cx: &mut Context<'_>, address: &str) {
-        if self.sent_hello {
+        if self.hello.is_some() {
             self.reply(cx, &Reply::ActiveChanged { address });
         }
     }

@@ -1,10 +1,13 @@
 //! Multi-row replies (`L`, `W` and `B`), which are produced as fast as the client reads them.
+//!
+//! The table changes between two steps. Each cursor therefore names the last row by its value and
+//! not by its slot, so that no row that stays in the table is skipped or repeated.
 
 use crate::acl::{Permission, User};
 use crate::engine::{ListCursor, LockTable, QueueCursor};
 use crate::reply::{Subject, holder};
 use crate::time::Time;
-use fairlock_protocol::{ErrorCode, Key, KeyRef, Prefix, Reply, Request, Tag, Token};
+use fairlock_protocol::{ErrorCode, Key, Prefix, Reply, Request, Tag, Token};
 
 const ROWS_PER_STEP: u32 = 64;
 
@@ -32,50 +35,42 @@ enum Source {
 }
 
 impl Listing {
-    pub(super) fn locks(
-        prefix: Prefix<'_>,
-        after: Option<KeyRef<'_>>,
-        limit: u32,
-        tag: Option<Tag>,
-    ) -> Self {
-        let source = Source::Locks {
-            encoded_prefix: prefix.encoded().into(),
-            cursor: ListCursor::new(prefix, after),
+    /// Returns `None` unless the reply to `request` has several rows.
+    pub(super) fn start(request: &Request<'_>) -> Option<Self> {
+        let (source, limit, tag) = match *request {
+            Request::List {
+                prefix,
+                limit,
+                after,
+                tag,
+            } => {
+                let source = Source::Locks {
+                    encoded_prefix: prefix.encoded().into(),
+                    cursor: ListCursor::new(prefix, after),
+                };
+                (source, limit, tag)
+            }
+            Request::Holders {
+                key,
+                limit,
+                after,
+                tag,
+            } => {
+                let key = key.to_key();
+                (Source::Holders { key, after }, limit, tag)
+            }
+            Request::Waiters { key, limit, tag } => {
+                let (key, cursor) = (key.to_key(), None);
+                (Source::Waiters { key, cursor }, limit, tag)
+            }
+            _ => return None,
         };
-        Self {
+        Some(Self {
             source,
             limit,
             rows: 0,
             tag,
-        }
-    }
-
-    pub(super) fn waiters(key: KeyRef<'_>, limit: u32, tag: Option<Tag>) -> Self {
-        let source = Source::Waiters {
-            key: key.to_key(),
-            cursor: None,
-        };
-        Self {
-            source,
-            limit,
-            rows: 0,
-            tag,
-        }
-    }
-
-    pub(super) fn holders(
-        key: KeyRef<'_>,
-        after: Option<Token>,
-        limit: u32,
-        tag: Option<Tag>,
-    ) -> Self {
-        let key = key.to_key();
-        Self {
-            source: Source::Holders { key, after },
-            limit,
-            rows: 0,
-            tag,
-        }
+        })
     }
 
     /// Frees the cursor's cache while the client is not reading.
@@ -107,6 +102,7 @@ impl Listing {
                 cursor,
             } => {
                 let more = cursor.next_rows(table, now, batch, |row| {
+                    // A prefix can span keys that the user may not list. Those do not count.
                     if user.is_none_or(|user| user.can(Permission::List, row.key)) {
                         self.rows += 1;
                         let holder = holder(&row);
@@ -125,6 +121,7 @@ impl Listing {
                     let holder = holder(&row);
                     emit(&Reply::HolderRow { holder, tag });
                 }
+                // Unlike in `L`, this is the total, so a client can see that rows were cut off.
                 let count = table.holder_count(key);
                 (holders.next().is_some(), Reply::Holders { key, count, tag })
             }
@@ -156,6 +153,7 @@ impl Listing {
         done
     }
 
+    /// Rebuilds the request, as far as authorization and an error reply need it.
     fn request(&self) -> Request<'_> {
         let (limit, tag) = (self.limit, self.tag);
         match &self.source {

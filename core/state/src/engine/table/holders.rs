@@ -126,6 +126,7 @@ impl Holders {
     /// Removes a member, whose attributes must not have changed.
     pub(super) fn remove(&mut self, slot: Slot, key_of: impl Fn(Slot) -> HolderKey) {
         let Self::Many(index) = self else {
+            debug_assert_eq!(self.single(), Some(slot));
             *self = Self::None;
             return;
         };
