@@ -15,12 +15,12 @@ pub(crate) fn take(buffer: &mut BytesMut, retained: usize) -> Bytes {
 
 /// Appends the postcard encoding of `value` to `out`.
 pub(crate) fn serialize(value: &impl Serialize, out: &mut impl BufMut) {
-    postcard::serialize_with_flavor(value, Append(out)).expect("the type is serializable");
+    postcard::serialize_with_flavor(value, AppendFlavor(out)).expect("the type is serializable");
 }
 
-struct Append<'a, B>(&'a mut B);
+struct AppendFlavor<'a, B>(&'a mut B);
 
-impl<B: BufMut> postcard::ser_flavors::Flavor for Append<'_, B> {
+impl<B: BufMut> postcard::ser_flavors::Flavor for AppendFlavor<'_, B> {
     type Output = ();
 
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {

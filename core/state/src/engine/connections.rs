@@ -17,7 +17,7 @@ pub struct ConnectionId {
     pub generation: u32,
 }
 
-struct Connection {
+struct EngineConnection {
     generation: u32,
     owner: Arc<Owner>,
     waiters: List,
@@ -74,7 +74,7 @@ impl FormerWaiters {
 
 #[derive(Default)]
 pub(super) struct Connections {
-    connections: Slab<Connection>,
+    connections: Slab<EngineConnection>,
     /// The open connections, by client and generation.
     by_client: BTreeMap<(Option<ClientIdentity>, u32), Slot>,
     /// Indexed by the waiter's slot in the lock table.
@@ -97,7 +97,7 @@ impl Connections {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
         let owner = Owner::new(None, None, NameRef::NONE, address);
-        let index = self.connections.insert(Connection {
+        let index = self.connections.insert(EngineConnection {
             generation,
             owner: Arc::new(owner.with_serial(generation)),
             waiters: List::default(),
@@ -347,12 +347,12 @@ impl Connections {
         assert_eq!(self.by_client.len(), self.open_count());
     }
 
-    fn get(&self, id: ConnectionId) -> Option<&Connection> {
+    fn get(&self, id: ConnectionId) -> Option<&EngineConnection> {
         let connection = self.connections.get(id.index)?;
         (connection.open && connection.generation == id.generation).then_some(connection)
     }
 
-    fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+    fn get_mut(&mut self, id: ConnectionId) -> Option<&mut EngineConnection> {
         self.get(id)?;
         Some(&mut self.connections[id.index])
     }

@@ -6,7 +6,7 @@
 
 use super::collections::Slot;
 use super::connections::Connections;
-use super::table::{LockTable, State};
+use super::table::{LockTable, RequestState};
 use super::wait_graph::{Edge, LONG_WAIT, MAX_FAN_OUT, SEARCH_BUDGET, WaitGraph};
 use crate::record::{Owner, UserId};
 use crate::time::Time;
@@ -64,7 +64,7 @@ struct Cycle {
 impl Cycle {
     /// Returns the cycle unless one of its requests has ended, after which its slot may be reused.
     fn resolve<'a>(&'a self, table: &'a LockTable) -> Option<Deadlock<'a>> {
-        let exists = |(slot, state): (Slot, State)| {
+        let exists = |(slot, state): (Slot, RequestState)| {
             let request = table.requests().get(slot);
             request.is_some_and(|request| request.state() == state && request.retained.is_none())
         };

@@ -75,7 +75,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
-use table::State;
+use table::RequestState;
 use tokens::TokenAllocator;
 use wheel::{TimingWheel, tick_of};
 
@@ -143,7 +143,7 @@ impl From<EndReason> for EndedBy {
 }
 
 /// The arguments of an acquire.
-struct Acquire<'a> {
+struct AcquireAttempt<'a> {
     connection: ConnectionId,
     owner: Arc<Owner>,
     key: KeyRef<'a>,
@@ -252,7 +252,7 @@ impl Engine {
         if !self.is_active() {
             return AcquireResult::Rejected(RejectReason::TokensExhausted);
         }
-        let acquire = Acquire {
+        let acquire = AcquireAttempt {
             connection,
             owner,
             key,
@@ -268,7 +268,7 @@ impl Engine {
     fn execute_acquire(
         &mut self,
         now: Time,
-        acquire: Acquire<'_>,
+        acquire: AcquireAttempt<'_>,
     ) -> Result<AcquireResult, RejectReason> {
         let lock = self.table.find_hashed(acquire.hash, &acquire.key.bytes());
         let mode = acquire.terms.mode;
@@ -338,7 +338,11 @@ impl Engine {
         self.table.memory_used() + self.observers.memory().total()
     }
 
-    fn grant_at_once(&mut self, now: Time, acquire: Acquire<'_>) -> Result<GrantId, RejectReason> {
+    fn grant_at_once(
+        &mut self,
+        now: Time,
+        acquire: AcquireAttempt<'_>,
+    ) -> Result<GrantId, RejectReason> {
         self.check_memory(acquire.connection)?;
         let token = self.allocate_token()?;
         let grant = Grant {
@@ -364,7 +368,7 @@ impl Engine {
         Ok(GrantId { token, slot })
     }
 
-    fn enqueue(&mut self, now: Time, acquire: Acquire<'_>) -> Result<(), RejectReason> {
+    fn enqueue(&mut self, now: Time, acquire: AcquireAttempt<'_>) -> Result<(), RejectReason> {
         self.check_memory(acquire.connection)?;
         let waiter = Waiter {
             key: acquire.key.to_key(),
@@ -406,7 +410,7 @@ impl Engine {
     fn retry(
         &mut self,
         now: Time,
-        acquire: Acquire<'_>,
+        acquire: AcquireAttempt<'_>,
         slot: Slot,
         attempt: u32,
     ) -> Result<AcquireResult, RejectReason> {
@@ -414,7 +418,7 @@ impl Engine {
         let (lease, release_after_disconnect) = (terms.lease, terms.release_after_disconnect);
         let key = acquire.key.to_key();
         match self.table.request(slot).state() {
-            State::Holding(token) => {
+            RequestState::Holding(token) => {
                 let grant = GrantId { token, slot };
                 self.commit(
                     now,
@@ -430,7 +434,7 @@ impl Engine {
                 self.request_disconnect_timer(connection, slot, release_after_disconnect);
                 Ok(AcquireResult::Granted(grant))
             }
-            State::Waiting(waiter) => {
+            RequestState::Waiting(waiter) => {
                 if self.connections.of_waiter(slot) != Some(connection) {
                     self.attach_waiter(now, slot, connection, terms.campaign);
                     // Ends the grace period, if the waiter was detached.
@@ -960,15 +964,15 @@ impl Engine {
         );
         match request.state() {
             // Its end was counted and reported when it was retained.
-            State::Holding(_) if request.retained.is_some() => {}
-            State::Holding(_) if self.revocation_time(slot) < self.table.deadline(slot) => {
+            RequestState::Holding(_) if request.retained.is_some() => {}
+            RequestState::Holding(_) if self.revocation_time(slot) < self.table.deadline(slot) => {
                 self.counters.undelivered += 1;
                 self.report_end(now, slot, EndCause::Undelivered);
             }
-            State::Holding(token) => {
+            RequestState::Holding(token) => {
                 return self.expire_grant(now, GrantId { token, slot }, EndCause::Expired);
             }
-            State::Waiting(_) => {
+            RequestState::Waiting(_) => {
                 self.counters.timed_out += u64::from(self.connections.of_waiter(slot).is_some());
                 self.complete(slot, Outcome::TimedOut);
             }
@@ -1104,9 +1108,9 @@ impl Engine {
         let released = by == EndedBy::Client || request.retained == Some(EndReason::Released);
         let (hash, key) = self.table.hashed_key(slot);
         let record = match request.state() {
-            State::Waiting(waiter) => Record::Dequeued { key, waiter },
-            State::Holding(token) if released => Record::Released { key, token },
-            State::Holding(token) => Record::Expired { key, token },
+            RequestState::Waiting(waiter) => Record::Dequeued { key, waiter },
+            RequestState::Holding(token) if released => Record::Released { key, token },
+            RequestState::Holding(token) => Record::Expired { key, token },
         };
         if request.token().is_some() {
             self.settle_grant(now, slot, by);

@@ -22,13 +22,13 @@ pub(crate) struct Observer {
 
 /// The known token, connection and tag number. In this order, if any observer of a key is
 /// outdated, then the first or the last one is.
-type Entry = (Option<Token>, ConnectionId, u64);
+type ObserverKey = (Option<Token>, ConnectionId, u64);
 
 /// The observers of this node.
 #[derive(Default)]
 pub(crate) struct Observers {
     by_connection: BTreeMap<ConnectionId, BTreeMap<(Key, u64), Observer>>,
-    by_key: BTreeMap<Key, BTreeSet<Entry>>,
+    by_key: BTreeMap<Key, BTreeSet<ObserverKey>>,
     /// Observed keys whose leader may have changed.
     changed: KeyQueue,
     /// Set if the leaders of all observed keys from this bound on may have changed.

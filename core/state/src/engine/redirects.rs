@@ -12,13 +12,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The remaining waiters of one demotion.
-struct Demotion {
+struct PendingRedirects {
     waiters: FormerWaiters,
     /// The table that has them, unless that is the engine's current one.
     table: Option<Arc<LockTable>>,
 }
 
-impl Demotion {
+impl PendingRedirects {
     fn redirect(&mut self, current: &LockTable, slot: Slot) -> Option<Completion> {
         let table = self.table.as_deref().unwrap_or(current);
         Some(Completion {
@@ -33,7 +33,7 @@ impl Demotion {
 
 #[derive(Default)]
 pub(super) struct Redirects {
-    demotions: VecDeque<Demotion>,
+    demotions: VecDeque<PendingRedirects>,
 }
 
 impl Redirects {
@@ -43,7 +43,8 @@ impl Redirects {
 
     pub(super) fn push(&mut self, waiters: FormerWaiters) {
         let table = None;
-        self.demotions.push_back(Demotion { waiters, table });
+        self.demotions
+            .push_back(PendingRedirects { waiters, table });
     }
 
     /// Returns the next redirect. A replaced table that is no longer needed goes to `garbage`.

@@ -10,7 +10,7 @@
 
 use super::collections::Slot;
 use super::connections::Connections;
-use super::table::{LockTable, State};
+use super::table::{LockTable, RequestState};
 use crate::record::Owner;
 use crate::time::Time;
 use fairlock_protocol::{Millis, Mode};
@@ -31,8 +31,8 @@ const ROOT: usize = 0;
 #[derive(Clone, Copy)]
 pub(super) struct Edge {
     pub(super) lock: Slot,
-    pub(super) waiter: (Slot, State),
-    pub(super) blocker: (Slot, State),
+    pub(super) waiter: (Slot, RequestState),
+    pub(super) blocker: (Slot, RequestState),
 }
 
 struct ClientNode<'a> {

@@ -45,13 +45,13 @@ fn bucket_of(level: usize, period: u64) -> usize {
     OFFSETS[level] + period as usize % SIZES[level]
 }
 
-struct Timer {
+struct WheelTimer {
     /// The tick, followed by 16 bits for the bucket.
     packed: NonZeroU64,
     links: Links,
 }
 
-impl Timer {
+impl WheelTimer {
     fn new(tick: u64, bucket: usize) -> Self {
         let packed = NonZeroU64::new(tick << u16::BITS | bucket as u64);
         Self {
@@ -69,7 +69,7 @@ impl Timer {
     }
 }
 
-impl Linked for Timer {
+impl Linked for WheelTimer {
     fn links(&self) -> Links {
         self.links
     }
@@ -84,7 +84,7 @@ pub(super) struct TimingWheel {
     cursor: u64,
     /// The queue of the backlog whose turn is next.
     turn: u64,
-    timers: SparseVec<Timer>,
+    timers: SparseVec<WheelTimer>,
     buckets: Box<[List]>,
     occupied: BitSet,
 }
@@ -114,7 +114,7 @@ impl TimingWheel {
     /// Returns whether the timer of `slot` is consistent with firing no later than `deadline`.
     #[cfg(any(test, feature = "test-util"))]
     pub(super) fn fires_by(&self, slot: Slot, deadline: Time) -> bool {
-        self.timers.get(slot).map_or(MAX_TICK + 1, Timer::tick) <= tick_of(deadline)
+        self.timers.get(slot).map_or(MAX_TICK + 1, WheelTimer::tick) <= tick_of(deadline)
     }
 
     /// Sets or replaces the timer of `slot`.
@@ -133,7 +133,7 @@ impl TimingWheel {
     }
 
     pub(super) fn cancel(&mut self, slot: Slot) {
-        let Some(bucket) = self.timers.get(slot).map(Timer::bucket) else {
+        let Some(bucket) = self.timers.get(slot).map(WheelTimer::bucket) else {
             return;
         };
         self.buckets[bucket].remove(&mut self.timers, slot);
@@ -232,7 +232,7 @@ impl TimingWheel {
     }
 
     fn link(&mut self, slot: Slot, tick: u64, bucket: usize) {
-        self.timers.insert(slot, Timer::new(tick, bucket));
+        self.timers.insert(slot, WheelTimer::new(tick, bucket));
         self.buckets[bucket].push_back(&mut self.timers, slot);
         self.occupied.insert(bucket);
     }

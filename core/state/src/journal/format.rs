@@ -22,7 +22,7 @@
 //! ```text
 //! file  = "fairlock journal, version 1\n", Header frame, Entry or Chunk frames
 //! frame = FA 1C 10 C5, length of body (u32 LE), CRC-32 of body (u32 LE), body
-//! body  = `Frame` (postcard), payload
+//! body  = `JournalFrame` (postcard), payload
 //! ```
 //!
 //! A segment ends at its first invalid frame if a crash can explain it: either no valid frame
@@ -48,7 +48,7 @@ pub(super) const SECTOR_BYTES: usize = 512;
 
 /// Describes the payload of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Frame {
+pub enum JournalFrame {
     /// The payload is the name of the node, or empty if it has no peers.
     Header {
         /// The position that precedes the segment with this file's number.
@@ -72,7 +72,7 @@ pub enum Frame {
     },
 }
 
-impl Frame {
+impl JournalFrame {
     /// Appends the frame with its payload to `out`.
     pub fn encode(&self, payload: &[u8], out: &mut Vec<u8>) {
         let mut buffer = [0; 64];
@@ -164,7 +164,7 @@ pub enum FormatError {
 /// Returns the first bytes of a segment or snapshot.
 pub fn encode_header(node: Option<&str>, base: Position) -> Vec<u8> {
     let mut out = version::header(JOURNAL_KIND).into_bytes();
-    Frame::Header { base }.encode(node.unwrap_or_default().as_bytes(), &mut out);
+    JournalFrame::Header { base }.encode(node.unwrap_or_default().as_bytes(), &mut out);
     out
 }
 
@@ -192,7 +192,7 @@ impl<'a> Reader<'a> {
     pub(super) fn read_header(&mut self, node: Option<&str>) -> Result<Position, FormatError> {
         let frames = version::strip_header(JOURNAL_KIND, self.bytes)?;
         self.offset = self.bytes.len() - frames.ok_or(FormatError::InvalidHeader)?.len();
-        let Some((_, Frame::Header { base }, owner)) = self.next() else {
+        let Some((_, JournalFrame::Header { base }, owner)) = self.next() else {
             return Err(FormatError::InvalidHeader);
         };
         // A single node keeps its locks when it becomes a member of a cluster.
@@ -206,9 +206,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the valid frames in the rest of the file, skipping invalid data.
-    pub(super) fn later_frames(&self) -> impl Iterator<Item = (usize, Frame)> {
+    pub(super) fn later_frames(&self) -> impl Iterator<Item = (usize, JournalFrame)> {
         (self.offset..self.bytes.len())
-            .filter_map(|offset| Some((offset, Frame::decode(&self.bytes[offset..])?.0)))
+            .filter_map(|offset| Some((offset, JournalFrame::decode(&self.bytes[offset..])?.0)))
     }
 
     /// Returns whether a crash can explain the invalid data at which reading stopped.
@@ -230,10 +230,10 @@ impl<'a> Reader<'a> {
 }
 
 impl<'a> Iterator for Reader<'a> {
-    type Item = (usize, Frame, &'a [u8]);
+    type Item = (usize, JournalFrame, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (frame, payload, rest) = Frame::decode(self.remaining())?;
+        let (frame, payload, rest) = JournalFrame::decode(self.remaining())?;
         let offset = std::mem::replace(&mut self.offset, self.bytes.len() - rest.len());
         Some((offset, frame, payload))
     }

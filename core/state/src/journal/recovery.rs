@@ -2,7 +2,7 @@
 
 use super::config::JournalConfig;
 use super::file_set::FileSet;
-use super::format::{FormatError, Frame, Reader, decode_frame, decode_term};
+use super::format::{FormatError, JournalFrame, Reader, decode_frame, decode_term};
 use super::io::{FileId, Files};
 use super::writer::Journal;
 use crate::engine::{LockTable, SnapshotCursor, SnapshotLoader};
@@ -44,7 +44,7 @@ fn error_in(file: FileId) -> impl Fn(FormatError) -> RecoveryError {
 pub fn recover(config: JournalConfig, now: Now, files: &Files) -> Result<Recovered, RecoveryError> {
     let term = files.get(&FileId::Term).map(|bytes| decode_term(bytes));
     let term = term.transpose().map_err(error_in(FileId::Term))?;
-    let source = Source {
+    let source = RecoveryInput {
         files,
         node: config.node.as_deref(),
         now,
@@ -66,19 +66,19 @@ pub fn holds_no_state(node: Option<&str>, files: &Files) -> bool {
     files.values().all(|bytes| {
         let mut reader = Reader::new(bytes);
         reader.read_header(node).is_ok_and(|base| base.index == 0)
-            && reader.all(|(_, frame, _)| !matches!(frame, Frame::Entry { .. }))
+            && reader.all(|(_, frame, _)| !matches!(frame, JournalFrame::Entry { .. }))
     })
 }
 
 /// The input of recovery.
 #[derive(Clone, Copy)]
-struct Source<'a> {
+struct RecoveryInput<'a> {
     files: &'a Files,
     node: Option<&'a str>,
     now: Now,
 }
 
-impl<'a> Source<'a> {
+impl<'a> RecoveryInput<'a> {
     fn journal_files(self) -> impl Iterator<Item = FileId> {
         self.files
             .keys()
@@ -141,16 +141,16 @@ impl<'a> Source<'a> {
             .find_map(|n| {
                 Some((
                     n,
-                    Replay::from_snapshot(self, FileId::TempSnapshot, n).ok()?,
+                    TableReplay::from_snapshot(self, FileId::TempSnapshot, n).ok()?,
                 ))
             });
         let (start, mut replay) = match (temporary, durable) {
             (Some((number, replay)), _) => (Some(number), replay),
             (None, Some(number)) => (
                 durable,
-                Replay::from_snapshot(self, FileId::Snapshot, number)?,
+                TableReplay::from_snapshot(self, FileId::Snapshot, number)?,
             ),
-            (None, None) => (discarded, Replay::from_empty_table(self)),
+            (None, None) => (discarded, TableReplay::from_empty_table(self)),
         };
         for number in self
             .numbers(FileId::Segment)
@@ -182,8 +182,8 @@ struct PendingChunk<'a> {
 }
 
 /// A table that is being rebuilt.
-struct Replay<'a> {
-    source: Source<'a>,
+struct TableReplay<'a> {
+    source: RecoveryInput<'a>,
     loader: SnapshotLoader,
     chunks: VecDeque<PendingChunk<'a>>,
     position: Position,
@@ -192,8 +192,8 @@ struct Replay<'a> {
     ignored_bytes: usize,
 }
 
-impl<'a> Replay<'a> {
-    fn new(source: Source<'a>) -> Self {
+impl<'a> TableReplay<'a> {
+    fn new(source: RecoveryInput<'a>) -> Self {
         Self {
             source,
             loader: SnapshotLoader::default(),
@@ -204,7 +204,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn from_empty_table(source: Source<'a>) -> Self {
+    fn from_empty_table(source: RecoveryInput<'a>) -> Self {
         let mut replay = Self::new(source);
         let (table, mut cursor) = (LockTable::default(), SnapshotCursor::default());
         while let Some(chunk) = cursor.next_chunk(&table, source.now.time, usize::MAX) {
@@ -218,7 +218,7 @@ impl<'a> Replay<'a> {
 
     /// Reads a snapshot and the segment with the same number.
     fn from_snapshot(
-        source: Source<'a>,
+        source: RecoveryInput<'a>,
         kind: fn(u64) -> FileId,
         number: u64,
     ) -> Result<Self, RecoveryError> {
@@ -248,7 +248,7 @@ impl<'a> Replay<'a> {
         let mut last_index = self.position.index;
         for (offset, frame, payload) in &mut reader {
             match frame {
-                Frame::Chunk { index, wall } if index >= last_index => {
+                JournalFrame::Chunk { index, wall } if index >= last_index => {
                     self.chunks.push_back(PendingChunk {
                         file,
                         offset,
@@ -297,7 +297,7 @@ impl<'a> Replay<'a> {
         // What looks like a torn write is corruption if an unused frame shows that the missing
         // entries had been fsynced (Durability 5).
         for (_, frame) in reader.later_frames() {
-            if matches!(frame, Frame::Entry { synced, .. } if synced > self.position.index) {
+            if matches!(frame, JournalFrame::Entry { synced, .. } if synced > self.position.index) {
                 let reason = "fsynced records are missing";
                 return Err(error_in(file)(FormatError::Corrupt(
                     reader.offset(),
@@ -317,7 +317,7 @@ impl<'a> Replay<'a> {
         let corrupt = |offset, reason| error_in(file)(FormatError::Corrupt(offset, reason));
         for (offset, frame, payload) in &mut *reader {
             match frame {
-                Frame::Entry { position, wall, .. }
+                JournalFrame::Entry { position, wall, .. }
                     if self.position.index.checked_add(1) == Some(position.index) =>
                 {
                     let applied =

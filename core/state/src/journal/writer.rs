@@ -7,7 +7,7 @@
 
 use super::config::{Durability, JournalConfig};
 use super::file_set::FileSet;
-use super::format::{Frame, encode_header};
+use super::format::{JournalFrame, encode_header};
 use super::io::{Completion, Directory, FileId, Job, Operation, Queue};
 use super::term::TermWriter;
 use crate::engine::{LockTable, SnapshotCursor};
@@ -67,12 +67,12 @@ struct OpenSegment {
     bytes: u64,
     /// The last fsynced entry. It becomes `durable` once the base is.
     synced: u64,
-    snapshot: Snapshot,
+    snapshot: SnapshotProgress,
     snapshot_bytes: u64,
 }
 
 /// The progress of the snapshot that belongs to the open segment.
-enum Snapshot {
+enum SnapshotProgress {
     Idle,
     Writing {
         cursor: SnapshotCursor,
@@ -85,7 +85,7 @@ enum Snapshot {
 }
 
 /// The purpose of a job.
-enum Task {
+enum JobPurpose {
     CreateSegment,
     Append {
         last: Position,
@@ -104,7 +104,7 @@ enum Task {
 }
 
 struct InFlight {
-    task: Task,
+    task: JobPurpose,
     /// Set while replies or shutdown wait for the job.
     deadline: Option<Time>,
 }
@@ -185,14 +185,14 @@ impl Journal {
         self.last = entry.position;
         // A segment that is being created already names `flushed` as its base.
         let inline = self.in_flight.get(&Queue::Inline);
-        let creating = inline.is_some_and(|job| matches!(job.task, Task::CreateSegment));
+        let creating = inline.is_some_and(|job| matches!(job.task, JobPurpose::CreateSegment));
         if self.base == Base::Missing && self.segment.is_none() && !creating {
             // The next snapshot will include it.
             self.outdated = true;
             self.flushed = self.last;
             return;
         }
-        let frame = Frame::Entry {
+        let frame = JournalFrame::Entry {
             position: entry.position,
             wall: now.wall,
             // Recovery reports corruption unless it reaches this index, and only a durable base
@@ -346,7 +346,7 @@ impl Journal {
         self.in_flight.contains_key(&queue)
     }
 
-    fn start(&mut self, queue: Queue, task: Task, operations: Vec<Operation>) -> Option<Job> {
+    fn start(&mut self, queue: Queue, task: JobPurpose, operations: Vec<Operation>) -> Option<Job> {
         self.in_flight.insert(
             queue,
             InFlight {
@@ -364,7 +364,7 @@ impl Journal {
     fn poll_inline(&mut self, table: &LockTable) -> Option<Job> {
         if self.must_discard() || self.can_reclaim(table) {
             let operations = self.files.discard().into_iter().collect();
-            return self.start(Queue::Inline, Task::Discard, operations);
+            return self.start(Queue::Inline, JobPurpose::Discard, operations);
         }
         // The header names `flushed` as the base, so the buffered entries go to the new segment.
         if self.needs_segment() {
@@ -373,7 +373,7 @@ impl Journal {
                 Operation::Create(file),
                 Operation::Append(file, self.header()),
             ];
-            return self.start(Queue::Inline, Task::CreateSegment, operations);
+            return self.start(Queue::Inline, JobPurpose::CreateSegment, operations);
         }
         if self.buffer.is_empty() {
             return None;
@@ -383,7 +383,7 @@ impl Journal {
         let append = Operation::Append(file, std::mem::take(&mut self.buffer));
         self.start(
             Queue::Inline,
-            Task::Append { last: self.last },
+            JobPurpose::Append { last: self.last },
             vec![append],
         )
     }
@@ -403,7 +403,7 @@ impl Journal {
             Some(segment) => {
                 // A large table would otherwise be rewritten for a small amount of log.
                 let limit = self.config.compaction_bytes.max(segment.snapshot_bytes);
-                ready && segment.bytes > limit && matches!(segment.snapshot, Snapshot::Idle)
+                ready && segment.bytes > limit && matches!(segment.snapshot, SnapshotProgress::Idle)
             }
         }
     }
@@ -415,14 +415,14 @@ impl Journal {
         }
         let (segment, index) = (self.segment.as_mut()?, self.flushed.index);
         let requested = self.closing || self.sync_requested > segment.synced;
-        if matches!(segment.snapshot, Snapshot::NeedsSync) {
-            segment.snapshot = Snapshot::Syncing;
+        if matches!(segment.snapshot, SnapshotProgress::NeedsSync) {
+            segment.snapshot = SnapshotProgress::Syncing;
         } else if !requested || index == segment.synced {
             // A request can name an entry that has not been written yet.
             return None;
         }
         let operations = self.files.sync();
-        self.start(Queue::Sync, Task::Sync { index }, operations)
+        self.start(Queue::Sync, JobPurpose::Sync { index }, operations)
     }
 
     fn poll_snapshot(&mut self, now: Now, table: &LockTable) -> Option<Job> {
@@ -435,36 +435,38 @@ impl Journal {
         let cleanup_failed = matches!(self.retry, Some(RetryDelay::Cleanup(_)));
         if self.files.has_obsolete() && !cleanup_failed && !replacing {
             let (files, operations) = self.files.cleanup();
-            return self.start(Queue::Snapshot, Task::Cleanup(files), operations);
+            return self.start(Queue::Snapshot, JobPurpose::Cleanup(files), operations);
         }
         let file = FileId::TempSnapshot(self.files.number());
         let segment = self.segment.as_mut()?;
         match &mut segment.snapshot {
-            Snapshot::Writing { cursor, header } => {
+            SnapshotProgress::Writing { cursor, header } => {
                 let chunk = cursor.next_chunk(table, now.time, self.config.chunk_bytes)?;
                 let create = header.is_some().then_some(Operation::Create(file));
                 let mut data = header.take().unwrap_or_default();
-                Frame::Chunk {
+                JournalFrame::Chunk {
                     index: self.last.index,
                     wall: now.wall,
                 }
                 .encode(&chunk, &mut data);
                 segment.snapshot_bytes += data.len() as u64;
-                let task = Task::WriteChunk {
+                let task = JobPurpose::WriteChunk {
                     last: cursor.is_done(),
                 };
                 let operations = create.into_iter().chain([Operation::Append(file, data)]);
                 self.start(Queue::Snapshot, task, operations.collect())
             }
-            Snapshot::NeedsRename => {
+            SnapshotProgress::NeedsRename => {
                 let operations = vec![
                     Operation::Sync(file),
                     Operation::Rename(file, FileId::Snapshot(self.files.number())),
                     Operation::SyncDirectory(Directory::Journal),
                 ];
-                self.start(Queue::Snapshot, Task::RenameSnapshot, operations)
+                self.start(Queue::Snapshot, JobPurpose::RenameSnapshot, operations)
             }
-            Snapshot::Idle | Snapshot::NeedsSync | Snapshot::Syncing => None,
+            SnapshotProgress::Idle | SnapshotProgress::NeedsSync | SnapshotProgress::Syncing => {
+                None
+            }
         }
     }
 
@@ -473,9 +475,9 @@ impl Journal {
         self.segment.as_mut().expect("the job's segment is open")
     }
 
-    fn handle_success(&mut self, task: Task) {
+    fn handle_success(&mut self, task: JobPurpose) {
         match task {
-            Task::CreateSegment => {
+            JobPurpose::CreateSegment => {
                 // Until the snapshot is durable, recovery reaches the new segment only through the
                 // previous one, whose end may not have been fsynced.
                 let previous = self.segment.take();
@@ -486,37 +488,37 @@ impl Journal {
                 self.segment = Some(OpenSegment {
                     bytes: 0,
                     synced: previous.map_or(0, |previous| previous.synced),
-                    snapshot: Snapshot::Writing {
+                    snapshot: SnapshotProgress::Writing {
                         cursor: SnapshotCursor::default(),
                         header: Some(self.header()),
                     },
                     snapshot_bytes: 0,
                 });
             }
-            Task::Append { last } => self.flushed = last,
-            Task::Discard => {
+            JobPurpose::Append { last } => self.flushed = last,
+            JobPurpose::Discard => {
                 self.files.discarded();
                 if self.rejects_grants() {
                     tracing::warn!("no lock is held, discarded the journal to free its space");
                 }
             }
-            Task::Sync { index } => {
+            JobPurpose::Sync { index } => {
                 let segment = self.segment_of_job();
                 segment.synced = index;
-                if matches!(segment.snapshot, Snapshot::Syncing) {
-                    segment.snapshot = Snapshot::NeedsRename;
+                if matches!(segment.snapshot, SnapshotProgress::Syncing) {
+                    segment.snapshot = SnapshotProgress::NeedsRename;
                 }
             }
-            Task::WriteChunk { last: true } => {
-                self.segment_of_job().snapshot = Snapshot::NeedsSync;
+            JobPurpose::WriteChunk { last: true } => {
+                self.segment_of_job().snapshot = SnapshotProgress::NeedsSync;
                 // Recovery accepts a complete temporary snapshot, so replies can resume before the
                 // rename.
                 if self.base == Base::Missing {
                     self.base = Base::Written;
                 }
             }
-            Task::RenameSnapshot => {
-                self.segment_of_job().snapshot = Snapshot::Idle;
+            JobPurpose::RenameSnapshot => {
+                self.segment_of_job().snapshot = SnapshotProgress::Idle;
                 self.base = Base::Durable;
                 self.outdated = false;
                 let number = Some(self.files.number());
@@ -527,8 +529,8 @@ impl Journal {
                     tracing::info!("journal writes resumed");
                 }
             }
-            Task::Cleanup(files) => self.files.removed(&files),
-            Task::WriteChunk { last: false } | Task::Abandoned => {}
+            JobPurpose::Cleanup(files) => self.files.removed(&files),
+            JobPurpose::WriteChunk { last: false } | JobPurpose::Abandoned => {}
         }
         if self.base == Base::Durable
             && let Some(segment) = &self.segment
@@ -537,19 +539,21 @@ impl Journal {
         }
     }
 
-    fn handle_error(&mut self, now: Time, task: &Task, error: &str) {
+    fn handle_error(&mut self, now: Time, task: &JobPurpose, error: &str) {
         let message = match task {
-            Task::Abandoned => return,
-            Task::Discard => {
+            JobPurpose::Abandoned => return,
+            JobPurpose::Discard => {
                 self.health = JournalHealth::ReadOnly;
                 "cannot remove journal files"
             }
-            Task::Cleanup(_) => "cannot remove journal files",
+            JobPurpose::Cleanup(_) => "cannot remove journal files",
             // A failed compaction loses nothing: the older files and the open segment still have
             // every entry.
-            Task::CreateSegment if self.segment.is_some() => "journal compaction failed",
-            Task::WriteChunk { .. } | Task::RenameSnapshot if self.base == Base::Durable => {
-                self.segment_of_job().snapshot = Snapshot::Idle;
+            JobPurpose::CreateSegment if self.segment.is_some() => "journal compaction failed",
+            JobPurpose::WriteChunk { .. } | JobPurpose::RenameSnapshot
+                if self.base == Base::Durable =>
+            {
+                self.segment_of_job().snapshot = SnapshotProgress::Idle;
                 let number = self.files.number();
                 // The job may have failed before or after the rename.
                 let snapshot = [FileId::TempSnapshot(number), FileId::Snapshot(number)];
@@ -559,7 +563,7 @@ impl Journal {
             _ => self.fail(),
         };
         self.retry = Some(match task {
-            Task::Cleanup(_) => RetryDelay::Cleanup(now.after(RETRY_DELAY)),
+            JobPurpose::Cleanup(_) => RetryDelay::Cleanup(now.after(RETRY_DELAY)),
             _ => RetryDelay::Segment(now.after(RETRY_DELAY)),
         });
         self.report_error(now, message, error);
@@ -656,7 +660,7 @@ impl Journal {
         self.files.clear_unsynced();
         // A job cannot be cancelled, so it occupies its queue until it completes.
         for job in self.in_flight.values_mut() {
-            job.task = Task::Abandoned;
+            job.task = JobPurpose::Abandoned;
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::handler::{Endpoint, Handler};
-use super::limits::{Slot, Usage};
+use super::limits::{SocketClass, Usage};
 use super::output::OutputBuffer;
 use crate::acl::{AuthResult, Login};
 use crate::cluster::auth::{self, InboundHandshake};
@@ -73,7 +73,7 @@ pub(super) struct Session {
     /// The end of [`TIMEOUT_GRACE`], once it has started.
     grace_end: Option<Time>,
     /// How the socket counts against `max_connections` until it is closed.
-    slot: Slot,
+    slot: SocketClass,
     /// Unprocessed input. It holds no memory while empty.
     input: Vec<u8>,
     eof: bool,
@@ -96,7 +96,7 @@ impl Session {
             phase: Phase::Connecting,
             since: cx.now.time,
             grace_end: None,
-            slot: Slot::Connecting,
+            slot: SocketClass::Connecting,
             input: Vec::new(),
             eof: false,
             draining: cx.store.is_leaving(),
@@ -123,8 +123,8 @@ impl Session {
         self.since = cx.now.time;
         self.grace_end = None;
         if let Phase::Open(_) = phase {
-            debug_assert!(self.slot == Slot::Unauthenticated);
-            self.slot = Slot::Client;
+            debug_assert!(self.slot == SocketClass::Unauthenticated);
+            self.slot = SocketClass::Client;
         }
         if let Phase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
             // Only a close by the client's side can start `release_after_disconnect`, because the
@@ -155,13 +155,13 @@ impl Session {
 
     /// Prevents a login, because clients use all of `max_connections`.
     pub(super) fn deny_login(&mut self) {
-        if self.slot != Slot::Client {
-            self.slot = Slot::Excess;
+        if self.slot != SocketClass::Client {
+            self.slot = SocketClass::Excess;
         }
     }
 
     fn is_excess(&self) -> bool {
-        self.slot == Slot::Excess
+        self.slot == SocketClass::Excess
     }
 
     pub(super) fn connected(&mut self, cx: &mut Context<'_>) {
@@ -171,7 +171,7 @@ impl Session {
         tracing::debug!(address = %self.endpoint.remote, "connection accepted");
         self.enter(cx, Phase::AwaitingFirstLine);
         if !self.is_excess() {
-            self.slot = Slot::Unauthenticated;
+            self.slot = SocketClass::Unauthenticated;
             cx.counters.accepted += 1;
         } else if !cx.store.cluster.has_peers() {
             // A cluster node waits for the first line instead, because this may be a peer.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 /// How a socket counts against `max_connections`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Slot {
+pub(super) enum SocketClass {
     /// In its TLS handshake.
     Connecting,
     /// Has not logged in. If the node needs no credentials, any valid first line is a login.
@@ -20,7 +20,7 @@ pub(super) enum Slot {
 /// The resources that one session uses.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
-    pub(super) slot: Option<Slot>,
+    pub(super) slot: Option<SocketClass>,
     /// The size of its buffers if it is a slow consumer, otherwise 0.
     pub(super) blocked_bytes: u64,
 }
@@ -45,12 +45,16 @@ impl TotalUsage {
         }
     }
 
-    fn count(&self, slot: Slot) -> u64 {
+    fn count(&self, slot: SocketClass) -> u64 {
         self.slots[slot as usize].len() as u64
     }
 
     pub(super) fn oldest_without_login(&self) -> Option<SocketId> {
-        let slots = [Slot::Connecting, Slot::Unauthenticated, Slot::Excess];
+        let slots = [
+            SocketClass::Connecting,
+            SocketClass::Unauthenticated,
+            SocketClass::Excess,
+        ];
         let oldest = slots.map(|slot| self.slots[slot as usize].first());
         oldest.into_iter().flatten().min().copied()
     }
@@ -60,11 +64,11 @@ impl TotalUsage {
     }
 
     pub(super) fn connections(&self) -> u64 {
-        self.count(Slot::Unauthenticated) + self.count(Slot::Client)
+        self.count(SocketClass::Unauthenticated) + self.count(SocketClass::Client)
     }
 
     pub(super) fn is_full(&self, config: &Config) -> bool {
-        self.count(Slot::Client) >= u64::from(config.max_connections)
+        self.count(SocketClass::Client) >= u64::from(config.max_connections)
     }
 
     /// Returns whether a slow consumer's buffers may grow from `old` to `new` bytes (Limits 5).
@@ -98,7 +102,7 @@ mod tests {
         };
         let mut total = TotalUsage::default();
         let usage = |blocked_bytes| Usage {
-            slot: Some(Slot::Client),
+            slot: Some(SocketClass::Client),
             blocked_bytes,
         };
         for socket in (0..1000).map(SocketId) {

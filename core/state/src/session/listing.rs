@@ -13,13 +13,13 @@ const ROWS_PER_STEP: u32 = 64;
 
 /// A multi-row reply in progress.
 pub(super) struct Listing {
-    source: Source,
+    source: RowSource,
     limit: u32,
     rows: u32,
     tag: Option<Tag>,
 }
 
-enum Source {
+enum RowSource {
     Locks {
         encoded_prefix: Box<[u8]>,
         cursor: ListCursor,
@@ -44,7 +44,7 @@ impl Listing {
                 after,
                 tag,
             } => {
-                let source = Source::Locks {
+                let source = RowSource::Locks {
                     encoded_prefix: prefix.encoded().into(),
                     cursor: ListCursor::new(prefix, after),
                 };
@@ -57,11 +57,11 @@ impl Listing {
                 tag,
             } => {
                 let key = key.to_key();
-                (Source::Holders { key, after }, limit, tag)
+                (RowSource::Holders { key, after }, limit, tag)
             }
             Request::Waiters { key, limit, tag } => {
                 let (key, cursor) = (key.to_key(), None);
-                (Source::Waiters { key, cursor }, limit, tag)
+                (RowSource::Waiters { key, cursor }, limit, tag)
             }
             _ => return None,
         };
@@ -75,7 +75,7 @@ impl Listing {
 
     /// Frees the cursor's cache while the client is not reading.
     pub(super) fn pause(&mut self) {
-        if let Source::Locks { cursor, .. } = &mut self.source {
+        if let RowSource::Locks { cursor, .. } = &mut self.source {
             cursor.pause();
         }
     }
@@ -97,7 +97,7 @@ impl Listing {
         let tag = self.tag;
         let batch = ROWS_PER_STEP.min(self.limit - self.rows) as usize;
         let (more, last_line) = match &mut self.source {
-            Source::Locks {
+            RowSource::Locks {
                 encoded_prefix,
                 cursor,
             } => {
@@ -112,7 +112,7 @@ impl Listing {
                 let (prefix, count) = (Prefix::from_encoded(encoded_prefix), self.rows.into());
                 (more, Reply::Listed { prefix, count, tag })
             }
-            Source::Holders { key, after } => {
+            RowSource::Holders { key, after } => {
                 let key = Key::as_ref(key);
                 let mut holders = table.holders(now, key, *after);
                 for row in holders.by_ref().take(batch) {
@@ -125,7 +125,7 @@ impl Listing {
                 let count = table.holder_count(key);
                 (holders.next().is_some(), Reply::Holders { key, count, tag })
             }
-            Source::Waiters { key, cursor } => {
+            RowSource::Waiters { key, cursor } => {
                 let key = Key::as_ref(key);
                 let mut waiters = table.waiters(now, key, *cursor);
                 for row in waiters.by_ref().take(batch) {
@@ -157,19 +157,19 @@ impl Listing {
     fn request(&self) -> Request<'_> {
         let (limit, tag) = (self.limit, self.tag);
         match &self.source {
-            Source::Locks { encoded_prefix, .. } => Request::List {
+            RowSource::Locks { encoded_prefix, .. } => Request::List {
                 prefix: Prefix::from_encoded(encoded_prefix),
                 limit,
                 after: None,
                 tag,
             },
-            Source::Holders { key, after } => Request::Holders {
+            RowSource::Holders { key, after } => Request::Holders {
                 key: key.as_ref(),
                 limit,
                 after: *after,
                 tag,
             },
-            Source::Waiters { key, .. } => Request::Waiters {
+            RowSource::Waiters { key, .. } => Request::Waiters {
                 key: key.as_ref(),
                 limit,
                 tag,

@@ -22,7 +22,7 @@ const TURNS_PER_STEP: usize = 64;
 const COST_PER_STEP: usize = 2 * TURN_BYTES;
 
 /// A session and its membership in the table's indexes.
-struct Entry {
+struct SessionEntry {
     session: Session,
     usage: Usage,
     timer: Option<Time>,
@@ -33,7 +33,7 @@ struct Entry {
 /// All inbound connections, except established peer links.
 #[derive(Default)]
 pub(crate) struct Sessions {
-    entries: BTreeMap<SocketId, Box<Entry>>,
+    entries: BTreeMap<SocketId, Box<SessionEntry>>,
     usage: TotalUsage,
     /// A timer may be earlier than its session's deadline, so that input need not move it.
     timers: BTreeSet<(Time, SocketId)>,
@@ -96,7 +96,7 @@ impl Sessions {
         }
         let usage = session.usage();
         self.usage.update(socket, Usage::default(), usage);
-        let entry = Entry {
+        let entry = SessionEntry {
             session,
             usage,
             timer: None,

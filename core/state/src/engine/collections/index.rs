@@ -14,7 +14,7 @@ pub(crate) fn shard_of(hash: u64) -> usize {
     (hash >> 32) as usize % SHARDS
 }
 
-struct Entry {
+struct IndexEntry {
     /// The low half of the hash, so that resizing does not have to read the indexed values.
     hash: u32,
     slot: Slot,
@@ -26,7 +26,7 @@ fn widen(hash: u32) -> u64 {
 }
 
 pub(crate) struct HashIndex {
-    shards: Box<[HashTable<Entry>]>,
+    shards: Box<[HashTable<IndexEntry>]>,
 }
 
 impl Default for HashIndex {
@@ -52,7 +52,9 @@ impl HashIndex {
     pub(crate) fn insert(&mut self, hash: u64, slot: Slot) {
         let shard = &mut self.shards[shard_of(hash)];
         let hash = hash as u32;
-        shard.insert_unique(widen(hash), Entry { hash, slot }, |entry| widen(entry.hash));
+        shard.insert_unique(widen(hash), IndexEntry { hash, slot }, |entry| {
+            widen(entry.hash)
+        });
     }
 
     pub(crate) fn remove(&mut self, hash: u64, slot: Slot) {

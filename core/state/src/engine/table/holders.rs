@@ -22,16 +22,16 @@ pub(super) struct HolderKey {
 /// Most keys have one holder, of which only the slot is stored. Methods use their `key_of` argument
 /// to look up its attributes.
 #[derive(Default)]
-pub(crate) enum Holders {
+pub(crate) enum HolderSet {
     #[default]
     None,
     One(Slot),
     /// At least two, whose charges towards `max_memory` cover the index.
-    Many(Box<Index>),
+    Many(Box<HolderIndex>),
 }
 
 #[derive(Default)]
-pub(crate) struct Index {
+pub(crate) struct HolderIndex {
     by_token: BTreeMap<Token, Slot>,
     /// After a merge, one request can have several tokens.
     by_request: BTreeMap<(RequestId, u64), Slot>,
@@ -79,7 +79,7 @@ impl ModeUsage {
     }
 }
 
-impl Index {
+impl HolderIndex {
     fn insert(&mut self, slot: Slot, key: HolderKey) {
         self.by_token.insert(key.token, slot);
         if let Some(request) = key.request {
@@ -97,7 +97,7 @@ impl Index {
     }
 }
 
-impl Holders {
+impl HolderSet {
     pub(crate) fn len(&self) -> u32 {
         match self {
             Self::None => 0,
@@ -114,7 +114,7 @@ impl Holders {
         match self {
             Self::None => *self = Self::One(slot),
             Self::One(first) => {
-                let mut index = Box::<Index>::default();
+                let mut index = Box::<HolderIndex>::default();
                 index.insert(*first, key_of(*first));
                 index.insert(slot, key_of(slot));
                 *self = Self::Many(index);
@@ -232,7 +232,7 @@ impl Holders {
     #[cfg(any(test, feature = "test-util"))]
     pub(super) fn check_invariants(&self, key_of: impl Fn(Slot) -> HolderKey) {
         if let Self::Many(index) = self {
-            let mut rebuilt = Index::default();
+            let mut rebuilt = HolderIndex::default();
             for &slot in index.by_token.values() {
                 rebuilt.insert(slot, key_of(slot));
             }

@@ -1,27 +1,27 @@
 //! The entries of the lock table.
 
-use super::holders::Holders;
+use super::holders::HolderSet;
 use crate::engine::collections::{Linked, Links, List, Slot};
 use crate::record::{EndReason, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Millis, Mode, Permits, Tag, Token};
 use serde::{Deserialize, Serialize};
 
-// Each held key uses one `Lock`, one `LockRequest`, an index entry and a timer.
-const _: () = assert!(size_of::<Option<Lock>>() <= 56);
+// Each held key uses one `KeyRequests`, one `LockRequest`, an index entry and a timer.
+const _: () = assert!(size_of::<Option<KeyRequests>>() <= 56);
 const _: () = assert!(size_of::<Option<LockRequest>>() <= 72);
 
 /// A key with at least one holder or waiter.
-pub(crate) struct Lock {
+pub(crate) struct KeyRequests {
     pub(crate) key: Key,
     /// Stored, so that a change to an existing lock does not hash the key again.
     pub(super) hash: u64,
-    pub(crate) holders: Holders,
+    pub(crate) holders: HolderSet,
     pub(crate) queue: List,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) enum State {
+pub(crate) enum RequestState {
     Waiting(WaiterId),
     Holding(Token),
 }
@@ -66,7 +66,7 @@ pub(crate) struct LockRequest {
 
 impl LockRequest {
     pub(super) fn new(
-        state: State,
+        state: RequestState,
         mode: Mode,
         tag: Option<Tag>,
         lease: Millis,
@@ -112,10 +112,10 @@ impl LockRequest {
         (!self.holding).then_some(WaiterId(self.token_or_waiter))
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> RequestState {
         match self.token() {
-            Some(token) => State::Holding(token),
-            None => State::Waiting(WaiterId(self.token_or_waiter)),
+            Some(token) => RequestState::Holding(token),
+            None => RequestState::Waiting(WaiterId(self.token_or_waiter)),
         }
     }
 
@@ -127,10 +127,10 @@ impl LockRequest {
         self.tagged &= reason != EndReason::Released;
     }
 
-    pub(super) fn set_state(&mut self, state: State) {
+    pub(super) fn set_state(&mut self, state: RequestState) {
         (self.holding, self.token_or_waiter) = match state {
-            State::Waiting(id) => (false, id.0),
-            State::Holding(token) => (true, token.get()),
+            RequestState::Waiting(id) => (false, id.0),
+            RequestState::Holding(token) => (true, token.get()),
         };
     }
 }

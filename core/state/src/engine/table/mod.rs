@@ -12,7 +12,7 @@ mod restart;
 mod rows;
 mod tombstones;
 
-pub(super) use lock::{Lock, LockRequest, State};
+pub(super) use lock::{KeyRequests, LockRequest, RequestState};
 pub(crate) use position::MergePosition;
 pub(super) use position::SnapshotPosition;
 pub use rows::{GrantId, LockRow, QueueCursor, WaiterRow};
@@ -28,7 +28,7 @@ use clock::LogClock;
 use dedup::{DedupCache, DedupEntry};
 use fairlock_protocol::{ClusterId, GrantState, Key, KeyRef, Leader, Millis, Mode, Token, Value};
 pub(super) use hasher::SeededHasher;
-use holders::{HolderKey, Holders};
+use holders::{HolderKey, HolderSet};
 use min_hold::MinHolds;
 use owners::Owners;
 use restart::LeaseRestart;
@@ -77,7 +77,7 @@ pub struct LockTable {
     clock: Option<LogClock>,
     /// The last [`Record::DisconnectTimers`] of this term. Snapshots omit it, so leases apply.
     pub(super) disconnect_timers: Vec<(Key, Token, Millis)>,
-    locks: Slab<Lock>,
+    locks: Slab<KeyRequests>,
     requests: Slab<LockRequest>,
     owners: Owners,
     min_holds: MinHolds,
@@ -141,10 +141,13 @@ impl LockTable {
                 let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
                 let slot = self.grantable_waiter(lock).ok_or(Inconsistent)?;
                 ensure(self.requests[slot].waiter_id() == Some(waiter))?;
-                ensure(self.find_by_state(lock, State::Holding(token)).is_none())?;
+                ensure(
+                    self.find_by_state(lock, RequestState::Holding(token))
+                        .is_none(),
+                )?;
                 self.unlink(slot);
                 let request = &mut self.requests[slot];
-                request.set_state(State::Holding(token));
+                request.set_state(RequestState::Holding(token));
                 request.logged_since = now;
                 let lease = request.lease;
                 self.set_lease(slot, lease, now.after(lease));
@@ -157,15 +160,15 @@ impl LockTable {
                 lease,
                 remaining,
             } => {
-                let slot = self.resolve(hash, &key, State::Holding(token))?;
+                let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
                 self.set_lease(slot, lease, now.after(remaining));
             }
             Record::Released { key, token } => {
-                self.remove(hash, &key, State::Holding(token))?;
+                self.remove(hash, &key, RequestState::Holding(token))?;
                 self.tombstones.insert_run(token, token);
             }
             Record::Retained { key, token, reason } => {
-                let slot = self.resolve(hash, &key, State::Holding(token))?;
+                let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
                 // The request may lose the tag under which it is indexed.
                 self.unlink(slot);
                 let until = self.min_holds.end(slot).unwrap_or(Time::IMMEDIATELY);
@@ -182,15 +185,19 @@ impl LockTable {
             Record::ReleaseForgotten { token, release } => {
                 ensure(self.tombstones.remove_stale(token, release))?
             }
-            Record::Expired { key, token } => self.remove(hash, &key, State::Holding(token))?,
-            Record::Dequeued { key, waiter } => self.remove(hash, &key, State::Waiting(waiter))?,
+            Record::Expired { key, token } => {
+                self.remove(hash, &key, RequestState::Holding(token))?
+            }
+            Record::Dequeued { key, waiter } => {
+                self.remove(hash, &key, RequestState::Waiting(waiter))?
+            }
             Record::GrantRetried {
                 key,
                 token,
                 owner,
                 attempt,
             } => {
-                let slot = self.resolve(hash, &key, State::Holding(token))?;
+                let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
                 self.retry(slot, owner, attempt)?;
             }
             Record::WaiterRetried {
@@ -200,7 +207,7 @@ impl LockTable {
                 attempt,
                 lease,
             } => {
-                let slot = self.resolve(hash, &key, State::Waiting(waiter))?;
+                let slot = self.resolve(hash, &key, RequestState::Waiting(waiter))?;
                 self.retry(slot, owner, attempt)?;
                 self.requests[slot].lease = lease;
             }
@@ -249,12 +256,12 @@ impl LockTable {
         let hash = self.hash_for(&record);
         match record {
             Record::Released { key, token } if SnapshotPosition::Released(token) >= *loaded => {
-                self.remove(hash, &key, State::Holding(token))
+                self.remove(hash, &key, RequestState::Holding(token))
             }
             Record::WaiterGranted { key, waiter, token }
-                if self.request_position(&key, State::Holding(token)) >= *loaded =>
+                if self.request_position(&key, RequestState::Holding(token)) >= *loaded =>
             {
-                self.remove(hash, &key, State::Waiting(waiter))
+                self.remove(hash, &key, RequestState::Waiting(waiter))
             }
             record => self.apply_hashed(now, hash, record).map(drop),
         }
@@ -277,7 +284,7 @@ impl LockTable {
     }
 
     fn add_grant(&mut self, now: Time, hash: u64, grant: Grant) -> Result<Slot, RecordError> {
-        let state = State::Holding(grant.token);
+        let state = RequestState::Holding(grant.token);
         let lock = self.find_or_add_lock(hash, grant.key);
         ensure(self.find_by_state(lock, state).is_none())?;
         let (since, deadline) = (before(now, grant.age), now.after(grant.remaining));
@@ -297,7 +304,7 @@ impl LockTable {
         if let Some(id) = waiter.owner.request_id(waiter.tag) {
             ensure(self.find_request(lock, id).is_none())?;
         }
-        let (state, since) = (State::Waiting(waiter.id), before(now, waiter.age));
+        let (state, since) = (RequestState::Waiting(waiter.id), before(now, waiter.age));
         let deadline = waiter.remaining.map_or(Time::NEVER, |wait| now.after(wait));
         let request = LockRequest::new(
             state,
@@ -314,10 +321,10 @@ impl LockTable {
 
     fn find_or_add_lock(&mut self, hash: u64, key: Key) -> Slot {
         self.find_hashed(hash, key.bytes()).unwrap_or_else(|| {
-            let lock = self.locks.insert(Lock {
+            let lock = self.locks.insert(KeyRequests {
                 key,
                 hash,
-                holders: Holders::default(),
+                holders: HolderSet::default(),
                 queue: List::default(),
             });
             self.locks_by_key.insert(hash, lock);
@@ -343,7 +350,7 @@ impl LockTable {
     }
 
     /// Removes a request, and its key if that leaves it idle (Limits 4).
-    fn remove(&mut self, hash: u64, key: &Key, state: State) -> Result<(), RecordError> {
+    fn remove(&mut self, hash: u64, key: &Key, state: RequestState) -> Result<(), RecordError> {
         let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
         let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
         self.unlink(slot);
@@ -399,14 +406,14 @@ impl LockTable {
         let request = &self.requests[slot];
         let (lock, mode, hasher) = (request.lock, request.mode(), self.hasher());
         match request.state() {
-            State::Holding(token) => {
+            RequestState::Holding(token) => {
                 self.metadata.highest_token = self.metadata.highest_token.max(Some(token));
                 let holders = &mut self.locks[lock].holders;
                 self.held += usize::from(holders.is_empty());
                 holders.insert(slot, holder_keys(&self.requests, &self.owners));
                 *self.holder_counts.of(mode) += 1;
             }
-            State::Waiting(waiter) => {
+            RequestState::Waiting(waiter) => {
                 self.metadata.last_waiter = self.metadata.last_waiter.max(waiter);
                 self.locks[lock].queue.push_back(&mut self.requests, slot);
                 self.waiters_by_id.insert((lock, waiter), slot);
@@ -422,13 +429,13 @@ impl LockTable {
         let request = &self.requests[slot];
         let (lock, mode, hasher) = (request.lock, request.mode(), self.hasher());
         match request.state() {
-            State::Holding(_) => {
+            RequestState::Holding(_) => {
                 let holders = &mut self.locks[lock].holders;
                 holders.remove(slot, holder_keys(&self.requests, &self.owners));
                 *self.holder_counts.of(mode) -= 1;
                 self.held -= usize::from(holders.is_empty());
             }
-            State::Waiting(waiter) => {
+            RequestState::Waiting(waiter) => {
                 self.locks[lock].queue.remove(&mut self.requests, slot);
                 self.waiters_by_id.remove(&(lock, waiter));
                 if let Some(id) = self.request_id(slot) {
@@ -474,7 +481,7 @@ impl LockTable {
 
     /// Returns a handle to the grant, if `token` holds `key`.
     pub fn grant_id(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
-        let slot = self.find_by_state(self.find_lock(key)?, State::Holding(token))?;
+        let slot = self.find_by_state(self.find_lock(key)?, RequestState::Holding(token))?;
         Some(GrantId { token, slot })
     }
 
@@ -624,7 +631,7 @@ impl LockTable {
         let (mut held, mut linked, mut waiting, mut identified) = (0, 0, 0, 0);
         for (
             lock,
-            Lock {
+            KeyRequests {
                 key,
                 hash,
                 holders,
@@ -715,7 +722,7 @@ impl LockTable {
         self.metadata.last_waiter.0.checked_add(1).map(WaiterId)
     }
 
-    pub(super) fn locks(&self) -> &Slab<Lock> {
+    pub(super) fn locks(&self) -> &Slab<KeyRequests> {
         &self.locks
     }
 
@@ -773,9 +780,10 @@ impl LockTable {
         match record {
             Record::WaiterGranted { key, waiter, .. }
             | Record::WaiterRetried { key, waiter, .. }
-            | Record::Dequeued { key, waiter } => {
-                self.find_by_state(self.find_lock(key.as_ref())?, State::Waiting(*waiter))
-            }
+            | Record::Dequeued { key, waiter } => self.find_by_state(
+                self.find_lock(key.as_ref())?,
+                RequestState::Waiting(*waiter),
+            ),
             _ => None,
         }
     }
@@ -961,7 +969,7 @@ impl LockTable {
             | Record::WaiterGranted { key, waiter, .. }
             | Record::WaiterRetried { key, waiter, .. }
             | Record::Dequeued { key, waiter } => {
-                self.request_position(key, State::Waiting(*waiter))
+                self.request_position(key, RequestState::Waiting(*waiter))
             }
             Record::Granted(Grant { key, token, .. })
             | Record::Renewed { key, token, .. }
@@ -969,16 +977,16 @@ impl LockTable {
             | Record::Expired { key, token }
             | Record::Retained { key, token, .. }
             | Record::GrantRetried { key, token, .. } => {
-                self.request_position(key, State::Holding(*token))
+                self.request_position(key, RequestState::Holding(*token))
             }
         })
     }
 
-    fn request_position(&self, key: &Key, state: State) -> SnapshotPosition {
+    fn request_position(&self, key: &Key, state: RequestState) -> SnapshotPosition {
         SnapshotPosition::Shard(self.shard_of_key(key.as_ref()), Some((key.clone(), state)))
     }
 
-    pub(super) fn shard_locks(&self, shard: usize) -> impl ExactSizeIterator<Item = &Lock> {
+    pub(super) fn shard_locks(&self, shard: usize) -> impl ExactSizeIterator<Item = &KeyRequests> {
         self.locks_by_key
             .shard(shard)
             .into_iter()
@@ -1011,7 +1019,7 @@ impl LockTable {
         &'a self,
         now: Time,
         shard: usize,
-        start: Option<&'a (Key, State)>,
+        start: Option<&'a (Key, RequestState)>,
     ) -> impl Iterator<Item = Record> {
         let dedup = start.is_none().then(|| self.dedup.shard(shard));
         // A heap sorts lazily, and a chunk may need only the first keys.
@@ -1024,7 +1032,7 @@ impl LockTable {
             let start = start.filter(|(first, _)| first == key);
             self.requests_from(
                 lock,
-                start.map_or(State::Waiting(WaiterId(0)), |start| start.1),
+                start.map_or(RequestState::Waiting(WaiterId(0)), |start| start.1),
             )
         });
         (dedup.into_iter().flatten())
@@ -1038,12 +1046,12 @@ impl LockTable {
     }
 
     /// Returns the waiters and then the holders of a lock whose states are at least `first`.
-    fn requests_from(&self, lock: Slot, first: State) -> impl Iterator<Item = Slot> {
-        let Lock { holders, queue, .. } = &self.locks[lock];
+    fn requests_from(&self, lock: Slot, first: RequestState) -> impl Iterator<Item = Slot> {
+        let KeyRequests { holders, queue, .. } = &self.locks[lock];
         let (waiters, after) = match first {
-            State::Waiting(_) if queue.is_empty() => (None, None),
-            State::Waiting(waiter) => (Some(self.waiters_from(lock, waiter)), None),
-            State::Holding(token) => (None, Token::new(token.get() - 1)),
+            RequestState::Waiting(_) if queue.is_empty() => (None, None),
+            RequestState::Waiting(waiter) => (Some(self.waiters_from(lock, waiter)), None),
+            RequestState::Holding(token) => (None, Token::new(token.get() - 1)),
         };
         let waiters = waiters.into_iter().flatten().map(|(slot, _)| slot);
         waiters.chain(holders.iter(after, self.holder_keys()))
@@ -1052,8 +1060,10 @@ impl LockTable {
     fn to_record(&self, now: Time, slot: Slot) -> Record {
         let request = &self.requests[slot];
         match request.state() {
-            State::Holding(token) => Record::Granted(self.to_grant(now, GrantId { token, slot })),
-            State::Waiting(id) => Record::Enqueued(Waiter {
+            RequestState::Holding(token) => {
+                Record::Granted(self.to_grant(now, GrantId { token, slot }))
+            }
+            RequestState::Waiting(id) => Record::Enqueued(Waiter {
                 key: self.key(slot).clone(),
                 id,
                 owner: self.owner(slot).clone(),
@@ -1095,17 +1105,17 @@ impl LockTable {
     }
 
     #[inline(always)]
-    fn find_by_state(&self, lock: Slot, state: State) -> Option<Slot> {
+    fn find_by_state(&self, lock: Slot, state: RequestState) -> Option<Slot> {
         match state {
-            State::Holding(token) => self.locks[lock]
+            RequestState::Holding(token) => self.locks[lock]
                 .holders
                 .find_token(token, self.holder_keys()),
-            State::Waiting(id) => self.waiters_by_id.get(&(lock, id)).copied(),
+            RequestState::Waiting(id) => self.waiters_by_id.get(&(lock, id)).copied(),
         }
     }
 
     /// Finds the request that a record refers to.
-    fn resolve(&self, hash: u64, key: &Key, state: State) -> Result<Slot, RecordError> {
+    fn resolve(&self, hash: u64, key: &Key, state: RequestState) -> Result<Slot, RecordError> {
         let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
         self.find_by_state(lock, state).ok_or(Inconsistent)
     }

@@ -4,7 +4,7 @@ use crate::engine::collections::{HashIndex, Slab, Slot};
 use crate::record::Owner;
 use std::sync::Arc;
 
-struct Entry {
+struct InternedOwner {
     owner: Arc<Owner>,
     hash: u64,
     references: u32,
@@ -12,7 +12,7 @@ struct Entry {
 
 #[derive(Default)]
 pub(super) struct Owners {
-    entries: Slab<Entry>,
+    entries: Slab<InternedOwner>,
     index: HashIndex,
 }
 
@@ -30,7 +30,7 @@ impl Owners {
             self.entries[slot].references += 1;
             return slot;
         }
-        let slot = self.entries.insert(Entry {
+        let slot = self.entries.insert(InternedOwner {
             owner,
             hash,
             references: 1,
@@ -43,7 +43,7 @@ impl Owners {
     pub(super) fn release(&mut self, slot: Slot) {
         self.entries[slot].references -= 1;
         if self.entries[slot].references == 0 {
-            let Entry { hash, .. } = self.entries.remove(slot);
+            let InternedOwner { hash, .. } = self.entries.remove(slot);
             self.index.remove(hash, slot);
         }
     }

@@ -1,6 +1,6 @@
 //! The order in which a snapshot captures the table.
 
-use super::lock::State;
+use super::lock::RequestState;
 use crate::engine::collections::Slot;
 use crate::record::StaleRelease;
 use fairlock_protocol::{Key, Token};
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum SnapshotPosition {
     /// The deduplication entries of a shard (`None`), or one of its requests. Within a key, the
     /// waiters precede the holders.
-    Shard(usize, Option<(Key, State)>),
+    Shard(usize, Option<(Key, RequestState)>),
     /// The tombstone of a released grant.
     Released(Token),
     StaleRelease(Token, StaleRelease),

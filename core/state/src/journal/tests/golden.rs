@@ -4,7 +4,7 @@ use super::*;
 use crate::acl::{Credential, User};
 use crate::engine::SnapshotCursor;
 use crate::golden::{self, Samples, Tree};
-use crate::journal::format::{Frame, encode_header, encode_term};
+use crate::journal::format::{JournalFrame, encode_header, encode_term};
 use crate::record::{
     self, EndReason, Grant, Owner, Record, RequestId, StaleRelease, Waiter, WaiterId,
 };
@@ -137,9 +137,9 @@ fn create_directory() -> Tree {
     // With the smallest chunks, the shard of every key is part of the file.
     let (mut cursor, index, wall) = (SnapshotCursor::default(), 40, WALL);
     while let Some(chunk) = cursor.next_chunk(engine.table(), START.time, 1) {
-        Frame::Chunk { index, wall }.encode(&chunk, &mut snapshot);
+        JournalFrame::Chunk { index, wall }.encode(&chunk, &mut snapshot);
     }
-    let entry = Frame::Entry {
+    let entry = JournalFrame::Entry {
         position: position(41),
         wall,
         synced: 39,
@@ -187,12 +187,15 @@ fn records_are_unchanged() {
     samples.add_enum("Mode", modes());
     samples.add_enum("EndReason", [EndReason::Released, EndReason::Expired]);
     let (position, wall, index, synced) = (position(2), WALL, 3, 4);
-    let entry = Frame::Entry {
+    let entry = JournalFrame::Entry {
         position,
         wall,
         synced,
     };
-    let header = Frame::Header { base: position };
-    samples.add_enum("Frame", [header, entry, Frame::Chunk { index, wall }]);
+    let header = JournalFrame::Header { base: position };
+    samples.add_enum(
+        "Frame",
+        [header, entry, JournalFrame::Chunk { index, wall }],
+    );
     samples.check("records.txt");
 }
