@@ -351,6 +351,8 @@ impl Node {
                 self.outputs.push_front(Output::Disk(job));
                 return true;
             }
+            // A snapshot chunk must reflect exactly the entries that the journal has.
+            debug_assert!(job.queue != Queue::Snapshot || !self.store.engine.has_records());
             self.outputs.push_back(Output::Disk(job));
         }
         if let Some((term, result)) = self.store.journal.poll_term() {
