@@ -40,7 +40,7 @@ pub mod __internal {
     pub use crate::sys::clock::now as lease_clock;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
     pub use crate::sys::thread::{at_exit, without_cancellation};
-    pub use crate::text::{escape_json, escape_line, is_printable};
+    pub use crate::text::{escape_json, escape_line, format_duration, is_printable};
     pub use fairlock_protocol as protocol;
     #[cfg(feature = "server")]
     pub use fairlock_state as state;
@@ -57,7 +57,7 @@ pub mod __internal {
         pub use crate::server::password::hash_secret;
         #[cfg(feature = "raft")]
         pub use crate::server::raft::recover::{Findings, inspect_data_dir, recover_data_dir};
-        pub use crate::server::settings::{SETTINGS, Setting, SettingKind, split_duration};
+        pub use crate::server::settings::{SETTINGS, Setting, SettingKind};
         pub use crate::server::view::{
             HoldersView, IncidentView, LocksView, QueueView, ServerView, TopKeys,
         };

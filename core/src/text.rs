@@ -1,6 +1,7 @@
-//! Makes text from the network safe for terminals and logs.
+//! Text for terminals and logs: escaping of input from the network, and durations.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 /// Returns whether a terminal shows `c` as itself. False for control, bidirectional and zero-width
 /// characters, and for all whitespace but the space.
@@ -38,9 +39,26 @@ fn replace_unprintable(text: &str, escape: impl Fn(char, &mut String)) -> String
     output
 }
 
+/// Formats a duration with at most two units, such as `4.2s`, `3m05s` or `2d07h`.
+pub fn format_duration(time: Duration) -> String {
+    match time.as_secs() {
+        s @ ..60 => format!("{s}.{}s", time.subsec_millis() / 100),
+        s @ ..3600 => format!("{}m{:02}s", s / 60, s % 60),
+        s @ ..86_400 => format!("{}h{:02}m", s / 3600, s / 60 % 60),
+        s => format!("{}d{:02}h", s / 86_400, s / 3600 % 24),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_have_at_most_two_units() {
+        let formatted = [4_290, 59_999, 185_000, 3_660_000, 198_000_000]
+            .map(|millis| format_duration(Duration::from_millis(millis)));
+        assert_eq!(formatted, ["4.2s", "59.9s", "3m05s", "1h01m", "2d07h"]);
+    }
 
     #[test]
     fn escapes_unprintable_characters() {

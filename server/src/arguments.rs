@@ -3,9 +3,10 @@
 use crate::bench::WorkloadName;
 use crate::exit::{self, Failure};
 use crate::settings::Given;
-use crate::values::{self, Key, Prefix, Wait};
+use crate::values::{self, Key, Prefix};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use fairlock::__internal::protocol::Wait;
 use fairlock::Token;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -254,10 +255,10 @@ pub(crate) struct AcquireOptions {
     /// Like --wait, but must be greater than 0 [default: none]
     #[arg(short = 'w', long = "timeout", value_name = "DURATION", conflicts_with_all = ["wait", "no_wait"])]
     #[arg(value_parser = values::limited_wait, allow_hyphen_values = true)]
-    limited_wait: Option<Duration>,
+    limited_wait: Option<Wait>,
     /// Fail immediately if the lock is held [default: off]
     #[arg(short, long, aliases = ["nonblock", "nonblocking", "nb"])]
-    pub(crate) no_wait: bool,
+    no_wait: bool,
     /// Exit code if the lock is not acquired; 0 also omits the message
     #[arg(short = 'E', long, value_name = "CODE", allow_hyphen_values = true)]
     #[arg(alias = "conflict-exit-code", default_value_t = exit::NOT_ACQUIRED)]
@@ -273,7 +274,10 @@ pub(crate) struct AcquireOptions {
 
 impl AcquireOptions {
     pub(crate) fn wait(&self) -> Wait {
-        self.limited_wait.map_or(self.wait, Wait::For)
+        if self.no_wait {
+            return Wait::No;
+        }
+        self.limited_wait.unwrap_or(self.wait)
     }
 }
 
@@ -593,14 +597,11 @@ pub(crate) struct Bench {
     pub(crate) json: bool,
 }
 
-fn bench_seconds(text: &str) -> Result<Duration, String> {
-    values::lease(text).and_then(|time| {
-        if time <= Duration::from_secs(3600) {
-            Ok(time)
-        } else {
-            Err("must be at most 3600 seconds".to_owned())
-        }
-    })
+fn bench_seconds(text: &str) -> Result<Duration, &'static str> {
+    match values::lease(text)? {
+        time if time > Duration::from_secs(3600) => Err("must be at most 3600 seconds"),
+        time => Ok(time),
+    }
 }
 
 #[derive(Args, Debug)]

@@ -3,8 +3,8 @@
 use crate::arguments::{AcquireOptions, Connection, ModeOptions, Renewal};
 use crate::exit::{self, Failure, report};
 use crate::text;
-use crate::values::{self, Key, Wait};
-use fairlock::__internal::protocol::limits;
+use crate::values::{self, Key};
+use fairlock::__internal::protocol::{Wait, limits};
 use fairlock::__internal::{Block, DEFAULT_ROWS, ServerList, parse_servers};
 use fairlock::{
     Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, HeldLock, Lock, Mode,
@@ -141,7 +141,7 @@ impl AcquireOptions {
         mode: &ModeOptions,
     ) -> Result<(), Failure> {
         let tokens = enclosing_tokens();
-        if self.no_wait || self.wait() != Wait::Forever || tokens.is_empty() {
+        if self.wait() != Wait::Forever || tokens.is_empty() {
             return Ok(());
         }
         // Compare tokens, because the outer command may hold the same key on another cluster.
@@ -187,9 +187,9 @@ impl AcquireOptions {
         );
         match self.wait() {
             // Unlike `try_acquire`, this yields an error that names the holder.
-            _ if self.no_wait => acquire.deadline(Instant::now()),
-            Wait::For(time) => acquire.wait(time),
-            _ => acquire,
+            Wait::No => acquire.deadline(Instant::now()),
+            Wait::For(time) => acquire.wait(time.duration()),
+            Wait::Forever => acquire,
         }
         .submit(done)
     }

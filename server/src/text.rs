@@ -1,9 +1,9 @@
 //! Terminal output: escaping of untrusted text, and aligned tables.
 
+pub(crate) use fairlock::__internal::format_duration as duration;
 use fairlock::__internal::{escape_line, is_printable};
 use std::fmt::Write as _;
 use std::io::{self, Write};
-use std::time::Duration;
 
 /// Percent-encodes invalid UTF-8, whitespace, `%` and unprintable characters.
 pub(crate) fn escape(bytes: &[u8]) -> String {
@@ -110,16 +110,6 @@ pub(crate) fn user(name: Option<&str>) -> String {
     name.map_or_else(|| "-".to_owned(), |name| escape(name.as_bytes()))
 }
 
-/// Formats a duration with at most two units, such as `4.2s`, `3m05s` or `2d07h`.
-pub(crate) fn duration(time: Duration) -> String {
-    match time.as_secs() {
-        s @ ..60 => format!("{s}.{}s", time.subsec_millis() / 100),
-        s @ ..3600 => format!("{}m{:02}s", s / 60, s % 60),
-        s @ ..86_400 => format!("{}h{:02}m", s / 3600, s / 60 % 60),
-        s => format!("{}d{:02}h", s / 86_400, s / 3600 % 24),
-    }
-}
-
 /// A table with aligned columns. Put long values in the last column, which is not padded.
 pub(crate) struct Table<const N: usize> {
     widths: [usize; N],
@@ -167,13 +157,6 @@ impl<const N: usize> Table<N> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_have_at_most_two_units() {
-        let formatted = [4_290, 59_999, 185_000, 3_660_000, 198_000_000]
-            .map(|millis| duration(Duration::from_millis(millis)));
-        assert_eq!(formatted, ["4.2s", "59.9s", "3m05s", "1h01m", "2d07h"]);
-    }
 
     #[test]
     fn escapes_unprintable_bytes() {

@@ -1,7 +1,6 @@
 //! Parsers for argument values. Out-of-range input is rejected, never rounded or clamped.
 
-use fairlock::__internal::protocol::{is_member_address, is_user_name, limits};
-use fairlock::__internal::server::split_duration;
+use fairlock::__internal::protocol::{Millis, Wait, is_member_address, is_user_name, limits};
 use fairlock::Token;
 use std::ffi::OsStr;
 use std::fmt;
@@ -90,70 +89,32 @@ pub(crate) fn token(text: &str) -> Result<Token, String> {
         .ok_or_else(|| "token must be an integer from 1 to 9223372036854775807".to_owned())
 }
 
-/// The value of `--wait`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wait {
-    Forever,
-    For(Duration),
+/// Parses a duration that may be zero.
+pub(crate) fn time(text: &str) -> Result<Duration, &'static str> {
+    Millis::parse_with_unit(text).map(Millis::duration)
 }
 
-pub(crate) fn lease(text: &str) -> Result<Duration, String> {
-    match millis(text)? {
-        0 => Err("must be at least 0.001 seconds".to_owned()),
-        millis => Ok(Duration::from_millis(millis)),
+pub(crate) fn lease(text: &str) -> Result<Duration, &'static str> {
+    match time(text)? {
+        Duration::ZERO => Err("must be at least 0.001 seconds"),
+        lease => Ok(lease),
     }
 }
 
-/// Parses a duration that may be zero.
-pub(crate) fn time(text: &str) -> Result<Duration, String> {
-    millis(text).map(Duration::from_millis)
-}
-
-pub(crate) fn wait(text: &str) -> Result<Wait, String> {
-    match millis(text)? {
-        0 if text == "0" => Ok(Wait::Forever),
-        0 => Err("use 0 to wait without limit, or --no-wait to fail immediately".to_owned()),
-        millis => Ok(Wait::For(Duration::from_millis(millis))),
+pub(crate) fn wait(text: &str) -> Result<Wait, &'static str> {
+    match Millis::parse_with_unit(text)? {
+        Millis(0) if text == "0" => Ok(Wait::Forever),
+        Millis(0) => Err("use 0 to wait without limit, or --no-wait to fail immediately"),
+        millis => Ok(Wait::For(millis)),
     }
 }
 
 /// Parses the value of `-w`. Zero means "do not wait" to flock(1), but "no limit" to `--wait`.
-pub(crate) fn limited_wait(text: &str) -> Result<Duration, String> {
-    match millis(text)? {
-        0 => Err("use -n to fail immediately, or --wait 0 to wait without limit".to_owned()),
-        millis => Ok(Duration::from_millis(millis)),
+pub(crate) fn limited_wait(text: &str) -> Result<Wait, &'static str> {
+    match Millis::parse_with_unit(text)? {
+        Millis(0) => Err("use -n to fail immediately, or --wait 0 to wait without limit"),
+        millis => Ok(Wait::For(millis)),
     }
-}
-
-/// Parses a duration from 0 to one year into milliseconds.
-fn millis(text: &str) -> Result<u64, String> {
-    let (number, unit_millis) = split_duration(text);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let padded = whole.len() > 1 && whole.starts_with('0');
-    if padded || !digits(whole) || !digits(fraction) {
-        return Err("expected a duration such as 0.5, 500ms, 30s, 5m, 2h or 1d".to_owned());
-    }
-    if fraction.len() > 3 {
-        return Err("must have at most three decimal places".to_owned());
-    }
-    let micros = format!("{whole}{fraction:0<3}")
-        .parse::<u64>()
-        .ok()
-        .and_then(|thousandths| thousandths.checked_mul(unit_millis.into()))
-        .filter(|micros| *micros <= limits::TIME_MAX_MS * 1000)
-        .ok_or("must be at most 365 days")?;
-    match micros % 1000 {
-        0 => Ok(micros / 1000),
-        _ => Err("must be a whole number of milliseconds".to_owned()),
-    }
-}
-
-/// Formats a duration as seconds without trailing zeros.
-pub(crate) fn format_seconds(time: Duration) -> String {
-    let millis = time.as_millis();
-    let text = format!("{}.{:03}", millis / 1000, millis % 1000);
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 #[cfg(test)]
@@ -168,9 +129,13 @@ mod tests {
             ("0.001", 1),
             ("1.5", 1500),
             ("31536000", 31_536_000_000),
+            ("500ms", 500),
+            ("30s", 30_000),
+            ("1.5m", 90_000),
+            ("2h", 7_200_000),
+            ("365d", 31_536_000_000),
         ] {
             assert_eq!(lease(text), Ok(Duration::from_millis(millis)), "{text}");
-            assert_eq!(format_seconds(Duration::from_millis(millis)), text);
         }
         for text in [
             "",
@@ -203,22 +168,9 @@ mod tests {
     }
 
     #[test]
-    fn parses_units() {
-        for (text, seconds) in [
-            ("500ms", "0.5"),
-            ("30s", "30"),
-            ("1.5m", "90"),
-            ("2h", "7200"),
-            ("365d", "31536000"),
-        ] {
-            assert_eq!(lease(text).map(format_seconds).as_deref(), Ok(seconds));
-        }
-    }
-
-    #[test]
     fn only_literal_zero_waits_forever() {
         assert_eq!(wait("0"), Ok(Wait::Forever));
-        assert_eq!(wait("0.5"), Ok(Wait::For(Duration::from_millis(500))));
+        assert_eq!(wait("0.5"), Ok(Wait::For(Millis(500))));
         for text in ["0s", "0.0", "00", "0.000", "-0", "-1", "NaN"] {
             assert!(wait(text).is_err(), "{text}");
         }

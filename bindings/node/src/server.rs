@@ -3,6 +3,7 @@
 use crate::convert::to_duration;
 use crate::error::{ErrorInfo, Result, camel_case};
 use crate::queue::{CallId, CompletionQueue};
+use fairlock::__internal::protocol::Millis;
 use fairlock::__internal::server::{SETTINGS, Setting, SettingKind};
 use fairlock::ServerError;
 use fairlock::server::Settings;
@@ -119,7 +120,10 @@ fn format_value(kind: SettingKind, name: &str, value: OptionValue) -> Result<Str
         Err(ErrorInfo::type_error(message))
     };
     match (kind, value) {
-        (Seconds, Either3::B(millis)) => Ok(to_duration(name, millis)?.as_secs_f64().to_string()),
+        (Seconds, Either3::B(millis)) => Ok(format!(
+            "{}ms",
+            Millis::at_least(to_duration(name, millis)?).0
+        )),
         (Number | Bytes | BusyPoll, Either3::B(number)) => Ok(number.to_string()),
         (Flag, Either3::C(flag)) => Ok(flag.to_string()),
         (Text | Path | Secret | Choice(_) | Bytes | BusyPoll, Either3::A(text)) => Ok(text),

@@ -42,6 +42,34 @@ impl Millis {
         seconds.checked_mul(1000)?.checked_add(millis).map(Millis)
     }
 
+    /// Parses a duration that a person has written: seconds as in a request, or such a number with
+    /// the unit `ms`, `s`, `m`, `h` or `d`. It may be zero.
+    ///
+    /// # Errors
+    ///
+    /// Returns the requirement that `text` violates.
+    pub fn parse_with_unit(text: &str) -> Result<Millis, &'static str> {
+        const UNITS: [(&str, u64); 5] = [
+            ("ms", 1),
+            ("s", 1000),
+            ("m", 60_000),
+            ("h", 3_600_000),
+            ("d", 86_400_000),
+        ];
+        let (number, unit_millis) = UNITS
+            .into_iter()
+            .find_map(|(suffix, millis)| Some((text.strip_suffix(suffix)?, millis)))
+            .unwrap_or((text, 1000));
+        let Millis(thousandths) = Millis::parse(number.as_bytes()).ok_or(
+            "must be a duration such as 0.5, 500ms, 30s, 5m, 2h or 1d, with at most three decimals",
+        )?;
+        match thousandths.saturating_mul(unit_millis) {
+            micros if micros > TIME_MAX_MS * 1000 => Err("must be at most 365 days"),
+            micros if micros % 1000 != 0 => Err("must be a whole number of milliseconds"),
+            micros => Ok(Millis(micros / 1000)),
+        }
+    }
+
     /// Parses a duration in the range that requests allow.
     pub(crate) fn parse_bounded(field: &[u8]) -> Option<Millis> {
         Millis::parse(field).filter(|millis| (TIME_MIN_MS..=TIME_MAX_MS).contains(&millis.0))

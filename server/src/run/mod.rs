@@ -15,7 +15,6 @@ use crate::arguments::Run;
 use crate::exit::Failure;
 use crate::inbox::Inbox;
 use crate::sys::signal;
-use crate::values::format_seconds;
 use std::time::Duration;
 use supervisor::Supervisor;
 
@@ -29,7 +28,7 @@ pub(crate) fn run(arguments: Run) -> Result<u8, Failure> {
     if arguments.keep_alive() && arguments.acquire.lease < MIN_RENEWABLE_LEASE {
         return Err(Failure::usage(format_args!(
             "--lease {} is too short to renew; use at least 1 second, or --no-keep-alive",
-            format_seconds(arguments.acquire.lease)
+            arguments.acquire.lease.as_secs_f64()
         )));
     }
     // The watchdog stops the job unless the supervisor reports within this time.
@@ -38,7 +37,7 @@ pub(crate) fn run(arguments: Run) -> Result<u8, Failure> {
     {
         return Err(Failure::usage(format_args!(
             "--release-after-disconnect {} is too short; use at least 1 second",
-            format_seconds(delay)
+            delay.as_secs_f64()
         )));
     }
     let client = arguments.connection.acquire_client(&arguments.acquire)?;

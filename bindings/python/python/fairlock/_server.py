@@ -96,5 +96,8 @@ def _format(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, timedelta):
-        return f"{value.total_seconds():.3f}"
+        value = value.total_seconds()
+    if isinstance(value, float):
+        # Only durations have fractions, and their resolution is a millisecond.
+        return f"{value:.3f}"
     return value.decode() if isinstance(value, bytes) else str(value)

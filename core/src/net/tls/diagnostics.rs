@@ -1,6 +1,8 @@
 //! Translates rustls errors into messages that point to the misconfiguration.
 
+use crate::text::format_duration;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use std::time::Duration;
 
 /// Describes an error on the client side of a connection.
 pub(crate) fn describe_client_error(error: &Error) -> String {
@@ -48,11 +50,14 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
     match error {
         CertificateError::ExpiredContext { time, not_after } => {
             let age = time.as_secs().saturating_sub(not_after.as_secs());
-            format!("expired {} ago", format_seconds(age))
+            format!("expired {} ago", format_duration(Duration::from_secs(age)))
         }
         CertificateError::NotValidYetContext { time, not_before } => {
             let delay = not_before.as_secs().saturating_sub(time.as_secs());
-            format!("not valid for another {}", format_seconds(delay))
+            format!(
+                "not valid for another {}",
+                format_duration(Duration::from_secs(delay))
+            )
         }
         CertificateError::UnknownIssuer => {
             "not signed by a trusted CA; check the CA file".to_owned()
@@ -90,28 +95,9 @@ fn strip_name_type(name: &str) -> &str {
     inner.unwrap_or(name).trim_matches('"')
 }
 
-fn format_seconds(seconds: u64) -> String {
-    match seconds {
-        1 => "1 second".to_owned(),
-        ..120 => format!("{seconds} seconds"),
-        120..7200 => format!("{} minutes", seconds / 60),
-        7200..172_800 => format!("{} hours", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn formats_seconds() {
-        assert_eq!(format_seconds(1), "1 second");
-        assert_eq!(format_seconds(119), "119 seconds");
-        assert_eq!(format_seconds(3600), "60 minutes");
-        assert_eq!(format_seconds(86_400), "24 hours");
-        assert_eq!(format_seconds(400 * 86_400), "400 days");
-    }
 
     #[test]
     fn strips_name_types() {

@@ -14,7 +14,6 @@ pub(super) use check::{MAX_MEMORY_RANGE, MAX_OUTPUT_BUFFER};
 pub(super) use values::Value;
 pub use values::{
     BusyPoll, ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, SettingKind,
-    split_duration,
 };
 
 use super::error::SettingError;

@@ -1,8 +1,8 @@
 //! Parsing and formatting of setting values.
 
+use fairlock_protocol::Millis;
 use fairlock_state::secret::Secret;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 /// The type of a setting's value.
@@ -93,33 +93,10 @@ impl Value for u32 {
     }
 }
 
-/// Splits a duration such as `5m` into its number and its unit in milliseconds. The default unit is
-/// the second.
-pub fn split_duration(text: &str) -> (&str, u32) {
-    const UNITS: [(&str, u32); 5] = [
-        ("ms", 1),
-        ("s", 1000),
-        ("m", 60_000),
-        ("h", 3_600_000),
-        ("d", 86_400_000),
-    ];
-    UNITS
-        .into_iter()
-        .find_map(|(suffix, millis)| Some((text.strip_suffix(suffix)?, millis)))
-        .unwrap_or((text, 1000))
-}
-
 impl Value for Duration {
     const KIND: SettingKind = SettingKind::Seconds;
     fn read(text: &str) -> Result<Self, &'static str> {
-        let (number, unit_millis) = split_duration(text);
-        let number =
-            f64::from_str(number).map_err(|_| "must be a duration such as 0.5, 500ms or 5m")?;
-        let micros = (number * f64::from(unit_millis) * 1e3).round();
-        if !(0.0..1e15).contains(&micros) {
-            return Err("must be a non-negative number of seconds below 1000000000");
-        }
-        Ok(Duration::from_micros(micros as u64))
+        Millis::parse_with_unit(text).map(Millis::duration)
     }
     fn show(&self) -> Option<String> {
         Some(self.as_secs_f64().to_string())
