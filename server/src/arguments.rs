@@ -7,7 +7,7 @@ use crate::values::{self, Key, Prefix};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use fairlock::__internal::protocol::Wait;
-use fairlock::Token;
+use fairlock::{DEFAULT_LEASE, Token};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -246,7 +246,7 @@ pub(crate) struct Connection {
 #[derive(Args, Debug, Clone)]
 pub(crate) struct AcquireOptions {
     /// Time until the lock expires unless renewed
-    #[arg(long, alias = "ttl", value_name = "DURATION", default_value = "30s")]
+    #[arg(long, alias = "ttl", value_name = "DURATION", default_value = format!("{DEFAULT_LEASE:?}"))]
     #[arg(value_parser = values::lease, allow_hyphen_values = true)]
     pub(crate) lease: Duration,
     /// Maximum time to wait for the lock; 0 means no limit
@@ -453,7 +453,7 @@ pub(crate) struct Renew {
     #[command(flatten)]
     pub(crate) connection: Connection,
     /// New lease, measured from now; never shortens the current lease
-    #[arg(long, alias = "ttl", value_name = "DURATION", default_value = "30s")]
+    #[arg(long, alias = "ttl", value_name = "DURATION", default_value = format!("{DEFAULT_LEASE:?}"))]
     #[arg(value_parser = values::lease, allow_hyphen_values = true)]
     pub(crate) lease: Duration,
     /// Lock key

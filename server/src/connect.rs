@@ -63,7 +63,7 @@ impl Connection {
     }
 
     fn server_list(&self) -> Result<ServerList, Failure> {
-        let default = || format!("127.0.0.1:{}", limits::DEFAULT_PORT);
+        let default = || limits::DEFAULT_ADDRESS.to_owned();
         Ok(parse_servers(&[self.servers()?.unwrap_or_else(default)])?)
     }
 

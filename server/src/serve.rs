@@ -11,19 +11,20 @@ use crate::text;
 use fairlock::__internal::server::view;
 use fairlock::__internal::server::warn_if_world_accessible;
 use fairlock::Server;
-use fairlock::server::{ClientAuth, Settings};
+use fairlock::server::Settings;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     memory::configure_allocator();
-    let (settings, overrides) = options.settings()?;
+    let loaded = options.load()?;
+    let settings = loaded.settings;
     logging::init(settings.log_format, settings.log_level);
-    for line in overrides {
+    for line in loaded.overrides {
         tracing::info!("{line}");
     }
-    if let Some(path) = options.config_with_secret() {
-        warn_if_world_accessible("configuration file", path);
+    if let Some(path) = loaded.file_with_secret {
+        warn_if_world_accessible("configuration file", &path);
     }
     for (name, suggestion) in suggest::server_env_typos() {
         tracing::warn!("ignoring unknown variable {name}; did you mean {suggestion}?");
@@ -117,11 +118,7 @@ fn auth_options(settings: &Settings) -> String {
             None => options += "--ca-file CA.pem ",
         }
     }
-    let needs_client_cert = match settings.tls_client_auth {
-        None => settings.tls_client_ca.is_some(),
-        Some(mode) => mode == ClientAuth::Required,
-    };
-    if needs_client_cert {
+    if settings.requires_client_certificates() {
         options += "--cert-file CLIENT.pem --key-file CLIENT.key ";
     }
     options

@@ -62,6 +62,17 @@ struct Value {
     source: Source,
 }
 
+impl Value {
+    /// Whether this value selects the alternative to `other`, with a higher precedence.
+    fn displaces(&self, other: &Value) -> bool {
+        let pairs = [(self.name, other.name), (other.name, self.name)];
+        // `--ephemeral=false` does not conflict with `data_dir`.
+        self.text != "false"
+            && self.source.precedence() > other.source.precedence()
+            && pairs.iter().any(|pair| ALTERNATIVES.contains(pair))
+    }
+}
+
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Value")
@@ -170,16 +181,26 @@ impl FromArgMatches for Given {
     }
 }
 
+/// The effective settings, and what to log about them once logging is configured.
+pub(crate) struct LoadedSettings {
+    pub(crate) settings: Settings,
+    /// A message for each file entry that was overridden.
+    pub(crate) overrides: Vec<String>,
+    /// The configuration file, if it contains a secret.
+    pub(crate) file_with_secret: Option<PathBuf>,
+}
+
 impl Given {
-    /// Returns the effective settings, and a message for each file entry that was overridden.
-    pub(crate) fn settings(&self) -> Result<(Settings, Vec<String>), Failure> {
+    pub(crate) fn load(&self) -> Result<LoadedSettings, Failure> {
         let mut values = match &self.config {
             Some(path) => read_file(path)?,
             None => Vec::new(),
         };
+        let is_secret = |value: &Value| secrets().any(|secret| secret.name == value.name);
+        let file_with_secret = self.config.clone().filter(|_| values.iter().any(is_secret));
         values.extend(secrets_from_env()?);
         values.extend(self.values.iter().cloned());
-        let lines = overridden(&values);
+        let overrides = overridden(&values);
         let settings = merge(values, |settings| {
             if settings.data_dir.is_none() && !settings.ephemeral {
                 let found =
@@ -193,27 +214,24 @@ impl Given {
             }
             Ok(())
         })?;
-        Ok((settings, lines))
+        Ok(LoadedSettings {
+            settings,
+            overrides,
+            file_with_secret,
+        })
     }
+}
 
-    /// Returns the configuration file if it contains a secret.
-    pub(crate) fn config_with_secret(&self) -> Option<&Path> {
-        let path = self.config.as_deref()?;
-        let values = read_file(path).ok()?;
-        let mut secrets = SETTINGS.iter().filter(|s| s.kind == SettingKind::Secret);
-        secrets
-            .any(|secret| values.iter().any(|value| value.name == secret.name))
-            .then_some(path)
-    }
+fn secrets() -> impl Iterator<Item = &'static Setting> {
+    SETTINGS
+        .iter()
+        .filter(|setting| setting.kind == SettingKind::Secret)
 }
 
 /// Reads secrets directly: they have no command-line option, so clap does not see them.
 fn secrets_from_env() -> Result<Vec<Value>, Failure> {
-    let secrets = SETTINGS
-        .iter()
-        .filter(|setting| setting.kind == SettingKind::Secret);
     let mut values = Vec::new();
-    for setting in secrets {
+    for setting in secrets() {
         // Keep empty values, so that validation rejects them instead of disabling authentication.
         let Some(text) = std::env::var_os(variable(setting.name)) else {
             continue;
@@ -236,18 +254,12 @@ fn secrets_from_env() -> Result<Vec<Value>, Failure> {
 
 /// Describes the file entries that another source overrides.
 fn overridden(values: &[Value]) -> Vec<String> {
-    let conflicts = |one: &str, other: &str| {
-        ALTERNATIVES.contains(&(one, other)) || ALTERNATIVES.contains(&(other, one))
-    };
     let from_file = values.iter().filter(|value| value.source.precedence() == 0);
     let lines = from_file.filter_map(|value| {
         let overrides = values.iter().filter(|other| {
             let differs = other.name == value.name && other.text != value.text;
-            let replaces = conflicts(other.name, value.name)
-                && [&other.text, &value.text]
-                    .iter()
-                    .all(|text| *text != "false");
-            other.source.precedence() > 0 && (differs || replaces)
+            let displaces = other.displaces(value) && value.text != "false";
+            other.source.precedence() > 0 && (differs || displaces)
         });
         let highest = overrides.max_by_key(|other| other.source.precedence())?;
         let (winner, ignored) = (
@@ -265,27 +277,10 @@ fn merge(
     fill: impl FnOnce(&mut Settings) -> Result<(), Failure>,
 ) -> Result<Settings, Failure> {
     values.sort_by_key(|value| value.source.precedence());
-    let highest: HashMap<&str, u8> = values
-        .iter()
-        .filter(|value| value.text != "false")
-        .map(|value| (value.name, value.source.precedence()))
-        .collect();
-    let is_overridden = |value: &Value| {
-        ALTERNATIVES.iter().any(|(one, other)| {
-            let alternative = match value.name {
-                name if name == *one => other,
-                name if name == *other => one,
-                _ => return false,
-            };
-            highest
-                .get(alternative)
-                .is_some_and(|precedence| *precedence > value.source.precedence())
-        })
-    };
+    let is_displaced = |value: &Value| values.iter().any(|other| other.displaces(value));
     let mut settings = Settings::default();
     let mut sources: HashMap<&str, Source> = HashMap::new();
-    for value in values.iter().filter(|value| !is_overridden(value)) {
-        reject_credentials(value)?;
+    for value in values.iter().filter(|value| !is_displaced(value)) {
         settings
             .set(value.name, &value.text)
             .map_err(|error| failure(&error, Some(&value.source)))?;
@@ -297,20 +292,6 @@ fn merge(
         .check()
         .map_err(|error| failure(&error, sources.get(error.name.as_str())))?;
     Ok(settings)
-}
-
-/// Rejects an address with user information or a query, before another message can quote it.
-fn reject_credentials(value: &Value) -> Result<(), Failure> {
-    let is_address =
-        |setting: &Setting| setting.name == value.name && setting.kind == SettingKind::Text;
-    if value.text.contains(['@', '?']) && SETTINGS.iter().any(is_address) {
-        return Err(Failure::usage(format_args!(
-            "{} is `{}`: an address must not contain credentials",
-            value.source.describe(value.name),
-            crate::text::redact(&value.text)
-        )));
-    }
-    Ok(())
 }
 
 fn failure(error: &SettingError, source: Option<&Source>) -> Failure {
@@ -406,36 +387,23 @@ fn lacks_quotes(text: &str, line: usize) -> bool {
 
 /// Converts a TOML value to text, or describes the expected type.
 fn value_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, &'static str> {
-    let expected = match setting.kind {
-        _ if setting.name == "peers" => "one quoted string, with commas between the addresses",
-        SettingKind::Text | SettingKind::Path | SettingKind::Secret => "a quoted string",
-        SettingKind::Flag => "true or false, without quotes",
-        SettingKind::Number => "an integer, without quotes",
-        SettingKind::Seconds => "a number of seconds, or a string such as \"5m\"",
-        SettingKind::Bytes => "a number of bytes, or a string such as \"8MiB\"",
-        SettingKind::BusyPoll => "\"auto\", \"off\" or a number of microseconds",
-        SettingKind::Choice(_) => "a quoted string",
-    };
-    let text = match (setting.kind, value) {
-        (SettingKind::Text | SettingKind::Path | SettingKind::Secret, DeValue::String(text)) => {
-            text.to_string()
+    use SettingKind::{BusyPoll, Bytes, Choice, Flag, Number, Path, Seconds, Secret, Text};
+
+    match (setting.kind, value) {
+        (Flag, DeValue::Boolean(flag)) => Ok(flag.to_string()),
+        (Flag, _) => Err("true or false, without quotes"),
+        (Number | Seconds | Bytes | BusyPoll, DeValue::Integer(number)) if number.radix() == 10 => {
+            Ok(number.as_str().to_owned())
         }
-        (
-            SettingKind::Seconds
-            | SettingKind::Bytes
-            | SettingKind::BusyPoll
-            | SettingKind::Choice(_),
-            DeValue::String(text),
-        ) => text.to_string(),
-        (SettingKind::Flag, DeValue::Boolean(flag)) => flag.to_string(),
-        (
-            SettingKind::Number | SettingKind::Seconds | SettingKind::Bytes | SettingKind::BusyPoll,
-            DeValue::Integer(number),
-        ) if number.radix() == 10 => number.as_str().to_owned(),
-        (SettingKind::Seconds, DeValue::Float(number)) => number.as_str().to_owned(),
-        _ => return Err(expected),
-    };
-    Ok(text)
+        (Number, _) => Err("an integer, without quotes"),
+        (Seconds, DeValue::Float(number)) => Ok(number.as_str().to_owned()),
+        (_, DeValue::String(text)) => Ok(text.to_string()),
+        (Seconds, _) => Err("a number of seconds, or a string such as \"5m\""),
+        (Bytes, _) => Err("a number of bytes, or a string such as \"8MiB\""),
+        (BusyPoll, _) => Err("\"auto\", \"off\" or a number of microseconds"),
+        _ if setting.name == "peers" => Err("one quoted string, with commas between the addresses"),
+        (Text | Path | Secret | Choice(_), _) => Err("a quoted string"),
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,9 @@ pub const VERSION: u32 = 1;
 /// The default TCP port.
 pub const DEFAULT_PORT: u16 = 7420;
 
+/// The address that a server listens on, and that a client connects to, if none is configured.
+pub const DEFAULT_ADDRESS: &str = "127.0.0.1:7420";
+
 /// Maximum length of a line, including its terminator.
 pub const LINE_BYTES: usize = 4096;
 

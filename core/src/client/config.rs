@@ -194,7 +194,7 @@ fn default_servers(env: Env<'_>) -> Result<String, Error> {
         None if env.get("FAIRLOCK_SERVER").is_some() => Err(Error::invalid_argument(
             "unknown environment variable FAIRLOCK_SERVER; did you mean FAIRLOCK_SERVERS?",
         )),
-        None => Ok(format!("127.0.0.1:{}", limits::DEFAULT_PORT)),
+        None => Ok(limits::DEFAULT_ADDRESS.to_owned()),
     }
 }
 

@@ -3,8 +3,9 @@
 //! Host names are resolved only when binding, so that a DNS outage is not reported as a
 //! configuration error.
 
-use super::check::{check_secret, is_host_and_port};
+use super::check::is_host_and_port;
 use super::{SettingError, Settings};
+use crate::protocol::limits;
 use crate::server::error::ServerError;
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -13,7 +14,7 @@ impl Settings {
     #[must_use]
     pub fn listen_address(&self) -> &str {
         let own = self.listen.as_ref().or(self.node.as_ref());
-        own.map_or("127.0.0.1:7420", String::as_str)
+        own.map_or(limits::DEFAULT_ADDRESS, String::as_str)
     }
 
     /// Resolves the listen address, rejecting non-loopback results without authentication.
@@ -65,12 +66,6 @@ impl Settings {
         }
         let clients = literal(listen);
         self.check_listen(clients.as_slice())?;
-        if self.admin_secret.is_some() && self.admin_secret_file.is_some() {
-            return Err(self.invalid("admin_secret_file", "conflicts with `admin_secret`"));
-        }
-        if let Some(secret) = &self.admin_secret {
-            check_secret("admin_secret", secret)?;
-        }
         let Some(admin) = &self.admin else {
             return Ok(());
         };

@@ -4,7 +4,6 @@ use super::values::{BusyPoll, ClientAuth, ClusterMode, JournalSync};
 use super::{SettingError, Settings};
 use crate::protocol::{Millis, limits};
 use fairlock_state::cluster::{ClusterConfig, Membership, MembershipError, Timing};
-use fairlock_state::secret::Secret;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -36,12 +35,7 @@ impl Settings {
                 "must be `host:port` (IPv6 as `[::1]:7420`), at most 255 bytes",
             ));
         }
-        if let Some(secret) = &self.secret {
-            if self.secret_file.is_some() {
-                return Err(self.invalid("secret_file", "conflicts with `secret`"));
-            }
-            check_secret("secret", secret)?;
-        }
+        self.check_secrets()?;
         self.check_durations()?;
         for (name, value) in [
             ("max_connections", self.max_connections),
@@ -69,6 +63,32 @@ impl Settings {
         self.check_cluster()?;
         self.check_tls()?;
         self.check_addresses()
+    }
+
+    fn check_secrets(&self) -> Result<(), SettingError> {
+        // A longer secret might not fit in a hello line after escaping.
+        const MAX_BYTES: usize = limits::SECRET_BYTES;
+        for (name, secret, file) in [
+            ("secret", &self.secret, &self.secret_file),
+            (
+                "cluster_secret",
+                &self.cluster_secret,
+                &self.cluster_secret_file,
+            ),
+            ("admin_secret", &self.admin_secret, &self.admin_secret_file),
+        ] {
+            let Some(secret) = secret else { continue };
+            if file.is_some() {
+                let expected = format!("conflicts with `{name}`");
+                return Err(self.invalid(&format!("{name}_file"), expected));
+            }
+            if !(1..=MAX_BYTES).contains(&secret.as_bytes().len()) {
+                let expected = format!("a secret must be between 1 and {MAX_BYTES} bytes long");
+                let shown = if secret.is_empty() { "" } else { "…" };
+                return Err(SettingError::new(name, shown, expected));
+            }
+        }
+        Ok(())
     }
 
     fn check_raft(&self) -> Result<(), SettingError> {
@@ -116,12 +136,6 @@ impl Settings {
     }
 
     fn check_cluster(&self) -> Result<(), SettingError> {
-        if let Some(secret) = &self.cluster_secret {
-            if self.cluster_secret_file.is_some() {
-                return Err(self.invalid("cluster_secret_file", "conflicts with `cluster_secret`"));
-            }
-            check_secret("cluster_secret", secret)?;
-        }
         let Some(members) = self.membership()? else {
             return self.check_single_node();
         };
@@ -219,7 +233,8 @@ impl Settings {
     }
 
     /// Whether client certificates are required.
-    pub(crate) fn requires_client_certificates(&self) -> bool {
+    #[must_use]
+    pub fn requires_client_certificates(&self) -> bool {
         match self.tls_client_auth {
             None => self.tls_client_ca.is_some(),
             Some(ClientAuth::Required) => true,
@@ -259,17 +274,6 @@ impl Settings {
     pub(super) fn invalid(&self, name: &str, expected: impl Into<String>) -> SettingError {
         SettingError::new(name, self.show(name).unwrap_or_default(), expected)
     }
-}
-
-/// Checks that a secret fits in a hello line after escaping.
-pub(super) fn check_secret(name: &str, secret: &Secret) -> Result<(), SettingError> {
-    const MAX_BYTES: usize = limits::SECRET_BYTES;
-    if secret.is_empty() || secret.as_bytes().len() > MAX_BYTES {
-        let expected = format!("a secret must be between 1 and {MAX_BYTES} bytes long");
-        let shown = if secret.is_empty() { "" } else { "…" };
-        return Err(SettingError::new(name, shown, expected));
-    }
-    Ok(())
 }
 
 pub(super) fn is_host_and_port(text: &str) -> bool {

@@ -18,6 +18,8 @@ pub use values::{
 
 use super::error::SettingError;
 use fairlock_state::Config;
+use fairlock_state::cluster::{ClusterConfig, Timing};
+use fairlock_state::engine::EngineConfig;
 use fairlock_state::secret::Secret;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -149,7 +151,7 @@ settings! {
     /// Maximum size of unsent replies for one client. A client that exceeds it is disconnected.
     max_output_buffer: ByteSize = ByteSize(Config::default().max_output_buffer),
     /// Time for a disconnected waiter to reconnect before it loses its queue position.
-    reconnect_grace: Duration = Duration::from_millis(500),
+    reconnect_grace: Duration = EngineConfig::default().reconnect_grace.duration(),
     /// Secret for the admin endpoint, sent as a bearer token or a Basic authentication password.
     admin_secret: Option<Secret> = None,
     /// File containing `admin_secret`, or several, one per line. Reloaded when it changes.
@@ -161,19 +163,19 @@ settings! {
     cluster_secret_file: Option<PathBuf> = None,
     /// Time without a heartbeat after which a peer is considered down. The cluster's other timers
     /// are proportional to it. Use the same value on every node.
-    failure_timeout: Duration = Duration::from_secs(1),
+    failure_timeout: Duration = Timing::default().failure_timeout.duration(),
     /// Time that a starting node waits for unresponsive peers before an election. Raise it if the
     /// nodes boot at different speeds.
     discovery_timeout: Option<Duration> = None,
     /// Hand the active role back to a higher-priority node once it is synced.
-    preempt: bool = true,
+    preempt: bool = Timing::default().preempt,
     /// Time for waiters to reconnect after a failover before they lose their queue position.
-    failover_grace: Duration = Duration::from_secs(2),
+    failover_grace: Duration = ClusterConfig::default().failover_grace.duration(),
     /// Number of standbys that should acknowledge each grant and renewal. Best effort: if too few
     /// do, the node logs a warning and replies anyway.
     sync_standbys: u32 = 0,
     /// Time limit for a graceful shutdown.
-    drain_timeout: Duration = Duration::from_secs(2),
+    drain_timeout: Duration = Timing::default().drain_timeout.duration(),
     /// Time to busy-poll for requests before sleeping: `auto`, `off` or microseconds. Trades CPU
     /// time for latency.
     busy_poll: BusyPoll = BusyPoll::Auto,
