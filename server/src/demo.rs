@@ -276,5 +276,5 @@ fn heading(text: impl Display) -> io::Result<()> {
 }
 
 fn demo_failure(reason: impl Display) -> Failure {
-    Failure::new(exit::FAILED, format_args!("demo failed: {reason}"))
+    Failure::other(format_args!("demo failed: {reason}"))
 }

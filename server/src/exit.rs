@@ -46,6 +46,10 @@ impl Failure {
         Failure::new(USAGE, message)
     }
 
+    pub(crate) fn other(message: impl Display) -> Failure {
+        Failure::new(FAILED, message)
+    }
+
     /// A silent exit caused by a signal.
     pub(crate) fn signal(number: i32) -> Failure {
         Failure::new(signal_code(number), "")

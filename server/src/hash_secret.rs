@@ -33,17 +33,11 @@ pub(crate) fn run() -> Result<u8, Failure> {
 }
 
 fn hash_error(error: io::Error) -> Failure {
-    Failure::new(
-        exit::FAILED,
-        format_args!("cannot hash the password: {error}"),
-    )
+    Failure::other(format_args!("cannot hash the password: {error}"))
 }
 
 fn read_error(error: io::Error) -> Failure {
-    Failure::new(
-        exit::FAILED,
-        format_args!("cannot read the password: {error}"),
-    )
+    Failure::other(format_args!("cannot read the password: {error}"))
 }
 
 /// Reads to the end of input, ignoring one trailing newline.

@@ -25,6 +25,7 @@ mod values;
 use arguments::{Command, Parsed};
 use exit::{Failure, report};
 use std::process::ExitCode;
+use tokio::runtime::{Builder, Runtime};
 
 fn main() -> ExitCode {
     #[cfg(unix)]
@@ -77,4 +78,10 @@ fn execute(command: Command) -> Result<u8, Failure> {
         Command::Man(arguments) => manual::man(arguments.dir.as_deref()),
         Command::Completions(arguments) => manual::completions(arguments.shell),
     }
+}
+
+/// Builds the single-threaded runtime of `serve` or `bench`.
+fn runtime() -> Result<Runtime, Failure> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failure::other(format_args!("cannot start the runtime: {error}")))
 }

@@ -16,10 +16,7 @@ pub(crate) fn man(dir: Option<&Path>) -> Result<u8, Failure> {
         return Ok(exit::OK);
     };
     let write_error = |path: &Path, error: io::Error| {
-        Failure::new(
-            exit::FAILED,
-            format_args!("cannot write {}: {error}", path.display()),
-        )
+        Failure::other(format_args!("cannot write {}: {error}", path.display()))
     };
     fs::create_dir_all(dir).map_err(|error| write_error(dir, error))?;
     let names: Vec<String> = command

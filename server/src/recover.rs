@@ -1,10 +1,9 @@
 //! `fairlock recover`: turns a stopped node's data directory into a Raft cluster of one voter.
 
 use crate::exit::{self, Failure};
-use crate::{logging, text};
+use crate::{logging, text, values};
 use clap::Args;
 use fairlock::__internal::server::{Findings, inspect_data_dir, recover_data_dir};
-use fairlock::__internal::state::cluster::Membership;
 use fairlock::ServerError;
 use fairlock::server::{LogFormat, LogLevel};
 use std::io::{self, Write};
@@ -34,18 +33,11 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// The --node value that the node will have; needed with --yes [default: none]
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_node)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = values::node)]
     node: Option<String>,
     /// Rewrite the directory [default: only print what it holds]
     #[arg(long, requires = "node")]
     yes: bool,
-}
-
-fn parse_node(text: &str) -> Result<String, &'static str> {
-    match !text.contains([',', '@']) && Membership::new([text], text).is_ok() {
-        true => Ok(text.to_owned()),
-        false => Err("expected one address (host:port)"),
-    }
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<u8, Failure> {
@@ -55,7 +47,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<u8, Failure> {
     #[cfg(unix)]
     let root = &crate::sys::owner::become_owner(root).map_err(|error| {
         let message = format!("cannot act as the owner of {}: {error}", root.display());
-        Failure::new(exit::FAILED, message)
+        Failure::other(message)
     })?;
     let node = arguments.node.as_deref().filter(|_| arguments.yes);
     let findings = match node {
@@ -66,7 +58,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<u8, Failure> {
         ServerError::DataDirInUse { .. } => {
             let directory = arguments.data_dir.display();
             let message = format!("data directory {directory} is in use; stop its node first");
-            Failure::new(exit::FAILED, message)
+            Failure::other(message)
         }
         error => error.into(),
     })?;

@@ -29,16 +29,7 @@ pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     for (name, suggestion) in suggest::server_env_typos() {
         tracing::warn!("ignoring unknown variable {name}; did you mean {suggestion}?");
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| {
-            Failure::new(
-                exit::FAILED,
-                format_args!("cannot start the runtime: {error}"),
-            )
-        })?;
-    runtime.block_on(run(settings))
+    crate::runtime()?.block_on(run(settings))
 }
 
 async fn run(settings: Settings) -> Result<u8, Failure> {

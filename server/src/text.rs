@@ -107,7 +107,7 @@ pub(crate) fn name(name: Option<&[u8]>) -> String {
 
 /// Formats a user name, or `-` if the client did not log in as a user.
 pub(crate) fn user(name: Option<&str>) -> String {
-    name.map_or_else(|| "-".to_owned(), |name| escape(name.as_bytes()))
+    self::name(name.map(str::as_bytes))
 }
 
 /// A table with aligned columns. Put long values in the last column, which is not padded.

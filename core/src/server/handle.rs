@@ -329,7 +329,7 @@ struct ServerThread {
     reload: watch::Sender<()>,
     exited: oneshot::Receiver<()>,
     handle: Option<JoinHandle<Result<(), ServerError>>>,
-    /// The ID of the process that owns the thread, to detect a fork.
+    /// Differs from the current value in a forked child, where the thread does not exist.
     fork_generation: u32,
 }
 
@@ -360,11 +360,11 @@ impl ServerThread {
         })
     }
 
-    /// Without a view, the server has failed to start and the thread has the error.
     fn is_inherited(&self) -> bool {
         self.fork_generation != fork::generation()
     }
 
+    /// Without a view, the server has failed to start and the thread has the error.
     fn into_server(mut self, view: Option<ServerView>) -> Result<Server, ServerError> {
         let Some(view) = view else {
             self.join()?;

@@ -113,7 +113,7 @@ struct QueueLength {
     waiters: u64,
 }
 
-/// The fields of `fairlock locks --json`, plus the hold time.
+/// A grant, with the totals of its key.
 #[derive(Serialize)]
 pub(super) struct Lock {
     #[serde(flatten)]
@@ -151,7 +151,7 @@ pub(super) struct Holders {
     next: Option<String>,
 }
 
-/// `/waiters.json`, with the fields of `fairlock waiters --json`.
+/// `/waiters.json`
 #[derive(Serialize)]
 pub(super) struct Queue {
     #[serde(flatten)]
@@ -201,11 +201,6 @@ struct Client {
     user: Option<String>,
     name: Option<String>,
     address: String,
-}
-
-#[derive(Serialize)]
-pub(super) struct ErrorBody {
-    pub(super) error: String,
 }
 
 impl StatusBody {

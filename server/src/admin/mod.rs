@@ -10,7 +10,7 @@ mod metrics;
 mod query;
 mod routes;
 
-use crate::exit::{self, Failure};
+use crate::exit::Failure;
 use auth::Auth;
 use fairlock::__internal::server::ServerView;
 use fairlock::server::Settings;
@@ -46,19 +46,18 @@ impl Admin {
 
     /// Starts serving on a background thread and returns the bound address.
     pub(crate) fn serve(self, view: ServerView) -> Result<SocketAddr, Failure> {
-        let address = self.listener.local_addr();
+        let failed = |error| Failure::other(format_args!("admin: {error}"));
+        let address = self.listener.local_addr().map_err(failed)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(routes::BLOCKING_THREADS)
-            .build();
-        let (address, runtime) = address
-            .and_then(|address| Ok((address, runtime?)))
-            .map_err(|error| Failure::new(exit::FAILED, format_args!("admin: {error}")))?;
+            .build()
+            .map_err(failed)?;
         let router = routes::router(view, self.auth);
         std::thread::Builder::new()
             .name("fairlock-admin".to_owned())
             .spawn(move || runtime.block_on(http::serve(self.listener, router)))
-            .map_err(|error| Failure::new(exit::FAILED, format_args!("admin: {error}")))?;
+            .map_err(failed)?;
         Ok(address)
     }
 }
@@ -70,6 +69,6 @@ fn bind_error(address: &SocketAddr, error: &io::Error) -> Failure {
         }
         _ => error.to_string(),
     };
-    let message = format_args!("cannot listen on {address} for the admin page: {text}").to_string();
-    Failure::new(exit::FAILED, message)
+    let message = format!("cannot listen on {address} for the admin page: {text}");
+    Failure::other(message)
 }

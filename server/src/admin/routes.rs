@@ -1,7 +1,7 @@
 //! Routes and handlers. Only GET and HEAD are supported.
 
 use super::auth::Auth;
-use super::json::{ErrorBody, Holders, Incidents, Locks, Queue, StatusBody};
+use super::json::{Holders, Incidents, Locks, Queue, StatusBody};
 use super::metrics::{self, Format};
 use super::query::Query;
 use axum::extract::{RawQuery, Request, State};
@@ -12,6 +12,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use fairlock::__internal::server::ServerView;
 use fairlock::__internal::state::incidents::{IncidentFilter, IncidentKind};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -168,20 +169,18 @@ async fn health(State(app): Shared) -> HttpResult<&'static str> {
 }
 
 /// Succeeds on the active node and on synced standbys.
-async fn readiness(State(app): Shared) -> HttpResult<String> {
+async fn readiness(State(app): Shared) -> HttpResult<(StatusCode, String)> {
     let node = app.probes.run(&app.view, ServerView::status).await?;
-    match node.not_ready {
+    let role = node.role;
+    Ok(match (node.not_ready, node.journal_error) {
+        (None, None) => (StatusCode::OK, format!("ready: {role}\n")),
         // A node with a failing journal still serves requests, so it stays ready.
-        None => Ok(match node.journal_error {
-            None => format!("ready: {}\n", node.role),
-            Some(reason) => format!("ready: {}, but {reason}\n", node.role),
-        }),
-        Some(reason) => Err(HttpError {
-            status: StatusCode::SERVICE_UNAVAILABLE,
-            text: format!("not ready: {reason}\n"),
-            plain: true,
-        }),
-    }
+        (None, Some(reason)) => (StatusCode::OK, format!("ready: {role}, but {reason}\n")),
+        (Some(reason), _) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("not ready: {reason}\n"),
+        ),
+    })
 }
 
 async fn status(State(app): Shared) -> HttpResult<Json<StatusBody>> {
@@ -297,8 +296,6 @@ impl ReadPool {
 struct HttpError {
     status: StatusCode,
     text: String,
-    /// Whether to send plain text instead of JSON.
-    plain: bool,
 }
 
 impl HttpError {
@@ -306,7 +303,6 @@ impl HttpError {
         HttpError {
             status,
             text: text.into(),
-            plain: false,
         }
     }
 }
@@ -320,11 +316,7 @@ impl From<String> for HttpError {
 
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
-        if self.plain {
-            (self.status, self.text).into_response()
-        } else {
-            (self.status, Json(ErrorBody { error: self.text })).into_response()
-        }
+        (self.status, Json(json!({ "error": self.text }))).into_response()
     }
 }
 

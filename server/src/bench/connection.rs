@@ -138,5 +138,5 @@ fn not_active(active: &str) -> Failure {
 }
 
 pub(super) fn unexpected_reply() -> Failure {
-    Failure::new(exit::FAILED, "protocol error: unexpected reply")
+    Failure::other("protocol error: unexpected reply")
 }

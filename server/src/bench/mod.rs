@@ -22,8 +22,7 @@ use connection::Connection;
 use fairlock::__internal::net::Address;
 use fairlock::__internal::server::raise_open_file_limit;
 use host::{NoiseMonitor, Process};
-use indicatif::{ProgressBar, ProgressStyle};
-use report::thousands;
+use indicatif::{HumanCount, ProgressBar, ProgressStyle};
 use stats::Stats;
 use std::io;
 use std::rc::Rc;
@@ -41,16 +40,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn bench(arguments: &Bench) -> Result<u8, Failure> {
     // If the limit is still too low, connecting reports the error.
     raise_open_file_limit(u64::MAX);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| {
-            Failure::new(
-                exit::FAILED,
-                format_args!("cannot start the runtime: {error}"),
-            )
-        })?;
-    LocalSet::new().block_on(&runtime, run_workloads(arguments))
+    LocalSet::new().block_on(&crate::runtime()?, run_workloads(arguments))
 }
 
 async fn run_workloads(arguments: &Bench) -> Result<u8, Failure> {
@@ -136,7 +126,8 @@ impl Runner {
                 return Err(Failure::new(exit::UNREACHABLE, message));
             }
             let (elapsed, pairs) = (start.elapsed(), shared.stats.borrow().pairs);
-            progress.set_message(thousands((pairs as f64 / elapsed.as_secs_f64()) as u64));
+            let rate = HumanCount((pairs as f64 / elapsed.as_secs_f64()) as u64);
+            progress.set_message(rate.to_string());
             if !workload.is_timed() {
                 progress.set_position(pairs);
             } else if shared.is_running() {

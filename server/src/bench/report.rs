@@ -4,6 +4,7 @@ use super::host::Noise;
 use super::stats::Stats;
 use super::workload::{Kind, Workload};
 use crate::text::Table;
+use indicatif::HumanCount;
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -150,7 +151,7 @@ pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Stats)]) -> io:
             row.name.to_owned(),
             row.connections.to_string(),
             row.depth.to_string(),
-            thousands(row.pairs_per_second as u64),
+            HumanCount(row.pairs_per_second as u64).to_string(),
             latency(|latency| latency.p50),
             latency(|latency| latency.p90),
             latency(|latency| latency.p99),
@@ -167,8 +168,8 @@ pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Stats)]) -> io:
             out,
             "hot-key fairness: {} workers, {} to {} grants each",
             fairness.workers,
-            thousands(fairness.min_grants),
-            thousands(fairness.max_grants)
+            HumanCount(fairness.min_grants),
+            HumanCount(fairness.max_grants)
         )?;
     }
     for row in rows.iter().filter(|row| !row.noise.reliable) {
@@ -195,35 +196,10 @@ fn rows(results: &[(&Workload, Stats)]) -> Vec<Row> {
     rows.collect()
 }
 
-/// Formats a number with thousands separators.
-pub(super) fn thousands(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::time::Duration;
-
-    #[test]
-    fn formats_thousands() {
-        for (number, text) in [
-            (0, "0"),
-            (999, "999"),
-            (1000, "1,000"),
-            (1_234_567, "1,234,567"),
-        ] {
-            assert_eq!(thousands(number), text);
-        }
-    }
 
     #[test]
     fn computes_percentiles() {

@@ -34,10 +34,9 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
                 Ok(_) => "the lock was released".to_owned(),
                 Err(error) => error.to_string(),
             };
-            Err(Failure::new(
-                exit::FAILED,
-                format_args!("cannot print the token: {error}; {cleanup}"),
-            ))
+            Err(Failure::other(format_args!(
+                "cannot print the token: {error}; {cleanup}"
+            )))
         }
     }
 }

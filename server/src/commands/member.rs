@@ -79,7 +79,7 @@ fn add(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
             let message = format!(
                 "{address} is {health}, and stays a learner until it recovers; check its log"
             );
-            return Err(Failure::new(exit::FAILED, message));
+            return Err(Failure::other(message));
         }
         std::thread::sleep(POLL_INTERVAL);
         members = client.members().block()?;

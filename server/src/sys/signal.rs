@@ -1,7 +1,7 @@
 //! Signals. On Windows, Ctrl+C is SIGINT, and Ctrl+Break, closing the console and system shutdown
 //! are SIGTERM.
 
-use crate::exit::{self, Failure};
+use crate::exit::Failure;
 pub(crate) use imp::*;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -48,10 +48,7 @@ impl Signals {
 }
 
 fn setup_error(error: io::Error) -> Failure {
-    Failure::new(
-        exit::FAILED,
-        format_args!("cannot set up signal handling: {error}"),
-    )
+    Failure::other(format_args!("cannot set up signal handling: {error}"))
 }
 
 #[cfg(unix)]
