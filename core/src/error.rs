@@ -135,6 +135,7 @@ struct Inner {
     wire_code: Option<String>,
     holder: Option<HeldLock>,
     position: Option<u64>,
+    server_failure: Option<String>,
     invalid_duration: Option<InvalidDuration>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
@@ -203,6 +204,12 @@ impl Error {
         self.0.position
     }
 
+    /// If the client could use no server, returns the first one's failure, without its address.
+    #[doc(hidden)]
+    pub fn server_failure(&self) -> Option<&str> {
+        self.0.server_failure.as_deref()
+    }
+
     #[doc(hidden)]
     pub fn as_invalid_duration(&self) -> Option<&InvalidDuration> {
         self.0.invalid_duration.as_ref()
@@ -218,6 +225,7 @@ impl Error {
             wire_code: None,
             holder: None,
             position: None,
+            server_failure: None,
             invalid_duration: None,
             source: None,
         }))
@@ -245,6 +253,11 @@ impl Error {
 
     pub(crate) fn with_wait(mut self, holder: Option<HeldLock>, position: Option<u64>) -> Self {
         (self.0.holder, self.0.position) = (holder, position);
+        self
+    }
+
+    pub(crate) fn with_server_failure(mut self, failure: Option<String>) -> Self {
+        self.0.server_failure = failure.as_deref().map(escape_line);
         self
     }
 

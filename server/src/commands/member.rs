@@ -10,24 +10,34 @@ use std::io;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a failed command waits for the status that may explain the failure.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long `add` waits for a learner that is unreachable or isolated.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn member(arguments: &Members) -> Result<u8, Failure> {
-    execute(arguments).map_err(|mut failure| {
-        if failure.message.contains("no quorum") {
+    let client = arguments.connection.client()?;
+    execute(&client, arguments).map_err(|mut failure| {
+        if failure.code == exit::UNREACHABLE && lacks_leader(&client) {
             failure.message = format!("{}; {RECOVER_HINT}", failure.message);
         }
         failure
     })
 }
 
-fn execute(arguments: &Members) -> Result<u8, Failure> {
-    let client = arguments.connection.client()?;
+/// Returns whether a Raft node is reachable, but knows no leader.
+fn lacks_leader(client: &Client) -> bool {
+    let status = client
+        .status()
+        .block_interruptible(STATUS_TIMEOUT, || false);
+    status.is_ok_and(|status| status.voters.is_some() && status.active.is_none())
+}
+
+fn execute(client: &Client, arguments: &Members) -> Result<u8, Failure> {
     let members = match (arguments.action, &arguments.address) {
         (MemberAction::List, None) => client.members().block()?,
-        (MemberAction::Add, Some(address)) => add(&client, address)?,
-        (MemberAction::Remove, Some(address)) => remove(&client, address)?,
+        (MemberAction::Add, Some(address)) => add(client, address)?,
+        (MemberAction::Remove, Some(address)) => remove(client, address)?,
         _ => {
             return Err(Failure::usage(
                 "expected `list`, `add HOST:PORT` or `remove HOST:PORT`",

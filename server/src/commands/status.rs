@@ -172,8 +172,7 @@ fn query(nodes: &[Target]) -> Vec<Response> {
             pending.iter().for_each(CancelHandle::cancel);
             break;
         };
-        let response: &mut Response = &mut responses[index];
-        response.result = result.map_err(|error| query_error(&response.server, error));
+        responses[index].result = result.map_err(query_error);
     }
     responses
 }
@@ -204,18 +203,10 @@ fn timeout_error(server: &str) -> QueryError {
     QueryError { reason, failure }
 }
 
-/// Strips the address and the troubleshooting hint from a client error to fit it in a table row.
-fn query_error(server: &str, error: Error) -> QueryError {
-    let text = error.to_string();
-    let prefix = format!("{server}: ");
-    let reason = text
-        .split_once(&prefix)
-        .map_or(&*text, |(_, reason)| reason);
-    let reason = reason
-        .rsplit_once(" (check that the server")
-        .map_or(reason, |(reason, _)| reason);
+fn query_error(error: Error) -> QueryError {
+    let reason = error.server_failure().map(str::to_owned);
     QueryError {
-        reason: reason.to_owned(),
+        reason: reason.unwrap_or_else(|| error.to_string()),
         failure: error.into(),
     }
 }

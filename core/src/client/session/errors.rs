@@ -68,12 +68,13 @@ pub(super) fn rejected_by_all(pool: &Pool) -> Option<Error> {
     rejections
         .all(|rejection| rejection.is_some())
         .then(|| Error::from_wire(code, format!("{address}: {failure}")))
+        .map(|error| error.with_server_failure(Some(failure.to_string())))
 }
 
 /// Lists each address with its last failure since `since`, or else with its state.
 pub(super) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
     let failure_of = |connection: &'a Connection| connection.last_error(since);
-    let details = describe(pool, |connection| match failure_of(connection) {
+    let detail = |connection: &'a Connection| match failure_of(connection) {
         Some(failure) => Some(failure.to_string()),
         None if connection.is_connecting() => Some("still connecting".to_owned()),
         None if connection.is_up() && !pool.is_active(connection.id.slot) => {
@@ -81,7 +82,8 @@ pub(super) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
         }
         None if connection.is_up() => Some("connected, but no reply".to_owned()),
         None => None,
-    });
+    };
+    let details = describe(pool, detail);
     let mut message = format!("cannot reach an active server: {details}");
     let cause = |connection| transport_error(failure_of(connection));
     if pool
@@ -93,11 +95,9 @@ pub(super) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
         // A connection or a TLS error would show that a server is listening.
         message += " (check that the server is running and the address is correct)";
     }
-    with_last_cause(
-        Error::new(ErrorKind::ConnectionFailed, message),
-        pool,
-        cause,
-    )
+    let error = Error::new(ErrorKind::ConnectionFailed, message)
+        .with_server_failure(pool.iter().find_map(detail));
+    with_last_cause(error, pool, cause)
 }
 
 pub(super) fn release_unconfirmed(key: &Key, pool: &Pool, since: Micros, timeout: Micros) -> Error {

@@ -65,4 +65,5 @@ fn shows_members_and_quorum() {
         list.code == 69 && list.err.contains("no quorum"),
         "{list:?}"
     );
+    assert!(list.err.contains("fairlock recover"), "{list:?}");
 }
