@@ -1,7 +1,7 @@
 //! Exit codes and error reporting.
 
 use crate::text;
-use fairlock::{Error, ErrorKind, ServerError};
+use fairlock::{Error, ErrorCode, ErrorKind, ServerError};
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::thread::{self, JoinHandle};
@@ -50,6 +50,15 @@ impl Failure {
         Failure::new(FAILED, message)
     }
 
+    /// A request that the server refused with `code`.
+    pub(crate) fn refused(code: &str, message: impl Display) -> Failure {
+        let hint = match ErrorCode::parse(code) {
+            Some(ErrorCode::Auth) => "; use --secret-file, FAIRLOCK_SECRET_FILE or FAIRLOCK_SECRET",
+            _ => "",
+        };
+        Failure::new(REFUSED, format_args!("{message}{hint}"))
+    }
+
     /// A silent exit caused by a signal.
     pub(crate) fn signal(number: i32) -> Failure {
         Failure::new(signal_code(number), "")
@@ -66,7 +75,7 @@ impl From<Error> for Failure {
             ErrorKind::WaitTimeout => NOT_ACQUIRED,
             ErrorKind::ConnectionFailed | ErrorKind::ReleaseUnconfirmed => UNREACHABLE,
             ErrorKind::InvalidArgument => USAGE,
-            ErrorKind::Refused { .. } => REFUSED,
+            ErrorKind::Refused { code } => return Failure::refused(code.as_str(), &error),
             ErrorKind::LockLost { .. } | ErrorKind::StaleToken => LOST,
             _ => FAILED,
         };

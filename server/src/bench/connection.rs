@@ -119,10 +119,9 @@ fn reply_error(reply: Option<Reply<'_>>) -> Failure {
         Some(Reply::Released { .. } | Reply::GrantEnded { .. }) => {
             Failure::new(exit::LOST, "lost a lock during the benchmark")
         }
-        Some(Reply::Error { code, text, .. }) => Failure::new(
-            exit::REFUSED,
-            format_args!("request refused ({code}): {text}"),
-        ),
+        Some(Reply::Error { code, text, .. }) => {
+            Failure::refused(code, format_args!("request refused ({code}): {text}"))
+        }
         Some(Reply::Redirect { address, .. } | Reply::ActiveChanged { address }) => {
             not_active(address)
         }

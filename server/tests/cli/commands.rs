@@ -453,6 +453,8 @@ fn authenticates_with_shared_secret() {
                 "{args:?}: {outcome:?}"
             );
             assert!(!outcome.err.contains("barley"), "{args:?}: {outcome:?}");
+            let hint = "use --secret-file, FAIRLOCK_SECRET_FILE or FAIRLOCK_SECRET";
+            assert!(outcome.err.contains(hint), "{args:?}: {outcome:?}");
         }
     }
     for environment in [

@@ -2,10 +2,10 @@
 
 use std::fmt::Display;
 
-pub(crate) const FAILED: u8 = 1;
+const FAILED: u8 = 1;
 pub(crate) const UNREACHABLE: u8 = 69;
 pub(crate) const LOST: u8 = 74;
-pub(crate) const REFUSED: u8 = 77;
+const REFUSED: u8 = 77;
 
 pub(crate) struct Failure {
     pub(crate) code: u8,
@@ -16,6 +16,10 @@ impl Failure {
     pub(crate) fn new(code: u8, message: impl Display) -> Failure {
         let message = message.to_string();
         Failure { code, message }
+    }
+
+    pub(crate) fn refused(_code: &str, message: impl Display) -> Failure {
+        Failure::new(REFUSED, message)
     }
 
     pub(crate) fn other(message: impl Display) -> Failure {
