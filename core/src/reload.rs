@@ -86,7 +86,7 @@ impl<T: Clone + Send + 'static> Reloader<T> {
 
     /// Calls `read` if the files changed or `force` is set, and returns whether that succeeded.
     /// Blocks on the file system.
-    pub(crate) fn reload<E: Display>(&self, force: bool, read: impl Fn() -> Result<T, E>) -> bool {
+    fn reload<E: Display>(&self, force: bool, read: impl Fn() -> Result<T, E>) -> bool {
         let Some(status) = self.status() else {
             return false;
         };
@@ -114,9 +114,11 @@ impl<T: Clone + Send + 'static> Reloader<T> {
         true
     }
 
-    /// Runs [`reload`](Self::reload) on the blocking pool and waits for at most `timeout`.
+    /// Runs [`reload`](Self::reload) on the blocking pool and waits for at most `timeout`. A
+    /// reload that takes longer counts as failed until it completes.
     pub(crate) async fn reload_in_background<E: Display>(
         self: &Arc<Self>,
+        force: bool,
         timeout: Duration,
         read: impl Fn() -> Result<T, E> + Send + 'static,
     ) {
@@ -127,7 +129,7 @@ impl<T: Clone + Send + 'static> Reloader<T> {
         let reload = async move {
             let guard = this.reloading.clone().lock_owned().await;
             tokio::task::spawn_blocking(move || {
-                this.reload(false, read);
+                this.reload(force, read);
                 drop(guard);
             })
             .await

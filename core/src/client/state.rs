@@ -311,7 +311,7 @@ impl State {
                     let transport = dialer.dial(&address, rotation).await?;
                     if let Some((path, secret)) = secret_file {
                         let read = move || read_secret(&path);
-                        secret.reload_in_background(timeout, read).await;
+                        secret.reload_in_background(false, timeout, read).await;
                     }
                     Ok(transport)
                 };

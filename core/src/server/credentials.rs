@@ -8,20 +8,23 @@ use crate::net::tls::{Acceptor, Connector};
 use crate::reload::{Loaded, ReloadStatus, Reloader};
 use crate::secret_file::read_secrets;
 use crate::sys;
-use fairlock_state::Input;
 use fairlock_state::acl::User;
 use fairlock_state::secret::Secret;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Each file is reloaded on its own, so that an invalid one cannot hold back the others.
+/// How long a file may delay the reloading of the others.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Each file is reloaded on its own, so that an invalid or hung one cannot hold back the others.
 #[derive(Debug)]
 pub(super) struct Credentials {
     settings: Settings,
-    pub(super) secrets: Reloader<Vec<Secret>>,
-    cluster_secrets: Reloader<Vec<Secret>>,
-    pub(super) admin_secrets: Reloader<Vec<Secret>>,
-    pub(super) users: Reloader<Option<Vec<User>>>,
+    pub(super) secrets: Arc<Reloader<Vec<Secret>>>,
+    cluster_secrets: Arc<Reloader<Vec<Secret>>>,
+    pub(super) admin_secrets: Arc<Reloader<Vec<Secret>>>,
+    pub(super) users: Arc<Reloader<Option<Vec<User>>>>,
     pub(super) acceptor: Option<Arc<Acceptor>>,
     pub(super) connector: Option<Arc<Connector>>,
 }
@@ -33,22 +36,22 @@ impl Credentials {
                 Some(path) => read(path),
                 None => Ok(secret.iter().cloned().collect()),
             });
-            loaded.map(Reloader::new)
+            loaded.map(Reloader::new).map(Arc::new)
         };
         let secrets = load(&settings.secret, &settings.secret_file)?;
         let cluster_secrets = load(&settings.cluster_secret, &settings.cluster_secret_file)?;
         let acceptor = tls::acceptor(settings)?;
         let users = Loaded::read(&settings.users_file, || {
-            let secrets = server_secrets(&secrets, &cluster_secrets);
+            let secrets = || server_secrets(&secrets, &cluster_secrets);
             let path = settings.users_file.as_ref();
-            path.map(|path| users::read(path, &secrets)).transpose()
+            path.map(|path| users::read(path, secrets)).transpose()
         })?;
         let credentials = Self {
             settings: settings.clone(),
             secrets,
             cluster_secrets,
             admin_secrets: load(&settings.admin_secret, &settings.admin_secret_file)?,
-            users: Reloader::new(users),
+            users: Arc::new(Reloader::new(users)),
             acceptor,
             connector: tls::connector(settings)?.map(Arc::new),
         };
@@ -64,54 +67,49 @@ impl Credentials {
         }
     }
 
-    /// Reads the files that changed, or all with `force`, and passes the node's inputs to `send`.
-    /// Blocks, and may verify password hashes.
-    pub(super) fn reload(&self, force: bool, send: impl Fn(Input<'static>)) {
-        let (settings, peer_secrets) = (&self.settings, self.peer_secrets());
-        let in_use = settings.peers.is_some().then_some(peer_secrets.as_slice());
-        if let Some(path) = &settings.secret_file {
-            // Peers use the shared secret only if there is no cluster secret.
-            let in_use = in_use.filter(|_| self.cluster_secrets.get().is_empty());
-            let read = || self.read_checked(path, in_use);
-            if self.secrets.reload(force, read) {
-                send(Input::SecretsReloaded(self.secrets.get()));
+    /// Reads the files that changed, or all with `force`.
+    ///
+    /// They are read in turn, because secrets and users are validated against each other.
+    pub(super) async fn reload(self: &Arc<Self>, force: bool) {
+        let (settings, timeout) = (&self.settings, RELOAD_TIMEOUT);
+        let has_peers = settings.peers.is_some();
+        // Peers use the shared secret only if there is no cluster secret.
+        let is_shared = self.cluster_secrets.get().is_empty();
+        for (secrets, path, for_peers) in [
+            (&self.secrets, &settings.secret_file, is_shared),
+            (&self.cluster_secrets, &settings.cluster_secret_file, true),
+        ] {
+            if let Some(path) = path.clone() {
+                let this = self.clone();
+                let read = move || this.read_checked(&path, has_peers && for_peers);
+                secrets.reload_in_background(force, timeout, read).await;
             }
         }
-        if let Some(path) = &settings.cluster_secret_file {
-            let read = || self.read_checked(path, in_use);
-            self.cluster_secrets.reload(force, read);
+        if let Some(path) = settings.admin_secret_file.clone() {
+            let (secrets, read) = (&self.admin_secrets, move || read(&path));
+            secrets.reload_in_background(force, timeout, read).await;
         }
-        if self.peer_secrets() != peer_secrets {
-            send(Input::ClusterSecretsReloaded(self.peer_secrets()));
-        }
-        if let Some(path) = &settings.admin_secret_file {
-            self.admin_secrets.reload(force, || read(path));
-        }
-        if let Some(path) = &settings.users_file
-            && self.users.reload(force, || self.read_users(path).map(Some))
-        {
-            send(Input::UsersReloaded(self.users.get().unwrap_or_default()));
+        if let Some(path) = settings.users_file.clone() {
+            let this = self.clone();
+            let read = move || this.read_users(&path).map(Some);
+            self.users.reload_in_background(force, timeout, read).await;
         }
         if let Some(acceptor) = &self.acceptor {
-            acceptor.reload(force);
+            acceptor.reload_in_background(force, timeout).await;
         }
         if let Some(connector) = &self.connector {
-            connector.reload(force);
+            connector.reload_in_background(force, timeout).await;
         }
     }
 
-    /// Reads the shared secrets or the cluster secrets. If peers use them, `in_use` is their
-    /// current value.
-    fn read_checked(
-        &self,
-        path: &Path,
-        in_use: Option<&[Secret]>,
-    ) -> Result<Vec<Secret>, ServerError> {
+    /// Reads the shared secrets or the cluster secrets. `for_peers` is whether peers use them.
+    fn read_checked(&self, path: &Path, for_peers: bool) -> Result<Vec<Secret>, ServerError> {
         let secrets = read(path)?;
+        let in_use = for_peers.then(|| self.peer_secrets());
         // Peers presumably still have the current value. Unless each side accepts what the other
         // presents, this node would be cut off, which in priority mode is a split brain. The rule
         // is symmetric, so every change can be undone.
-        let problem = match in_use {
+        let problem = match in_use.as_deref() {
             Some([presented, ..]) if !secrets.contains(presented) => {
                 Some("the secret that this node presents to its peers is missing")
             }
@@ -144,7 +142,9 @@ impl Credentials {
                 problem: "file is empty; to remove all users, leave a comment in it".to_owned(),
             });
         }
-        users::read(path, &server_secrets(&self.secrets, &self.cluster_secrets))
+        users::read(path, || {
+            server_secrets(&self.secrets, &self.cluster_secrets)
+        })
     }
 
     /// Returns the state of the reloadable files, by setting. `tls_cert` stands for all files of

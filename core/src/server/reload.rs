@@ -1,4 +1,4 @@
-//! Reloads the credentials when their files change or a reload is requested.
+//! The task that reloads the credentials, periodically and on request, and passes them to the node.
 //!
 //! Files are accessed on the blocking pool, because a file system can hang.
 
@@ -6,10 +6,12 @@ use super::clock;
 use super::command::{Command, CommandSender};
 use super::credentials::Credentials;
 use crate::net::tls::Acceptor;
+use fairlock_state::Input;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -57,13 +59,22 @@ impl ExpiryReminder {
     }
 }
 
+/// Replaces `last`, and returns the new value if it differs.
+fn changed<T: Clone + PartialEq>(last: &mut T, current: T) -> Option<T> {
+    (mem::replace(last, current) != *last).then(|| last.clone())
+}
+
+/// The node must have been given the current `credentials`.
 pub(super) async fn watch(
     credentials: Arc<Credentials>,
     mut requests: watch::Receiver<()>,
     commands: CommandSender,
-) -> Result<(), JoinError> {
+) {
     let mut reminder = ExpiryReminder::default();
     let mut logged = credentials.status();
+    let (mut secrets, mut peer_secrets) = (credentials.secrets.get(), credentials.peer_secrets());
+    let mut users = credentials.users.get();
+    let mut permission_check: Option<JoinHandle<()>> = None;
     loop {
         if let Some(acceptor) = &credentials.acceptor {
             reminder.check(acceptor);
@@ -72,28 +83,35 @@ pub(super) async fn watch(
             Ok(()) = requests.changed() => true,
             () = sleep(CHECK_INTERVAL) => false,
         };
-        if logged.is_empty() {
-            continue;
+        credentials.reload(forced).await;
+        // The status is read first, so that nothing is logged as reloaded before the node gets it.
+        let status = credentials.status();
+        // Values are compared, because a reload that timed out can complete between two rounds.
+        let inputs = [
+            changed(&mut secrets, credentials.secrets.get()).map(Input::SecretsReloaded),
+            changed(&mut peer_secrets, credentials.peer_secrets())
+                .map(Input::ClusterSecretsReloaded),
+            changed(&mut users, credentials.users.get())
+                .flatten()
+                .map(Input::UsersReloaded),
+        ];
+        for input in inputs.into_iter().flatten() {
+            let _ = commands.send(Command::Input(input));
         }
-        let (credentials, commands) = (credentials.clone(), commands.clone());
-        let reload = move || {
-            credentials.reload(forced, |input| drop(commands.send(Command::Input(input))));
-            let status = credentials.status();
-            if forced || status != logged {
-                credentials.check_permissions();
-            }
-            for ((setting, new), (_, old)) in status.iter().zip(&logged) {
-                match &new.error {
-                    _ if !forced && new == old => {}
-                    None => tracing::info!(%setting, "reloaded file"),
-                    Some(error) => {
-                        tracing::error!(%setting, %error, "reload failed, keeping the previous contents");
-                    }
+        if (forced || status != logged) && permission_check.iter().all(JoinHandle::is_finished) {
+            let credentials = credentials.clone();
+            permission_check = Some(spawn_blocking(move || credentials.check_permissions()));
+        }
+        for ((setting, new), (_, old)) in status.iter().zip(&logged) {
+            match &new.error {
+                _ if !forced && new == old => {}
+                None => tracing::info!(%setting, "reloaded file"),
+                Some(error) => {
+                    tracing::error!(%setting, %error, "reload failed, keeping the previous contents");
                 }
             }
-            status
-        };
-        logged = spawn_blocking(reload).await?;
+        }
+        logged = status;
     }
 }
 

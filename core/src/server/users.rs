@@ -18,14 +18,19 @@ use toml::Spanned;
 pub(super) type ServerSecrets = Vec<(&'static str, Secret)>;
 
 /// Reads the users. No user's login may be one of `secrets`. Blocks, and may verify hashes.
-pub(super) fn read(path: &Path, secrets: &ServerSecrets) -> Result<Vec<User>, ServerError> {
+///
+/// `secrets` is called after the read, because they can change while a read hangs.
+pub(super) fn read(
+    path: &Path,
+    secrets: impl FnOnce() -> ServerSecrets,
+) -> Result<Vec<User>, ServerError> {
     let invalid = |line, problem| ServerError::UsersFile {
         path: path.to_owned(),
         line,
         problem,
     };
     let text = read_text(path).map_err(|error| invalid(None, error.to_string()))?;
-    parse(&text, secrets).map_err(|error| invalid(Some(error.line(&text)), error.message))
+    parse(&text, &secrets()).map_err(|error| invalid(Some(error.line(&text)), error.message))
 }
 
 fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, ParseError> {

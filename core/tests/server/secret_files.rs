@@ -48,6 +48,34 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
 }
 
 #[test]
+#[cfg(unix)]
+fn hung_file_holds_back_no_other() {
+    let dir = TempDir::new("secret-files");
+    let secret = dir.write("secret", "old");
+    let users = dir.write("users", &user("a", "", ""));
+    let server = server_with(|settings| {
+        settings.secret_file = Some((&secret).into());
+        settings.users_file = Some(users.into());
+    });
+    // Opening a FIFO blocks like a hung file system.
+    let fifo = dir.file("fifo");
+    let created = std::process::Command::new("mkfifo").arg(&fifo).status();
+    assert!(created.expect("run mkfifo").success());
+    std::fs::remove_file(&secret).expect("remove file");
+    std::os::unix::fs::symlink(&fifo, &secret).expect("create link");
+    dir.write("users", &user("b", "", ""));
+    assert_reload_fails(&server, "timed out reading");
+    eventually("the new user", || accepts(&server, "b:of-b"));
+    assert!(accepts(&server, "old") && !accepts(&server, "a:of-a"));
+
+    // The hung read ends, and finds that the file has changed.
+    std::fs::rename(dir.write("next", "new"), &secret).expect("replace file");
+    let writer = std::fs::File::options().read(true).write(true).open(&fifo);
+    drop(writer.expect("open FIFO"));
+    eventually("the new secret", || accepts(&server, "new"));
+}
+
+#[test]
 fn client_reads_its_file_for_each_connection() {
     let dir = TempDir::new("secret-files");
     let (own, theirs) = (dir.write("client", "one\nx"), dir.write("server", "one"));

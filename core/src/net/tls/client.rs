@@ -87,15 +87,10 @@ impl Connector {
         }
     }
 
-    #[cfg(feature = "server")]
-    pub(crate) fn reload(&self, force: bool) {
-        self.config.reload(force, || self.files.load());
-    }
-
-    pub(crate) async fn reload_in_background(&self, timeout: Duration) {
+    pub(crate) async fn reload_in_background(&self, force: bool, timeout: Duration) {
         let files = self.files.clone();
         let read = move || files.load();
-        self.config.reload_in_background(timeout, read).await;
+        self.config.reload_in_background(force, timeout, read).await;
     }
 
     pub(crate) fn status(&self) -> Option<ReloadStatus> {

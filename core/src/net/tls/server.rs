@@ -9,6 +9,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The PEM files of a TLS server.
 #[derive(Debug)]
@@ -70,15 +71,16 @@ struct ServerTls {
 /// Provides the most recent valid server configuration.
 #[derive(Debug)]
 pub(crate) struct Acceptor {
-    files: ServerFiles,
-    tls: Reloader<ServerTls>,
+    files: Arc<ServerFiles>,
+    tls: Arc<Reloader<ServerTls>>,
 }
 
 impl Acceptor {
     pub(crate) fn new(files: ServerFiles) -> Result<Self, ConfigError> {
         let root_certs = files.clients.iter().map(|clients| &clients.root_certs);
         let paths = root_certs.chain([&files.certificate, &files.key]);
-        let tls = Reloader::new(Loaded::read(paths, || files.load())?);
+        let tls = Arc::new(Reloader::new(Loaded::read(paths, || files.load())?));
+        let files = Arc::new(files);
         Ok(Self { files, tls })
     }
 
@@ -86,8 +88,10 @@ impl Acceptor {
         self.tls.get().config
     }
 
-    pub(crate) fn reload(&self, force: bool) {
-        self.tls.reload(force, || self.files.load());
+    pub(crate) async fn reload_in_background(&self, force: bool, timeout: Duration) {
+        let files = self.files.clone();
+        let read = move || files.load();
+        self.tls.reload_in_background(force, timeout, read).await;
     }
 
     pub(crate) fn status(&self) -> Option<ReloadStatus> {
