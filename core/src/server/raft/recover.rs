@@ -156,7 +156,14 @@ fn install(root: &Path) -> io::Result<()> {
     create_directory(&backup)?;
     sync_directory(&staging)?;
     sync_directory(root)?;
-    move_state(root, &backup)?;
+    if let Err(error) = move_state(root, &backup) {
+        // Another run would fail in the same way, so the node could never start again.
+        undo_interrupted_run(root)?;
+        return Err(io::Error::other(format!(
+            "cannot move the old files: {error}; nothing was changed. If `raft` or `journal` is a \
+             mount point, copy the data directory to one file system and recover the copy"
+        )));
+    }
     fs::rename(staging, root.join(RAFT_DIRECTORY))?;
     sync_directory(root)
 }

@@ -274,6 +274,29 @@ fn unusable_directories_are_left_alone() {
 }
 
 #[test]
+fn mount_point_is_left_alone() {
+    let cluster = stopped_with_lock(Mode::Raft);
+    let (data, raft) = (cluster.data_dir(0), cluster.data_dir(0).join("raft"));
+    let with_mount_point = || {
+        let script = r#"mount --bind "$0" "$0" && exec "$@""#;
+        let mut command = clean_command("unshare", ["-rm", "sh", "-c", script]);
+        command.arg(&raft);
+        command
+    };
+    let probe = with_mount_point().arg("true").status();
+    if !probe.is_ok_and(|status| status.success()) {
+        return skip("recovery of a mount point: needs user namespaces");
+    }
+    let before = files(&raft);
+    let (mut command, recover) = (with_mount_point(), recover_command(&data, ADDRESS));
+    command.arg(binary()).args(recover.get_args());
+    assert_fails(&outcome(command), "mount point");
+    assert_eq!(files(&raft), before);
+    assert!(!data.join("recovering").exists());
+    assert!(row(&inspect(&data), "last entry:").starts_with("Raft term "));
+}
+
+#[test]
 fn root_leaves_the_files_to_their_owner() {
     if !rustix::process::geteuid().is_root() {
         return skip("recovery of another user's directory: needs root");
