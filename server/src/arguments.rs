@@ -309,7 +309,7 @@ pub(crate) struct ModeOptions {
     pub(crate) weight: Option<u32>,
     /// The value that `elect` publishes.
     #[arg(skip)]
-    pub(crate) value: String,
+    pub(crate) campaign: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -338,7 +338,7 @@ impl From<Elect> for Run {
             acquire: elect.acquire,
             disconnect: elect.disconnect,
             mode: ModeOptions {
-                value: elect.value,
+                campaign: Some(elect.value),
                 ..ModeOptions::default()
             },
             keep_alive: true,

@@ -23,9 +23,14 @@ impl Connection {
         Ok(self.builder()?.build()?)
     }
 
-    /// Builds a client that also applies `--retry-for`.
+    /// Builds a client that also applies `--retry-for`, and reports an outage that a campaign
+    /// outlasts. Otherwise a wrong address would look like a long wait.
     pub(crate) fn acquire_client(&self, acquire: &AcquireOptions) -> Result<Client, Failure> {
-        let mut builder = self.builder()?;
+        let mut builder = self.builder()?.on_log(|record| {
+            if record.event == "outage" {
+                report(&record.message);
+            }
+        });
         if let Some(time) = acquire.retry_for {
             builder = builder.retry_for(time);
         }
@@ -178,13 +183,11 @@ impl AcquireOptions {
         release_after_disconnect: Option<Duration>,
         done: impl FnOnce(Result<Lock, Error>) + Send + 'static,
     ) -> CancelHandle {
-        let keys = keys.iter().map(Key::bytes);
-        let acquire = self.configure(
-            client.acquire_all(keys),
-            mode,
-            renewal,
-            release_after_disconnect,
-        );
+        let acquire = match &mode.campaign {
+            Some(value) => client.election(keys[0].bytes()).campaign(value),
+            None => client.acquire_all(keys.iter().map(Key::bytes)),
+        };
+        let acquire = self.configure(acquire, mode, renewal, release_after_disconnect);
         match self.wait() {
             // Unlike `try_acquire`, this yields an error that names the holder.
             Wait::No => acquire.deadline(Instant::now()),
@@ -201,10 +204,7 @@ impl AcquireOptions {
         renewal: Renewal,
         release_after_disconnect: Option<Duration>,
     ) -> Acquire {
-        let acquire = acquire
-            .lease(self.lease)
-            .min_hold(self.min_hold)
-            .value(&mode.value);
+        let acquire = acquire.lease(self.lease).min_hold(self.min_hold);
         let acquire = match mode.limit {
             Some(limit) => acquire.limit(limit).weight(mode.weight.unwrap_or(1)),
             None if mode.shared => acquire.shared(),

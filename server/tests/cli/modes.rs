@@ -1,7 +1,7 @@
 //! Shared locks, semaphores, lock sets and elections.
 
 use crate::support::Server;
-use fairlock_test_support::{Process, wait_for};
+use fairlock_test_support::{Process, fairlock, free_address, wait_for};
 use serde_json::Value;
 
 fn inspect(server: &Server, key: &str) -> Value {
@@ -63,6 +63,17 @@ fn nested_upgrade_is_a_deadlock() {
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let outcome = server.run(&["run", "--shared", "a", "b", "--", binary, "acquire", "b"]);
     assert_eq!(outcome.code, 64, "{outcome:?}");
+}
+
+#[test]
+fn candidate_outlasts_outage() {
+    let address = free_address().to_string();
+    let mut command = fairlock(["elect", "--retry-for", "0.1", "--servers", &address]);
+    command.args(["e", "value", "--", "echo", "elected"]);
+    let mut candidate = Process::start(command);
+    candidate.wait_for_stderr("still retrying");
+    let _server = Process::start(fairlock(["--listen", &address, "--ephemeral"]));
+    assert_eq!(candidate.line(), "elected");
 }
 
 #[test]
