@@ -3,7 +3,7 @@
 use crate::bench::WorkloadName;
 use crate::exit::{self, Failure};
 use crate::settings::Given;
-use crate::values::{self, Key, Prefix};
+use crate::values::{self, KeyArg, PrefixArg};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use fairlock::__internal::protocol::Wait;
@@ -23,91 +23,91 @@ use std::time::Duration;
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: CliCommand,
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Command {
+pub(crate) enum CliCommand {
     /// Start a server (the default command)
     #[command(after_long_help = SERVE_HELP)]
     Serve(Given),
     /// Run a command while holding a lock
     #[command(after_long_help = RUN_HELP)]
-    Run(Run),
+    Run(RunArgs),
     /// Campaign in an election, and run a command as the leader
     #[command(after_long_help = RUN_HELP)]
-    Elect(Elect),
+    Elect(ElectArgs),
     /// Show or follow the leader of an election
     #[command(after_long_help = LEADER_HELP)]
-    Leader(Leader),
+    Leader(LeaderArgs),
     /// Show the status of every cluster node
     #[command(after_long_help = STATUS_HELP)]
-    Status(Status),
+    Status(StatusArgs),
     /// Move the active role to another node
     #[command(after_long_help = HANDOFF_HELP)]
-    Handoff(Handoff),
+    Handoff(HandoffArgs),
     /// List, add or remove the members of a Raft cluster
     #[command(after_long_help = MEMBER_HELP)]
-    Member(Members),
+    Member(MemberArgs),
     /// Turn a stopped node's data directory into a Raft cluster of one voter
     #[cfg(feature = "raft")]
-    Recover(crate::recover::Arguments),
+    Recover(crate::recover::RecoverArgs),
     /// Show a lock's holders
     #[command(after_long_help = KEYS_HELP)]
     Inspect(KeyQuery),
     /// List held locks, sorted by key
     #[command(after_long_help = KEYS_HELP, aliases = ["list", "ls"])]
-    Locks(Locks),
+    Locks(LocksArgs),
     /// Acquire a lock and print its fencing token
     #[command(after_long_help = ACQUIRE_HELP)]
-    Acquire(Acquire),
+    Acquire(AcquireArgs),
     /// Renew a lock's lease
-    Renew(Renew),
+    Renew(RenewArgs),
     /// Release a lock by its fencing token, or by force
     #[command(alias = "unlock")]
-    Release(Release),
+    Release(ReleaseArgs),
     /// List a lock's waiters in queue order
     #[command(after_long_help = KEYS_HELP)]
     Waiters(KeyQuery),
     /// Benchmark a server
     #[command(after_long_help = BENCH_HELP)]
-    Bench(Bench),
+    Bench(BenchArgs),
     /// Demonstrate queueing, leases, fencing and failover in about ten seconds
-    Demo(Demo),
+    Demo(DemoArgs),
     /// Hash a password for the users file
     #[command(after_long_help = HASH_SECRET_HELP)]
     HashSecret,
     /// Generate man pages
-    Man(Man),
+    Man(ManArgs),
     /// Generate shell completions
     #[command(after_long_help = COMPLETIONS_HELP)]
-    Completions(Completions),
+    Completions(CompletionsArgs),
 }
 
-impl Command {
+impl CliCommand {
     /// Whether the command connects to a server and reads the client environment variables.
     pub(crate) fn is_client(&self) -> bool {
         match self {
-            Command::Run(_)
-            | Command::Elect(_)
-            | Command::Leader(_)
-            | Command::Status(_)
-            | Command::Handoff(_)
-            | Command::Member(_)
-            | Command::Inspect(_)
-            | Command::Locks(_)
-            | Command::Acquire(_)
-            | Command::Renew(_)
-            | Command::Release(_)
-            | Command::Waiters(_)
-            | Command::Bench(_) => true,
-            Command::Serve(_)
-            | Command::Demo(_)
-            | Command::HashSecret
-            | Command::Man(_)
-            | Command::Completions(_) => false,
+            CliCommand::Run(_)
+            | CliCommand::Elect(_)
+            | CliCommand::Leader(_)
+            | CliCommand::Status(_)
+            | CliCommand::Handoff(_)
+            | CliCommand::Member(_)
+            | CliCommand::Inspect(_)
+            | CliCommand::Locks(_)
+            | CliCommand::Acquire(_)
+            | CliCommand::Renew(_)
+            | CliCommand::Release(_)
+            | CliCommand::Waiters(_)
+            | CliCommand::Bench(_) => true,
+            CliCommand::Serve(_)
+            | CliCommand::Demo(_)
+            | CliCommand::HashSecret
+            | CliCommand::Man(_)
+            | CliCommand::Completions(_) => false,
             #[cfg(feature = "raft")]
-            Command::Recover(_) => false,
+            CliCommand::Recover(_) => false,
         }
     }
 }
@@ -207,7 +207,7 @@ const COMMON_OPTIONS: [&str; 9] = [
 
 /// Connection options shared by all client commands.
 #[derive(Args, Debug, Clone)]
-pub(crate) struct Connection {
+pub(crate) struct ConnectionOptions {
     /// Addresses or a fairlock:// URL [env: FAIRLOCK_SERVERS] [default: 127.0.0.1:7420]
     // No `env`, because the variable may contain a secret and the flag may not.
     #[arg(long, value_name = "HOST:PORT,...", value_parser = values::addresses)]
@@ -244,7 +244,7 @@ pub(crate) struct Connection {
 
 /// Options shared by `run`, `elect` and `acquire`.
 #[derive(Args, Debug, Clone)]
-pub(crate) struct AcquireOptions {
+pub(crate) struct LockOptions {
     /// Time until the lock expires unless renewed
     #[arg(long, alias = "ttl", value_name = "DURATION", default_value = format!("{DEFAULT_LEASE:?}"))]
     #[arg(value_parser = values::lease, allow_hyphen_values = true)]
@@ -272,7 +272,7 @@ pub(crate) struct AcquireOptions {
     pub(crate) retry_for: Option<Duration>,
 }
 
-impl AcquireOptions {
+impl LockOptions {
     pub(crate) fn wait(&self) -> Wait {
         if self.no_wait {
             return Wait::No;
@@ -313,16 +313,16 @@ pub(crate) struct ModeOptions {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Elect {
+pub(crate) struct ElectArgs {
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionOptions,
     #[command(flatten)]
-    acquire: AcquireOptions,
+    acquire: LockOptions,
     #[command(flatten)]
     disconnect: DisconnectOptions,
     /// Key of the election
     #[arg(value_parser = key_parser())]
-    key: Key,
+    key: KeyArg,
     /// Value to publish as the leader, such as an address; 1 to 512 bytes
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     value: String,
@@ -331,9 +331,9 @@ pub(crate) struct Elect {
     command: Vec<OsString>,
 }
 
-impl From<Elect> for Run {
-    fn from(elect: Elect) -> Run {
-        Run {
+impl From<ElectArgs> for RunArgs {
+    fn from(elect: ElectArgs) -> RunArgs {
+        RunArgs {
             connection: elect.connection,
             acquire: elect.acquire,
             disconnect: elect.disconnect,
@@ -354,7 +354,7 @@ impl From<Elect> for Run {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Leader {
+pub(crate) struct LeaderArgs {
     #[command(flatten)]
     pub(crate) query: KeyQuery,
     /// Print every change until interrupted [default: off]
@@ -363,11 +363,11 @@ pub(crate) struct Leader {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Run {
+pub(crate) struct RunArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) acquire: AcquireOptions,
+    pub(crate) acquire: LockOptions,
     #[command(flatten)]
     pub(crate) mode: ModeOptions,
     #[command(flatten)]
@@ -393,13 +393,13 @@ pub(crate) struct Run {
     pub(crate) lost_code: u8,
     /// Lock key; several keys are locked together, in sorted order
     #[arg(value_parser = key_parser(), value_name = "KEY", required = true)]
-    pub(crate) keys: Vec<Key>,
+    pub(crate) keys: Vec<KeyArg>,
     /// Command to run, with its arguments
     #[arg(last = true, required = true, value_names = ["COMMAND", "ARG"])]
     pub(crate) command: Vec<OsString>,
 }
 
-impl Run {
+impl RunArgs {
     pub(crate) fn keep_alive(&self) -> bool {
         !self.no_keep_alive
     }
@@ -436,29 +436,29 @@ pub(crate) enum OnLost {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Acquire {
+pub(crate) struct AcquireArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) acquire: AcquireOptions,
+    pub(crate) acquire: LockOptions,
     #[command(flatten)]
     pub(crate) mode: ModeOptions,
     /// Lock key
     #[arg(value_parser = key_parser())]
-    pub(crate) key: Key,
+    pub(crate) key: KeyArg,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Renew {
+pub(crate) struct RenewArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     /// New lease, measured from now; never shortens the current lease
     #[arg(long, alias = "ttl", value_name = "DURATION", default_value = format!("{DEFAULT_LEASE:?}"))]
     #[arg(value_parser = values::lease, allow_hyphen_values = true)]
     pub(crate) lease: Duration,
     /// Lock key
     #[arg(value_parser = key_parser())]
-    pub(crate) key: Key,
+    pub(crate) key: KeyArg,
     /// Fencing token printed by `acquire`
     #[arg(value_parser = values::token, allow_hyphen_values = true)]
     pub(crate) token: Token,
@@ -466,12 +466,12 @@ pub(crate) struct Renew {
 
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("filter").multiple(true).requires("force").conflicts_with("key")))]
-pub(crate) struct Release {
+pub(crate) struct ReleaseArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     /// Lock key
     #[arg(value_parser = key_parser(), required_unless_present = "filter")]
-    pub(crate) key: Option<Key>,
+    pub(crate) key: Option<KeyArg>,
     /// Fencing token printed by `acquire` or `inspect`
     #[arg(value_parser = values::token, allow_negative_numbers = true)]
     #[arg(required_unless_present_any = ["force", "filter"])]
@@ -485,7 +485,7 @@ pub(crate) struct Release {
     /// With --force, instead of KEY: select the keys with this prefix [default: all keys]
     // Parsed as a key, so that an unset shell variable does not select every lock.
     #[arg(long, value_name = "PREFIX", value_parser = key_parser(), group = "filter")]
-    pub(crate) prefix: Option<Key>,
+    pub(crate) prefix: Option<KeyArg>,
     /// Release the selected locks, instead of only listing them [default: off]
     #[arg(long, requires = "filter", conflicts_with = "key")]
     pub(crate) yes: bool,
@@ -494,22 +494,22 @@ pub(crate) struct Release {
 #[derive(Args, Debug)]
 pub(crate) struct KeyQuery {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     /// Print JSON [default: off]
     #[arg(long)]
     pub(crate) json: bool,
     /// Lock key
     #[arg(value_parser = key_parser())]
-    pub(crate) key: Key,
+    pub(crate) key: KeyArg,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Locks {
+pub(crate) struct LocksArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     /// List only keys with this prefix [default: all keys]
     #[arg(long, value_name = "PREFIX", value_parser = prefix_parser(), allow_hyphen_values = true)]
-    pub(crate) prefix: Option<Prefix>,
+    pub(crate) prefix: Option<PrefixArg>,
     /// List every grant of this user, instead of the oldest grant of each key [default: any user]
     #[arg(long, value_name = "NAME", value_parser = values::user)]
     pub(crate) user: Option<String>,
@@ -522,9 +522,9 @@ pub(crate) struct Locks {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Handoff {
+pub(crate) struct HandoffArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     /// Print JSON [default: off]
     #[arg(long)]
     pub(crate) json: bool,
@@ -534,9 +534,9 @@ pub(crate) struct Handoff {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Members {
+pub(crate) struct MemberArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     /// Print JSON [default: off]
     #[arg(long)]
     pub(crate) json: bool,
@@ -559,9 +559,9 @@ pub(crate) enum MemberAction {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Status {
+pub(crate) struct StatusArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     /// Print JSON, one line per update [default: off]
     #[arg(long)]
     pub(crate) json: bool,
@@ -571,9 +571,9 @@ pub(crate) struct Status {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Bench {
+pub(crate) struct BenchArgs {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionOptions,
     /// Number of connections [default: depends on the workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=50_000), allow_hyphen_values = true)]
     pub(crate) connections: Option<u32>,
@@ -605,21 +605,21 @@ fn bench_seconds(text: &str) -> Result<Duration, &'static str> {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Demo {
+pub(crate) struct DemoArgs {
     /// Skip the pauses between steps [default: off]
     #[arg(long)]
     pub(crate) fast: bool,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Man {
+pub(crate) struct ManArgs {
     /// Write one page per command to this directory [default: print fairlock.1 to standard output]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Completions {
+pub(crate) struct CompletionsArgs {
     /// Target shell
     #[arg(value_enum)]
     pub(crate) shell: Shell,
@@ -633,12 +633,12 @@ pub(crate) enum Shell {
 }
 
 /// Parses from `OsString` because keys need not be UTF-8.
-fn key_parser() -> impl clap::builder::TypedValueParser<Value = Key> {
+fn key_parser() -> impl clap::builder::TypedValueParser<Value = KeyArg> {
     use clap::builder::TypedValueParser as _;
     clap::builder::OsStringValueParser::new().try_map(|text| values::key(&text))
 }
 
-fn prefix_parser() -> impl clap::builder::TypedValueParser<Value = Prefix> {
+fn prefix_parser() -> impl clap::builder::TypedValueParser<Value = PrefixArg> {
     use clap::builder::TypedValueParser as _;
     clap::builder::OsStringValueParser::new().try_map(|text| values::prefix(&text))
 }
@@ -648,7 +648,7 @@ pub(crate) fn command() -> clap::Command {
 }
 
 pub(crate) enum Parsed {
-    Command(Box<Command>),
+    Command(Box<CliCommand>),
     /// The output of `--help` or `--version`.
     Text(clap::Error),
 }
@@ -696,7 +696,7 @@ fn flock_hint(arguments: &[OsString], error: &clap::Error) -> Option<String> {
 }
 
 fn connection_options() -> clap::Command {
-    Connection::augment_args(clap::Command::new("connection"))
+    ConnectionOptions::augment_args(clap::Command::new("connection"))
 }
 
 /// Moves the subcommand in front of any connection options. Clap's global options cannot be used,

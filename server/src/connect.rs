@@ -1,9 +1,9 @@
 //! Builds clients and acquire requests from command-line options.
 
-use crate::arguments::{AcquireOptions, Connection, ModeOptions, Renewal};
+use crate::arguments::{ConnectionOptions, LockOptions, ModeOptions, Renewal};
 use crate::exit::{self, Failure, report};
 use crate::text;
-use crate::values::{self, Key};
+use crate::values::{self, KeyArg};
 use fairlock::__internal::protocol::{Wait, limits};
 use fairlock::__internal::{Block, DEFAULT_ROWS, ServerList, parse_servers};
 use fairlock::{
@@ -17,7 +17,7 @@ const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
-impl Connection {
+impl ConnectionOptions {
     /// Builds a client, which connects in the background.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         Ok(self.builder()?.build()?)
@@ -25,7 +25,7 @@ impl Connection {
 
     /// Builds a client that also applies `--retry-for`, and reports an outage that a campaign
     /// outlasts. Otherwise a wrong address would look like a long wait.
-    pub(crate) fn acquire_client(&self, acquire: &AcquireOptions) -> Result<Client, Failure> {
+    pub(crate) fn acquire_client(&self, acquire: &LockOptions) -> Result<Client, Failure> {
         let mut builder = self.builder()?.on_log(|record| {
             if record.event == "outage" {
                 report(&record.message);
@@ -137,7 +137,7 @@ pub(crate) fn enclosing_tokens() -> String {
         .to_owned()
 }
 
-impl AcquireOptions {
+impl LockOptions {
     /// Rejects an unlimited wait for a lock that an enclosing `fairlock run` holds.
     pub(crate) fn check_self_deadlock(
         &self,
@@ -177,7 +177,7 @@ impl AcquireOptions {
     pub(crate) fn submit(
         &self,
         client: &Client,
-        keys: &[Key],
+        keys: &[KeyArg],
         mode: &ModeOptions,
         renewal: Renewal,
         release_after_disconnect: Option<Duration>,
@@ -185,7 +185,7 @@ impl AcquireOptions {
     ) -> CancelHandle {
         let acquire = match &mode.campaign {
             Some(value) => client.election(keys[0].bytes()).campaign(value),
-            None => client.acquire_all(keys.iter().map(Key::bytes)),
+            None => client.acquire_all(keys.iter().map(KeyArg::bytes)),
         };
         let acquire = self.configure(acquire, mode, renewal, release_after_disconnect);
         match self.wait() {
@@ -230,7 +230,7 @@ impl AcquireOptions {
 }
 
 /// Formats the keys of a lock for a message about one of them.
-pub(crate) fn any_of(keys: &[Key]) -> String {
+pub(crate) fn any_of(keys: &[KeyArg]) -> String {
     let keys: Vec<_> = keys.iter().map(|key| text::key(key.bytes())).collect();
     keys.join(" or ")
 }
@@ -242,7 +242,7 @@ pub(crate) fn wait_notice_delay() -> Option<Duration> {
 
 /// Prints the awaited key and, if the user may inspect it, the position and the oldest holder.
 /// Blocks neither the caller nor the client.
-pub(crate) fn report_wait(client: &Client, keys: &[Key]) {
+pub(crate) fn report_wait(client: &Client, keys: &[KeyArg]) {
     let (client, keys) = (client.clone(), keys.to_vec());
     let print = move || {
         let described = keys

@@ -50,7 +50,7 @@ impl Demo {
         ))?;
         let mut waiters = Vec::new();
         for (position, name) in (1..).zip(["ben", "chloe"]) {
-            waiters.push(Waiter::enqueue(self.address, name, position)?);
+            waiters.push(QueuedClient::enqueue(self.address, name, position)?);
             self.print(format_args!("{name} waits at position {position}"))?;
         }
         let mut holder = "anna";
@@ -141,8 +141,8 @@ impl Demo {
         ))?;
         let anna = connect(&peers, "anna")?;
         let lock = anna.acquire(KEY).block()?;
-        let ben = Waiter::enqueue(&peers, "ben", 1)?;
-        let chloe = Waiter::enqueue(&peers, "chloe", 2)?;
+        let ben = QueuedClient::enqueue(&peers, "ben", 1)?;
+        let chloe = QueuedClient::enqueue(&peers, "chloe", 2)?;
         self.print("anna holds the lock; ben and chloe wait")?;
         for standby in &peers[1..] {
             let client = connect(standby, "demo")?;
@@ -167,7 +167,7 @@ impl Demo {
     }
 
     /// Releases `lock` and checks that `next` acquires it with a higher token.
-    fn release_to(&self, holder: &str, lock: &Lock, next: &Waiter) -> Result<Lock, Failure> {
+    fn release_to(&self, holder: &str, lock: &Lock, next: &QueuedClient) -> Result<Lock, Failure> {
         if !lock.release().block()? {
             return Err(demo_failure("a lock was lost"));
         }
@@ -213,19 +213,19 @@ impl Account {
 }
 
 /// A client with a pending acquire.
-struct Waiter {
+struct QueuedClient {
     name: &'static str,
     grant: mpsc::Receiver<Result<Lock, Error>>,
     _client: Client,
 }
 
-impl Waiter {
+impl QueuedClient {
     /// Returns once the server has queued the request at `position`.
     fn enqueue(
         servers: impl IntoServers,
         name: &'static str,
         position: u64,
-    ) -> Result<Waiter, Failure> {
+    ) -> Result<QueuedClient, Failure> {
         let client = connect(servers, name)?;
         let (sender, grant) = mpsc::channel();
         client
@@ -234,7 +234,7 @@ impl Waiter {
         wait_until("a request to be queued", || {
             Ok(client.waiters(KEY, 1).block()?.count >= position)
         })?;
-        Ok(Waiter {
+        Ok(QueuedClient {
             name,
             grant,
             _client: client,

@@ -31,7 +31,7 @@ pub(crate) fn init(format: LogFormat, level: LogLevel) {
         .with_target("fairlock", level)
         .with_target(OPENRAFT, debug.then_some(Level::INFO));
     let log = tracing_subscriber::fmt()
-        .with_writer(move || LogWriter(format, io::stderr()))
+        .with_writer(move || EscapingWriter(format, io::stderr()))
         .with_ansi(false)
         .with_target(debug)
         // Reporting a failed write to stderr on stderr would panic.
@@ -63,9 +63,9 @@ impl<S: Subscriber> Layer<S> for OpenraftLimits {
 }
 
 /// Escapes whole events, so that no field can forge a line or manipulate a terminal.
-struct LogWriter<W>(LogFormat, W);
+struct EscapingWriter<W>(LogFormat, W);
 
-impl<W: Write> Write for LogWriter<W> {
+impl<W: Write> Write for EscapingWriter<W> {
     /// The subscriber passes each event in one call.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let line = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
@@ -92,7 +92,7 @@ mod tests {
             (LogFormat::Text, "a\\u{a}\\u{9b}\\u{202e}\n"),
             (LogFormat::Json, "a\\u000a\\u009b\\u202e\n"),
         ] {
-            let mut log = LogWriter(format, Vec::new());
+            let mut log = EscapingWriter(format, Vec::new());
             log.write_all("a\n\u{9b}\u{202e}\n".as_bytes()).unwrap();
             assert_eq!(log.1, expected.as_bytes());
         }

@@ -22,7 +22,7 @@ mod sys;
 mod text;
 mod values;
 
-use arguments::{Command, Parsed};
+use arguments::{CliCommand, Parsed};
 use exit::{Failure, report};
 use std::process::ExitCode;
 use tokio::runtime::{Builder, Runtime};
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn execute(command: Command) -> Result<u8, Failure> {
+fn execute(command: CliCommand) -> Result<u8, Failure> {
     if command.is_client() {
         for (name, suggestion) in suggest::client_env_typos() {
             report(format_args!(
@@ -57,26 +57,26 @@ fn execute(command: Command) -> Result<u8, Failure> {
         }
     }
     match command {
-        Command::Serve(options) => serve::serve(&options),
-        Command::Run(arguments) => run::run(arguments),
-        Command::Elect(arguments) => run::run(arguments.into()),
-        Command::Leader(arguments) => commands::leader(&arguments),
-        Command::Status(arguments) => commands::status(&arguments),
-        Command::Handoff(arguments) => commands::handoff(&arguments),
-        Command::Member(arguments) => commands::member(&arguments),
+        CliCommand::Serve(options) => serve::serve(&options),
+        CliCommand::Run(arguments) => run::run(arguments),
+        CliCommand::Elect(arguments) => run::run(arguments.into()),
+        CliCommand::Leader(arguments) => commands::leader(&arguments),
+        CliCommand::Status(arguments) => commands::status(&arguments),
+        CliCommand::Handoff(arguments) => commands::handoff(&arguments),
+        CliCommand::Member(arguments) => commands::member(&arguments),
         #[cfg(feature = "raft")]
-        Command::Recover(arguments) => recover::run(&arguments),
-        Command::Inspect(arguments) => commands::inspect(&arguments),
-        Command::Locks(arguments) => commands::locks(&arguments),
-        Command::Acquire(arguments) => commands::acquire(&arguments),
-        Command::Renew(arguments) => commands::renew(&arguments),
-        Command::Release(arguments) => commands::release(&arguments),
-        Command::Waiters(arguments) => commands::waiters(&arguments),
-        Command::Bench(arguments) => bench::bench(&arguments),
-        Command::Demo(arguments) => demo::demo(arguments.fast),
-        Command::HashSecret => hash_secret::run(),
-        Command::Man(arguments) => manual::man(arguments.dir.as_deref()),
-        Command::Completions(arguments) => manual::completions(arguments.shell),
+        CliCommand::Recover(arguments) => recover::run(&arguments),
+        CliCommand::Inspect(arguments) => commands::inspect(&arguments),
+        CliCommand::Locks(arguments) => commands::locks(&arguments),
+        CliCommand::Acquire(arguments) => commands::acquire(&arguments),
+        CliCommand::Renew(arguments) => commands::renew(&arguments),
+        CliCommand::Release(arguments) => commands::release(&arguments),
+        CliCommand::Waiters(arguments) => commands::waiters(&arguments),
+        CliCommand::Bench(arguments) => bench::bench(&arguments),
+        CliCommand::Demo(arguments) => demo::demo(arguments.fast),
+        CliCommand::HashSecret => hash_secret::run(),
+        CliCommand::Man(arguments) => manual::man(arguments.dir.as_deref()),
+        CliCommand::Completions(arguments) => manual::completions(arguments.shell),
     }
 }
 

@@ -22,13 +22,13 @@ const RISKS: &str = "\
 Changes that this node did not receive are missing. A missing lock can be granted again while its
 holder still uses it. To rule that out, wait for the longest lease before you start the node.
 
-Recover only one directory: the one with the highest last entry (by term, then by index).
+Recover only one directory: the one with the highest last entry (compare its numbers in order).
 Empty all others. Old nodes that cannot reach the new cluster can form a second one with the same
 ID, and both would grant the same locks.";
 
 #[derive(Args, Debug)]
 #[command(after_long_help = HELP)]
-pub(crate) struct Arguments {
+pub(crate) struct RecoverArgs {
     /// Data directory of a stopped node, in either cluster mode
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -40,7 +40,7 @@ pub(crate) struct Arguments {
     yes: bool,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<u8, Failure> {
+pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, Failure> {
     // Reading the files logs a warning if it skips a torn write.
     logging::init(LogFormat::Text, LogLevel::Warn);
     let root = &arguments.data_dir;

@@ -22,27 +22,29 @@ const ALTERNATIVES: [(&str, &str); 4] = [
 
 /// The source of a value, in increasing order of precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Source {
+enum SettingSource {
     File { path: PathBuf, line: usize },
     Environment,
     Argument,
 }
 
-impl Source {
+impl SettingSource {
     fn precedence(&self) -> u8 {
         match self {
-            Source::File { .. } => 0,
-            Source::Environment => 1,
-            Source::Argument => 2,
+            SettingSource::File { .. } => 0,
+            SettingSource::Environment => 1,
+            SettingSource::Argument => 2,
         }
     }
 
     /// Formats a setting's name as it appears in this source.
     fn describe(&self, name: &str) -> String {
         match self {
-            Source::File { path, line } => format!("{}, line {line}: {name}", path.display()),
-            Source::Environment => variable(name),
-            Source::Argument => option(name),
+            SettingSource::File { path, line } => {
+                format!("{}, line {line}: {name}", path.display())
+            }
+            SettingSource::Environment => variable(name),
+            SettingSource::Argument => option(name),
         }
     }
 }
@@ -51,20 +53,20 @@ impl Source {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Given {
     config: Option<PathBuf>,
-    values: Vec<Value>,
+    values: Vec<GivenValue>,
 }
 
 #[derive(Clone)]
-struct Value {
+struct GivenValue {
     name: &'static str,
     /// May be a secret, so `Debug` omits it.
     text: String,
-    source: Source,
+    source: SettingSource,
 }
 
-impl Value {
+impl GivenValue {
     /// Whether this value selects the alternative to `other`, with a higher precedence.
-    fn displaces(&self, other: &Value) -> bool {
+    fn displaces(&self, other: &GivenValue) -> bool {
         let pairs = [(self.name, other.name), (other.name, self.name)];
         // `--ephemeral=false` does not conflict with `data_dir`.
         self.text != "false"
@@ -73,7 +75,7 @@ impl Value {
     }
 }
 
-impl fmt::Debug for Value {
+impl fmt::Debug for GivenValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Value")
             .field("name", &self.name)
@@ -160,12 +162,12 @@ impl FromArgMatches for Given {
                 continue;
             }
             let source = match matches.value_source(setting.name) {
-                Some(ValueSource::CommandLine) => Source::Argument,
-                Some(ValueSource::EnvVariable) => Source::Environment,
+                Some(ValueSource::CommandLine) => SettingSource::Argument,
+                Some(ValueSource::EnvVariable) => SettingSource::Environment,
                 _ => continue,
             };
             if let Some(text) = matches.get_one::<String>(setting.name) {
-                given.values.push(Value {
+                given.values.push(GivenValue {
                     name: setting.name,
                     text: text.clone(),
                     source,
@@ -196,7 +198,7 @@ impl Given {
             Some(path) => read_file(path)?,
             None => Vec::new(),
         };
-        let is_secret = |value: &Value| secrets().any(|secret| secret.name == value.name);
+        let is_secret = |value: &GivenValue| secrets().any(|secret| secret.name == value.name);
         let file_with_secret = self.config.clone().filter(|_| values.iter().any(is_secret));
         values.extend(secrets_from_env()?);
         values.extend(self.values.iter().cloned());
@@ -229,7 +231,7 @@ fn secrets() -> impl Iterator<Item = &'static Setting> {
 }
 
 /// Reads secrets directly: they have no command-line option, so clap does not see them.
-fn secrets_from_env() -> Result<Vec<Value>, Failure> {
+fn secrets_from_env() -> Result<Vec<GivenValue>, Failure> {
     let mut values = Vec::new();
     for setting in secrets() {
         // Keep empty values, so that validation rejects them instead of disabling authentication.
@@ -243,17 +245,17 @@ fn secrets_from_env() -> Result<Vec<Value>, Failure> {
                 variable(&format!("{}_file", setting.name)),
             ))
         })?;
-        values.push(Value {
+        values.push(GivenValue {
             name: setting.name,
             text,
-            source: Source::Environment,
+            source: SettingSource::Environment,
         });
     }
     Ok(values)
 }
 
 /// Describes the file entries that another source overrides.
-fn overridden(values: &[Value]) -> Vec<String> {
+fn overridden(values: &[GivenValue]) -> Vec<String> {
     let from_file = values.iter().filter(|value| value.source.precedence() == 0);
     let lines = from_file.filter_map(|value| {
         let overrides = values.iter().filter(|other| {
@@ -273,13 +275,13 @@ fn overridden(values: &[Value]) -> Vec<String> {
 
 /// Applies values in order of precedence, lets `fill` add run-time defaults, and validates.
 fn merge(
-    mut values: Vec<Value>,
+    mut values: Vec<GivenValue>,
     fill: impl FnOnce(&mut Settings) -> Result<(), Failure>,
 ) -> Result<Settings, Failure> {
     values.sort_by_key(|value| value.source.precedence());
-    let is_displaced = |value: &Value| values.iter().any(|other| other.displaces(value));
+    let is_displaced = |value: &GivenValue| values.iter().any(|other| other.displaces(value));
     let mut settings = Settings::default();
-    let mut sources: HashMap<&str, Source> = HashMap::new();
+    let mut sources: HashMap<&str, SettingSource> = HashMap::new();
     for value in values.iter().filter(|value| !is_displaced(value)) {
         settings
             .set(value.name, &value.text)
@@ -294,7 +296,7 @@ fn merge(
     Ok(settings)
 }
 
-fn failure(error: &SettingError, source: Option<&Source>) -> Failure {
+fn failure(error: &SettingError, source: Option<&SettingSource>) -> Failure {
     let (name, value) = match (source, error.value.as_str()) {
         (Some(source), "") => (source.describe(&error.name), "empty".to_owned()),
         (Some(source), value) => (source.describe(&error.name), format!("`{value}`")),
@@ -304,7 +306,7 @@ fn failure(error: &SettingError, source: Option<&Source>) -> Failure {
     Failure::usage(format_args!("{name} is {value}: {}", error.expected))
 }
 
-fn read_file(path: &Path) -> Result<Vec<Value>, Failure> {
+fn read_file(path: &Path) -> Result<Vec<GivenValue>, Failure> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         Failure::usage(format_args!(
             "cannot read configuration file {}: {error}",
@@ -314,7 +316,7 @@ fn read_file(path: &Path) -> Result<Vec<Value>, Failure> {
     parse_file(path, &text)
 }
 
-fn parse_file(path: &Path, text: &str) -> Result<Vec<Value>, Failure> {
+fn parse_file(path: &Path, text: &str) -> Result<Vec<GivenValue>, Failure> {
     let line_of = |offset: usize| {
         1 + text
             .bytes()
@@ -352,17 +354,17 @@ fn parse_file(path: &Path, text: &str) -> Result<Vec<Value>, Failure> {
         };
         let text = value_text(setting, value.get_ref())
             .map_err(|expected| error_at(offset, format_args!("{name} must be {expected}")))?;
-        values.push(Value {
+        values.push(GivenValue {
             name: setting.name,
             text,
-            source: Source::File {
+            source: SettingSource::File {
                 path: path.to_owned(),
                 line: line_of(offset),
             },
         });
     }
     values.sort_by_key(|value| match value.source {
-        Source::File { line, .. } => line,
+        SettingSource::File { line, .. } => line,
         _ => 0,
     });
     Ok(values)

@@ -111,16 +111,16 @@ pub(crate) fn user(name: Option<&str>) -> String {
 }
 
 /// A table with aligned columns. Put long values in the last column, which is not padded.
-pub(crate) struct Table<const N: usize> {
+pub(crate) struct TextTable<const N: usize> {
     widths: [usize; N],
     right_aligned: [bool; N],
     rows: Vec<[String; N]>,
 }
 
-impl<const N: usize> Table<N> {
+impl<const N: usize> TextTable<N> {
     /// Creates a table. A heading that starts with `>` marks a right-aligned column.
-    pub(crate) fn new(headings: [&str; N]) -> Table<N> {
-        let mut table = Table {
+    pub(crate) fn new(headings: [&str; N]) -> TextTable<N> {
+        let mut table = TextTable {
             widths: [0; N],
             right_aligned: headings.map(|heading| heading.starts_with('>')),
             rows: Vec::new(),
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn aligns_columns() {
-        let mut table = Table::new([">N", "NAME", "KEY"]);
+        let mut table = TextTable::new([">N", "NAME", "KEY"]);
         table.push(["1".into(), "é".into(), "k".into()]);
         table.push(["10".into(), "longer".into(), "k2".into()]);
         let mut out = Vec::new();

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 /// A key from the command line: any bytes except NUL.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Key(Box<OsStr>);
+pub(crate) struct KeyArg(Box<OsStr>);
 
-impl Key {
+impl KeyArg {
     pub(crate) fn bytes(&self) -> &[u8] {
         self.0.as_encoded_bytes()
     }
@@ -21,34 +21,34 @@ impl Key {
     }
 }
 
-impl fmt::Debug for Key {
+impl fmt::Debug for KeyArg {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-pub(crate) fn key(text: &OsStr) -> Result<Key, String> {
+pub(crate) fn key(text: &OsStr) -> Result<KeyArg, String> {
     match text.len() {
         0 => Err("key must not be empty".to_owned()),
         length if length > limits::KEY_BYTES => Err(format!(
             "key must be at most {} bytes, got {length}",
             limits::KEY_BYTES
         )),
-        _ => Ok(Key(text.into())),
+        _ => Ok(KeyArg(text.into())),
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Prefix(pub(crate) Vec<u8>);
+pub(crate) struct PrefixArg(pub(crate) Vec<u8>);
 
-pub(crate) fn prefix(text: &OsStr) -> Result<Prefix, String> {
+pub(crate) fn prefix(text: &OsStr) -> Result<PrefixArg, String> {
     if text.len() > limits::KEY_BYTES {
         return Err(format!(
             "prefix must be at most {} bytes",
             limits::KEY_BYTES
         ));
     }
-    Ok(Prefix(text.as_encoded_bytes().to_vec()))
+    Ok(PrefixArg(text.as_encoded_bytes().to_vec()))
 }
 
 /// Rejects credentials in an address list, before it is split or quoted in any other message.

@@ -5,9 +5,9 @@ use tokio::sync::mpsc;
 
 /// The senders bound the queue: a view waits for each answer, the node limits outstanding
 /// password checks, and reloads run one at a time.
-pub(super) type CommandSender = mpsc::UnboundedSender<Command>;
+pub(super) type CommandSender = mpsc::UnboundedSender<DriverCommand>;
 
-pub(super) enum Command {
+pub(super) enum DriverCommand {
     Inspect(Box<dyn FnOnce(&Node) + Send>),
     /// The result of a password check or a reload.
     Input(Input<'static>),

@@ -1,6 +1,6 @@
 //! Non-blocking reads and writes on a client or peer connection.
 
-use super::ready::Registration;
+use super::ready::ReadyHandle;
 use crate::net::Transport;
 use crate::sys::socket::Socket;
 use bytes::{Buf, Bytes};
@@ -13,18 +13,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
 /// A TCP or TLS stream.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send {
+pub(super) trait ServerStream: AsyncRead + AsyncWrite + Send {
     /// The most bytes to pass to one `poll_write`.
     fn max_write(&self) -> usize {
         usize::MAX
     }
 }
 
-impl Stream for Socket {}
+impl ServerStream for Socket {}
 
-impl Stream for Box<dyn Transport> {}
+impl ServerStream for Box<dyn Transport> {}
 
-impl Stream for TlsStream<Socket> {
+impl ServerStream for TlsStream<Socket> {
     /// One record. A longer write could fail after delivering some records, and the node would
     /// then revoke grants that the client has received.
     fn max_write(&self) -> usize {
@@ -33,18 +33,18 @@ impl Stream for TlsStream<Socket> {
 }
 
 /// A dial or an incoming TLS handshake. Dropping it closes the socket.
-pub(super) type Connecting = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+pub(super) type Connecting = Pin<Box<dyn Future<Output = ConnectOutcome> + Send>>;
 
 /// The result of [`Connecting`].
-pub(super) enum Outcome {
-    Connected(Pin<Box<dyn Stream>>),
+pub(super) enum ConnectOutcome {
+    Connected(Pin<Box<dyn ServerStream>>),
     DialFailed(DialError),
     /// An incoming handshake failed. The future delivers the error to the client.
     TlsFailed(Connecting),
     Closed,
 }
 
-/// The reason that [`Connection::read`] returned.
+/// The reason that [`OpenConnection::read`] returned.
 pub(super) enum ReadStatus {
     WouldBlock,
     BufferFull,
@@ -53,9 +53,9 @@ pub(super) enum ReadStatus {
 }
 
 /// An established connection. It has no read buffer, so an idle one takes little memory.
-pub(super) struct Connection {
-    stream: Pin<Box<dyn Stream>>,
-    registration: Registration,
+pub(super) struct OpenConnection {
+    stream: Pin<Box<dyn ServerStream>>,
+    registration: ReadyHandle,
     dialed: bool,
     eof: bool,
     output: VecDeque<Bytes>,
@@ -66,10 +66,10 @@ pub(super) struct Connection {
     shutdown_pending: bool,
 }
 
-impl Connection {
+impl OpenConnection {
     pub(super) fn new(
-        stream: Pin<Box<dyn Stream>>,
-        registration: Registration,
+        stream: Pin<Box<dyn ServerStream>>,
+        registration: ReadyHandle,
         dialed: bool,
     ) -> Self {
         registration.wake();
@@ -85,7 +85,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn registration(&self) -> &Registration {
+    pub(super) fn registration(&self) -> &ReadyHandle {
         &self.registration
     }
 
@@ -171,7 +171,7 @@ impl Connection {
     }
 
     /// Gives up the stream. There must be no queued output.
-    pub(super) fn into_stream(self) -> Pin<Box<dyn Stream>> {
+    pub(super) fn into_stream(self) -> Pin<Box<dyn ServerStream>> {
         self.stream
     }
 
@@ -184,16 +184,17 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::ready::{ReadyQueue, Source};
+    use crate::server::ready::{ReadyQueue, ReadySource};
     use tokio::io::{AsyncReadExt, BufWriter, DuplexStream, duplex};
 
     // Like TLS, this accepts more than the socket does.
-    impl Stream for BufWriter<DuplexStream> {}
+    impl ServerStream for BufWriter<DuplexStream> {}
 
-    fn blocked_connection() -> (Connection, DuplexStream) {
+    fn blocked_connection() -> (OpenConnection, DuplexStream) {
         let (server, client) = duplex(4);
-        let registration = ReadyQueue::default().register(Source::Control);
-        let mut connection = Connection::new(Box::pin(BufWriter::new(server)), registration, false);
+        let registration = ReadyQueue::default().register(ReadySource::Control);
+        let mut connection =
+            OpenConnection::new(Box::pin(BufWriter::new(server)), registration, false);
         connection.queue("A k 17\n".into());
         assert_eq!(connection.write().unwrap(), 0);
         assert!(connection.is_write_blocked());

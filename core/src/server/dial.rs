@@ -1,6 +1,6 @@
 //! Connects to peers and classifies the failures for the election.
 
-use super::connection::{Connecting, Outcome};
+use super::connection::{ConnectOutcome, Connecting};
 use crate::net::{Address, ConnectionError, Dialer};
 use crate::sys;
 use fairlock_protocol::{Reply, limits};
@@ -54,14 +54,16 @@ pub(super) fn dial(dialer: Arc<Dialer>, address: String, rotation: usize) -> Con
     Box::pin(async move {
         let address = match Address::parse(&address) {
             Ok(address) => address,
-            Err(error) => return Outcome::DialFailed(DialError::Unresolved(error.to_string())),
+            Err(error) => {
+                return ConnectOutcome::DialFailed(DialError::Unresolved(error.to_string()));
+            }
         };
         match dialer.dial(&address, rotation).await {
             Ok(transport) => {
                 sys::server::configure_socket(transport.socket().stream());
-                Outcome::Connected(Box::pin(transport))
+                ConnectOutcome::Connected(Box::pin(transport))
             }
-            Err(error) => Outcome::DialFailed(classify(&error)),
+            Err(error) => ConnectOutcome::DialFailed(classify(&error)),
         }
     })
 }
@@ -90,7 +92,7 @@ mod tests {
     async fn failure(address: String) -> DialError {
         let dialer = Dialer::new(Duration::from_secs(60)).with_redial(Duration::from_secs(1));
         match dial(Arc::new(dialer), address, 0).await {
-            Outcome::DialFailed(error) => error,
+            ConnectOutcome::DialFailed(error) => error,
             _ => panic!("the dial did not fail"),
         }
     }

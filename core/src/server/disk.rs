@@ -25,11 +25,11 @@ pub(super) const RAFT_DIRECTORY: &str = "raft";
 /// Exists while `fairlock recover` moves files, and holds the old ones.
 pub(super) const RECOVERY_BACKUP: &str = "recovering/previous";
 
-/// How long dropping a [`Disk`] waits for running jobs.
+/// How long dropping a [`JournalDisk`] waits for running jobs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs inline jobs on the calling thread, and each background queue on its own thread.
-pub(crate) struct Disk {
+pub(crate) struct JournalDisk {
     /// `None` if the node is ephemeral.
     inline: Option<Executor>,
     queues: BTreeMap<Queue, mpsc::SyncSender<Job>>,
@@ -37,7 +37,7 @@ pub(crate) struct Disk {
     completions: async_mpsc::Receiver<Completion>,
 }
 
-impl Disk {
+impl JournalDisk {
     /// Creates and locks the data directory, and recovers its state. Blocks.
     pub(crate) fn open(
         path: Option<&Path>,
@@ -98,7 +98,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for JournalDisk {
     /// Waits for the threads, because each keeps the directory locked until its job ends.
     fn drop(&mut self) {
         self.queues.clear();

@@ -5,14 +5,14 @@
 //! reads, so the connections in a batch share one journal write.
 
 use super::busy_poll::BusyPoller;
-use super::command::Command;
-use super::connection::{Connecting, Connection, Outcome, ReadStatus};
-use super::disk::Disk;
+use super::command::DriverCommand;
+use super::connection::{ConnectOutcome, Connecting, OpenConnection, ReadStatus};
+use super::disk::JournalDisk;
 use super::error::ServerError;
 use super::listener::Listener;
 use super::password::PasswordWorkers;
 use super::raft::RaftThread;
-use super::ready::{ReadyQueue, Registration, Source};
+use super::ready::{ReadyHandle, ReadyQueue, ReadySource};
 use super::settings::Settings;
 use super::{clock, dial, tls};
 use crate::net::tls::Acceptor;
@@ -50,28 +50,28 @@ pub(super) struct Resources {
     pub(super) dialer: Arc<Dialer>,
     pub(super) timer: Timer,
     pub(super) passwords: PasswordWorkers,
-    pub(super) commands: mpsc::UnboundedReceiver<Command>,
+    pub(super) commands: mpsc::UnboundedReceiver<DriverCommand>,
 }
 
 // Fields are dropped in order: peers that lose their connections must find the listener closed,
 // and dropping the disk can block.
 pub(super) struct Driver {
     resources: Resources,
-    connections: BTreeMap<SocketId, Connection>,
-    connecting: BTreeMap<SocketId, (Connecting, Registration)>,
+    connections: BTreeMap<SocketId, OpenConnection>,
+    connecting: BTreeMap<SocketId, (Connecting, ReadyHandle)>,
     /// The incoming TLS handshakes in `connecting`. The lowest ID is the oldest.
     handshakes: BTreeSet<SocketId>,
     ready_handshakes: VecDeque<SocketId>,
     /// The number of dials to each peer, which selects the IP address to try first.
     dials: BTreeMap<String, usize>,
-    disk: Disk,
+    disk: JournalDisk,
     raft: Option<RaftThread>,
     node: Node,
     /// Refreshed for each input, because a lease must not start before its request has arrived.
     now: Now,
     settings: Settings,
     ready: ReadyQueue,
-    control: Registration,
+    control: ReadyHandle,
     read_buffer: Vec<u8>,
     /// The number of sockets that had more input than their share, in this round and the last.
     backlogged: usize,
@@ -82,7 +82,7 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(
         node: Node,
-        disk: Disk,
+        disk: JournalDisk,
         raft: Option<RaftThread>,
         resources: Resources,
         settings: Settings,
@@ -100,7 +100,7 @@ impl Driver {
             node,
             now: clock::now(),
             settings,
-            control: ready.register(Source::Control),
+            control: ready.register(ReadySource::Control),
             ready,
             read_buffer: vec![0; MAX_READ],
             backlogged: 0,
@@ -161,7 +161,7 @@ impl Driver {
     }
 
     /// Returns the number of bytes read.
-    fn poll_sources(&mut self, sources: &[Source]) -> Flow<usize> {
+    fn poll_sources(&mut self, sources: &[ReadySource]) -> Flow<usize> {
         self.previously_backlogged = mem::take(&mut self.backlogged);
         let mut total = 0;
         let mut sources = sources.iter().peekable();
@@ -169,14 +169,14 @@ impl Driver {
             let mut bytes = 0;
             for source in sources.by_ref().take(BATCH_SOCKETS) {
                 match *source {
-                    Source::Control => self.poll_control()?,
-                    Source::Socket(id) if self.handshakes.contains(&id) => {
+                    ReadySource::Control => self.poll_control()?,
+                    ReadySource::Socket(id) if self.handshakes.contains(&id) => {
                         self.ready_handshakes.push_back(id)
                     }
-                    Source::Socket(id) if self.connecting.contains_key(&id) => {
+                    ReadySource::Socket(id) if self.connecting.contains_key(&id) => {
                         self.poll_connecting(id)
                     }
-                    Source::Socket(id) => bytes += self.poll_connection(id),
+                    ReadySource::Socket(id) => bytes += self.poll_connection(id),
                 }
                 if bytes >= BATCH_BYTES {
                     break;
@@ -231,15 +231,15 @@ impl Driver {
         Continue(())
     }
 
-    fn handle_command(&mut self, command: Command) -> Flow {
+    fn handle_command(&mut self, command: DriverCommand) -> Flow {
         match command {
-            Command::Inspect(query) => {
+            DriverCommand::Inspect(query) => {
                 self.drain_outputs()?;
                 query(&self.node);
             }
-            Command::Input(input) => self.input(input),
-            Command::Shutdown => self.input(Input::Shutdown),
-            Command::Kill => return Break(Ok(())),
+            DriverCommand::Input(input) => self.input(input),
+            DriverCommand::Shutdown => self.input(Input::Shutdown),
+            DriverCommand::Kill => return Break(Ok(())),
         }
         Continue(())
     }
@@ -251,9 +251,9 @@ impl Driver {
             return;
         };
         sys::server::configure_socket(stream.stream());
-        let registration = self.ready.register(Source::Socket(socket));
+        let registration = self.ready.register(ReadySource::Socket(socket));
         let Some(acceptor) = self.resources.acceptor.clone() else {
-            let connection = Connection::new(Box::pin(stream), registration, false);
+            let connection = OpenConnection::new(Box::pin(stream), registration, false);
             return self.establish(socket, connection);
         };
         let limit = self.settings.max_handshakes;
@@ -293,21 +293,23 @@ impl Driver {
         };
         let dialed = !self.handshakes.contains(&socket);
         match outcome {
-            Outcome::Connected(stream) => {
-                let connection = Connection::new(stream, registration.clone(), dialed);
+            ConnectOutcome::Connected(stream) => {
+                let connection = OpenConnection::new(stream, registration.clone(), dialed);
                 self.establish(socket, connection);
             }
-            Outcome::TlsFailed(linger) => {
+            ConnectOutcome::TlsFailed(linger) => {
                 self.node.counters_mut().tls_errors += 1;
                 *future = linger;
                 registration.wake();
             }
-            Outcome::DialFailed(error) => self.close(socket, Input::DialFailed { socket, error }),
-            Outcome::Closed => self.close(socket, Input::Closed(socket)),
+            ConnectOutcome::DialFailed(error) => {
+                self.close(socket, Input::DialFailed { socket, error })
+            }
+            ConnectOutcome::Closed => self.close(socket, Input::Closed(socket)),
         }
     }
 
-    fn establish(&mut self, socket: SocketId, connection: Connection) {
+    fn establish(&mut self, socket: SocketId, connection: OpenConnection) {
         self.connecting.remove(&socket);
         self.handshakes.remove(&socket);
         self.connections.insert(socket, connection);
@@ -360,7 +362,7 @@ impl Driver {
                 Output::Send { socket, data } => {
                     self.write(socket, |connection| connection.queue(data))
                 }
-                Output::CloseWrite(socket) => self.write(socket, Connection::queue_shutdown),
+                Output::CloseWrite(socket) => self.write(socket, OpenConnection::queue_shutdown),
                 Output::Close(socket) => self.close(socket, Input::Closed(socket)),
                 Output::ResumeReading(socket) => {
                     if let Some(connection) = self.connections.get(&socket) {
@@ -371,7 +373,7 @@ impl Driver {
                     let count = self.dials.entry(address.clone()).or_default();
                     let dial = dial::dial(self.resources.dialer.clone(), address, *count);
                     *count = count.wrapping_add(1);
-                    let registration = self.ready.register(Source::Socket(socket));
+                    let registration = self.ready.register(ReadySource::Socket(socket));
                     self.connecting.insert(socket, (dial, registration));
                 }
                 Output::Disk(job) => {
@@ -384,7 +386,7 @@ impl Driver {
                         raft.submit(request, |socket| {
                             self.connections
                                 .remove(&socket)
-                                .map(Connection::into_stream)
+                                .map(OpenConnection::into_stream)
                         });
                     }
                 }
@@ -404,7 +406,7 @@ impl Driver {
     }
 
     /// Lets `queue` add to the connection's output, and writes as much of it as possible.
-    fn write(&mut self, socket: SocketId, queue: impl FnOnce(&mut Connection)) {
+    fn write(&mut self, socket: SocketId, queue: impl FnOnce(&mut OpenConnection)) {
         let Some(connection) = self.connections.get_mut(&socket) else {
             return;
         };
@@ -426,7 +428,7 @@ impl Driver {
     /// Drops a socket in any state and reports that to the node, unless it is already closed.
     fn close(&mut self, socket: SocketId, report: Input<'_>) {
         self.handshakes.remove(&socket);
-        match self.connections.remove(&socket).map(Connection::close) {
+        match self.connections.remove(&socket).map(OpenConnection::close) {
             // The client may have these bytes, so their grants must not be revoked (Locks 9).
             Some(len @ 1..) => self.input(Input::Sent { socket, len }),
             None if self.connecting.remove(&socket).is_none() => return,

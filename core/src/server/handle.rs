@@ -2,11 +2,11 @@
 //!
 //! The server has its own thread, so it works with any async runtime or with none.
 
-use super::command::{Command, CommandSender};
+use super::command::{CommandSender, DriverCommand};
 use super::error::ServerError;
 use super::listener;
 use super::settings::{ClientAuth, Settings};
-use super::startup::{self, Channels};
+use super::startup::{self, ServerChannels};
 use super::view::ServerView;
 use crate::client::call::block;
 use crate::sys::fork;
@@ -120,7 +120,7 @@ impl Server {
     /// Returns the fatal error if the server had already failed, or [`ServerError::Forked`] in a
     /// forked child.
     pub async fn stop(mut self) -> Result<(), ServerError> {
-        self.thread.request_stop(Command::Shutdown)?;
+        self.thread.request_stop(DriverCommand::Shutdown)?;
         self.stopped().await;
         self.thread.join()
     }
@@ -132,7 +132,7 @@ impl Server {
     /// Returns the fatal error if the server had already failed, or [`ServerError::Forked`] in a
     /// forked child.
     pub fn stop_blocking(mut self) -> Result<(), ServerError> {
-        self.thread.request_stop(Command::Shutdown)?;
+        self.thread.request_stop(DriverCommand::Shutdown)?;
         self.thread.join()
     }
 
@@ -143,14 +143,14 @@ impl Server {
     /// Returns the fatal error if the server had already failed, or [`ServerError::Forked`] in a
     /// forked child.
     pub fn kill(mut self) -> Result<(), ServerError> {
-        self.thread.request_stop(Command::Kill)?;
+        self.thread.request_stop(DriverCommand::Kill)?;
         self.thread.join()
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if self.thread.request_stop(Command::Shutdown).is_ok()
+        if self.thread.request_stop(DriverCommand::Shutdown).is_ok()
             && let Err(error) = self.thread.join()
         {
             tracing::error!(%error, "server failed");
@@ -341,7 +341,7 @@ impl ServerThread {
         let (sender, commands) = mpsc::unbounded_channel();
         let (reload, reloads) = watch::channel(());
         let (exit, exited) = oneshot::channel();
-        let channels = Channels {
+        let channels = ServerChannels {
             sender: sender.clone(),
             commands,
             reloads,
@@ -373,7 +373,7 @@ impl ServerThread {
         Ok(Server { view, thread: self })
     }
 
-    fn request_stop(&mut self, command: Command) -> Result<(), ServerError> {
+    fn request_stop(&mut self, command: DriverCommand) -> Result<(), ServerError> {
         if self.is_inherited() {
             // These belong to the parent process.
             std::mem::forget((
@@ -401,7 +401,7 @@ impl ServerThread {
 
 impl Drop for ServerThread {
     fn drop(&mut self) {
-        let _ = self.request_stop(Command::Shutdown);
+        let _ = self.request_stop(DriverCommand::Shutdown);
     }
 }
 
@@ -413,7 +413,7 @@ mod tests {
     async fn panic_is_reported_by_stop() {
         let builder = Server::builder().listen("127.0.0.1:0");
         let mut server = builder.start().await.unwrap();
-        let command = Command::Inspect(Box::new(|_| panic!("broken invariant")));
+        let command = DriverCommand::Inspect(Box::new(|_| panic!("broken invariant")));
         server.thread.request_stop(command).unwrap();
         server.stopped().await;
         assert!(view(&server).status().is_none());

@@ -1,6 +1,6 @@
 //! Argon2 password hashes. Verification takes milliseconds, so it runs on worker threads.
 
-use super::command::{Command, CommandSender};
+use super::command::{CommandSender, DriverCommand};
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::{Algorithm, Argon2, Params};
@@ -81,7 +81,7 @@ impl PasswordWorkers {
                 hashes.position(|hash| verify(password.as_bytes(), hash.as_bytes()))
             };
             let matched = tokio::task::spawn_blocking(check).await.unwrap_or(None);
-            let _ = results.send(Command::Input(Input::PasswordChecked { id, matched }));
+            let _ = results.send(DriverCommand::Input(Input::PasswordChecked { id, matched }));
         });
     }
 }

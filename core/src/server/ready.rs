@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum ReadySource {
     /// The listener, the timer, the disk threads or a command.
     Control,
     Socket(SocketId),
@@ -16,24 +16,24 @@ pub(super) enum Source {
 
 /// The woken sources, in order. Each appears at most once.
 #[derive(Clone, Default)]
-pub(super) struct ReadyQueue(Arc<Mutex<State>>);
+pub(super) struct ReadyQueue(Arc<Mutex<ReadyList>>);
 
 #[derive(Default)]
-struct State {
-    sources: Vec<Source>,
+struct ReadyList {
+    sources: Vec<ReadySource>,
     task: Option<Waker>,
 }
 
 impl ReadyQueue {
     /// Adds a source, which starts out ready.
-    pub(super) fn register(&self, source: Source) -> Registration {
-        let entry = Arc::new(Entry {
+    pub(super) fn register(&self, source: ReadySource) -> ReadyHandle {
+        let entry = Arc::new(SourceWaker {
             source,
             queued: AtomicBool::new(false),
             queue: self.clone(),
         });
         entry.wake_by_ref();
-        Registration {
+        ReadyHandle {
             waker: entry.clone().into(),
             entry,
         }
@@ -43,7 +43,7 @@ impl ReadyQueue {
         self.lock().sources.is_empty()
     }
 
-    pub(super) fn drain_into(&self, sources: &mut Vec<Source>) {
+    pub(super) fn drain_into(&self, sources: &mut Vec<ReadySource>) {
         sources.append(&mut self.lock().sources);
     }
 
@@ -60,19 +60,19 @@ impl ReadyQueue {
         .await;
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ReadyList> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The waker of one source.
 #[derive(Clone)]
-pub(super) struct Registration {
-    entry: Arc<Entry>,
+pub(super) struct ReadyHandle {
+    entry: Arc<SourceWaker>,
     waker: Waker,
 }
 
-impl Registration {
+impl ReadyHandle {
     pub(super) fn context(&self) -> Context<'_> {
         Context::from_waker(&self.waker)
     }
@@ -87,13 +87,13 @@ impl Registration {
     }
 }
 
-struct Entry {
-    source: Source,
+struct SourceWaker {
+    source: ReadySource,
     queued: AtomicBool,
     queue: ReadyQueue,
 }
 
-impl Wake for Entry {
+impl Wake for SourceWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -119,10 +119,10 @@ mod tests {
     #[test]
     fn queues_once_until_rearmed() {
         let (queue, mut sources) = (ReadyQueue::default(), Vec::new());
-        let registration = queue.register(Source::Control);
+        let registration = queue.register(ReadySource::Control);
         registration.wake();
         queue.drain_into(&mut sources);
-        assert_eq!(sources, [Source::Control]);
+        assert_eq!(sources, [ReadySource::Control]);
         registration.wake();
         assert!(queue.is_empty());
         registration.rearm();

@@ -3,7 +3,7 @@
 //! Files are accessed on the blocking pool, because a file system can hang.
 
 use super::clock;
-use super::command::{Command, CommandSender};
+use super::command::{CommandSender, DriverCommand};
 use super::credentials::Credentials;
 use crate::net::tls::Acceptor;
 use fairlock_state::Input;
@@ -96,7 +96,7 @@ pub(super) async fn watch(
                 .map(Input::UsersReloaded),
         ];
         for input in inputs.into_iter().flatten() {
-            let _ = commands.send(Command::Input(input));
+            let _ = commands.send(DriverCommand::Input(input));
         }
         if (forced || status != logged) && permission_check.iter().all(JoinHandle::is_finished) {
             let credentials = credentials.clone();

@@ -1,8 +1,8 @@
 //! The body of the server thread: turns settings into a node and runs it.
 
-use super::command::{Command, CommandSender};
+use super::command::{CommandSender, DriverCommand};
 use super::credentials::Credentials;
-use super::disk::{self, Disk};
+use super::disk::{self, JournalDisk};
 use super::driver::{Driver, Resources};
 use super::error::{ServerError, SettingError};
 use super::listener::{self, Listener};
@@ -30,16 +30,16 @@ const MAX_EVENTS_PER_POLL: usize = 1 << 17;
 const BLOCKING_POOL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server thread's ends of the channels to its handle.
-pub(super) struct Channels {
+pub(super) struct ServerChannels {
     pub(super) sender: CommandSender,
-    pub(super) commands: mpsc::UnboundedReceiver<Command>,
+    pub(super) commands: mpsc::UnboundedReceiver<DriverCommand>,
     pub(super) reloads: watch::Receiver<()>,
 }
 
 /// Runs a server until it stops. `on_started` is dropped uncalled if it fails to start.
 pub(super) fn run(
     settings: Settings,
-    channels: Channels,
+    channels: ServerChannels,
     on_started: impl FnOnce(ServerView) + Send + 'static,
 ) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -56,7 +56,10 @@ pub(super) fn run(
 }
 
 /// Opens the data directory last, so that a misconfigured server leaves it untouched.
-async fn open(settings: Settings, channels: Channels) -> Result<(Driver, ServerView), ServerError> {
+async fn open(
+    settings: Settings,
+    channels: ServerChannels,
+) -> Result<(Driver, ServerView), ServerError> {
     settings.check()?;
     let credentials = Arc::new(Credentials::load(&settings)?);
     let mut dialer = Dialer::new(settings.failure_timeout * 2)
@@ -124,7 +127,10 @@ async fn listen(settings: &Settings, dialer: &Arc<Dialer>) -> Result<Listener, S
     Ok(listener)
 }
 
-fn open_disk(settings: &Settings, path: Option<&Path>) -> Result<(Disk, Recovered), ServerError> {
+fn open_disk(
+    settings: &Settings,
+    path: Option<&Path>,
+) -> Result<(JournalDisk, Recovered), ServerError> {
     let durability = match settings.journal_sync {
         _ if path.is_none() => Durability::Ephemeral,
         JournalSync::None => Durability::Write,
@@ -135,7 +141,7 @@ fn open_disk(settings: &Settings, path: Option<&Path>) -> Result<(Disk, Recovere
         node: settings.node.clone(),
         ..JournalConfig::default()
     };
-    let (disk, recovered) = Disk::open(path, config, clock::now())?;
+    let (disk, recovered) = JournalDisk::open(path, config, clock::now())?;
     let last = recovered
         .table
         .highest_term()

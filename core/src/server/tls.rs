@@ -1,7 +1,7 @@
 //! The server's TLS configuration and incoming handshakes.
 
 use super::clock;
-use super::connection::{Connecting, Outcome};
+use super::connection::{ConnectOutcome, Connecting};
 use super::settings::Settings;
 use crate::net::tls::{
     Acceptor, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector, ServerFiles,
@@ -66,16 +66,16 @@ pub(super) fn accept(acceptor: Arc<Acceptor>, socket: Socket, address: SocketAdd
         let result = timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, socket, address)).await;
         result.unwrap_or_else(|_| {
             let reason = format!("timed out after {}s", HANDSHAKE_TIMEOUT.as_secs());
-            failed(address, &reason, Box::pin(async { Outcome::Closed }))
+            failed(address, &reason, Box::pin(async { ConnectOutcome::Closed }))
         })
     })
 }
 
-async fn handshake(acceptor: &Acceptor, socket: Socket, address: SocketAddr) -> Outcome {
+async fn handshake(acceptor: &Acceptor, socket: Socket, address: SocketAddr) -> ConnectOutcome {
     let mut first = [0];
     let Ok(1) = socket.stream().peek(&mut first).await else {
         // Health checks connect and close, which is not an error.
-        return Outcome::Closed;
+        return ConnectOutcome::Closed;
     };
     if first != [HANDSHAKE_RECORD] {
         let reason = "plaintext connection to a TLS port";
@@ -83,7 +83,7 @@ async fn handshake(acceptor: &Acceptor, socket: Socket, address: SocketAddr) -> 
     }
     let acceptor = TlsAcceptor::from(acceptor.config());
     match acceptor.accept(socket).into_fallible().await {
-        Ok(stream) => Outcome::Connected(Box::pin(stream)),
+        Ok(stream) => ConnectOutcome::Connected(Box::pin(stream)),
         Err((error, socket)) => {
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
             let reason = cause.map_or_else(|| error.to_string(), describe_server_error);
@@ -92,9 +92,9 @@ async fn handshake(acceptor: &Acceptor, socket: Socket, address: SocketAddr) -> 
     }
 }
 
-fn failed(address: SocketAddr, reason: &str, close: Connecting) -> Outcome {
+fn failed(address: SocketAddr, reason: &str, close: Connecting) -> ConnectOutcome {
     log_rate_limited!(clock::time(), warn, %address, reason, "TLS handshake failed");
-    Outcome::TlsFailed(close)
+    ConnectOutcome::TlsFailed(close)
 }
 
 /// Sends `reply` and discards input for a while. Closing with unread input would reset the
@@ -107,6 +107,6 @@ fn linger(mut socket: Socket, reply: &'static [u8]) -> Connecting {
             io::copy(&mut socket.take(LINGER_BYTES), &mut io::sink()).await
         };
         let _ = timeout(LINGER, close).await;
-        Outcome::Closed
+        ConnectOutcome::Closed
     })
 }

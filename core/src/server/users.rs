@@ -2,7 +2,7 @@
 
 use super::error::ServerError;
 use super::password::{validate_hash, verify};
-use super::settings::{ByteSize, Value};
+use super::settings::{ByteSize, SettingValue};
 use crate::secret_file::{MAX_SECRETS, read_text};
 use fairlock_protocol::{Key, Millis, is_user_name, limits};
 use fairlock_state::acl::{Credential, Permission, User};
@@ -33,7 +33,7 @@ pub(super) fn read(
     parse(&text, &secrets()).map_err(|error| invalid(Some(error.line(&text)), error.message))
 }
 
-fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, ParseError> {
+fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
     let file: UsersFile = toml::from_str(text)?;
     if file.user.is_empty() {
         tracing::warn!("the users file has no [[user]] entries, so no user can log in");
@@ -42,7 +42,7 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, ParseError> {
     for entry in &file.user {
         let name = entry.name()?;
         if !names.insert(name) {
-            return Err(ParseError::at(
+            return Err(UsersError::at(
                 &entry.name,
                 format!("duplicate user {name}"),
             ));
@@ -102,12 +102,12 @@ type Text = Spanned<String>;
 #[serde(deny_unknown_fields)]
 struct UsersFile {
     #[serde(default)]
-    user: Vec<Entry>,
+    user: Vec<UserEntry>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a [[user]] table")]
-struct Entry {
+struct UserEntry {
     name: Text,
     secret: Option<Spanned<Passwords>>,
     secret_hash: Option<Spanned<Passwords>>,
@@ -141,19 +141,19 @@ enum Quantity {
     WithUnit(String),
 }
 
-impl Entry {
-    fn name(&self) -> Result<&str, ParseError> {
+impl UserEntry {
+    fn name(&self) -> Result<&str, UsersError> {
         let name = self.name.get_ref();
         if !is_user_name(name) {
             let max = limits::USER_BYTES;
             let message =
                 format!("name must be a string of 1 to {max} bytes without a colon or a space");
-            return Err(ParseError::at(&self.name, message));
+            return Err(UsersError::at(&self.name, message));
         }
         Ok(name)
     }
 
-    fn credentials(&self) -> Result<(&Spanned<Passwords>, Vec<Credential>), ParseError> {
+    fn credentials(&self) -> Result<(&Spanned<Passwords>, Vec<Credential>), UsersError> {
         let field = match (&self.secret, &self.secret_hash) {
             (Some(field), None) | (None, Some(field)) => field,
             (Some(_), Some(field)) => {
@@ -188,7 +188,7 @@ impl Entry {
     }
 
     /// Returns `None` if the user has access to all keys.
-    fn key_prefixes(&self) -> Result<Option<Vec<Key>>, ParseError> {
+    fn key_prefixes(&self) -> Result<Option<Vec<Key>>, UsersError> {
         let Some(fields) = &self.key_prefixes else {
             let message = r#"missing key_prefixes, such as ["order:"], or [""] for all keys"#;
             return Err(self.error(&self.name, message));
@@ -201,7 +201,7 @@ impl Entry {
         Ok((prefixes.len() == fields.len()).then_some(prefixes))
     }
 
-    fn permissions(&self) -> Result<Vec<Permission>, ParseError> {
+    fn permissions(&self) -> Result<Vec<Permission>, UsersError> {
         let Some(fields) = &self.permissions else {
             return Ok(vec![Permission::Lock]);
         };
@@ -219,11 +219,11 @@ impl Entry {
         fields.iter().map(parse).collect()
     }
 
-    fn limit<T: Value + PartialEq>(
+    fn limit<T: SettingValue + PartialEq>(
         &self,
         name: &str,
         field: Option<&Spanned<Quantity>>,
-    ) -> Result<Option<T>, ParseError> {
+    ) -> Result<Option<T>, UsersError> {
         let Some(field) = field else {
             return Ok(None);
         };
@@ -241,18 +241,18 @@ impl Entry {
         }
     }
 
-    fn error<T>(&self, field: &Spanned<T>, message: impl Display) -> ParseError {
-        ParseError::at(field, format!("user {}: {message}", self.name.get_ref()))
+    fn error<T>(&self, field: &Spanned<T>, message: impl Display) -> UsersError {
+        UsersError::at(field, format!("user {}: {message}", self.name.get_ref()))
     }
 }
 
 #[derive(Debug)]
-struct ParseError {
+struct UsersError {
     offset: usize,
     message: String,
 }
 
-impl ParseError {
+impl UsersError {
     fn at<T>(field: &Spanned<T>, message: String) -> Self {
         let offset = field.span().start;
         Self { offset, message }
@@ -264,7 +264,7 @@ impl ParseError {
     }
 }
 
-impl From<toml::de::Error> for ParseError {
+impl From<toml::de::Error> for UsersError {
     fn from(error: toml::de::Error) -> Self {
         // serde quotes a value of the wrong type, which may be a secret.
         let message = match error.message().rsplit_once(", expected ") {

@@ -3,7 +3,7 @@
 //! Queries run on the node's thread, so scans are split into short steps.
 
 use super::clock;
-use super::command::{Command, CommandSender};
+use super::command::{CommandSender, DriverCommand};
 use super::credentials::Credentials;
 use crate::reload::ReloadStatus;
 use fairlock_protocol::{Key, Prefix, Role, Token};
@@ -295,7 +295,7 @@ impl ServerView {
             requester.upgrade()?;
         }
         let (sender, answer) = mpsc::sync_channel(1);
-        let command = Command::Inspect(Box::new(move |node| drop(sender.send(query(node)))));
+        let command = DriverCommand::Inspect(Box::new(move |node| drop(sender.send(query(node)))));
         self.commands.send(command).ok()?;
         loop {
             // A command that is sent while the channel closes may be neither run nor dropped.

@@ -39,15 +39,15 @@ pub(crate) fn exit_child() -> ! {
 #[derive(Debug)]
 pub struct PerProcess<T: Send + Sync> {
     /// Null, or a pointer from `Box::into_raw` that stays valid until `self` is dropped.
-    slot: AtomicPtr<Slot<T>>,
+    slot: AtomicPtr<ProcessSlot<T>>,
     _owns: PhantomData<T>,
 }
 
-struct Slot<T> {
+struct ProcessSlot<T> {
     generation: u32,
     value: T,
     /// Keeps the parent's value reachable, so that leak checkers do not report it.
-    _inherited: *mut Slot<T>,
+    _inherited: *mut ProcessSlot<T>,
 }
 
 impl<T: Send + Sync> PerProcess<T> {
@@ -74,7 +74,7 @@ impl<T: Send + Sync> PerProcess<T> {
         {
             return Ok(&slot.value);
         }
-        let new = Box::into_raw(Box::new(Slot {
+        let new = Box::into_raw(Box::new(ProcessSlot {
             generation,
             value: init()?,
             _inherited: old,

@@ -1,6 +1,6 @@
 //! The HTTP accept loop, with limits on connection count, lifetime and header size.
 
-use super::routes::{Authenticated, Peer};
+use super::routes::{Authenticated, RemoteAddress};
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{self, Next};
@@ -37,7 +37,7 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "cannot start admin endpoint"),
     };
-    let mut connections: VecDeque<Connection> = VecDeque::new();
+    let mut connections: VecDeque<HttpConnection> = VecDeque::new();
     loop {
         let Ok((socket, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;
@@ -45,7 +45,7 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
         };
         connections.retain(|connection| !connection.task.is_finished());
         if connections.len() == MAX_CONNECTIONS {
-            let idle = |connection: &Connection| connection.activity.is_idle(Instant::now());
+            let idle = |connection: &HttpConnection| connection.activity.is_idle(Instant::now());
             let next = connections.iter().position(idle).unwrap_or(0);
             if let Some(connection) = connections.remove(next) {
                 connection.task.abort();
@@ -54,23 +54,23 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
         let activity = Arc::new(Activity::default());
         let router = with_tracking(router.clone(), Arc::clone(&activity), peer);
         let task = tokio::spawn(connection(socket, router)).abort_handle();
-        connections.push_back(Connection { task, activity });
+        connections.push_back(HttpConnection { task, activity });
         // Read a probe's request before a burst of later connections can evict it as idle.
         tokio::task::yield_now().await;
     }
 }
 
-struct Connection {
+struct HttpConnection {
     task: AbortHandle,
     activity: Arc<Activity>,
 }
 
 /// Tracks whether a connection is idle.
 #[derive(Default)]
-struct Activity(Mutex<Stage>);
+struct Activity(Mutex<RequestStage>);
 
 #[derive(Default)]
-enum Stage {
+enum RequestStage {
     #[default]
     Idle,
     InFlight,
@@ -78,15 +78,15 @@ enum Stage {
 }
 
 impl Activity {
-    fn enter(&self, stage: Stage) {
+    fn enter(&self, stage: RequestStage) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = stage;
     }
 
     fn is_idle(&self, now: Instant) -> bool {
         match *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            Stage::Idle => true,
-            Stage::InFlight => false,
-            Stage::Responded(at) => now.saturating_duration_since(at) >= RESPONSE_GRACE,
+            RequestStage::Idle => true,
+            RequestStage::InFlight => false,
+            RequestStage::Responded(at) => now.saturating_duration_since(at) >= RESPONSE_GRACE,
         }
     }
 }
@@ -95,13 +95,13 @@ impl Activity {
 fn with_tracking(router: Router, activity: Arc<Activity>, peer: SocketAddr) -> Router {
     let track = move |mut request: Request, next: Next| {
         let activity = Arc::clone(&activity);
-        request.extensions_mut().insert(Peer(peer));
+        request.extensions_mut().insert(RemoteAddress(peer));
         async move {
-            activity.enter(Stage::InFlight);
+            activity.enter(RequestStage::InFlight);
             let response = next.run(request).await;
             activity.enter(match response.extensions().get() {
-                Some(Authenticated) => Stage::Responded(Instant::now()),
-                None => Stage::Idle,
+                Some(Authenticated) => RequestStage::Responded(Instant::now()),
+                None => RequestStage::Idle,
             });
             response
         }
@@ -136,9 +136,9 @@ mod tests {
         let activity = Activity::default();
         let now = Instant::now();
         assert!(activity.is_idle(now));
-        activity.enter(Stage::InFlight);
+        activity.enter(RequestStage::InFlight);
         assert!(!activity.is_idle(now + MAX_LIFETIME));
-        activity.enter(Stage::Responded(now));
+        activity.enter(RequestStage::Responded(now));
         assert!(!activity.is_idle(now));
         assert!(activity.is_idle(now + RESPONSE_GRACE));
     }

@@ -1,7 +1,7 @@
 //! JSON response bodies. Keys and tokens are encoded as in the CLI's `--json` output, and durations
 //! are in seconds. Scripts depend on the field names.
 
-use crate::commands::{DeadlockRow, Key, cluster_mode, seconds, text};
+use crate::commands::{DeadlockWaitJson, KeyJson, cluster_mode, seconds, text};
 use fairlock::__internal::server::{HoldersView, IncidentView, LocksView, QueueView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::Outcome;
@@ -34,21 +34,21 @@ pub(super) struct StatusBody {
     memory_used: u64,
     max_memory: u64,
     cluster_mode: &'static str,
-    raft: Option<Raft>,
-    nodes: Vec<Node>,
+    raft: Option<AdminRaft>,
+    nodes: Vec<AdminNode>,
     /// The time since this node last detected a split brain.
     since_split_brain: Option<f64>,
-    deadlocks: Vec<Deadlock>,
+    deadlocks: Vec<AdminDeadlock>,
     totals: Totals,
     histograms: Histograms,
     longest_queues: Vec<QueueLength>,
-    oldest_locks: Vec<Lock>,
+    oldest_locks: Vec<AdminLock>,
     /// Whether the two lists above are based on a scan of all keys.
     scan_complete: bool,
 }
 
 #[derive(Serialize)]
-struct Node {
+struct AdminNode {
     address: String,
     local: bool,
     up: bool,
@@ -61,7 +61,7 @@ struct Node {
 }
 
 #[derive(Serialize)]
-struct Raft {
+struct AdminRaft {
     has_quorum: bool,
     voters: u64,
     term: u64,
@@ -71,8 +71,8 @@ struct Raft {
 
 /// A possible deadlock. Each blocker is the next waiter.
 #[derive(Serialize)]
-struct Deadlock {
-    waits: Vec<DeadlockRow>,
+struct AdminDeadlock {
+    waits: Vec<DeadlockWaitJson>,
 }
 
 /// Counters since startup.
@@ -109,15 +109,15 @@ struct Buckets {
 #[derive(Serialize)]
 struct QueueLength {
     #[serde(flatten)]
-    key: Key,
+    key: KeyJson,
     waiters: u64,
 }
 
 /// A grant, with the totals of its key.
 #[derive(Serialize)]
-pub(super) struct Lock {
+pub(super) struct AdminLock {
     #[serde(flatten)]
-    key: Key,
+    key: KeyJson,
     token: String,
     mode: &'static str,
     limit: Option<u32>,
@@ -136,32 +136,32 @@ pub(super) struct Lock {
 
 /// `/locks.json`
 #[derive(Serialize)]
-pub(super) struct Locks {
-    locks: Vec<Lock>,
+pub(super) struct LocksBody {
+    locks: Vec<AdminLock>,
     /// The `after` or `after_hex` parameter for the next page.
-    next: Option<Key>,
+    next: Option<KeyJson>,
 }
 
 /// `/holders.json`
 #[derive(Serialize)]
-pub(super) struct Holders {
+pub(super) struct HoldersBody {
     count: u64,
-    holders: Vec<Lock>,
+    holders: Vec<AdminLock>,
     /// The `after` parameter for the next page.
     next: Option<String>,
 }
 
 /// `/waiters.json`
 #[derive(Serialize)]
-pub(super) struct Queue {
+pub(super) struct WaitersBody {
     #[serde(flatten)]
-    key: Key,
+    key: KeyJson,
     count: u64,
-    waiters: Vec<Waiter>,
+    waiters: Vec<AdminWaiter>,
 }
 
 #[derive(Serialize)]
-struct Waiter {
+struct AdminWaiter {
     position: u64,
     waited: f64,
     mode: &'static str,
@@ -174,14 +174,14 @@ struct Waiter {
 
 /// `/incidents.json`
 #[derive(Serialize)]
-pub(super) struct Incidents {
-    incidents: Vec<Incident>,
+pub(super) struct IncidentsBody {
+    incidents: Vec<AdminIncident>,
     /// The `before` parameter for the next page.
     next: Option<u64>,
 }
 
 #[derive(Serialize)]
-struct Incident {
+struct AdminIncident {
     id: u64,
     /// Unix time.
     time: f64,
@@ -190,14 +190,14 @@ struct Incident {
     message: &'static str,
     reason: Option<String>,
     #[serde(flatten)]
-    key: Option<Key>,
+    key: Option<KeyJson>,
     token: Option<String>,
-    client: Option<Client>,
-    by: Option<Client>,
+    client: Option<AdminClient>,
+    by: Option<AdminClient>,
 }
 
 #[derive(Serialize)]
-struct Client {
+struct AdminClient {
     user: Option<String>,
     name: Option<String>,
     address: String,
@@ -235,16 +235,16 @@ impl StatusBody {
             memory_used: node.stats.memory_used,
             max_memory: node.stats.max_memory,
             cluster_mode: cluster_mode(node.raft.is_some()),
-            raft: node.raft.as_ref().map(|raft| Raft {
+            raft: node.raft.as_ref().map(|raft| AdminRaft {
                 has_quorum: raft.has_quorum,
                 voters: raft.voters(),
                 term: raft.term,
                 commit_index: raft.commit_index,
                 snapshot_index: raft.snapshot_index,
             }),
-            nodes: node.nodes.iter().map(Node::from).collect(),
+            nodes: node.nodes.iter().map(AdminNode::from).collect(),
             since_split_brain: since_split_brain.map(seconds),
-            deadlocks: node.deadlocks.iter().map(Deadlock::from).collect(),
+            deadlocks: node.deadlocks.iter().map(AdminDeadlock::from).collect(),
             totals: Totals::new(node),
             histograms: Histograms {
                 wait: Buckets::from(&node.wait_times),
@@ -252,7 +252,7 @@ impl StatusBody {
                 handover: Buckets::from(&node.counters.delivery_times),
             },
             longest_queues: queues.collect(),
-            oldest_locks: top_keys.oldest.iter().map(Lock::from).collect(),
+            oldest_locks: top_keys.oldest.iter().map(AdminLock::from).collect(),
             scan_complete: top_keys.complete,
         }
     }
@@ -285,9 +285,9 @@ impl Totals {
     }
 }
 
-impl From<&NodeView> for Node {
-    fn from(node: &NodeView) -> Node {
-        Node {
+impl From<&NodeView> for AdminNode {
+    fn from(node: &NodeView) -> AdminNode {
+        AdminNode {
             address: node.address.clone(),
             local: node.is_self,
             up: node.alive,
@@ -301,9 +301,9 @@ impl From<&NodeView> for Node {
     }
 }
 
-impl From<&DeadlockView> for Deadlock {
-    fn from(deadlock: &DeadlockView) -> Deadlock {
-        let waits = deadlock.waits.iter().map(|wait| DeadlockRow {
+impl From<&DeadlockView> for AdminDeadlock {
+    fn from(deadlock: &DeadlockView) -> AdminDeadlock {
+        let waits = deadlock.waits.iter().map(|wait| DeadlockWaitJson {
             key: wait.key.as_slice().into(),
             waited: seconds(wait.waited),
             name: text(wait.name.as_deref()),
@@ -311,7 +311,7 @@ impl From<&DeadlockView> for Deadlock {
             blocker_name: text(wait.blocker_name.as_deref()),
             blocker_address: wait.blocker_address.clone(),
         });
-        Deadlock {
+        AdminDeadlock {
             waits: waits.collect(),
         }
     }
@@ -330,9 +330,9 @@ impl From<&Histogram> for Buckets {
     }
 }
 
-impl From<&LockView> for Lock {
-    fn from(lock: &LockView) -> Lock {
-        Lock {
+impl From<&LockView> for AdminLock {
+    fn from(lock: &LockView) -> AdminLock {
+        AdminLock {
             key: lock.key.as_slice().into(),
             token: lock.token.to_string(),
             mode: lock.mode.as_str(),
@@ -352,38 +352,38 @@ impl From<&LockView> for Lock {
     }
 }
 
-impl From<LocksView> for Locks {
-    fn from(page: LocksView) -> Locks {
-        Locks {
-            locks: page.locks.iter().map(Lock::from).collect(),
-            next: page.next.as_deref().map(Key::from),
+impl From<LocksView> for LocksBody {
+    fn from(page: LocksView) -> LocksBody {
+        LocksBody {
+            locks: page.locks.iter().map(AdminLock::from).collect(),
+            next: page.next.as_deref().map(KeyJson::from),
         }
     }
 }
 
-impl From<HoldersView> for Holders {
-    fn from(page: HoldersView) -> Holders {
-        Holders {
+impl From<HoldersView> for HoldersBody {
+    fn from(page: HoldersView) -> HoldersBody {
+        HoldersBody {
             count: page.count,
-            holders: page.holders.iter().map(Lock::from).collect(),
+            holders: page.holders.iter().map(AdminLock::from).collect(),
             next: page.next.map(|token| token.to_string()),
         }
     }
 }
 
-impl Queue {
-    pub(super) fn new(key: &[u8], queue: &QueueView) -> Queue {
-        Queue {
+impl WaitersBody {
+    pub(super) fn new(key: &[u8], queue: &QueueView) -> WaitersBody {
+        WaitersBody {
             key: key.into(),
             count: queue.length,
-            waiters: queue.waiters.iter().map(Waiter::from).collect(),
+            waiters: queue.waiters.iter().map(AdminWaiter::from).collect(),
         }
     }
 }
 
-impl From<&WaiterView> for Waiter {
-    fn from(waiter: &WaiterView) -> Waiter {
-        Waiter {
+impl From<&WaiterView> for AdminWaiter {
+    fn from(waiter: &WaiterView) -> AdminWaiter {
+        AdminWaiter {
             position: waiter.position,
             waited: seconds(waiter.waited),
             mode: waiter.mode.as_str(),
@@ -396,13 +396,13 @@ impl From<&WaiterView> for Waiter {
     }
 }
 
-impl Incidents {
+impl IncidentsBody {
     /// `latest` has more than `limit` entries if there is another page.
-    pub(super) fn new(latest: &[IncidentView], limit: usize) -> Incidents {
+    pub(super) fn new(latest: &[IncidentView], limit: usize) -> IncidentsBody {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.unwrap_or_default();
         let page = latest.iter().take(limit);
-        let incidents = page.map(|IncidentView { id, age, incident }| Incident {
+        let incidents = page.map(|IncidentView { id, age, incident }| AdminIncident {
             id: *id,
             time: seconds(now.saturating_sub(*age)),
             age: seconds(*age),
@@ -411,19 +411,19 @@ impl Incidents {
             reason: incident.reason.as_deref().map(str::to_owned),
             key: incident.key.as_ref().map(|key| key.bytes().into()),
             token: incident.token.map(|token| token.to_string()),
-            client: incident.client.as_deref().map(Client::from),
-            by: incident.by.as_deref().map(Client::from),
+            client: incident.client.as_deref().map(AdminClient::from),
+            by: incident.by.as_deref().map(AdminClient::from),
         });
-        Incidents {
+        IncidentsBody {
             incidents: incidents.collect(),
             next: (latest.len() > limit).then(|| latest[limit - 1].id),
         }
     }
 }
 
-impl From<&Owner> for Client {
-    fn from(owner: &Owner) -> Client {
-        Client {
+impl From<&Owner> for AdminClient {
+    fn from(owner: &Owner) -> AdminClient {
+        AdminClient {
             user: owner.user_name().map(str::to_owned),
             name: text(owner.name().decode().as_deref()),
             address: owner.address().to_owned(),

@@ -6,16 +6,16 @@ use percent_encoding::percent_decode;
 
 /// Decoded query parameters.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Query(Vec<(String, Vec<u8>)>);
+pub(super) struct QueryParams(Vec<(String, Vec<u8>)>);
 
 pub(super) const DEFAULT_LIMIT: usize = 100;
 pub(super) const MAX_LIMIT: usize = 1000;
 
-impl Query {
+impl QueryParams {
     /// Parses a query string. Rejects unknown and duplicate parameters, and ignores empty ones.
-    pub(super) fn parse(text: Option<&str>, known: &[&str]) -> Result<Query, String> {
+    pub(super) fn parse(text: Option<&str>, known: &[&str]) -> Result<QueryParams, String> {
         let fields = text.unwrap_or_default().split('&');
-        let mut query = Query::default();
+        let mut query = QueryParams::default();
         for field in fields.filter(|field| !field.is_empty()) {
             let (name, value) = field.split_once('=').unwrap_or((field, ""));
             let name = String::from_utf8_lossy(&decode(name)).into_owned();
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     fn bytes(text: &str) -> Result<Option<Vec<u8>>, String> {
-        Query::parse(Some(text), &["key", "limit"])?.bytes("key")
+        QueryParams::parse(Some(text), &["key", "limit"])?.bytes("key")
     }
 
     #[test]
@@ -145,7 +145,7 @@ mod tests {
         ] {
             assert!(bytes(invalid).is_err(), "{invalid}");
         }
-        let limit = |text: &str| Query::parse(Some(text), &["limit"])?.limit();
+        let limit = |text: &str| QueryParams::parse(Some(text), &["limit"])?.limit();
         assert_eq!(
             (limit(""), limit("limit=")),
             (Ok(DEFAULT_LIMIT), Ok(DEFAULT_LIMIT))

@@ -1,9 +1,9 @@
 //! Routes and handlers. Only GET and HEAD are supported.
 
 use super::auth::Auth;
-use super::json::{Holders, Incidents, Locks, Queue, StatusBody};
+use super::json::{HoldersBody, IncidentsBody, LocksBody, StatusBody, WaitersBody};
 use super::metrics::{self, Format};
-use super::query::Query;
+use super::query::QueryParams;
 use axum::extract::{RawQuery, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
@@ -63,13 +63,13 @@ struct ReadPool {
 
 /// The remote address of a request.
 #[derive(Clone, Copy)]
-pub(super) struct Peer(pub(super) SocketAddr);
+pub(super) struct RemoteAddress(pub(super) SocketAddr);
 
 /// Marks the response to a request that has passed authentication.
 #[derive(Clone, Copy)]
 pub(super) struct Authenticated;
 
-type Shared = State<Arc<App>>;
+type AppState = State<Arc<App>>;
 
 type HttpResult<T> = Result<T, HttpError>;
 
@@ -94,8 +94,8 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
         .with_state(app)
 }
 
-async fn authenticate(State(app): Shared, request: Request, next: Next) -> Response {
-    let peer = request.extensions().get().map(|Peer(peer)| *peer);
+async fn authenticate(State(app): AppState, request: Request, next: Next) -> Response {
+    let peer = request.extensions().get().map(|RemoteAddress(peer)| *peer);
     match app
         .auth
         .check(&app.view.admin_secrets(), request.headers(), peer)
@@ -151,7 +151,7 @@ async fn page() -> HttpResult<Response> {
     Ok(([(header::CONTENT_SECURITY_POLICY, policy)], page).into_response())
 }
 
-async fn metrics(State(app): Shared, headers: HeaderMap) -> HttpResult<Response> {
+async fn metrics(State(app): AppState, headers: HeaderMap) -> HttpResult<Response> {
     let accept = headers
         .get(header::ACCEPT)
         .and_then(|accept| accept.to_str().ok());
@@ -163,13 +163,13 @@ async fn metrics(State(app): Shared, headers: HeaderMap) -> HttpResult<Response>
 }
 
 /// Succeeds if the server's state can be read in time.
-async fn health(State(app): Shared) -> HttpResult<&'static str> {
+async fn health(State(app): AppState) -> HttpResult<&'static str> {
     app.probes.run(&app.view, ServerView::status).await?;
     Ok("ok\n")
 }
 
 /// Succeeds on the active node and on synced standbys.
-async fn readiness(State(app): Shared) -> HttpResult<(StatusCode, String)> {
+async fn readiness(State(app): AppState) -> HttpResult<(StatusCode, String)> {
     let node = app.probes.run(&app.view, ServerView::status).await?;
     let role = node.role;
     Ok(match (node.not_ready, node.journal_error) {
@@ -183,7 +183,7 @@ async fn readiness(State(app): Shared) -> HttpResult<(StatusCode, String)> {
     })
 }
 
-async fn status(State(app): Shared) -> HttpResult<Json<StatusBody>> {
+async fn status(State(app): AppState) -> HttpResult<Json<StatusBody>> {
     let read = |view: &ServerView| {
         let top_keys = view.top_keys()?;
         let filter = IncidentFilter {
@@ -201,8 +201,8 @@ async fn status(State(app): Shared) -> HttpResult<Json<StatusBody>> {
     app.stats.run(&app.view, read).await.map(Json)
 }
 
-async fn locks(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Locks>> {
-    let query = Query::parse(query.as_deref(), &["prefix", "after", "limit"])?;
+async fn locks(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<LocksBody>> {
+    let query = QueryParams::parse(query.as_deref(), &["prefix", "after", "limit"])?;
     let (prefix, after) = (query.bytes("prefix")?, query.bytes("after")?);
     let limit = query.limit()?;
     let list =
@@ -211,24 +211,27 @@ async fn locks(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json
     Ok(Json(page.into()))
 }
 
-async fn holders(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Holders>> {
-    let query = Query::parse(query.as_deref(), &["key", "after", "limit"])?;
+async fn holders(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<HoldersBody>> {
+    let query = QueryParams::parse(query.as_deref(), &["key", "after", "limit"])?;
     let (key, after, limit) = (query.key()?, query.token("after")?, query.limit()?);
     let list = move |view: &ServerView| view.holders(&key, after, limit);
     let page = app.lists.run(&app.view, list).await?;
     Ok(Json(page.into()))
 }
 
-async fn waiters(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Queue>> {
-    let query = Query::parse(query.as_deref(), &["key", "limit"])?;
+async fn waiters(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<WaitersBody>> {
+    let query = QueryParams::parse(query.as_deref(), &["key", "limit"])?;
     let (key, limit) = (query.key()?, query.limit()?);
-    let list = move |view: &ServerView| Some(Queue::new(&key, &view.waiters(&key, limit)?));
+    let list = move |view: &ServerView| Some(WaitersBody::new(&key, &view.waiters(&key, limit)?));
     app.lists.run(&app.view, list).await.map(Json)
 }
 
-async fn incidents(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<Json<Incidents>> {
+async fn incidents(
+    State(app): AppState,
+    RawQuery(query): RawQuery,
+) -> HttpResult<Json<IncidentsBody>> {
     let known = ["kind", "key", "prefix", "before", "limit"];
-    let query = Query::parse(query.as_deref(), &known)?;
+    let query = QueryParams::parse(query.as_deref(), &known)?;
     let kinds = IncidentKind::ALL.map(IncidentKind::as_str);
     let filter = IncidentFilter {
         kind: query.value("kind", &format!("one of {}", kinds.join(", ")), |text| {
@@ -243,7 +246,7 @@ async fn incidents(State(app): Shared, RawQuery(query): RawQuery) -> HttpResult<
     let limit = query.limit()?;
     let list = move |view: &ServerView| view.incidents(filter, limit + 1);
     let latest = app.lists.run(&app.view, list).await?;
-    Ok(Json(Incidents::new(&latest, limit)))
+    Ok(Json(IncidentsBody::new(&latest, limit)))
 }
 
 async fn not_found() -> HttpError {

@@ -1,6 +1,6 @@
 //! A pipelined protocol connection.
 
-use super::stream::{Stream, Target};
+use super::stream::{BenchTarget, PipelinedStream};
 use crate::exit::{self, Failure};
 use fairlock::__internal::protocol::{
     Hello, Key, Millis, NameRef, Reply, Request, Role, SecretRef, Tag, Token, Wait,
@@ -11,7 +11,7 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A successful reply. `id` is the tag of the request.
-pub(super) enum Response {
+pub(super) enum LockReply {
     Granted { id: usize, token: Token },
     Released { id: usize },
     Pong,
@@ -22,17 +22,17 @@ pub(super) trait LockConnection {
     fn acquire(&mut self, id: usize, key: &Key, lease: Millis, wait: Wait);
     fn release(&mut self, id: usize, key: &Key, token: Token);
     fn ping(&mut self);
-    async fn recv(&mut self) -> Result<Response, Failure>;
+    async fn recv(&mut self) -> Result<LockReply, Failure>;
 }
 
 /// A connection to a fairlock server.
-pub(super) struct Connection(pub(super) Stream);
+pub(super) struct BenchConnection(pub(super) PipelinedStream);
 
-impl Connection {
+impl BenchConnection {
     /// Connects, authenticates and checks that the node is active.
-    pub(super) async fn open(target: &Target) -> Result<Connection, Failure> {
+    pub(super) async fn open(target: &BenchTarget) -> Result<BenchConnection, Failure> {
         let connect = async {
-            let mut connection = Connection(Stream::connect(target).await?);
+            let mut connection = BenchConnection(PipelinedStream::connect(target).await?);
             connection.handshake(target).await?;
             Ok(connection)
         };
@@ -41,7 +41,7 @@ impl Connection {
             .map_err(|elapsed| target.connect_error(elapsed))?
     }
 
-    async fn handshake(&mut self, target: &Target) -> Result<(), Failure> {
+    async fn handshake(&mut self, target: &BenchTarget) -> Result<(), Failure> {
         let mut auth = Vec::new();
         if let Some(secret) = &target.secret {
             SecretRef::encode(secret, &mut auth);
@@ -63,7 +63,7 @@ impl Connection {
     }
 }
 
-impl LockConnection for Connection {
+impl LockConnection for BenchConnection {
     fn acquire(&mut self, id: usize, key: &Key, lease: Millis, wait: Wait) {
         self.send(Request::Acquire {
             key: key.as_ref(),
@@ -91,13 +91,13 @@ impl LockConnection for Connection {
         self.send(Request::Ping { tag: None });
     }
 
-    async fn recv(&mut self) -> Result<Response, Failure> {
+    async fn recv(&mut self) -> Result<LockReply, Failure> {
         match Reply::parse(&self.0.read_line().await?) {
             Some(Reply::Granted {
                 token,
                 tag: Some(tag),
                 ..
-            }) => Ok(Response::Granted {
+            }) => Ok(LockReply::Granted {
                 id: tag.number as usize,
                 token,
             }),
@@ -105,10 +105,10 @@ impl LockConnection for Connection {
                 ok: true,
                 tag: Some(tag),
                 ..
-            }) => Ok(Response::Released {
+            }) => Ok(LockReply::Released {
                 id: tag.number as usize,
             }),
-            Some(Reply::Pong { .. }) => Ok(Response::Pong),
+            Some(Reply::Pong { .. }) => Ok(LockReply::Pong),
             other => Err(reply_error(other)),
         }
     }

@@ -100,13 +100,13 @@ fn host_cpu_ticks() -> Option<(u64, u64)> {
 pub(super) struct NoiseMonitor {
     server: Option<Process>,
     start: Instant,
-    counters: Option<Counters>,
+    counters: Option<CpuCounters>,
     /// Samples of elapsed time and completed pairs.
     progress: Vec<(Duration, u64)>,
 }
 
 #[derive(Clone, Copy)]
-struct Counters {
+struct CpuCounters {
     total: u64,
     steal: u64,
     ours: u64,
@@ -127,7 +127,7 @@ impl NoiseMonitor {
         NoiseMonitor {
             server,
             start: Instant::now(),
-            counters: Counters::read(server),
+            counters: CpuCounters::read(server),
             progress: Vec::new(),
         }
     }
@@ -138,11 +138,11 @@ impl NoiseMonitor {
 
     pub(super) fn finish(self) -> Noise {
         let ticks = (self.start.elapsed().as_secs_f64() / TICK.as_secs_f64()).max(1.0);
-        let both = self.counters.zip(Counters::read(self.server));
-        let share = |field: fn(Counters) -> u64| {
+        let both = self.counters.zip(CpuCounters::read(self.server));
+        let share = |field: fn(CpuCounters) -> u64| {
             both.map(|(before, after)| field(after).saturating_sub(field(before)) as f64 / ticks)
         };
-        let other_cpu = |counters: Counters| counters.total.saturating_sub(counters.ours);
+        let other_cpu = |counters: CpuCounters| counters.total.saturating_sub(counters.ours);
         Noise {
             // Meaningful only if the server's own CPU time can be subtracted.
             other_cpu: self.server.and(share(other_cpu)),
@@ -152,11 +152,11 @@ impl NoiseMonitor {
     }
 }
 
-impl Counters {
-    fn read(server: Option<Process>) -> Option<Counters> {
+impl CpuCounters {
+    fn read(server: Option<Process>) -> Option<CpuCounters> {
         let (total, steal) = host_cpu_ticks()?;
         let server = server.and_then(Process::cpu_ticks).unwrap_or(0);
-        Some(Counters {
+        Some(CpuCounters {
             total,
             steal,
             ours: cpu_ticks("self")? + server,

@@ -14,21 +14,21 @@ mod stream;
 mod task;
 mod workload;
 
-use crate::arguments::Bench;
+use crate::arguments::BenchArgs;
 use crate::exit::{self, Failure};
 use crate::sys::signal::{SIGINT, SIGTERM, Signals};
 use clap::ValueEnum;
-use connection::Connection;
+use connection::BenchConnection;
 use fairlock::__internal::net::Address;
 use fairlock::__internal::server::raise_open_file_limit;
 use host::{NoiseMonitor, Process};
 use indicatif::{HumanCount, ProgressBar, ProgressStyle};
-use stats::Stats;
+use stats::Measurements;
 use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use stream::Target;
-use task::{Shared, Task};
+use stream::BenchTarget;
+use task::{LoadTask, WorkloadState};
 use tokio::task::{JoinSet, LocalSet};
 use workload::Workload;
 pub(crate) use workload::WorkloadName;
@@ -37,17 +37,17 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// A workload fails if no connection receives a reply for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) fn bench(arguments: &Bench) -> Result<u8, Failure> {
+pub(crate) fn bench(arguments: &BenchArgs) -> Result<u8, Failure> {
     // If the limit is still too low, connecting reports the error.
     raise_open_file_limit(u64::MAX);
     LocalSet::new().block_on(&crate::runtime()?, run_workloads(arguments))
 }
 
-async fn run_workloads(arguments: &Bench) -> Result<u8, Failure> {
+async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
     let address = arguments.connection.addresses()?.into_iter().next();
     let address = address.ok_or_else(|| Failure::usage("no server address given"))?;
     let (dialer, secret) = arguments.connection.builder()?.into_dialer_and_secret()?;
-    let target = Target {
+    let target = BenchTarget {
         address: Address::parse(&address)?,
         secret,
         dialer,
@@ -78,7 +78,7 @@ async fn run_workloads(arguments: &Bench) -> Result<u8, Failure> {
 }
 
 struct Runner {
-    target: Target,
+    target: BenchTarget,
     server: Option<Process>,
     duration: Duration,
     signals: Signals,
@@ -87,17 +87,17 @@ struct Runner {
 
 impl Runner {
     /// Spawns one task per connection and monitors the tasks until they finish.
-    async fn run(&mut self, workload: Workload) -> Result<Stats, Failure> {
+    async fn run(&mut self, workload: Workload) -> Result<Measurements, Failure> {
         let mut connections = Vec::new();
         for _ in 0..workload.connections {
-            connections.push(Connection::open(&self.target).await?);
+            connections.push(BenchConnection::open(&self.target).await?);
         }
         let progress = progress_bar(&workload, self.duration);
         let mut noise = NoiseMonitor::new(self.server);
-        let shared = Rc::new(Shared::new(workload, self.server));
+        let shared = Rc::new(WorkloadState::new(workload, self.server));
         let mut tasks = JoinSet::new();
         for (index, connection) in connections.into_iter().enumerate() {
-            let task = Task {
+            let task = LoadTask {
                 index,
                 connection,
                 shared: shared.clone(),
@@ -139,14 +139,14 @@ impl Runner {
             }
         }
         shared.stop();
-        let mut stats = shared.stats.replace(Stats::new());
+        let mut stats = shared.stats.replace(Measurements::new());
         stats.noise = noise.finish();
         stats.interrupted = self.interrupted_by.is_some();
         Ok(stats)
     }
 }
 
-fn selected_workloads(arguments: &Bench) -> Vec<Workload> {
+fn selected_workloads(arguments: &BenchArgs) -> Vec<Workload> {
     let configure = |name: &WorkloadName| {
         let defaults = Workload::from(*name);
         Workload {

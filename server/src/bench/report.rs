@@ -1,15 +1,15 @@
 //! Benchmark results, formatted as a table or JSON.
 
 use super::host::Noise;
-use super::stats::Stats;
+use super::stats::Measurements;
 use super::workload::{Kind, Workload};
-use crate::text::Table;
+use crate::text::TextTable;
 use indicatif::HumanCount;
 use serde::Serialize;
 use std::io::{self, Write};
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct BenchReport<'a> {
     server: &'a str,
     interrupted: bool,
     workloads: Vec<Row>,
@@ -78,7 +78,7 @@ struct Fairness {
 }
 
 impl Row {
-    fn new(workload: &Workload, stats: &Stats) -> Row {
+    fn new(workload: &Workload, stats: &Measurements) -> Row {
         let seconds = stats.time.as_secs_f64();
         let micros = |quantile| stats.latency.value_at_quantile(quantile) as f64 / 1000.0;
         let fairness = stats.grants.iter().min().zip(stats.grants.iter().max());
@@ -116,9 +116,9 @@ impl Row {
 pub(super) fn json(
     out: &mut impl Write,
     server: &str,
-    results: &[(&Workload, Stats)],
+    results: &[(&Workload, Measurements)],
 ) -> io::Result<()> {
-    let report = Report {
+    let report = BenchReport {
         server,
         interrupted: results.iter().any(|(_, stats)| stats.interrupted),
         workloads: rows(results),
@@ -127,8 +127,8 @@ pub(super) fn json(
     writeln!(out)
 }
 
-pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Stats)]) -> io::Result<()> {
-    let mut table = Table::new([
+pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Measurements)]) -> io::Result<()> {
+    let mut table = TextTable::new([
         "WORKLOAD",
         ">CONNECTIONS",
         ">DEPTH",
@@ -189,7 +189,7 @@ pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Stats)]) -> io:
     Ok(())
 }
 
-fn rows(results: &[(&Workload, Stats)]) -> Vec<Row> {
+fn rows(results: &[(&Workload, Measurements)]) -> Vec<Row> {
     let rows = results
         .iter()
         .map(|(workload, stats)| Row::new(workload, stats));
@@ -211,7 +211,7 @@ mod tests {
             count: 0,
             key_bytes: 20,
         };
-        let mut stats = Stats::new();
+        let mut stats = Measurements::new();
         for micros in 1..=1000 {
             stats.record(Duration::from_micros(micros));
         }

@@ -5,7 +5,7 @@ use hdrhistogram::Histogram;
 use std::time::Duration;
 
 /// The measurements of one workload.
-pub(super) struct Stats {
+pub(super) struct Measurements {
     pub(super) time: Duration,
     /// Completed acquire-release pairs.
     pub(super) pairs: u64,
@@ -21,10 +21,10 @@ pub(super) struct Stats {
     pub(super) latency: Histogram<u64>,
 }
 
-impl Stats {
-    pub(super) fn new() -> Stats {
+impl Measurements {
+    pub(super) fn new() -> Measurements {
         let minute = 60_000_000_000;
-        Stats {
+        Measurements {
             time: Duration::ZERO,
             pairs: 0,
             grants: Vec::new(),

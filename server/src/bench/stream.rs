@@ -12,32 +12,32 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 const READ_SIZE: usize = 8192;
 
 /// The server under test and its credentials.
-pub(super) struct Target {
+pub(super) struct BenchTarget {
     pub(super) address: Address,
     pub(super) secret: Option<Vec<u8>>,
     pub(super) dialer: Dialer,
 }
 
-impl Target {
+impl BenchTarget {
     pub(super) fn connect_error(&self, error: impl Display) -> Failure {
         let message = format!("cannot connect to {}: {error}", self.address);
         Failure::new(exit::UNREACHABLE, message)
     }
 }
 
-pub(super) struct Stream {
+pub(super) struct PipelinedStream {
     reader: ReadHalf<Box<dyn Transport>>,
     writer: WriteHalf<Box<dyn Transport>>,
     pub(super) input: BytesMut,
     pub(super) output: BytesMut,
 }
 
-impl Stream {
-    pub(super) async fn connect(target: &Target) -> Result<Stream, Failure> {
+impl PipelinedStream {
+    pub(super) async fn connect(target: &BenchTarget) -> Result<PipelinedStream, Failure> {
         let socket = target.dialer.dial(&target.address, 0).await;
         let socket = socket.map_err(|error| target.connect_error(error))?;
         let (reader, writer) = tokio::io::split(socket);
-        Ok(Stream {
+        Ok(PipelinedStream {
             reader,
             writer,
             input: BytesMut::new(),

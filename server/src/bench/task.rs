@@ -1,8 +1,8 @@
 //! The load generator: one task per connection, all on one thread.
 
-use super::connection::{LockConnection, Response, unexpected_reply};
+use super::connection::{LockConnection, LockReply, unexpected_reply};
 use super::host::Process;
-use super::stats::Stats;
+use super::stats::Measurements;
 use super::workload::{Kind, Workload};
 use crate::exit::Failure;
 use fairlock::__internal::protocol::{Key, Millis, Token, Wait};
@@ -19,8 +19,8 @@ const LONG_LEASE: Millis = Millis(600_000);
 const SHORT_LEASE: Millis = Millis(3000);
 
 /// State shared by the tasks of one workload.
-pub(super) struct Shared {
-    pub(super) stats: RefCell<Stats>,
+pub(super) struct WorkloadState {
+    pub(super) stats: RefCell<Measurements>,
     /// When the latest reply arrived on any connection.
     pub(super) last_reply: Cell<Instant>,
     workload: Workload,
@@ -36,12 +36,12 @@ pub(super) struct Shared {
     key: RefCell<Vec<u8>>,
 }
 
-impl Shared {
-    pub(super) fn new(workload: Workload, server: Option<Process>) -> Shared {
+impl WorkloadState {
+    pub(super) fn new(workload: Workload, server: Option<Process>) -> WorkloadState {
         let mut key = format!("bench:{:06x}", std::process::id() & 0xff_ffff).into_bytes();
         key.resize(workload.key_bytes.into(), b'-');
-        Shared {
-            stats: RefCell::new(Stats::new()),
+        WorkloadState {
+            stats: RefCell::new(Measurements::new()),
             last_reply: Cell::new(Instant::now()),
             workload,
             server,
@@ -99,20 +99,20 @@ impl Shared {
 }
 
 /// One slot of a connection's pipeline, which acquires and releases keys in a loop.
-struct Worker {
+struct PipelineSlot {
     key: Key,
     sent_at: Instant,
     grants: u64,
 }
 
 /// Generates one connection's share of a workload.
-pub(super) struct Task<C> {
+pub(super) struct LoadTask<C> {
     pub(super) index: usize,
     pub(super) connection: C,
-    pub(super) shared: Rc<Shared>,
+    pub(super) shared: Rc<WorkloadState>,
 }
 
-impl<C: LockConnection> Task<C> {
+impl<C: LockConnection> LoadTask<C> {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         match self.shared.workload.kind {
             Kind::Uncontended | Kind::HotKey => self.pairs().await,
@@ -136,7 +136,7 @@ impl<C: LockConnection> Task<C> {
                 self.key(id)
             };
             self.connection.acquire(id, &key, PAIR_LEASE, Wait::Forever);
-            workers.push(Worker {
+            workers.push(PipelineSlot {
                 key,
                 sent_at: Instant::now(),
                 grants: 0,
@@ -146,7 +146,7 @@ impl<C: LockConnection> Task<C> {
         let mut keys_used = workers.len();
         while in_flight > 0 {
             let (response, now) = self.recv().await?;
-            let (Response::Granted { id, .. } | Response::Released { id }) = response else {
+            let (LockReply::Granted { id, .. } | LockReply::Released { id }) = response else {
                 return Err(unexpected_reply());
             };
             let worker = workers.get_mut(id).ok_or_else(unexpected_reply)?;
@@ -155,7 +155,7 @@ impl<C: LockConnection> Task<C> {
                 worker.sent_at = now;
             }
             // A contending worker rejoins the queue together with its release, to keep its turn.
-            let acquire_again = if let Response::Granted { token, .. } = response {
+            let acquire_again = if let LockReply::Granted { token, .. } = response {
                 if contended {
                     self.shared.record_handover(now);
                     worker.grants += u64::from(self.shared.is_running());
@@ -198,7 +198,7 @@ impl<C: LockConnection> Task<C> {
             if locks.len() == sent {
                 break;
             }
-            let (Response::Granted { id, token }, _) = self.recv().await? else {
+            let (LockReply::Granted { id, token }, _) = self.recv().await? else {
                 return Err(unexpected_reply());
             };
             locks.push((id, token));
@@ -223,7 +223,7 @@ impl<C: LockConnection> Task<C> {
         // The pong confirms that the server has queued all preceding requests.
         self.connection.ping();
         let mut holder = None;
-        while let (Response::Granted { id, token }, _) = self.recv().await? {
+        while let (LockReply::Granted { id, token }, _) = self.recv().await? {
             holder = Some((id, token));
         }
         self.shared.barrier.wait().await;
@@ -235,13 +235,13 @@ impl<C: LockConnection> Task<C> {
         }
         while remaining > 0 {
             match self.recv().await? {
-                (Response::Granted { id, token }, now) => {
+                (LockReply::Granted { id, token }, now) => {
                     self.shared.record_handover(now);
                     self.shared.count_pair();
                     self.connection.release(id, &key, token);
                 }
-                (Response::Released { .. }, _) => remaining -= 1,
-                (Response::Pong, _) => return Err(unexpected_reply()),
+                (LockReply::Released { .. }, _) => remaining -= 1,
+                (LockReply::Pong, _) => return Err(unexpected_reply()),
             }
         }
         Ok(())
@@ -267,7 +267,7 @@ impl<C: LockConnection> Task<C> {
             if locks.len() == sent {
                 break;
             }
-            let (Response::Granted { id, token }, now) = self.recv().await? else {
+            let (LockReply::Granted { id, token }, now) = self.recv().await? else {
                 return Err(unexpected_reply());
             };
             if let Some(id) = id.checked_sub(count) {
@@ -302,7 +302,7 @@ impl<C: LockConnection> Task<C> {
     }
 
     /// Returns the next reply and its arrival time.
-    async fn recv(&mut self) -> Result<(Response, Instant), Failure> {
+    async fn recv(&mut self) -> Result<(LockReply, Instant), Failure> {
         let response = self.connection.recv().await?;
         let now = Instant::now();
         self.shared.last_reply.set(now);

@@ -1,6 +1,6 @@
 //! `fairlock acquire`: acquires a lock, prints its token and exits without releasing it.
 
-use crate::arguments::{Acquire, Renewal};
+use crate::arguments::{AcquireArgs, Renewal};
 use crate::connect;
 use crate::exit::{self, Failure};
 use crate::inbox::{Inbox, Received};
@@ -13,7 +13,7 @@ use std::time::Instant;
 /// Signals that cancel the wait.
 const SIGNALS: [i32; 4] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT];
 
-pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
+pub(crate) fn acquire(arguments: &AcquireArgs) -> Result<u8, Failure> {
     let inbox = Inbox::new();
     signal::subscribe(&SIGNALS, inbox.signal_sender())?;
     let lock = match acquire_interruptibly(&inbox, arguments) {
@@ -43,7 +43,7 @@ pub(crate) fn acquire(arguments: &Acquire) -> Result<u8, Failure> {
 
 fn acquire_interruptibly(
     inbox: &Inbox<Result<Lock, Error>>,
-    arguments: &Acquire,
+    arguments: &AcquireArgs,
 ) -> Result<Lock, Failure> {
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
     let (keys, mode) = (std::slice::from_ref(&arguments.key), &arguments.mode);

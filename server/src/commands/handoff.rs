@@ -1,7 +1,7 @@
 //! `fairlock handoff`: moves the active role to another node.
 
 use super::json;
-use crate::arguments::{Connection, Handoff};
+use crate::arguments::{ConnectionOptions, HandoffArgs};
 use crate::exit::{self, Failure};
 use crate::text;
 use fairlock::__internal::Block;
@@ -10,11 +10,11 @@ use serde::Serialize;
 use std::io::{self, Write};
 
 #[derive(Serialize)]
-struct Outcome {
+struct HandoffJson {
     active: String,
 }
 
-pub(crate) fn handoff(arguments: &Handoff) -> Result<u8, Failure> {
+pub(crate) fn handoff(arguments: &HandoffArgs) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let targets = match &arguments.address {
         Some(address) => vec![address.clone()],
@@ -23,7 +23,7 @@ pub(crate) fn handoff(arguments: &Handoff) -> Result<u8, Failure> {
     let active = hand_off_to_first(&client, targets)?;
     let mut out = io::stdout().lock();
     if arguments.json {
-        json::print(&mut out, &Outcome { active })?;
+        json::print(&mut out, &HandoffJson { active })?;
     } else {
         writeln!(out, "{} is active", text::escape(active.as_bytes()))?;
     }
@@ -51,7 +51,7 @@ fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Fa
 
 /// Returns the synced standbys in priority order. If the server chose one instead, a retried
 /// request would hand off twice.
-fn standbys(connection: &Connection, client: &Client) -> Result<Vec<String>, Failure> {
+fn standbys(connection: &ConnectionOptions, client: &Client) -> Result<Vec<String>, Failure> {
     let mut status = client.status().block()?;
     if status.role != Role::Active {
         let none = || {

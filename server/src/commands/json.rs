@@ -9,20 +9,20 @@ use std::time::Duration;
 
 /// A key: `key` if it is valid UTF-8, otherwise `key_hex`.
 #[derive(Serialize)]
-pub(crate) struct Key {
+pub(crate) struct KeyJson {
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_hex: Option<String>,
 }
 
-impl From<&[u8]> for Key {
-    fn from(bytes: &[u8]) -> Key {
+impl From<&[u8]> for KeyJson {
+    fn from(bytes: &[u8]) -> KeyJson {
         match std::str::from_utf8(bytes) {
-            Ok(text) => Key {
+            Ok(text) => KeyJson {
                 key: Some(text.to_owned()),
                 key_hex: None,
             },
-            Err(_) => Key {
+            Err(_) => KeyJson {
                 key: None,
                 key_hex: Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect()),
             },
@@ -31,9 +31,9 @@ impl From<&[u8]> for Key {
 }
 
 #[derive(Serialize)]
-pub(super) struct Lock {
+pub(super) struct LockJson {
     #[serde(flatten)]
-    key: Key,
+    key: KeyJson,
     token: String,
     grant_state: &'static str,
     age: f64,
@@ -54,9 +54,9 @@ pub(super) struct Lock {
     value: Option<String>,
 }
 
-impl From<&HeldLock> for Lock {
-    fn from(lock: &HeldLock) -> Lock {
-        Lock {
+impl From<&HeldLock> for LockJson {
+    fn from(lock: &HeldLock) -> LockJson {
+        LockJson {
             key: lock.key_bytes.as_slice().into(),
             token: lock.token.to_string(),
             grant_state: lock.state.as_str(),
@@ -77,13 +77,13 @@ impl From<&HeldLock> for Lock {
 }
 
 #[derive(Serialize)]
-pub(super) struct Locks {
-    pub(super) locks: Vec<Lock>,
+pub(super) struct LocksJson {
+    pub(super) locks: Vec<LockJson>,
     pub(super) count: usize,
 }
 
 #[derive(Serialize)]
-pub(super) struct Inspection {
+pub(super) struct InspectionJson {
     pub(super) state: &'static str,
     #[serde(flatten)]
     pub(super) details: KeyDetails,
@@ -95,22 +95,22 @@ pub(super) struct Inspection {
 pub(super) enum KeyDetails {
     Free {
         #[serde(flatten)]
-        key: Key,
+        key: KeyJson,
         waiters: u64,
     },
     Held {
         #[serde(flatten)]
-        latest: Lock,
-        holders: Vec<Lock>,
+        latest: LockJson,
+        holders: Vec<LockJson>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        deadlock: Vec<DeadlockRow>,
+        deadlock: Vec<DeadlockWaitJson>,
     },
 }
 
 #[derive(Serialize)]
-pub(crate) struct DeadlockRow {
+pub(crate) struct DeadlockWaitJson {
     #[serde(flatten)]
-    pub(crate) key: Key,
+    pub(crate) key: KeyJson,
     pub(crate) waited: f64,
     pub(crate) name: Option<String>,
     pub(crate) address: String,
@@ -118,9 +118,9 @@ pub(crate) struct DeadlockRow {
     pub(crate) blocker_address: String,
 }
 
-impl From<&DeadlockWait> for DeadlockRow {
-    fn from(wait: &DeadlockWait) -> DeadlockRow {
-        DeadlockRow {
+impl From<&DeadlockWait> for DeadlockWaitJson {
+    fn from(wait: &DeadlockWait) -> DeadlockWaitJson {
+        DeadlockWaitJson {
             key: wait.key_bytes.as_slice().into(),
             waited: seconds(wait.waited),
             name: text(wait.name.as_deref()),
@@ -132,15 +132,15 @@ impl From<&DeadlockWait> for DeadlockRow {
 }
 
 #[derive(Serialize)]
-pub(super) struct Leader {
+pub(super) struct LeaderJson {
     value: Option<String>,
     token: String,
     name: Option<String>,
 }
 
-impl From<&fairlock::Leader> for Leader {
-    fn from(leader: &fairlock::Leader) -> Leader {
-        Leader {
+impl From<&fairlock::Leader> for LeaderJson {
+    fn from(leader: &fairlock::Leader) -> LeaderJson {
+        LeaderJson {
             value: text(Some(&leader.value_bytes)),
             token: leader.token.to_string(),
             name: text(leader.name.as_deref()),
@@ -149,15 +149,15 @@ impl From<&fairlock::Leader> for Leader {
 }
 
 #[derive(Serialize)]
-pub(super) struct Queue {
+pub(super) struct QueueJson {
     #[serde(flatten)]
-    pub(super) key: Key,
+    pub(super) key: KeyJson,
     pub(super) count: u64,
-    pub(super) waiters: Vec<QueueRow>,
+    pub(super) waiters: Vec<WaiterJson>,
 }
 
 #[derive(Serialize)]
-pub(super) struct QueueRow {
+pub(super) struct WaiterJson {
     position: u64,
     waited: f64,
     mode: &'static str,
@@ -170,9 +170,9 @@ pub(super) struct QueueRow {
     address: String,
 }
 
-impl From<&Waiter> for QueueRow {
-    fn from(waiter: &Waiter) -> QueueRow {
-        QueueRow {
+impl From<&Waiter> for WaiterJson {
+    fn from(waiter: &Waiter) -> WaiterJson {
+        WaiterJson {
             position: waiter.position,
             waited: seconds(waiter.waited),
             mode: waiter.mode.as_str(),
@@ -186,16 +186,16 @@ impl From<&Waiter> for QueueRow {
 }
 
 #[derive(Serialize)]
-pub(super) struct Node {
+pub(super) struct NodeJson {
     pub(super) server: String,
     #[serde(flatten)]
-    pub(super) state: NodeState,
+    pub(super) state: NodeStateJson,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
 #[allow(clippy::large_enum_variant, reason = "there is one value per node")]
-pub(super) enum NodeState {
+pub(super) enum NodeStateJson {
     Reached {
         role: String,
         version: String,
@@ -221,9 +221,9 @@ pub(super) enum NodeState {
     },
 }
 
-impl From<Status> for NodeState {
-    fn from(status: Status) -> NodeState {
-        NodeState::Reached {
+impl From<Status> for NodeStateJson {
+    fn from(status: Status) -> NodeStateJson {
+        NodeStateJson::Reached {
             role: status.role.to_string(),
             version: status.version,
             node: status.node,
@@ -244,12 +244,12 @@ impl From<Status> for NodeState {
 }
 
 #[derive(Serialize)]
-pub(super) struct Members {
-    pub(super) members: Vec<Member>,
+pub(super) struct MembersJson {
+    pub(super) members: Vec<MemberJson>,
 }
 
 #[derive(Serialize)]
-pub(super) struct Member {
+pub(super) struct MemberJson {
     address: String,
     id: u64,
     role: &'static str,
@@ -257,9 +257,9 @@ pub(super) struct Member {
     lag: u64,
 }
 
-impl From<fairlock::Member> for Member {
-    fn from(member: fairlock::Member) -> Member {
-        Member {
+impl From<fairlock::Member> for MemberJson {
+    fn from(member: fairlock::Member) -> MemberJson {
+        MemberJson {
             address: member.address,
             id: member.id,
             role: member.role.as_str(),
@@ -313,7 +313,7 @@ mod tests {
         held.name = None;
         held.address = "127.0.0.1:5".to_owned();
 
-        let encode = |held: &HeldLock| serde_json::to_string(&Lock::from(held)).unwrap();
+        let encode = |held: &HeldLock| serde_json::to_string(&LockJson::from(held)).unwrap();
         assert_eq!(
             encode(&held),
             r#"{"key":"café bar","token":"123695058124800001","grant_state":"held","age":3.0,"remaining":1.5,"waiters":2,"user":null,"name":null,"address":"127.0.0.1:5","mode":"exclusive","holder_count":1}"#

@@ -2,15 +2,15 @@
 
 use super::json;
 use super::query::describe_mode;
-use crate::arguments::{Locks, Release};
+use crate::arguments::{LocksArgs, ReleaseArgs};
 use crate::exit::{self, Failure};
-use crate::text::{self, Table};
+use crate::text::{self, TextTable};
 use fairlock::__internal::{Block, DEFAULT_ROWS};
 use fairlock::{Client, Error, HeldLock};
 use std::io::{self, BufWriter, Write};
 use std::sync::mpsc;
 
-pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
+pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let prefix = arguments
         .prefix
@@ -22,7 +22,7 @@ pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
         locks = grants(&client, locks, Some(user))?;
     }
     if arguments.json {
-        let locks = json::Locks {
+        let locks = json::LocksJson {
             locks: locks.iter().map(Into::into).collect(),
             count: locks.len(),
         };
@@ -36,7 +36,7 @@ pub(crate) fn locks(arguments: &Locks) -> Result<u8, Failure> {
 }
 
 /// Releases grants by token, so that a grant made after the scan is never released.
-pub(super) fn release_selected(client: &Client, arguments: &Release) -> Result<u8, Failure> {
+pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Result<u8, Failure> {
     let prefix = arguments.prefix.as_ref().map_or(&[][..], |key| key.bytes());
     let grants = grants(
         client,
@@ -124,7 +124,7 @@ fn grants(
 }
 
 fn print_table(locks: &[HeldLock]) -> io::Result<()> {
-    let mut table = Table::new([
+    let mut table = TextTable::new([
         "KEY",
         "MODE",
         "STATE",

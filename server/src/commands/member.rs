@@ -1,9 +1,9 @@
 //! `fairlock member`: lists and changes the members of a cluster in Raft mode.
 
 use super::{RECOVER_HINT, json};
-use crate::arguments::{MemberAction, Members};
+use crate::arguments::{MemberAction, MemberArgs};
 use crate::exit::{self, Failure};
-use crate::text::{self, Table};
+use crate::text::{self, TextTable};
 use fairlock::__internal::Block;
 use fairlock::{Client, Member, MemberHealth, MemberRole};
 use std::io;
@@ -15,7 +15,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long `add` waits for a learner that is unreachable or isolated.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) fn member(arguments: &Members) -> Result<u8, Failure> {
+pub(crate) fn member(arguments: &MemberArgs) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     execute(&client, arguments).map_err(|mut failure| {
         if failure.code == exit::UNREACHABLE && lacks_leader(&client) {
@@ -33,7 +33,7 @@ fn lacks_leader(client: &Client) -> bool {
     status.is_ok_and(|status| status.voters.is_some() && status.active.is_none())
 }
 
-fn execute(client: &Client, arguments: &Members) -> Result<u8, Failure> {
+fn execute(client: &Client, arguments: &MemberArgs) -> Result<u8, Failure> {
     let members = match (arguments.action, &arguments.address) {
         (MemberAction::List, None) => client.members().block()?,
         (MemberAction::Add, Some(address)) => add(client, address)?,
@@ -46,11 +46,11 @@ fn execute(client: &Client, arguments: &Members) -> Result<u8, Failure> {
     };
     let mut out = io::stdout().lock();
     if arguments.json {
-        let members = members.into_iter().map(json::Member::from).collect();
-        json::print(&mut out, &json::Members { members })?;
+        let members = members.into_iter().map(json::MemberJson::from).collect();
+        json::print(&mut out, &json::MembersJson { members })?;
         return Ok(exit::OK);
     }
-    let mut table = Table::new(["ADDRESS", "ID", "ROLE", "HEALTH", ">LAG"]);
+    let mut table = TextTable::new(["ADDRESS", "ID", "ROLE", "HEALTH", ">LAG"]);
     for member in members {
         table.push([
             text::escape(member.address.as_bytes()),

@@ -11,7 +11,7 @@ mod status;
 
 pub(crate) use acquire::acquire;
 pub(crate) use handoff::handoff;
-pub(crate) use json::{DeadlockRow, Key, cluster_mode, seconds, text};
+pub(crate) use json::{DeadlockWaitJson, KeyJson, cluster_mode, seconds, text};
 pub(crate) use locks::locks;
 pub(crate) use member::member;
 pub(crate) use query::{inspect, leader, waiters};

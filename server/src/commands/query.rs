@@ -1,9 +1,9 @@
 //! The read-only commands `inspect`, `leader` and `waiters`.
 
-use super::json::{self, Inspection, KeyDetails, Queue};
-use crate::arguments::{KeyQuery, Leader};
+use super::json::{self, InspectionJson, KeyDetails, QueueJson};
+use crate::arguments::{KeyQuery, LeaderArgs};
 use crate::exit::{self, Failure};
-use crate::text::{self, Table};
+use crate::text::{self, TextTable};
 use fairlock::__internal::protocol::limits;
 use fairlock::__internal::{Block, DeadlockWait};
 use fairlock::{Client, GrantState, HeldLock, KeyState, Mode, blocking};
@@ -25,14 +25,14 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
     let mut out = io::stdout().lock();
     if arguments.json {
         let inspection = match &state {
-            KeyState::Free { waiters } => Inspection {
+            KeyState::Free { waiters } => InspectionJson {
                 state: "free",
                 details: KeyDetails::Free {
                     key: key.into(),
                     waiters: *waiters,
                 },
             },
-            KeyState::Held(lock) => Inspection {
+            KeyState::Held(lock) => InspectionJson {
                 state: "held",
                 details: KeyDetails::Held {
                     latest: lock.into(),
@@ -128,13 +128,13 @@ pub(super) fn describe_mode(lock: &HeldLock) -> String {
     }
 }
 
-pub(crate) fn leader(Leader { query, watch }: &Leader) -> Result<u8, Failure> {
+pub(crate) fn leader(LeaderArgs { query, watch }: &LeaderArgs) -> Result<u8, Failure> {
     let client = blocking::Client::from(query.connection.client()?);
     let mut out = io::stdout().lock();
     for leader in client.election(query.key.bytes()).observe() {
         let leader = leader?;
         match &leader {
-            _ if query.json => json::print(&mut out, &leader.as_ref().map(json::Leader::from))?,
+            _ if query.json => json::print(&mut out, &leader.as_ref().map(json::LeaderJson::from))?,
             Some(leader) if leader.value_bytes.is_empty() => writeln!(out, "-")?,
             Some(leader) => writeln!(out, "{}", text::line(&leader.value_bytes))?,
             None if *watch => writeln!(out)?,
@@ -175,14 +175,14 @@ pub(crate) fn waiters(arguments: &KeyQuery) -> Result<u8, Failure> {
     let queue = client.waiters(key, limits::ROWS_MAX).block()?;
     let mut out = BufWriter::new(io::stdout().lock());
     if arguments.json {
-        let queue = Queue {
+        let queue = QueueJson {
             key: key.into(),
             count: queue.count,
             waiters: queue.first.iter().map(Into::into).collect(),
         };
         json::print(&mut out, &queue)?;
     } else {
-        let mut table = Table::new([">POSITION", ">WAITED", "MODE", "USER", "ADDRESS", "NAME"]);
+        let mut table = TextTable::new([">POSITION", ">WAITED", "MODE", "USER", "ADDRESS", "NAME"]);
         for waiter in &queue.first {
             table.push([
                 waiter.position.to_string(),

@@ -2,14 +2,14 @@
 
 use super::locks::release_selected;
 use super::query::suggest_decoded_key;
-use crate::arguments::{Release, Renew};
+use crate::arguments::{ReleaseArgs, RenewArgs};
 use crate::exit::{self, Failure};
 use crate::text;
-use crate::values::Key;
+use crate::values::KeyArg;
 use fairlock::__internal::Block;
 use fairlock::{Client, Token};
 
-pub(crate) fn renew(arguments: &Renew) -> Result<u8, Failure> {
+pub(crate) fn renew(arguments: &RenewArgs) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let held = client
         .renew(arguments.key.bytes(), arguments.token, arguments.lease)
@@ -17,7 +17,7 @@ pub(crate) fn renew(arguments: &Renew) -> Result<u8, Failure> {
     outcome(held, &client, &arguments.key, Some(arguments.token))
 }
 
-pub(crate) fn release(arguments: &Release) -> Result<u8, Failure> {
+pub(crate) fn release(arguments: &ReleaseArgs) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
     let Some(key) = &arguments.key else {
         return release_selected(&client, arguments);
@@ -29,7 +29,7 @@ pub(crate) fn release(arguments: &Release) -> Result<u8, Failure> {
     outcome(held, &client, key, arguments.token)
 }
 
-fn outcome(held: bool, client: &Client, key: &Key, token: Option<Token>) -> Result<u8, Failure> {
+fn outcome(held: bool, client: &Client, key: &KeyArg, token: Option<Token>) -> Result<u8, Failure> {
     if held {
         return Ok(exit::OK);
     }

@@ -1,11 +1,11 @@
 //! `fairlock status`: queries the given servers and their peers, and prints one row per node.
 
 use super::RECOVER_HINT;
-use super::json::{self, Node, NodeState};
-use crate::arguments::{Connection, Status};
+use super::json::{self, NodeJson, NodeStateJson};
+use crate::arguments::{ConnectionOptions, StatusArgs};
 use crate::exit::{self, Failure};
 use crate::sys::terminal;
-use crate::text::{self, Table};
+use crate::text::{self, TextTable};
 use fairlock::__internal::escape_line;
 use fairlock::{CancelHandle, Client, Error, Role};
 use serde::Serialize;
@@ -19,17 +19,17 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
-struct Nodes {
-    nodes: Vec<Node>,
+struct NodesJson {
+    nodes: Vec<NodeJson>,
 }
 
 /// A node to query, with a dedicated client.
-struct Target {
+struct QueriedNode {
     server: String,
     client: Client,
 }
 
-struct Response {
+struct NodeResponse {
     server: String,
     result: Result<fairlock::Status, QueryError>,
 }
@@ -42,13 +42,13 @@ struct QueryError {
     failure: Failure,
 }
 
-impl Response {
+impl NodeResponse {
     fn is_from(&self, name: &str) -> bool {
         self.server == name || self.result.as_ref().is_ok_and(|status| status.node == name)
     }
 }
 
-pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
+pub(crate) fn status(arguments: &StatusArgs) -> Result<u8, Failure> {
     let connection = &arguments.connection;
     let given = connection.addresses()?;
     let mut nodes = Vec::new();
@@ -102,17 +102,17 @@ pub(crate) fn status(arguments: &Status) -> Result<u8, Failure> {
     }
 }
 
-fn target(connection: &Connection, server: String) -> Result<Target, Failure> {
+fn target(connection: &ConnectionOptions, server: String) -> Result<QueriedNode, Failure> {
     let client = connection.single_node_client(&server)?;
-    Ok(Target { server, client })
+    Ok(QueriedNode { server, client })
 }
 
 /// Queries `nodes`, adding newly discovered peers. Returns the responses in priority order.
 fn query_cluster(
-    connection: &Connection,
-    nodes: &mut Vec<Target>,
-) -> Result<Vec<Response>, Failure> {
-    let mut responses: Vec<Response> = Vec::new();
+    connection: &ConnectionOptions,
+    nodes: &mut Vec<QueriedNode>,
+) -> Result<Vec<NodeResponse>, Failure> {
+    let mut responses: Vec<NodeResponse> = Vec::new();
     while responses.len() < nodes.len() {
         responses.extend(query(&nodes[responses.len()..]));
         for name in peer_names(&responses) {
@@ -130,13 +130,13 @@ fn query_cluster(
     Ok(responses)
 }
 
-fn statuses(responses: &[Response]) -> impl Iterator<Item = &fairlock::Status> {
+fn statuses(responses: &[NodeResponse]) -> impl Iterator<Item = &fairlock::Status> {
     responses
         .iter()
         .filter_map(|response| response.result.as_ref().ok())
 }
 
-fn peer_names(responses: &[Response]) -> Vec<String> {
+fn peer_names(responses: &[NodeResponse]) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
 
     for name in statuses(responses).flat_map(|status| &status.peers) {
@@ -148,9 +148,9 @@ fn peer_names(responses: &[Response]) -> Vec<String> {
 }
 
 /// Queries the nodes concurrently, within one [`QUERY_TIMEOUT`].
-fn query(nodes: &[Target]) -> Vec<Response> {
+fn query(nodes: &[QueriedNode]) -> Vec<NodeResponse> {
     let (sender, receiver) = mpsc::channel();
-    let submit = |(index, node): (usize, &Target)| {
+    let submit = |(index, node): (usize, &QueriedNode)| {
         let sender = sender.clone();
         node.client.status().submit(move |response| {
             // The receiver is gone after a timeout.
@@ -158,9 +158,9 @@ fn query(nodes: &[Target]) -> Vec<Response> {
         })
     };
     let pending: Vec<CancelHandle> = nodes.iter().enumerate().map(submit).collect();
-    let mut responses: Vec<Response> = nodes
+    let mut responses: Vec<NodeResponse> = nodes
         .iter()
-        .map(|node| Response {
+        .map(|node| NodeResponse {
             server: node.server.clone(),
             result: Err(timeout_error(&node.server)),
         })
@@ -178,7 +178,7 @@ fn query(nodes: &[Target]) -> Vec<Response> {
 }
 
 /// Builds the failure for when every query failed. The first error determines the exit code.
-fn combine_errors(responses: Vec<Response>) -> Failure {
+fn combine_errors(responses: Vec<NodeResponse>) -> Failure {
     let errors: Vec<(String, QueryError)> = responses
         .into_iter()
         .filter_map(|response| Some((response.server, response.result.err()?)))
@@ -211,15 +211,15 @@ fn query_error(error: Error) -> QueryError {
     }
 }
 
-fn config_warning(response: &Response) -> Option<String> {
+fn config_warning(response: &NodeResponse) -> Option<String> {
     let error = response.result.as_ref().ok()?.config_error.as_ref()?;
     Some(format!("{} is not serving: {error}", response.server))
 }
 
 /// Returns each cluster ID with the servers that report it.
-fn clusters(responses: &[Response]) -> BTreeMap<&str, Vec<&str>> {
+fn clusters(responses: &[NodeResponse]) -> BTreeMap<&str, Vec<&str>> {
     let mut clusters = BTreeMap::<_, Vec<_>>::new();
-    for Response { server, result } in responses {
+    for NodeResponse { server, result } in responses {
         if let Some(id) = result.as_ref().ok().and_then(|s| s.cluster_id.as_deref()) {
             clusters.entry(id).or_default().push(server.as_str());
         }
@@ -227,7 +227,7 @@ fn clusters(responses: &[Response]) -> BTreeMap<&str, Vec<&str>> {
     clusters
 }
 
-fn clusters_warning(responses: &[Response]) -> Option<String> {
+fn clusters_warning(responses: &[NodeResponse]) -> Option<String> {
     let describe = |(id, servers): (_, Vec<_>)| format!("{id} ({})", servers.join(", "));
     let clusters: Vec<_> = clusters(responses).into_iter().map(describe).collect();
     (clusters.len() > 1).then(|| {
@@ -239,7 +239,7 @@ fn clusters_warning(responses: &[Response]) -> Option<String> {
     })
 }
 
-fn split_brain_warning(responses: &[Response]) -> Option<String> {
+fn split_brain_warning(responses: &[NodeResponse]) -> Option<String> {
     let (mut active, leaders): (Vec<_>, Vec<_>) = statuses(responses)
         .filter(|status| status.role == Role::Active)
         .partition(|status| status.voters.is_none());
@@ -267,7 +267,7 @@ fn quorum(voters: u64) -> u64 {
     voters / 2 + 1
 }
 
-fn quorum_warning(responses: &[Response]) -> Option<String> {
+fn quorum_warning(responses: &[NodeResponse]) -> Option<String> {
     let voters = statuses(responses)
         .filter_map(|status| status.voters)
         .max()?;
@@ -281,7 +281,7 @@ fn quorum_warning(responses: &[Response]) -> Option<String> {
     })
 }
 
-fn quorum_summary(responses: &[Response]) -> Option<String> {
+fn quorum_summary(responses: &[NodeResponse]) -> Option<String> {
     let active = statuses(responses).filter(|status| status.role == Role::Active);
     let leader = active.max_by_key(|status| status.term)?;
     let (synced, voters) = (leader.standbys.len() + 1, leader.voters?);
@@ -291,11 +291,11 @@ fn quorum_summary(responses: &[Response]) -> Option<String> {
     ))
 }
 
-fn json_lines(responses: Vec<Response>) -> io::Result<Vec<u8>> {
-    let node = |Response { server, result }| Node {
+fn json_lines(responses: Vec<NodeResponse>) -> io::Result<Vec<u8>> {
+    let node = |NodeResponse { server, result }| NodeJson {
         state: match result {
             Ok(status) => status.into(),
-            Err(error) => NodeState::Failed {
+            Err(error) => NodeStateJson::Failed {
                 error: error.reason,
             },
         },
@@ -303,12 +303,12 @@ fn json_lines(responses: Vec<Response>) -> io::Result<Vec<u8>> {
     };
     let nodes = responses.into_iter().map(node).collect();
     let mut lines = Vec::new();
-    json::print(&mut lines, &Nodes { nodes })?;
+    json::print(&mut lines, &NodesJson { nodes })?;
     Ok(lines)
 }
 
-fn table_lines(responses: &[Response]) -> io::Result<Vec<u8>> {
-    let mut table = Table::new([
+fn table_lines(responses: &[NodeResponse]) -> io::Result<Vec<u8>> {
+    let mut table = TextTable::new([
         "SERVER",
         "ROLE",
         "VERSION",
@@ -318,7 +318,7 @@ fn table_lines(responses: &[Response]) -> io::Result<Vec<u8>> {
         ">CONNECTIONS",
         "STANDBYS",
     ]);
-    for Response { server, result } in responses {
+    for NodeResponse { server, result } in responses {
         let address = text::escape(server.as_bytes());
         table.push(match result {
             Ok(status) => [

@@ -11,7 +11,7 @@ mod supervisor;
 pub(crate) mod sys;
 mod watchdog;
 
-use crate::arguments::Run;
+use crate::arguments::RunArgs;
 use crate::exit::Failure;
 use crate::inbox::Inbox;
 use crate::sys::signal;
@@ -24,7 +24,7 @@ const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_RENEWABLE_LEASE: Duration = Duration::from_secs(1);
 
 /// Runs the command under the lock and returns the exit code.
-pub(crate) fn run(arguments: Run) -> Result<u8, Failure> {
+pub(crate) fn run(arguments: RunArgs) -> Result<u8, Failure> {
     if arguments.keep_alive() && arguments.acquire.lease < MIN_RENEWABLE_LEASE {
         return Err(Failure::usage(format_args!(
             "--lease {} is too short to renew; use at least 1 second, or --no-keep-alive",
@@ -52,6 +52,6 @@ pub(crate) fn run(arguments: Run) -> Result<u8, Failure> {
 }
 
 /// Reads the lease clock, which includes time spent in suspend. On Unix, it is system-wide.
-fn now() -> state::Time {
-    state::Time(fairlock::__internal::lease_clock())
+fn now() -> state::BootTime {
+    state::BootTime(fairlock::__internal::lease_clock())
 }

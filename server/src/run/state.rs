@@ -14,21 +14,21 @@ use std::time::Duration;
 
 /// Microseconds since boot, including system suspend.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) struct Time(pub(super) u64);
+pub(crate) struct BootTime(pub(super) u64);
 
-impl Time {
-    pub(super) const NEVER: Time = Time(u64::MAX);
+impl BootTime {
+    pub(super) const NEVER: BootTime = BootTime(u64::MAX);
 
-    pub(super) fn plus(self, time: Duration) -> Time {
-        Time(self.0.saturating_add(micros(time)))
+    pub(super) fn plus(self, time: Duration) -> BootTime {
+        BootTime(self.0.saturating_add(micros(time)))
     }
 
-    pub(super) fn minus(self, time: Duration) -> Time {
-        Time(self.0.saturating_sub(micros(time)))
+    pub(super) fn minus(self, time: Duration) -> BootTime {
+        BootTime(self.0.saturating_sub(micros(time)))
     }
 
     /// The time until `later`, or zero if it has passed.
-    pub(super) fn until(self, later: Time) -> Duration {
+    pub(super) fn until(self, later: BootTime) -> Duration {
         Duration::from_micros(later.0.saturating_sub(self.0))
     }
 }
@@ -40,8 +40,8 @@ fn micros(time: Duration) -> u64 {
 /// When to send SIGTERM and SIGKILL to the job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Deadlines {
-    pub(super) term: Time,
-    pub(super) kill: Time,
+    pub(super) term: BootTime,
+    pub(super) kill: BootTime,
 }
 
 /// How the lock was lost.
@@ -63,10 +63,10 @@ pub(crate) enum Released {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Event {
+pub(crate) enum RunEvent {
     /// The lock was acquired, and its lease expires at this time.
     Granted {
-        expiry: Time,
+        expiry: BootTime,
     },
     /// The acquire failed with this exit code.
     NotAcquired {
@@ -74,7 +74,7 @@ pub(crate) enum Event {
     },
     /// The lock is still held, and its lease expires at this time.
     Held {
-        expiry: Time,
+        expiry: BootTime,
     },
     /// The command was not started, and `run` should exit with this code.
     NotStarted {
@@ -91,7 +91,7 @@ pub(crate) enum Event {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Action {
+pub(super) enum RunAction {
     /// Cancel the pending acquire.
     Cancel,
     /// Start the job with these deadlines.
@@ -115,11 +115,11 @@ pub(super) struct Policy {
 
 impl Policy {
     /// The deadlines for a lease that expires at `expiry`.
-    fn deadlines(&self, expiry: Time) -> Deadlines {
+    fn deadlines(&self, expiry: BootTime) -> Deadlines {
         let expiry = if self.stop_on_lost {
             expiry
         } else {
-            Time::NEVER
+            BootTime::NEVER
         };
         Deadlines {
             // The client reports a loss with 1/8 left. Its reason is more precise, so it goes first.
@@ -133,10 +133,10 @@ impl Policy {
 const MAX_KILL_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
+enum RunPhase {
     Waiting,
     Cancelling { code: u8 },
-    Running { expiry: Time },
+    Running { expiry: BootTime },
     Releasing { code: u8, command_ran: bool },
     Done,
 }
@@ -144,7 +144,7 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct StateMachine {
     policy: Policy,
-    phase: Phase,
+    phase: RunPhase,
     lost: bool,
 }
 
@@ -152,45 +152,45 @@ impl StateMachine {
     pub(super) fn new(policy: Policy) -> StateMachine {
         StateMachine {
             policy,
-            phase: Phase::Waiting,
+            phase: RunPhase::Waiting,
             lost: false,
         }
     }
 
     /// Handles an event and returns the action to perform.
-    pub(super) fn handle(&mut self, now: Time, event: Event) -> Option<Action> {
+    pub(super) fn handle(&mut self, now: BootTime, event: RunEvent) -> Option<RunAction> {
         match event {
-            Event::Granted { expiry } => self.granted(expiry),
-            Event::NotAcquired { code } => self.not_acquired(code),
-            Event::Held { expiry } => self.held(expiry),
-            Event::NotStarted { code } => self.release(code, false),
-            Event::Signal(signal) => self.signal(signal),
-            Event::Finished { code } => self.release(code, true),
-            Event::Lost(lost) => self.lost(now, lost),
-            Event::Released(released) => self.released(released),
+            RunEvent::Granted { expiry } => self.granted(expiry),
+            RunEvent::NotAcquired { code } => self.not_acquired(code),
+            RunEvent::Held { expiry } => self.held(expiry),
+            RunEvent::NotStarted { code } => self.release(code, false),
+            RunEvent::Signal(signal) => self.signal(signal),
+            RunEvent::Finished { code } => self.release(code, true),
+            RunEvent::Lost(lost) => self.lost(now, lost),
+            RunEvent::Released(released) => self.released(released),
         }
     }
 
-    fn granted(&mut self, expiry: Time) -> Option<Action> {
-        if let Phase::Cancelling { code } = self.phase {
+    fn granted(&mut self, expiry: BootTime) -> Option<RunAction> {
+        if let RunPhase::Cancelling { code } = self.phase {
             // The grant raced with the cancellation.
             return self.release(code, false);
         }
-        self.phase = Phase::Running { expiry };
-        Some(Action::Start(self.policy.deadlines(expiry)))
+        self.phase = RunPhase::Running { expiry };
+        Some(RunAction::Start(self.policy.deadlines(expiry)))
     }
 
-    fn held(&mut self, expiry: Time) -> Option<Action> {
-        if self.lost || !matches!(self.phase, Phase::Running { .. }) {
+    fn held(&mut self, expiry: BootTime) -> Option<RunAction> {
+        if self.lost || !matches!(self.phase, RunPhase::Running { .. }) {
             return None;
         }
-        self.phase = Phase::Running { expiry };
-        Some(Action::SetDeadlines(self.policy.deadlines(expiry)))
+        self.phase = RunPhase::Running { expiry };
+        Some(RunAction::SetDeadlines(self.policy.deadlines(expiry)))
     }
 
-    fn not_acquired(&mut self, code: u8) -> Option<Action> {
+    fn not_acquired(&mut self, code: u8) -> Option<RunAction> {
         let code = match self.phase {
-            Phase::Cancelling { code } => code,
+            RunPhase::Cancelling { code } => code,
             _ if code == exit::NOT_ACQUIRED => self.policy.timeout_code,
             _ if code == exit::LOST => self.policy.lost_code,
             _ => code,
@@ -198,46 +198,46 @@ impl StateMachine {
         self.done(code)
     }
 
-    fn signal(&mut self, signal: Signal) -> Option<Action> {
+    fn signal(&mut self, signal: Signal) -> Option<RunAction> {
         match self.phase {
-            Phase::Waiting => {
+            RunPhase::Waiting => {
                 let code = exit::signal_code(signal.number);
-                self.phase = Phase::Cancelling { code };
-                Some(Action::Cancel)
+                self.phase = RunPhase::Cancelling { code };
+                Some(RunAction::Cancel)
             }
-            Phase::Running { .. } => Some(Action::Forward(signal)),
+            RunPhase::Running { .. } => Some(RunAction::Forward(signal)),
             // Exit without waiting for the server's reply.
-            Phase::Cancelling { code } => self.done(code),
-            Phase::Releasing { .. } => self.released(Released::Unconfirmed),
-            Phase::Done => None,
+            RunPhase::Cancelling { code } => self.done(code),
+            RunPhase::Releasing { .. } => self.released(Released::Unconfirmed),
+            RunPhase::Done => None,
         }
     }
 
-    fn lost(&mut self, now: Time, lost: Lost) -> Option<Action> {
+    fn lost(&mut self, now: BootTime, lost: Lost) -> Option<RunAction> {
         // In a later phase, the command finished in time and only the release is late.
-        let Phase::Running { expiry } = self.phase else {
+        let RunPhase::Running { expiry } = self.phase else {
             return None;
         };
         if std::mem::replace(&mut self.lost, true) {
             return None;
         }
         if !self.policy.stop_on_lost {
-            return Some(Action::ReportLossIgnored);
+            return Some(RunAction::ReportLossIgnored);
         }
         let mut kill = self.policy.deadlines(expiry).kill;
         if lost == Lost::Taken {
             kill = kill.min(now.plus((self.policy.lease / 16).min(MAX_KILL_GRACE)));
         }
-        Some(Action::SetDeadlines(Deadlines { term: now, kill }))
+        Some(RunAction::SetDeadlines(Deadlines { term: now, kill }))
     }
 
-    fn release(&mut self, code: u8, command_ran: bool) -> Option<Action> {
-        self.phase = Phase::Releasing { code, command_ran };
-        Some(Action::Release)
+    fn release(&mut self, code: u8, command_ran: bool) -> Option<RunAction> {
+        self.phase = RunPhase::Releasing { code, command_ran };
+        Some(RunAction::Release)
     }
 
-    fn released(&mut self, released: Released) -> Option<Action> {
-        let Phase::Releasing { code, command_ran } = self.phase else {
+    fn released(&mut self, released: Released) -> Option<RunAction> {
+        let RunPhase::Releasing { code, command_ran } = self.phase else {
             return None;
         };
         let lost = self.lost || released == Released::AlreadyLost;
@@ -248,9 +248,9 @@ impl StateMachine {
         }
     }
 
-    fn done(&mut self, code: u8) -> Option<Action> {
-        self.phase = Phase::Done;
-        Some(Action::Exit(code))
+    fn done(&mut self, code: u8) -> Option<RunAction> {
+        self.phase = RunPhase::Done;
+        Some(RunAction::Exit(code))
     }
 }
 

@@ -1,11 +1,13 @@
 //! Drives the [state machine](super::state) of `run`, connecting it to the client and the
 //! [watchdog](super::watchdog).
 
-use super::state::{Action, Deadlines, Event, Lost, Policy, Released, StateMachine, Time};
+use super::state::{
+    BootTime, Deadlines, Lost, Policy, Released, RunAction, RunEvent, StateMachine,
+};
 use super::sys::Watchdog;
-use super::watchdog::{End, Instruction, Options, Report};
+use super::watchdog::{End, Instruction, WatchOptions, WatchdogReport};
 use super::{MAX_POLL_TIMEOUT, now};
-use crate::arguments::{OnLost, Run};
+use crate::arguments::{OnLost, RunArgs};
 use crate::connect;
 use crate::exit::{self, Failure, Reporter};
 use crate::inbox::{Inbox, Received};
@@ -15,20 +17,20 @@ use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
 use std::time::Duration;
 
 /// A notification from a background thread.
-pub(super) enum Message {
+pub(super) enum SupervisorMessage {
     Acquired(Result<Lock, Error>),
     Lost(LostReason),
     Released(Result<bool, Error>),
-    Watchdog(Report),
+    Watchdog(WatchdogReport),
 }
 
 pub(super) struct Supervisor {
     state: StateMachine,
-    arguments: Run,
-    inbox: Inbox<Message>,
+    arguments: RunArgs,
+    inbox: Inbox<SupervisorMessage>,
     client: Client,
     pending: Option<CancelHandle>,
-    wait_notice_at: Option<Time>,
+    wait_notice_at: Option<BootTime>,
     lock: Option<Lock>,
     watchdog: Option<Watchdog>,
     /// A write to stderr can block, so this thread makes none while it holds the lock.
@@ -39,7 +41,11 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(super) fn new(arguments: Run, inbox: Inbox<Message>, client: Client) -> Supervisor {
+    pub(super) fn new(
+        arguments: RunArgs,
+        inbox: Inbox<SupervisorMessage>,
+        client: Client,
+    ) -> Supervisor {
         Supervisor {
             state: StateMachine::new(Policy {
                 lease: arguments.effective_lease(),
@@ -68,7 +74,7 @@ impl Supervisor {
             let event = received.and_then(|received| self.event(received));
             for mut event in [event, self.lease()] {
                 while let Some(action) = event.and_then(|event| self.state.handle(now(), event)) {
-                    if let Action::Exit(code) = action {
+                    if let RunAction::Exit(code) = action {
                         return self.finish(code);
                     }
                     event = self.perform(action);
@@ -99,7 +105,7 @@ impl Supervisor {
             &self.arguments.mode,
             self.arguments.renewal(),
             self.arguments.disconnect.release_after_disconnect,
-            move |result| done.send(Message::Acquired(result)),
+            move |result| done.send(SupervisorMessage::Acquired(result)),
         );
         self.pending = Some(pending);
         self.wait_notice_at = connect::wait_notice_delay().map(|time| now().plus(time));
@@ -120,38 +126,42 @@ impl Supervisor {
         }
     }
 
-    fn lease(&self) -> Option<Event> {
+    fn lease(&self) -> Option<RunEvent> {
         // Reading the clock first errs on the early side.
         let (time, remaining) = (now(), self.lock.as_ref()?.remaining());
         let expiry = time.plus(remaining);
-        (!remaining.is_zero()).then_some(Event::Held { expiry })
+        (!remaining.is_zero()).then_some(RunEvent::Held { expiry })
     }
 
-    fn event(&mut self, received: Received<Message>) -> Option<Event> {
+    fn event(&mut self, received: Received<SupervisorMessage>) -> Option<RunEvent> {
         Some(match received {
             Received::Signal(signal) => {
                 if signal.number == SIGINT {
                     self.interrupt = Some(signal);
                 }
-                Event::Signal(signal)
+                RunEvent::Signal(signal)
             }
-            Received::Message(Message::Acquired(result)) => self.acquired(result),
-            Received::Message(Message::Lost(reason)) => self.lost(reason),
-            Received::Message(Message::Released(result)) => Event::Released(self.released(result)),
-            Received::Message(Message::Watchdog(report)) => return self.watchdog_event(report),
+            Received::Message(SupervisorMessage::Acquired(result)) => self.acquired(result),
+            Received::Message(SupervisorMessage::Lost(reason)) => self.lost(reason),
+            Received::Message(SupervisorMessage::Released(result)) => {
+                RunEvent::Released(self.released(result))
+            }
+            Received::Message(SupervisorMessage::Watchdog(report)) => {
+                return self.watchdog_event(report);
+            }
         })
     }
 
-    fn watchdog_event(&mut self, report: Report) -> Option<Event> {
+    fn watchdog_event(&mut self, report: WatchdogReport) -> Option<RunEvent> {
         match report {
-            Report::Started(_) => None,
-            Report::Refused(pid) => {
+            WatchdogReport::Started(_) => None,
+            WatchdogReport::Refused(pid) => {
                 self.reporter.report(format_args!(
                     "not permitted to signal process {pid}; it can keep running without the lock"
                 ));
                 None
             }
-            Report::Draining => {
+            WatchdogReport::Draining => {
                 self.reporter.report(
                     "command exited; holding the lock until its background processes exit \
                      (see --close)",
@@ -159,56 +169,58 @@ impl Supervisor {
                 None
             }
             // This counts as a loss even if the client has renewed the lease since.
-            Report::Stopping => {
+            WatchdogReport::Stopping => {
                 self.report_loss("the lease was about to expire");
-                Some(Event::Lost(Lost::Expiring))
+                Some(RunEvent::Lost(Lost::Expiring))
             }
-            Report::Ended(End::Finished(code)) => Some(Event::Finished { code }),
-            Report::Ended(End::TooLate) => Some(self.lost_before_start(LostReason::Expired)),
-            Report::Ended(End::SpawnFailed { code, error }) => {
+            WatchdogReport::Ended(End::Finished(code)) => Some(RunEvent::Finished { code }),
+            WatchdogReport::Ended(End::TooLate) => {
+                Some(self.lost_before_start(LostReason::Expired))
+            }
+            WatchdogReport::Ended(End::SpawnFailed { code, error }) => {
                 let name = self.arguments.command[0].display();
                 self.reporter
                     .report(format_args!("cannot run {name}: {error}"));
-                Some(Event::NotStarted { code })
+                Some(RunEvent::NotStarted { code })
             }
         }
     }
 
-    fn acquired(&mut self, result: Result<Lock, Error>) -> Event {
+    fn acquired(&mut self, result: Result<Lock, Error>) -> RunEvent {
         self.pending = None;
         match result {
             Ok(lock) => {
                 let expiry = now().plus(lock.remaining());
                 let lost = self.inbox.sender();
-                lock.on_lost(move |reason| lost.send(Message::Lost(reason)));
+                lock.on_lost(move |reason| lost.send(SupervisorMessage::Lost(reason)));
                 self.lock = Some(lock);
-                Event::Granted { expiry }
+                RunEvent::Granted { expiry }
             }
             Err(error) => {
                 if matches!(error.kind(), ErrorKind::Cancelled) {
                     // Waits up to one second for the cancellation to reach the server.
                     let _ = self.client.close().block();
-                    return Event::NotAcquired { code: exit::FAILED };
+                    return RunEvent::NotAcquired { code: exit::FAILED };
                 }
                 let failure = Failure::from(error);
                 self.arguments.acquire.report_failure(&failure);
-                Event::NotAcquired { code: failure.code }
+                RunEvent::NotAcquired { code: failure.code }
             }
         }
     }
 
-    fn lost(&mut self, reason: LostReason) -> Event {
+    fn lost(&mut self, reason: LostReason) -> RunEvent {
         self.report_loss(describe(reason));
-        Event::Lost(match reason {
+        RunEvent::Lost(match reason {
             LostReason::Expired | LostReason::Unconfirmed => Lost::Expiring,
             _ => Lost::Taken,
         })
     }
 
-    fn lost_before_start(&mut self, reason: LostReason) -> Event {
+    fn lost_before_start(&mut self, reason: LostReason) -> RunEvent {
         self.report_loss(describe(reason));
         let code = self.arguments.lost_code;
-        Event::NotStarted { code }
+        RunEvent::NotStarted { code }
     }
 
     fn report_loss(&mut self, reason: &str) {
@@ -220,21 +232,21 @@ impl Supervisor {
     }
 
     /// Performs an action and returns the resulting event, if there is one immediately.
-    fn perform(&mut self, action: Action) -> Option<Event> {
+    fn perform(&mut self, action: RunAction) -> Option<RunEvent> {
         match action {
-            Action::Cancel => {
+            RunAction::Cancel => {
                 if let Some(pending) = &self.pending {
                     pending.cancel();
                 }
             }
-            Action::Start(deadlines) => return self.start(deadlines),
-            Action::SetDeadlines(deadlines) => self.instruct(Instruction::Deadlines(deadlines)),
-            Action::Forward(signal) => self.instruct(Instruction::Forward(signal)),
-            Action::ReportLossIgnored => self
+            RunAction::Start(deadlines) => return self.start(deadlines),
+            RunAction::SetDeadlines(deadlines) => self.instruct(Instruction::Deadlines(deadlines)),
+            RunAction::Forward(signal) => self.instruct(Instruction::Forward(signal)),
+            RunAction::ReportLossIgnored => self
                 .reporter
                 .report("command continues without the lock (--on-lost ignore)"),
-            Action::Release => self.release(),
-            Action::Exit(_) => {}
+            RunAction::Release => self.release(),
+            RunAction::Exit(_) => {}
         }
         None
     }
@@ -245,12 +257,12 @@ impl Supervisor {
         }
     }
 
-    fn start(&mut self, deadlines: Deadlines) -> Option<Event> {
+    fn start(&mut self, deadlines: Deadlines) -> Option<RunEvent> {
         let lock = self.lock.as_ref()?;
         if let Some(reason) = lock.lost_reason() {
             return Some(self.lost_before_start(reason));
         }
-        let Run {
+        let RunArgs {
             keys,
             command,
             close,
@@ -266,12 +278,12 @@ impl Supervisor {
             ("FAIRLOCK_TOKENS", tokens.join(" ").into()),
             ("FAIRLOCK_OUTER_TOKENS", connect::enclosing_tokens().into()),
         ];
-        let options = Options {
+        let options = WatchOptions {
             deadlines,
             close: *close,
         };
         let reports = self.inbox.sender();
-        let report = move |report| reports.send(Message::Watchdog(report));
+        let report = move |report| reports.send(SupervisorMessage::Watchdog(report));
         match Watchdog::start(command, &environment, options, report) {
             Ok(watchdog) => {
                 self.watchdog = Some(watchdog);
@@ -280,7 +292,7 @@ impl Supervisor {
             Err(error) => {
                 self.reporter
                     .report(format_args!("cannot start the watchdog: {error}"));
-                Some(Event::NotStarted { code: exit::FAILED })
+                Some(RunEvent::NotStarted { code: exit::FAILED })
             }
         }
     }
@@ -290,9 +302,9 @@ impl Supervisor {
         match self.lock.take() {
             Some(lock) => {
                 lock.release()
-                    .submit(move |result| done.send(Message::Released(result)));
+                    .submit(move |result| done.send(SupervisorMessage::Released(result)));
             }
-            None => done.send(Message::Released(Ok(false))),
+            None => done.send(SupervisorMessage::Released(Ok(false))),
         }
     }
 

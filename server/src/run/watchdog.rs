@@ -4,8 +4,8 @@
 //! lease is renewed. It is a separate process on Unix and a thread on Windows, and it never prints,
 //! because stderr can block.
 
-use super::state::{Deadlines, Time};
-use super::sys::Job;
+use super::state::{BootTime, Deadlines};
+use super::sys::ProcessTree;
 use super::{MAX_POLL_TIMEOUT, now};
 use crate::exit;
 use crate::sys::signal::Signal;
@@ -20,7 +20,7 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Options {
+pub(super) struct WatchOptions {
     pub(super) deadlines: Deadlines,
     /// Whether to finish when the command exits, and leave its descendants running.
     pub(super) close: bool,
@@ -36,7 +36,7 @@ pub(super) enum Instruction {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Report {
+pub(super) enum WatchdogReport {
     /// The command has this pid.
     Started(u32),
     /// A deadline has passed.
@@ -62,10 +62,10 @@ pub(super) enum End {
 
 /// Runs the job to its end. `spawn` must arrange for [`Instruction::Poll`] when the command exits.
 pub(super) fn watch(
-    options: Options,
-    spawn: impl FnOnce() -> io::Result<Job>,
+    options: WatchOptions,
+    spawn: impl FnOnce() -> io::Result<ProcessTree>,
     instructions: &Receiver<Instruction>,
-    report: impl Fn(Report),
+    report: impl Fn(WatchdogReport),
 ) -> End {
     let mut deadlines = options.deadlines;
     if deadlines.term <= now() {
@@ -75,7 +75,7 @@ pub(super) fn watch(
         Ok(job) => job,
         Err(error) => return spawn_failed(&error),
     };
-    report(Report::Started(job.id()));
+    report(WatchdogReport::Started(job.id()));
     let mut stopping = false;
     let mut notice_at = None;
     let mut refusal_reported = false;
@@ -87,8 +87,8 @@ pub(super) fn watch(
                 return End::Finished(code);
             }
             if *notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY)) <= now() {
-                notice_at = Some(Time::NEVER);
-                report(Report::Draining);
+                notice_at = Some(BootTime::NEVER);
+                report(WatchdogReport::Draining);
             }
             timeout = DRAIN_POLL_INTERVAL;
         }
@@ -100,11 +100,11 @@ pub(super) fn watch(
         }
         if deadlines.term <= time && !stopping {
             stopping = true;
-            report(Report::Stopping);
+            report(WatchdogReport::Stopping);
         }
         if !refusal_reported && let Some(pid) = job.refused() {
             refusal_reported = true;
-            report(Report::Refused(pid));
+            report(WatchdogReport::Refused(pid));
         }
         let next = [deadlines.term, deadlines.kill];
         if let Some(next) = next.into_iter().find(|deadline| *deadline > time) {
@@ -138,9 +138,9 @@ mod tests {
     fn does_not_start_after_deadline() {
         let deadlines = Deadlines {
             term: now(),
-            kill: Time::NEVER,
+            kill: BootTime::NEVER,
         };
-        let options = Options {
+        let options = WatchOptions {
             deadlines,
             close: false,
         };

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Merges values without run-time defaults.
-fn merge(values: Vec<Value>) -> Result<Settings, Failure> {
+fn merge(values: Vec<GivenValue>) -> Result<Settings, Failure> {
     super::merge(values, |_| Ok(()))
 }
 
@@ -15,8 +15,8 @@ fn file(text: &str) -> Result<Settings, String> {
         .map_err(|failure| failure.message)
 }
 
-fn at(source: Source, name: &'static str, text: &str) -> Value {
-    Value {
+fn at(source: SettingSource, name: &'static str, text: &str) -> GivenValue {
+    GivenValue {
         name,
         text: text.to_owned(),
         source,
@@ -25,7 +25,7 @@ fn at(source: Source, name: &'static str, text: &str) -> Value {
 
 #[test]
 fn debug_redacts_values() {
-    let value = at(Source::Environment, "secret", "open sesame");
+    let value = at(SettingSource::Environment, "secret", "open sesame");
     let shown = format!("{value:?}");
     assert!(
         shown.contains("secret") && !shown.contains("sesame"),
@@ -138,14 +138,14 @@ fn file_errors_include_location() {
 
 #[test]
 fn precedence() {
-    let in_file = || Source::File {
+    let in_file = || SettingSource::File {
         path: PathBuf::from("f.toml"),
         line: 1,
     };
     let settings = merge(vec![
-        at(Source::Argument, "max_connections", "3"),
-        at(Source::Environment, "max_connections", "2"),
-        at(Source::Environment, "max_lease", "2"),
+        at(SettingSource::Argument, "max_connections", "3"),
+        at(SettingSource::Environment, "max_connections", "2"),
+        at(SettingSource::Environment, "max_lease", "2"),
         at(in_file(), "max_connections", "1"),
         at(in_file(), "max_lease", "1"),
         at(in_file(), "drain_timeout", "1"),
@@ -163,7 +163,7 @@ fn precedence() {
 
 #[test]
 fn reports_overrides_without_values() {
-    let in_file = |line| Source::File {
+    let in_file = |line| SettingSource::File {
         path: PathBuf::from("f.toml"),
         line,
     };
@@ -172,10 +172,10 @@ fn reports_overrides_without_values() {
         at(in_file(2), "max_connections", "1"),
         at(in_file(3), "sync_standbys", "1"),
         at(in_file(4), "secret", "sesame"),
-        at(Source::Environment, "listen", "127.0.0.1:2"),
-        at(Source::Argument, "listen", "127.0.0.1:3"),
-        at(Source::Environment, "max_connections", "1"),
-        at(Source::Environment, "secret_file", "x"),
+        at(SettingSource::Environment, "listen", "127.0.0.1:2"),
+        at(SettingSource::Argument, "listen", "127.0.0.1:3"),
+        at(SettingSource::Environment, "max_connections", "1"),
+        at(SettingSource::Environment, "secret_file", "x"),
     ]);
     assert_eq!(
         lines,
@@ -189,20 +189,20 @@ fn reports_overrides_without_values() {
 #[test]
 fn precedence_between_alternatives() {
     let settings = merge(vec![
-        at(Source::Environment, "data_dir", "/somewhere"),
-        at(Source::Argument, "ephemeral", "true"),
+        at(SettingSource::Environment, "data_dir", "/somewhere"),
+        at(SettingSource::Argument, "ephemeral", "true"),
     ])
     .expect("the argument wins");
     assert!(settings.ephemeral && settings.data_dir.is_none());
     let settings = merge(vec![
-        at(Source::Environment, "ephemeral", "true"),
-        at(Source::Argument, "data_dir", "/somewhere"),
+        at(SettingSource::Environment, "ephemeral", "true"),
+        at(SettingSource::Argument, "data_dir", "/somewhere"),
     ])
     .expect("the argument wins");
     assert!(!settings.ephemeral && settings.data_dir.is_some());
     let failure = merge(vec![
-        at(Source::Argument, "data_dir", "/somewhere"),
-        at(Source::Argument, "ephemeral", "true"),
+        at(SettingSource::Argument, "data_dir", "/somewhere"),
+        at(SettingSource::Argument, "ephemeral", "true"),
     ])
     .expect_err("nobody wins");
     assert!(

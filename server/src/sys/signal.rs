@@ -18,10 +18,10 @@ pub(crate) struct Signal {
 }
 
 /// Polls for one kind of signal.
-type Source = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<()>> + Send>;
+type SignalSource = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<()>> + Send>;
 
 /// A stream of signals, for the commands that run on tokio.
-pub(crate) struct Signals(Vec<(i32, Source)>);
+pub(crate) struct Signals(Vec<(i32, SignalSource)>);
 
 impl Signals {
     pub(crate) fn new(numbers: &[i32]) -> Result<Signals, Failure> {
@@ -53,7 +53,7 @@ fn setup_error(error: io::Error) -> Failure {
 
 #[cfg(unix)]
 mod imp {
-    use super::{Failure, Signal, Source, setup_error};
+    use super::{Failure, Signal, SignalSource, setup_error};
     pub(crate) use libc::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
     use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
     use signal_hook::iterator::{SignalsInfo, exfiltrator::WithRawSiginfo};
@@ -63,7 +63,7 @@ mod imp {
     use tokio::io::{AsyncRead, ReadBuf};
 
     /// Avoids `tokio::signal`, whose feature would also apply to the client libraries.
-    pub(super) fn sources(number: i32) -> io::Result<Vec<Source>> {
+    pub(super) fn sources(number: i32) -> io::Result<Vec<SignalSource>> {
         let (receiver, sender) = UnixStream::pair()?;
         receiver.set_nonblocking(true)?;
         let mut receiver = tokio::net::UnixStream::from_std(receiver)?;
@@ -152,7 +152,7 @@ mod imp {
 
 #[cfg(windows)]
 mod imp {
-    use super::{Failure, Signal, Signals, Source, setup_error};
+    use super::{Failure, Signal, SignalSource, Signals, setup_error};
     use std::{io, thread};
     use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
 
@@ -172,7 +172,7 @@ mod imp {
         }};
     }
 
-    pub(super) fn sources(number: i32) -> io::Result<Vec<Source>> {
+    pub(super) fn sources(number: i32) -> io::Result<Vec<SignalSource>> {
         Ok(match number {
             SIGINT => vec![source!(ctrl_c()?)],
             SIGTERM => vec![

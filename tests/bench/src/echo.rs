@@ -1,8 +1,8 @@
 //! An echo server, which shows the limit that the kernel and the load generator impose.
 
-use crate::connection::{Connection, LockConnection, Response, unexpected_reply};
+use crate::connection::{BenchConnection, LockConnection, LockReply, unexpected_reply};
 use crate::exit::Failure;
-use crate::stream::{Stream, Target};
+use crate::stream::{BenchTarget, PipelinedStream};
 use fairlock::__internal::protocol::{Key, Millis, Token, Wait};
 use std::collections::VecDeque;
 use std::io;
@@ -25,14 +25,14 @@ pub(crate) async fn serve(address: &str) -> io::Result<()> {
 
 /// Sends fairlock's requests, and takes the echo of each for its success.
 pub(crate) struct Echo {
-    connection: Connection,
-    pending: VecDeque<Response>,
+    connection: BenchConnection,
+    pending: VecDeque<LockReply>,
 }
 
 impl Echo {
-    pub(crate) async fn open(target: &Target) -> Result<Echo, Failure> {
+    pub(crate) async fn open(target: &BenchTarget) -> Result<Echo, Failure> {
         Ok(Echo {
-            connection: Connection(Stream::connect(target).await?),
+            connection: BenchConnection(PipelinedStream::connect(target).await?),
             pending: VecDeque::new(),
         })
     }
@@ -42,20 +42,20 @@ impl LockConnection for Echo {
     fn acquire(&mut self, id: usize, key: &Key, lease: Millis, wait: Wait) {
         self.connection.acquire(id, key, lease, wait);
         self.pending
-            .push_back(Response::Granted { id, token: TOKEN });
+            .push_back(LockReply::Granted { id, token: TOKEN });
     }
 
     fn release(&mut self, id: usize, key: &Key, token: Token) {
         self.connection.release(id, key, token);
-        self.pending.push_back(Response::Released { id });
+        self.pending.push_back(LockReply::Released { id });
     }
 
     fn ping(&mut self) {
         self.connection.ping();
-        self.pending.push_back(Response::Pong);
+        self.pending.push_back(LockReply::Pong);
     }
 
-    async fn recv(&mut self) -> Result<Response, Failure> {
+    async fn recv(&mut self) -> Result<LockReply, Failure> {
         self.connection.0.read_line().await?;
         self.pending.pop_front().ok_or_else(unexpected_reply)
     }

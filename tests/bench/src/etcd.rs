@@ -1,9 +1,9 @@
 //! etcd's lock service (`v3lock.proto`). Each worker has one lease, as an etcd session does.
 
-use crate::connection::{LockConnection, Response, unexpected_reply};
+use crate::connection::{LockConnection, LockReply, unexpected_reply};
 use crate::exit::Failure;
 use crate::grpc::Channel;
-use crate::stream::Target;
+use crate::stream::BenchTarget;
 use fairlock::__internal::protocol::{Key, Millis, Token, Wait};
 
 /// Outlasts the benchmark, so that etcd spends no time on revocations.
@@ -16,12 +16,12 @@ const VARINT: u64 = 0;
 const BYTES: u64 = 2;
 
 pub(crate) struct Etcd {
-    channel: Channel<Response>,
-    workers: Vec<Worker>,
+    channel: Channel<LockReply>,
+    workers: Vec<PipelineSlot>,
 }
 
 #[derive(Default)]
-struct Worker {
+struct PipelineSlot {
     lease: u64,
     /// Identifies the held lock to `Unlock`. Empty once that call has returned.
     ownership_key: Vec<u8>,
@@ -32,7 +32,7 @@ struct Worker {
 
 impl Etcd {
     /// Requests may use the IDs below `workers`.
-    pub(crate) async fn open(target: &Target, workers: u32) -> Result<Etcd, Failure> {
+    pub(crate) async fn open(target: &BenchTarget, workers: u32) -> Result<Etcd, Failure> {
         let mut etcd = Etcd {
             channel: Channel::open(target).await?,
             workers: Vec::new(),
@@ -41,14 +41,14 @@ impl Etcd {
         put_number(&mut request, 1, LEASE_SECONDS);
         for _ in 0..workers {
             let path = "/etcdserverpb.Lease/LeaseGrant";
-            etcd.channel.call(Response::Pong, path, &request);
+            etcd.channel.call(LockReply::Pong, path, &request);
         }
         for _ in 0..workers {
             let (_, response) = etcd.channel.recv().await?;
             let (lease, _) = field(&response, 2).ok_or_else(unexpected_reply)?;
-            etcd.workers.push(Worker {
+            etcd.workers.push(PipelineSlot {
                 lease,
-                ..Worker::default()
+                ..PipelineSlot::default()
             });
         }
         Ok(etcd)
@@ -58,7 +58,7 @@ impl Etcd {
         let mut request = Vec::new();
         put_bytes(&mut request, 1, key.bytes());
         put_number(&mut request, 2, self.workers[id].lease);
-        let granted = Response::Granted { id, token: TOKEN };
+        let granted = LockReply::Granted { id, token: TOKEN };
         self.channel.call(granted, "/v3lockpb.Lock/Lock", &request);
     }
 }
@@ -75,30 +75,30 @@ impl LockConnection for Etcd {
     fn release(&mut self, id: usize, _: &Key, _: Token) {
         let mut request = Vec::new();
         put_bytes(&mut request, 1, &self.workers[id].ownership_key);
-        let released = Response::Released { id };
+        let released = LockReply::Released { id };
         self.channel
             .call(released, "/v3lockpb.Lock/Unlock", &request);
     }
 
     fn ping(&mut self) {
         let path = "/etcdserverpb.Maintenance/Status";
-        self.channel.call(Response::Pong, path, &[]);
+        self.channel.call(LockReply::Pong, path, &[]);
     }
 
-    async fn recv(&mut self) -> Result<Response, Failure> {
+    async fn recv(&mut self) -> Result<LockReply, Failure> {
         let (response, message) = self.channel.recv().await?;
         match response {
-            Response::Granted { id, .. } => {
+            LockReply::Granted { id, .. } => {
                 let (_, key) = field(&message, 2).ok_or_else(unexpected_reply)?;
                 self.workers[id].ownership_key.extend_from_slice(key);
             }
-            Response::Released { id } => {
+            LockReply::Released { id } => {
                 self.workers[id].ownership_key.clear();
                 if let Some(key) = self.workers[id].deferred.take() {
                     self.lock(id, &key);
                 }
             }
-            Response::Pong => {}
+            LockReply::Pong => {}
         }
         Ok(response)
     }

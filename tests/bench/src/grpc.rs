@@ -6,7 +6,7 @@
 
 use crate::connection::unexpected_reply;
 use crate::exit::Failure;
-use crate::stream::{Stream, Target};
+use crate::stream::{BenchTarget, PipelinedStream};
 use bytes::{Buf, BufMut, BytesMut};
 use std::collections::HashMap;
 
@@ -35,7 +35,7 @@ const END_HEADERS: u8 = 4;
 
 /// `T` identifies a call to its caller.
 pub(crate) struct Channel<T> {
-    stream: Stream,
+    stream: PipelinedStream,
     next_stream_id: u32,
     calls: HashMap<u32, T>,
     /// The server's dynamic table, newest first.
@@ -43,9 +43,9 @@ pub(crate) struct Channel<T> {
 }
 
 impl<T> Channel<T> {
-    pub(crate) async fn open(target: &Target) -> Result<Self, Failure> {
+    pub(crate) async fn open(target: &BenchTarget) -> Result<Self, Failure> {
         let mut channel = Channel {
-            stream: Stream::connect(target).await?,
+            stream: PipelinedStream::connect(target).await?,
             next_stream_id: 1,
             calls: HashMap::new(),
             headers: Vec::new(),

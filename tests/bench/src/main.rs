@@ -25,17 +25,17 @@ mod grpc;
 mod redis;
 
 use clap::{Args, Parser, ValueEnum};
-use connection::{Connection, LockConnection};
+use connection::{BenchConnection, LockConnection};
 use exit::Failure;
 use fairlock::__internal::net::Address;
 use host::Process;
 use serde_json::json;
-use stats::Stats;
+use stats::Measurements;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use stream::Target;
-use task::{Shared, Task};
+use stream::BenchTarget;
+use task::{LoadTask, WorkloadState};
 use tokio::task::{JoinSet, LocalSet};
 use workload::{Kind, Workload, WorkloadName};
 
@@ -90,7 +90,7 @@ async fn main() -> ExitCode {
 async fn run(options: &Options) -> Result<(), Failure> {
     let builder = fairlock::Client::builder().servers(options.address.as_str());
     let (dialer, secret) = builder.into_dialer_and_secret().map_err(Failure::other)?;
-    let target = Target {
+    let target = BenchTarget {
         address: Address::parse(&options.address).map_err(Failure::other)?,
         secret,
         dialer,
@@ -104,9 +104,9 @@ async fn run(options: &Options) -> Result<(), Failure> {
     };
     // Created before connecting, so that the memory per waiter includes its connection.
     let server = Process::listening_on(&options.address);
-    let shared = Rc::new(Shared::new(workload, server));
+    let shared = Rc::new(WorkloadState::new(workload, server));
     let tasks = match options.protocol {
-        Protocol::Fairlock => spawn(workload, &shared, || Connection::open(&target)).await,
+        Protocol::Fairlock => spawn(workload, &shared, || BenchConnection::open(&target)).await,
         Protocol::Redis => spawn(workload, &shared, || redis::Redis::open(&target)).await,
         Protocol::Etcd => {
             spawn(workload, &shared, || {
@@ -125,7 +125,7 @@ type Tasks = JoinSet<Result<(), Failure>>;
 
 async fn spawn<C: LockConnection + 'static>(
     workload: Workload,
-    shared: &Rc<Shared>,
+    shared: &Rc<WorkloadState>,
     open: impl AsyncFn() -> Result<C, Failure>,
 ) -> Result<Tasks, Failure> {
     let mut connections = Vec::new();
@@ -134,7 +134,7 @@ async fn spawn<C: LockConnection + 'static>(
     }
     let mut tasks = Tasks::new();
     for (index, connection) in connections.into_iter().enumerate() {
-        let mut task = Task {
+        let mut task = LoadTask {
             index,
             connection,
             shared: shared.clone(),
@@ -151,7 +151,7 @@ async fn spawn<C: LockConnection + 'static>(
 
 /// A running workload.
 struct Load {
-    shared: Rc<Shared>,
+    shared: Rc<WorkloadState>,
     tasks: Tasks,
 }
 
@@ -159,7 +159,7 @@ impl Load {
     async fn measure(&mut self, workload: &Workload, duration: Duration) -> Result<(), Failure> {
         if workload.is_timed() {
             self.run_for(duration / 5).await?;
-            self.shared.stats.replace(Stats::new());
+            self.shared.stats.replace(Measurements::new());
         }
         println!("start");
         let start = Instant::now();
@@ -201,7 +201,7 @@ impl Load {
     }
 
     /// Returns early once all tasks have finished.
-    async fn run_until(&mut self, done: impl Fn(&Shared) -> bool) -> Result<(), Failure> {
+    async fn run_until(&mut self, done: impl Fn(&WorkloadState) -> bool) -> Result<(), Failure> {
         while !done(&self.shared) {
             match tokio::time::timeout(POLL_INTERVAL, self.tasks.join_next()).await {
                 Ok(Some(result)) => result.expect("benchmark task panicked")?,

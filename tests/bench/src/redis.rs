@@ -2,9 +2,9 @@
 //!
 //! Redis has no queue, so a contended acquire is an error here.
 
-use crate::connection::{LockConnection, Response, unexpected_reply};
+use crate::connection::{LockConnection, LockReply, unexpected_reply};
 use crate::exit::Failure;
-use crate::stream::{Stream, Target};
+use crate::stream::{BenchTarget, PipelinedStream};
 use bytes::BytesMut;
 use fairlock::__internal::protocol::{Key, Millis, Token, Wait};
 use std::collections::VecDeque;
@@ -17,15 +17,15 @@ const OWNER: &[u8] = b"5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f";
 const TOKEN: Token = Token::new(1).expect("valid token");
 
 pub(crate) struct Redis {
-    stream: Stream,
+    stream: PipelinedStream,
     script_hash: Vec<u8>,
     /// For each request in flight, the reply that means success, and its meaning.
-    pending: VecDeque<(&'static [u8], Response)>,
+    pending: VecDeque<(&'static [u8], LockReply)>,
 }
 
 impl Redis {
-    pub(crate) async fn open(target: &Target) -> Result<Redis, Failure> {
-        let mut stream = Stream::connect(target).await?;
+    pub(crate) async fn open(target: &BenchTarget) -> Result<Redis, Failure> {
+        let mut stream = PipelinedStream::connect(target).await?;
         encode(&mut stream.output, &[b"SCRIPT", b"LOAD", RELEASE_SCRIPT]);
         expect_line(&mut stream, b"$40").await?;
         Ok(Redis {
@@ -43,28 +43,28 @@ impl LockConnection for Redis {
         let command: [&[u8]; 6] = [b"SET", key.bytes(), OWNER, b"NX", b"PX", lease];
         encode(&mut self.stream.output, &command);
         self.pending
-            .push_back((b"+OK", Response::Granted { id, token: TOKEN }));
+            .push_back((b"+OK", LockReply::Granted { id, token: TOKEN }));
     }
 
     fn release(&mut self, id: usize, key: &Key, _: Token) {
         let command: [&[u8]; 5] = [b"EVALSHA", &self.script_hash, b"1", key.bytes(), OWNER];
         encode(&mut self.stream.output, &command);
-        self.pending.push_back((b":1", Response::Released { id }));
+        self.pending.push_back((b":1", LockReply::Released { id }));
     }
 
     fn ping(&mut self) {
         encode(&mut self.stream.output, &[b"PING"]);
-        self.pending.push_back((b"+PONG", Response::Pong));
+        self.pending.push_back((b"+PONG", LockReply::Pong));
     }
 
-    async fn recv(&mut self) -> Result<Response, Failure> {
+    async fn recv(&mut self) -> Result<LockReply, Failure> {
         let (success, response) = self.pending.pop_front().ok_or_else(unexpected_reply)?;
         expect_line(&mut self.stream, success).await?;
         Ok(response)
     }
 }
 
-async fn expect_line(stream: &mut Stream, expected: &[u8]) -> Result<(), Failure> {
+async fn expect_line(stream: &mut PipelinedStream, expected: &[u8]) -> Result<(), Failure> {
     let line = stream.read_line().await?;
     if line == expected {
         return Ok(());

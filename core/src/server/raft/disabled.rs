@@ -1,6 +1,6 @@
 //! Replaces the Raft thread in a build without the `raft` feature.
 
-use super::connection::Stream;
+use super::connection::ServerStream;
 use super::error::{ServerError, SettingError};
 use super::settings::Settings;
 use crate::net::Dialer;
@@ -26,7 +26,7 @@ impl RaftThread {
     pub(super) fn submit(
         &self,
         _: Request,
-        _: impl FnOnce(SocketId) -> Option<Pin<Box<dyn Stream>>>,
+        _: impl FnOnce(SocketId) -> Option<Pin<Box<dyn ServerStream>>>,
     ) {
         match *self {}
     }

@@ -2,7 +2,7 @@
 
 use super::revocable::{PeerSecret, Revocable};
 use crate::net::Dialer;
-use crate::server::connection::Outcome;
+use crate::server::connection::ConnectOutcome;
 use crate::server::settings::Settings;
 use crate::server::{clock, dial};
 use bytes::Bytes;
@@ -39,8 +39,8 @@ impl LockHost {
 
     async fn dial(self, address: &str) -> io::Result<fairlock_raft::Stream> {
         let mut stream = match dial::dial(self.dialer, address.to_owned(), 0).await {
-            Outcome::Connected(stream) => stream,
-            Outcome::DialFailed(error) => return Err(io_error(error)),
+            ConnectOutcome::Connected(stream) => stream,
+            ConnectOutcome::DialFailed(error) => return Err(io_error(error)),
             _ => return Err(io_error(DialError::Aborted)),
         };
         let mut nonce = Nonce::default();

@@ -6,7 +6,7 @@ mod host;
 pub(crate) mod recover;
 mod revocable;
 
-use super::connection::Stream;
+use super::connection::ServerStream;
 use super::disk::{DataDir, RAFT_DIRECTORY, create_directory};
 use super::error::ServerError;
 use super::settings::Settings;
@@ -137,7 +137,7 @@ impl RaftThread {
     pub(super) fn submit(
         &self,
         request: Request,
-        detach: impl FnOnce(SocketId) -> Option<Pin<Box<dyn Stream>>>,
+        detach: impl FnOnce(SocketId) -> Option<Pin<Box<dyn ServerStream>>>,
     ) {
         // If the thread has stopped, `poll_event` reports it.
         let _ = self.requests.send(match request {

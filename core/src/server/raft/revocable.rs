@@ -1,6 +1,6 @@
 //! Ends the log's peer connections when a cluster secret is removed (Authorization 10).
 
-use crate::server::connection::Stream;
+use crate::server::connection::ServerStream;
 use fairlock_state::secret::Secret;
 use std::io;
 use std::pin::Pin;
@@ -13,13 +13,13 @@ pub(super) type PeerSecret = watch::Sender<Option<Secret>>;
 
 /// A connection that fails at its first use after a revocation. The log then dials a new one.
 pub(super) struct Revocable {
-    stream: Pin<Box<dyn Stream>>,
+    stream: Pin<Box<dyn ServerStream>>,
     revocations: watch::Receiver<Option<Secret>>,
 }
 
 impl Revocable {
     pub(super) fn wrap(
-        stream: Pin<Box<dyn Stream>>,
+        stream: Pin<Box<dyn ServerStream>>,
         revocations: watch::Receiver<Option<Secret>>,
     ) -> fairlock_raft::Stream {
         Box::pin(Self {

@@ -11,7 +11,7 @@ mod tests;
 mod values;
 
 pub(super) use check::{MAX_MEMORY_RANGE, MAX_OUTPUT_BUFFER};
-pub(super) use values::Value;
+pub(super) use values::SettingValue;
 pub use values::{
     BusyPoll, ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, SettingKind,
 };
@@ -57,7 +57,7 @@ macro_rules! settings {
         pub const SETTINGS: &[Setting] = &[$(Setting {
             name: stringify!($name),
             help: concat!($($doc),+).trim_ascii(),
-            kind: <$type as Value>::KIND,
+            kind: <$type as SettingValue>::KIND,
             hidden: !stringify!($($hidden)?).is_empty(),
         },)+];
 
@@ -71,7 +71,7 @@ macro_rules! settings {
             pub fn set(&mut self, name: &str, text: &str) -> Result<(), SettingError> {
                 match name {
                     $(stringify!($name) => {
-                        self.$name = Value::read(text).map_err(|expected| SettingError::new(name, text, expected))?;
+                        self.$name = SettingValue::read(text).map_err(|expected| SettingError::new(name, text, expected))?;
                         Ok(())
                     })+
                     // The name may be a misspelling of `secret`, so redact the value.

@@ -41,7 +41,7 @@ pub enum BusyPoll {
 }
 
 /// A type that a setting can have.
-pub(in crate::server) trait Value: Sized {
+pub(in crate::server) trait SettingValue: Sized {
     const KIND: SettingKind;
     /// Parses a value. The error describes the expected format.
     fn read(text: &str) -> Result<Self, &'static str>;
@@ -49,7 +49,7 @@ pub(in crate::server) trait Value: Sized {
     fn show(&self) -> Option<String>;
 }
 
-impl Value for String {
+impl SettingValue for String {
     const KIND: SettingKind = SettingKind::Text;
     fn read(text: &str) -> Result<Self, &'static str> {
         Ok(text.to_owned())
@@ -59,7 +59,7 @@ impl Value for String {
     }
 }
 
-impl Value for PathBuf {
+impl SettingValue for PathBuf {
     const KIND: SettingKind = SettingKind::Path;
     fn read(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() {
@@ -72,7 +72,7 @@ impl Value for PathBuf {
     }
 }
 
-impl Value for bool {
+impl SettingValue for bool {
     const KIND: SettingKind = SettingKind::Flag;
     fn read(text: &str) -> Result<Self, &'static str> {
         text.parse().map_err(|_| "must be `true` or `false`")
@@ -82,7 +82,7 @@ impl Value for bool {
     }
 }
 
-impl Value for u32 {
+impl SettingValue for u32 {
     const KIND: SettingKind = SettingKind::Number;
     fn read(text: &str) -> Result<Self, &'static str> {
         text.parse()
@@ -93,7 +93,7 @@ impl Value for u32 {
     }
 }
 
-impl Value for Duration {
+impl SettingValue for Duration {
     const KIND: SettingKind = SettingKind::Seconds;
     fn read(text: &str) -> Result<Self, &'static str> {
         Millis::parse_with_unit(text).map(Millis::duration)
@@ -107,7 +107,7 @@ impl Value for Duration {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ByteSize(pub u64);
 
-impl Value for ByteSize {
+impl SettingValue for ByteSize {
     const KIND: SettingKind = SettingKind::Bytes;
     fn read(text: &str) -> Result<Self, &'static str> {
         let units = [
@@ -142,7 +142,7 @@ impl Value for ByteSize {
     }
 }
 
-impl Value for Secret {
+impl SettingValue for Secret {
     const KIND: SettingKind = SettingKind::Secret;
     fn read(text: &str) -> Result<Self, &'static str> {
         Ok(Secret::new(text))
@@ -152,7 +152,7 @@ impl Value for Secret {
     }
 }
 
-impl Value for BusyPoll {
+impl SettingValue for BusyPoll {
     const KIND: SettingKind = SettingKind::BusyPoll;
     fn read(text: &str) -> Result<Self, &'static str> {
         match text {
@@ -182,7 +182,7 @@ macro_rules! choice {
             $($(#[doc = $meaning])+ $variant,)+
         }
 
-        impl Value for $name {
+        impl SettingValue for $name {
             const KIND: SettingKind = SettingKind::Choice(&[$($word),+]);
             fn read(text: &str) -> Result<Self, &'static str> {
                 match text {
@@ -250,7 +250,7 @@ choice! {
     Raft = "raft",
 }
 
-impl<T: Value> Value for Option<T> {
+impl<T: SettingValue> SettingValue for Option<T> {
     const KIND: SettingKind = T::KIND;
     fn read(text: &str) -> Result<Self, &'static str> {
         T::read(text).map(Some)

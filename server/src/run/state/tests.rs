@@ -10,12 +10,12 @@ fn policy() -> Policy {
     }
 }
 
-fn seconds(time: u64) -> Time {
-    Time(time * 1_000_000)
+fn seconds(time: u64) -> BootTime {
+    BootTime(time * 1_000_000)
 }
 
 /// Feeds the events at time zero and collects the actions.
-fn actions(state: &mut StateMachine, events: &[Event]) -> Vec<Action> {
+fn actions(state: &mut StateMachine, events: &[RunEvent]) -> Vec<RunAction> {
     let each = events
         .iter()
         .flat_map(|event| state.handle(seconds(0), *event));
@@ -30,20 +30,20 @@ fn signal(number: i32) -> Signal {
     }
 }
 
-fn deadlines(term: Time, kill: Time) -> Option<Action> {
-    Some(Action::SetDeadlines(Deadlines { term, kill }))
+fn deadlines(term: BootTime, kill: BootTime) -> Option<RunAction> {
+    Some(RunAction::SetDeadlines(Deadlines { term, kill }))
 }
 
-const GRANTED: Event = Event::Granted {
-    expiry: Time(100_000_000),
+const GRANTED: RunEvent = RunEvent::Granted {
+    expiry: BootTime(100_000_000),
 };
 
 fn running() -> StateMachine {
     let mut state = StateMachine::new(policy());
-    let (term, kill) = (Time(98_250_000), seconds(99));
+    let (term, kill) = (BootTime(98_250_000), seconds(99));
     assert_eq!(
         actions(&mut state, &[GRANTED]),
-        [Action::Start(Deadlines { term, kill })]
+        [RunAction::Start(Deadlines { term, kill })]
     );
     state
 }
@@ -52,12 +52,12 @@ fn running() -> StateMachine {
 fn releases_once_job_has_ended() {
     let mut state = running();
     assert_eq!(
-        actions(&mut state, &[Event::Finished { code: 3 }]),
-        [Action::Release]
+        actions(&mut state, &[RunEvent::Finished { code: 3 }]),
+        [RunAction::Release]
     );
     assert_eq!(
-        actions(&mut state, &[Event::Released(Released::Confirmed)]),
-        [Action::Exit(3)]
+        actions(&mut state, &[RunEvent::Released(Released::Confirmed)]),
+        [RunAction::Exit(3)]
     );
 }
 
@@ -65,23 +65,23 @@ fn releases_once_job_has_ended() {
 fn signal_cancels_wait_and_releases_late_grant() {
     let mut state = StateMachine::new(policy());
     assert_eq!(
-        actions(&mut state, &[Event::Signal(signal(SIGINT))]),
-        [Action::Cancel]
+        actions(&mut state, &[RunEvent::Signal(signal(SIGINT))]),
+        [RunAction::Cancel]
     );
     assert_eq!(
-        actions(&mut state, &[Event::NotAcquired { code: 1 }]),
-        [Action::Exit(130)]
+        actions(&mut state, &[RunEvent::NotAcquired { code: 1 }]),
+        [RunAction::Exit(130)]
     );
 
     let mut state = StateMachine::new(policy());
     let events = [
-        Event::Signal(signal(SIGTERM)),
+        RunEvent::Signal(signal(SIGTERM)),
         GRANTED,
-        Event::Released(Released::Confirmed),
+        RunEvent::Released(Released::Confirmed),
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [Action::Cancel, Action::Release, Action::Exit(143)]
+        [RunAction::Cancel, RunAction::Release, RunAction::Exit(143)]
     );
 }
 
@@ -91,9 +91,12 @@ fn second_signal_exits_immediately() {
     assert_eq!(
         actions(
             &mut state,
-            &[Event::Signal(signal(SIGINT)), Event::Signal(signal(SIGINT))]
+            &[
+                RunEvent::Signal(signal(SIGINT)),
+                RunEvent::Signal(signal(SIGINT))
+            ]
         ),
-        [Action::Cancel, Action::Exit(130)]
+        [RunAction::Cancel, RunAction::Exit(130)]
     );
 }
 
@@ -111,8 +114,8 @@ fn applies_custom_exit_codes() {
     ] {
         let mut state = StateMachine::new(custom);
         assert_eq!(
-            actions(&mut state, &[Event::NotAcquired { code }]),
-            [Action::Exit(expected)]
+            actions(&mut state, &[RunEvent::NotAcquired { code }]),
+            [RunAction::Exit(expected)]
         );
     }
 }
@@ -120,12 +123,12 @@ fn applies_custom_exit_codes() {
 #[test]
 fn renewal_postpones_deadlines() {
     let mut state = running();
-    let held = Event::Held {
+    let held = RunEvent::Held {
         expiry: seconds(105),
     };
     assert_eq!(
         state.handle(seconds(89), held),
-        deadlines(Time(103_250_000), seconds(104))
+        deadlines(BootTime(103_250_000), seconds(104))
     );
 }
 
@@ -133,31 +136,31 @@ fn renewal_postpones_deadlines() {
 fn kills_job_before_expiry() {
     let mut state = running();
     assert_eq!(
-        state.handle(seconds(97), Event::Lost(Lost::Expiring)),
+        state.handle(seconds(97), RunEvent::Lost(Lost::Expiring)),
         deadlines(seconds(97), seconds(99))
     );
     let events = [
-        Event::Held {
+        RunEvent::Held {
             expiry: seconds(200),
         },
-        Event::Lost(Lost::Taken),
-        Event::Finished { code: 137 },
-        Event::Released(Released::Confirmed),
+        RunEvent::Lost(Lost::Taken),
+        RunEvent::Finished { code: 137 },
+        RunEvent::Released(Released::Confirmed),
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [Action::Release, Action::Exit(74)]
+        [RunAction::Release, RunAction::Exit(74)]
     );
 }
 
 #[test]
 fn forced_release_has_short_grace() {
-    let taken = Event::Lost(Lost::Taken);
+    let taken = RunEvent::Lost(Lost::Taken);
     assert_eq!(
         running().handle(seconds(90), taken),
         deadlines(seconds(90), seconds(91))
     );
-    let late = Time(98_500_000);
+    let late = BootTime(98_500_000);
     assert_eq!(running().handle(late, taken), deadlines(late, seconds(99)));
     let mut long = StateMachine::new(Policy {
         lease: Duration::from_secs(86_400),
@@ -165,7 +168,7 @@ fn forced_release_has_short_grace() {
     });
     actions(
         &mut long,
-        &[Event::Granted {
+        &[RunEvent::Granted {
             expiry: seconds(86_400),
         }],
     );
@@ -183,13 +186,17 @@ fn ignored_loss_keeps_exit_code() {
     });
     actions(&mut state, &[GRANTED]);
     let events = [
-        Event::Lost(Lost::Taken),
-        Event::Finished { code: 0 },
-        Event::Released(Released::AlreadyLost),
+        RunEvent::Lost(Lost::Taken),
+        RunEvent::Finished { code: 0 },
+        RunEvent::Released(Released::AlreadyLost),
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [Action::ReportLossIgnored, Action::Release, Action::Exit(0)]
+        [
+            RunAction::ReportLossIgnored,
+            RunAction::Release,
+            RunAction::Exit(0)
+        ]
     );
 }
 
@@ -197,12 +204,12 @@ fn ignored_loss_keeps_exit_code() {
 fn stale_release_counts_as_loss() {
     let mut state = running();
     let events = [
-        Event::Finished { code: 0 },
-        Event::Released(Released::AlreadyLost),
+        RunEvent::Finished { code: 0 },
+        RunEvent::Released(Released::AlreadyLost),
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [Action::Release, Action::Exit(74)]
+        [RunAction::Release, RunAction::Exit(74)]
     );
 }
 
@@ -210,13 +217,13 @@ fn stale_release_counts_as_loss() {
 fn ignores_loss_during_release() {
     let mut state = running();
     let events = [
-        Event::Finished { code: 0 },
-        Event::Lost(Lost::Taken),
-        Event::Released(Released::Unconfirmed),
+        RunEvent::Finished { code: 0 },
+        RunEvent::Lost(Lost::Taken),
+        RunEvent::Released(Released::Unconfirmed),
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [Action::Release, Action::Exit(0)]
+        [RunAction::Release, RunAction::Exit(0)]
     );
 }
 
@@ -224,12 +231,12 @@ fn ignores_loss_during_release() {
 fn unconfirmed_release_keeps_exit_code() {
     let mut state = running();
     let events = [
-        Event::Finished { code: 5 },
-        Event::Released(Released::Unconfirmed),
+        RunEvent::Finished { code: 5 },
+        RunEvent::Released(Released::Unconfirmed),
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [Action::Release, Action::Exit(5)]
+        [RunAction::Release, RunAction::Exit(5)]
     );
 }
 
@@ -237,13 +244,13 @@ fn unconfirmed_release_keeps_exit_code() {
 fn spawn_failure_releases_lock() {
     let mut state = running();
     let events = [
-        Event::NotStarted {
+        RunEvent::NotStarted {
             code: exit::NOT_FOUND,
         },
-        Event::Released(Released::Confirmed),
+        RunEvent::Released(Released::Confirmed),
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [Action::Release, Action::Exit(127)]
+        [RunAction::Release, RunAction::Exit(127)]
     );
 }

@@ -1,4 +1,4 @@
-//! [`Job`] controls the command and its descendants, and [`Watchdog`] starts the
+//! [`ProcessTree`] controls the command and its descendants, and [`Watchdog`] starts the
 //! [watchdog](super::watchdog) that owns it. Their methods are documented for Unix.
 
 #![allow(unsafe_code)]
@@ -11,6 +11,6 @@ mod windows;
 #[cfg(unix)]
 pub(crate) use unix::watchdog_main;
 #[cfg(unix)]
-pub(super) use unix::{FORWARDED_SIGNALS, Watchdog, job::Job};
+pub(super) use unix::{FORWARDED_SIGNALS, Watchdog, job::ProcessTree};
 #[cfg(windows)]
-pub(super) use windows::{FORWARDED_SIGNALS, Job, Watchdog};
+pub(super) use windows::{FORWARDED_SIGNALS, ProcessTree, Watchdog};

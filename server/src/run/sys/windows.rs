@@ -1,7 +1,7 @@
 //! Runs the command in a job object, which Windows terminates when `run` exits for any reason.
 
 use crate::exit;
-use crate::run::watchdog::{Instruction, Options, Report, watch};
+use crate::run::watchdog::{Instruction, WatchOptions, WatchdogReport, watch};
 use crate::sys::signal::{SIGINT, SIGTERM, Signal};
 use std::ffi::OsString;
 use std::os::windows::io::AsRawHandle;
@@ -28,8 +28,8 @@ impl Watchdog {
     pub(in crate::run) fn start(
         arguments: &[OsString],
         environment: &[(&str, OsString)],
-        options: Options,
-        report: impl Fn(Report) + Send + 'static,
+        options: WatchOptions,
+        report: impl Fn(WatchdogReport) + Send + 'static,
     ) -> io::Result<Watchdog> {
         let mut command = Command::new(&arguments[0]);
         command
@@ -40,11 +40,11 @@ impl Watchdog {
         thread::Builder::new().spawn(move || {
             let end = watch(
                 options,
-                || Job::spawn(command, exits),
+                || ProcessTree::spawn(command, exits),
                 &instructions,
                 &report,
             );
-            report(Report::Ended(end));
+            report(WatchdogReport::Ended(end));
         })?;
         Ok(Watchdog(sender))
     }
@@ -54,14 +54,17 @@ impl Watchdog {
     }
 }
 
-pub(crate) struct Job {
+pub(crate) struct ProcessTree {
     object: win32job::Job,
     id: u32,
     exit_code: Arc<OnceLock<u8>>,
 }
 
-impl Job {
-    fn spawn(mut command: Command, exits: mpsc::SyncSender<Instruction>) -> io::Result<Job> {
+impl ProcessTree {
+    fn spawn(
+        mut command: Command,
+        exits: mpsc::SyncSender<Instruction>,
+    ) -> io::Result<ProcessTree> {
         let mut limits = ExtendedLimitInfo::new();
         // A process may leave the job explicitly, as with `setsid` on Unix.
         limits.limit_kill_on_job_close().limit_breakaway_ok();
@@ -72,7 +75,7 @@ impl Job {
             let _ = child.kill();
             return Err(error);
         }
-        let job = Job {
+        let job = ProcessTree {
             object,
             id: child.id(),
             exit_code: Arc::default(),

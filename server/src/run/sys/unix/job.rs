@@ -23,7 +23,7 @@ const PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Bounds the search for ancestors, in case a reused pid forms a cycle.
 const MAX_DEPTH: usize = 4096;
 
-pub(crate) struct Job {
+pub(crate) struct ProcessTree {
     command: Pid,
     exit_code: Option<u8>,
     /// The session and the process group of `run`.
@@ -37,7 +37,7 @@ pub(crate) struct Job {
     unrelated: HashSet<Pid>,
 }
 
-struct Member {
+struct JobMember {
     pid: Pid,
     /// The number of processes between this one and the watchdog.
     depth: usize,
@@ -55,11 +55,11 @@ enum Reach {
     Children,
 }
 
-impl Job {
+impl ProcessTree {
     /// Spawns the command with the signal mask `mask`, and moves this process to a new session.
     ///
     /// Call this on the main thread: the parent-death signal fires when the spawning thread exits.
-    pub(super) fn spawn(mut command: Command, mask: SigSet) -> io::Result<Job> {
+    pub(super) fn spawn(mut command: Command, mask: SigSet) -> io::Result<ProcessTree> {
         processes::adopt_orphans()?;
         if cfg!(target_os = "macos") && fs::File::open("/dev/tty").is_err() {
             // Only a process group identifies orphans there. Without a terminal, it does no harm.
@@ -82,7 +82,7 @@ impl Job {
         // caller's group from being orphaned, which decides whether the kernel stops it on Ctrl+Z
         // and when it sends SIGHUP. This cannot fail, because the watchdog leads no group.
         let _ = setsid();
-        Ok(Job {
+        Ok(ProcessTree {
             command: Pid::from_raw(child.id().cast_signed()),
             exit_code: None,
             session,
@@ -123,7 +123,7 @@ impl Job {
 
     /// Passes a signal that `run` received to the members that have not received it too.
     pub(crate) fn forward(&mut self, signal: signal::Signal) {
-        let is_sender = |member: &Member| member.pid.as_raw() == signal.sender;
+        let is_sender = |member: &JobMember| member.pid.as_raw() == signal.sender;
         if let Ok(number) = Signal::try_from(signal.number)
             && !self.members(Reach::Session).iter().any(is_sender)
         {
@@ -152,7 +152,7 @@ impl Job {
     /// They are paused first. Otherwise a process that is forked during the scan would be missed,
     /// and another scan could not tell it from one that a signal handler has started to clean up.
     /// Pausing also keeps their pids from being reused.
-    fn signal(&mut self, signal: Signal, select: impl Fn(&Member) -> bool) {
+    fn signal(&mut self, signal: Signal, select: impl Fn(&JobMember) -> bool) {
         let reach = match signal {
             Signal::SIGKILL => Reach::Children,
             _ => Reach::Session,
@@ -191,12 +191,12 @@ impl Job {
     }
 
     /// Lists the members that can be found, parents first.
-    fn members(&self, reach: Reach) -> Vec<Member> {
+    fn members(&self, reach: Reach) -> Vec<JobMember> {
         let pids = processes::all().unwrap_or_default().into_iter();
         let mut members = Vec::from_iter(pids.filter_map(|pid| self.member(pid, reach).ok()?));
         if self.exit_code.is_none() && members.iter().all(|member| member.pid != self.command) {
             // The `hidepid` option of /proc can hide a process from its own user.
-            members.push(Member {
+            members.push(JobMember {
                 pid: self.command,
                 depth: 0,
                 is_nested: false,
@@ -206,7 +206,7 @@ impl Job {
         members
     }
 
-    fn member(&self, pid: Pid, reach: Reach) -> io::Result<Option<Member>> {
+    fn member(&self, pid: Pid, reach: Reach) -> io::Result<Option<JobMember>> {
         // The command itself cannot leave the job, so a session that it creates counts too.
         let in_session =
             |pid| getsid(Some(pid)).is_ok_and(|id| [self.session, self.command].contains(&id));
@@ -224,7 +224,7 @@ impl Job {
             }
             let is_top = parent.as_raw() <= 1;
             if parent == getpid() || is_top && self.owns_orphan(ancestor) {
-                return Ok(belongs.then_some(Member {
+                return Ok(belongs.then_some(JobMember {
                     pid,
                     depth,
                     is_nested,
@@ -266,7 +266,7 @@ pub(super) fn inherited_children() -> io::Result<HashSet<Pid>> {
 /// Kills the job from `run`, which has adopted it from a dead watchdog, and waits until it is gone.
 pub(super) fn kill_orphans(command: Option<u32>, unrelated: HashSet<Pid>) {
     let Ok(session) = getsid(None) else { return };
-    let mut job = Job {
+    let mut job = ProcessTree {
         // If the watchdog did not report the pid, use one that no process has.
         command: Pid::from_raw(command.map_or(i32::MAX, u32::cast_signed)),
         // The watchdog may have reaped the command.

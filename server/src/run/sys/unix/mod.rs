@@ -14,10 +14,10 @@ pub(super) mod job;
 mod processes;
 
 use crate::exit;
-use crate::run::state::{Deadlines, Time};
-use crate::run::watchdog::{End, Instruction, Options, Report, watch};
+use crate::run::state::{BootTime, Deadlines};
+use crate::run::watchdog::{End, Instruction, WatchOptions, WatchdogReport, watch};
 use crate::sys::signal;
-use job::Job;
+use job::ProcessTree;
 use libc::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::unistd::Pid;
@@ -48,8 +48,8 @@ impl Watchdog {
     pub(in crate::run) fn start(
         command: &[OsString],
         environment: &[(&str, OsString)],
-        options: Options,
-        report: impl Fn(Report) + Send + 'static,
+        options: WatchOptions,
+        report: impl Fn(WatchdogReport) + Send + 'static,
     ) -> io::Result<Watchdog> {
         // If the parent left SIGCHLD ignored, the kernel would discard exit statuses.
         signal::set_default(SIGCHLD);
@@ -74,16 +74,16 @@ impl Watchdog {
         thread::Builder::new().spawn(move || {
             let (mut command, mut end) = (None, None);
             while let Some(received) = receive(&mut reports) {
-                if let Report::Started(pid) = received {
+                if let WatchdogReport::Started(pid) = received {
                     command = Some(pid);
                 }
                 match received {
-                    Report::Ended(received) => end = Some(received),
+                    WatchdogReport::Ended(received) => end = Some(received),
                     other => report(other),
                 }
             }
             let code = process.wait().map_or(exit::FAILED, job::exit_code);
-            report(Report::Ended(end.unwrap_or_else(|| {
+            report(WatchdogReport::Ended(end.unwrap_or_else(|| {
                 job::kill_orphans(command, unrelated);
                 End::Finished(code.max(exit::FAILED))
             })));
@@ -131,12 +131,17 @@ fn serve(socket: &UnixStream, command: Command) -> io::Result<()> {
             let _ = sender.send(instruction);
         }
         // `run` has died, so the lease is no longer being renewed.
-        let (term, kill) = (Time(0), Time(0));
+        let (term, kill) = (BootTime(0), BootTime(0));
         let _ = sender.send(Instruction::Deadlines(Deadlines { term, kill }));
     })?;
     let report = |report| drop(send(socket, &report));
-    let end = watch(options, || Job::spawn(command, mask), &instructions, report);
-    send(socket, &Report::Ended(end))
+    let end = watch(
+        options,
+        || ProcessTree::spawn(command, mask),
+        &instructions,
+        report,
+    );
+    send(socket, &WatchdogReport::Ended(end))
 }
 
 fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
