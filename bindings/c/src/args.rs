@@ -1,6 +1,5 @@
 //! Validates C arguments. `name` identifies the argument in the error message.
 
-use crate::client::fairlock_client;
 use crate::error::{Error, Result};
 use fairlock::Token;
 use std::ffi::{CStr, c_char, c_void};
@@ -59,21 +58,6 @@ pub(crate) unsafe fn string<'a>(pointer: *const c_char, name: &str) -> Result<Op
     let string = (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) });
     let string = string.map(CStr::to_str).transpose();
     string.map_err(|_| Error::invalid_argument(format!("{name} is not valid UTF-8")))
-}
-
-/// The arguments that most requests start with.
-///
-/// # Safety
-///
-/// `client` must be NULL or a handle that is live for `'a`. See [`bytes`] for the key.
-pub(crate) unsafe fn client_and_key<'a>(
-    client: *const fairlock_client,
-    key: *const c_void,
-    key_length: usize,
-) -> Result<(&'a fairlock_client, &'a [u8])> {
-    // SAFETY: guaranteed by the caller.
-    let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")) };
-    Ok((required(client, "client")?, key?))
 }
 
 pub(crate) fn token(value: u64) -> Result<Token> {

@@ -2,13 +2,14 @@
 
 use crate::cancel::{Cancellation, fairlock_use_cancel_token};
 use crate::error::Result;
+use crate::monitor::Monitor;
 use crate::types::fairlock_lost_callback;
 use crate::types::fairlock_status::{self, *};
-use fairlock::__internal::{Block, PerProcess, fork_generation};
+use fairlock::__internal::{Block, fork_generation};
 use fairlock::{Call, Error, LostReason};
 use std::cell::Cell;
 use std::ffi::c_void;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 thread_local! {
     static IN_CALLBACK: Cell<bool> = const { Cell::new(false) };
@@ -78,26 +79,6 @@ impl UserData {
     /// Closures use this method because capturing only the field would not be `Send`.
     pub(crate) fn get(self) -> *mut c_void {
         self.0
-    }
-}
-
-/// A mutex with a condition variable. A forked child starts with the default value.
-#[derive(Default)]
-pub(crate) struct Monitor<T: Send>(PerProcess<(Mutex<T>, Condvar)>);
-
-impl<T: Send + Default> Monitor<T> {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-        let (mutex, _) = self.0.get_or_init(Default::default);
-        mutex.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn wait_while(&self, condition: impl FnMut(&mut T) -> bool) -> MutexGuard<'_, T> {
-        let guard = self.condvar().wait_while(self.lock(), condition);
-        guard.unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn condvar(&self) -> &Condvar {
-        &self.0.get_or_init(Default::default).1
     }
 }
 

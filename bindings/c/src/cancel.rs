@@ -1,8 +1,8 @@
 //! Cancellation tokens.
 
 use crate::args::required;
-use crate::callback::Monitor;
 use crate::error::{Error, Result, catch};
+use crate::monitor::Monitor;
 use crate::types::fairlock_status::{self, FAIRLOCK_CANCELLED};
 use fairlock::CancelHandle;
 use std::cell::Cell;

@@ -1,14 +1,14 @@
 //! Opening and closing clients.
 
-use crate::args::{output, required};
+use crate::args::{bytes, output, required};
 use crate::callback::{WaitGroup, block_on, in_callback};
-use crate::error::{catch, catch_or_default};
+use crate::error::{Result, catch, catch_or_default};
 use crate::log::Logger;
 use crate::options::{client_builder, fairlock_client_options};
 use crate::types::fairlock_status;
 use fairlock::__internal::{Block, join_background_thread};
 use fairlock::Client;
-use std::ffi::c_char;
+use std::ffi::{c_char, c_void};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,21 @@ pub struct fairlock_client {
     pub(crate) inner: Client,
     pub(crate) callbacks: WaitGroup,
     logger: Logger,
+}
+
+/// The arguments that most requests start with.
+///
+/// # Safety
+///
+/// `client` must be NULL or a handle that is live for `'a`. See [`bytes`] for the key.
+pub(crate) unsafe fn client_and_key<'a>(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+) -> Result<(&'a fairlock_client, &'a [u8])> {
+    // SAFETY: guaranteed by the caller.
+    let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")) };
+    Ok((required(client, "client")?, key?))
 }
 
 /// Creates a client that connects in the background. Free it with fairlock_client_close().

@@ -3,13 +3,14 @@
 use crate::acquire::{
     Request, acquire_async, acquire_blocking, fairlock_acquire_callback, limit_wait,
 };
-use crate::admin::{fairlock_leader, fairlock_result, query};
-use crate::args::{self, bytes, client_and_key, output, required};
+use crate::admin::query;
+use crate::args::{self, bytes, output, required};
 use crate::callback::{UserData, block_on, split, submit};
-use crate::client::fairlock_client;
+use crate::client::{client_and_key, fairlock_client};
 use crate::error::{Result, catch};
 use crate::lock::{fairlock_lock, fairlock_release};
 use crate::options::fairlock_options;
+use crate::result::{fairlock_leader, fairlock_result};
 use crate::types::fairlock_status;
 use fairlock::{Acquire, Call, Client, Leader};
 use std::ffi::c_void;

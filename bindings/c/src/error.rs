@@ -1,6 +1,6 @@
 //! Converts errors and panics to a status and a thread-local message.
 
-use crate::admin::{fairlock_held_lock, fairlock_result};
+use crate::result::{fairlock_held_lock, fairlock_result};
 use crate::types::fairlock_lost_reason;
 use crate::types::fairlock_status::{self, *};
 use fairlock::__internal::without_cancellation;

@@ -22,6 +22,7 @@ mod args;
 mod callback;
 mod error;
 mod log;
+mod monitor;
 mod options;
 mod types;
 
@@ -38,6 +39,7 @@ mod election;
 
 mod admin;
 mod fence;
+mod result;
 mod server;
 
 use std::ffi::c_char;

@@ -29,15 +29,6 @@ pub(crate) fn owned_key_bytes(key: &OwnedKey) -> &[u8] {
     }
 }
 
-/// Decodes a key, value or name, replacing invalid UTF-8.
-pub(crate) fn to_text(bytes: impl AsRef<[u8]>) -> String {
-    String::from_utf8_lossy(bytes.as_ref()).into_owned()
-}
-
-pub(crate) fn to_bytes(bytes: impl Into<Vec<u8>>) -> Uint8Array {
-    Uint8Array::new(bytes.into())
-}
-
 /// Converts the option `name`. A positive value never becomes zero, which is an unlimited wait.
 pub(crate) fn to_duration(name: &str, millis: f64) -> Result<Duration> {
     match Duration::try_from_secs_f64(millis / 1000.0) {
@@ -47,10 +38,6 @@ pub(crate) fn to_duration(name: &str, millis: f64) -> Result<Duration> {
             "{name} must be a valid duration in milliseconds, got {millis}"
         ))),
     }
-}
-
-pub(crate) fn to_millis(duration: Duration) -> f64 {
-    duration.as_nanos() as f64 / 1e6
 }
 
 pub(crate) fn to_token(value: &BigInt) -> Result<Token> {

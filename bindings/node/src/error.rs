@@ -1,7 +1,6 @@
 //! Maps Rust errors to the codes from which `lib/errors.js` selects an error class.
 
-use crate::convert::to_bytes;
-use crate::types::HeldLock;
+use crate::types::{HeldLock, to_bytes};
 use fairlock::{Error, ErrorKind, ServerError};
 use napi::JsError;
 use napi::bindgen_prelude::Uint8Array;

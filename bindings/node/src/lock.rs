@@ -1,10 +1,10 @@
-//! The native half of `lib/lock.js`. The functions take a handle from [`table`].
+//! The native half of `lib/lock.js`. The functions take a [`Handle`].
 
-use crate::convert::{to_duration, to_millis};
+use crate::convert::to_duration;
 use crate::error::{ErrorInfo, Result};
-use crate::queue::{CallId, Value};
-use crate::table::{self, Entry, Handle};
-use crate::types::LogRecord;
+use crate::queue::{CallId, CompletionQueue, Value, find_lock, take_lock};
+use crate::table::Handle;
+use crate::types::{LogRecord, to_millis};
 use fairlock::{Error, LockEnd, LostReason};
 use napi_derive::napi;
 use std::convert::identity;
@@ -84,7 +84,7 @@ pub fn lock_finish(id: CallId, handle: Handle) -> Result<()> {
 /// Frees the handle of a lock that was garbage collected. The lock stays held.
 #[napi(catch_unwind)]
 pub fn lock_collected(handle: Handle) {
-    let Some((lock, queue)) = table::remove(handle) else {
+    let Some((lock, queue)) = take_lock(handle) else {
         return;
     };
     queue.retain(&lock);
@@ -98,8 +98,8 @@ pub fn lock_collected(handle: Handle) {
     }
 }
 
-fn get(handle: Handle) -> Result<Entry> {
-    table::get(handle).ok_or_else(|| ErrorInfo::internal(format!("unknown lock handle {handle}")))
+fn get(handle: Handle) -> Result<(fairlock::Lock, CompletionQueue)> {
+    find_lock(handle).ok_or_else(|| ErrorInfo::internal(format!("unknown lock handle {handle}")))
 }
 
 fn lost_error(reason: LostReason, key: &[u8]) -> ErrorInfo {

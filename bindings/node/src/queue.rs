@@ -4,10 +4,9 @@
 //! and the first one of a batch wakes the event loop. The client's background thread never runs or
 //! waits for JavaScript, so a blocked event loop delays neither renewals nor other environments.
 
-use crate::convert::to_millis;
 use crate::error::{ErrorInfo, Result};
-use crate::table::{self, Handle};
-use crate::types::LogRecord;
+use crate::table::{Handle, LockTable};
+use crate::types::{LogRecord, to_millis};
 use fairlock::__internal::{LockRegistry, at_exit};
 use fairlock::{Call, CancelHandle};
 use napi::bindgen_prelude::{Array, Function, ToNapiValue, Unknown};
@@ -30,6 +29,19 @@ const MAX_QUEUED_LOGS: usize = 1024;
 
 /// The queues of the environments that have not exited.
 static OPEN_QUEUES: Mutex<Vec<CompletionQueue>> = Mutex::new(Vec::new());
+
+/// All environments share this, so a client is never called, or a lock dropped, under the mutex.
+static LOCKS: Mutex<LockTable<CompletionQueue>> = Mutex::new(LockTable::new());
+
+/// Returns a lock and the queue of the environment that owns it.
+pub(crate) fn find_lock(handle: Handle) -> Option<(fairlock::Lock, CompletionQueue)> {
+    lock(&LOCKS).get(handle)
+}
+
+/// Like [`find_lock`], but frees the handle.
+pub(crate) fn take_lock(handle: Handle) -> Option<(fairlock::Lock, CompletionQueue)> {
+    lock(&LOCKS).remove(handle)
+}
 
 /// A weak function: it keeps the event loop alive only while it is referenced.
 type Waker = ThreadsafeFunction<(), (), (), Status, false, true>;
@@ -63,19 +75,25 @@ impl Value {
     fn deliver<'a>(self, env: &'a Env, queue: &CompletionQueue) -> napi::Result<Unknown<'a>> {
         match self {
             Self::Grant(mut grant) => {
-                let lock = grant.0.take().expect("only this takes the lock");
+                let granted = grant.0.take().expect("only this takes the lock");
                 let mut array = env.create_array(3)?;
-                for (index, (key, token)) in (1..).step_by(2).zip(lock.tokens()) {
+                for (index, (key, token)) in (1..).step_by(2).zip(granted.tokens()) {
                     array.set(index, env.create_string_latin1(key)?)?;
                     array.set(index + 1, token.get())?;
                 }
-                array.set(0, table::insert((lock, queue.clone())))?;
+                let handle = lock(&LOCKS).insert(granted, queue.clone());
+                array.set(0, handle)?;
                 array.into_unknown(env)
             }
-            Self::Release(handle, was_held) => match table::remove_if_released(handle) {
-                Some(lease) => to_millis(lease).into_unknown(env),
-                None => was_held.into_unknown(env),
-            },
+            Self::Release(handle, was_held) => {
+                match find_lock(handle).map(|(lock, _)| lock.status()) {
+                    Some(status) if status.released => {
+                        take_lock(handle);
+                        to_millis(status.lease).into_unknown(env)
+                    }
+                    _ => was_held.into_unknown(env),
+                }
+            }
             Self::Other(convert) => convert(env),
             Self::Failure(error) => (*error).into_unknown(env),
         }
@@ -306,7 +324,8 @@ impl CompletionQueue {
             .flatten()
             .for_each(|call| call.cancel());
         drop(undelivered);
-        for lock in table::remove_all(self) {
+        let held = lock(&LOCKS).remove_all(self);
+        for lock in held {
             self.retain(&lock);
         }
         self.shared.locks.release_all(|_| true);
@@ -341,6 +360,6 @@ impl Completer {
     }
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,22 @@
 //! Plain result objects, documented under the same names in `index.d.ts`.
 
-use crate::convert::{to_bytes, to_millis, to_text};
 use fairlock::LogLevel;
 use napi::bindgen_prelude::{BigInt, Uint8Array};
 use napi_derive::napi;
+use std::time::Duration;
+
+/// Decodes a key, value or name, replacing invalid UTF-8.
+fn to_text(bytes: impl AsRef<[u8]>) -> String {
+    String::from_utf8_lossy(bytes.as_ref()).into_owned()
+}
+
+pub(crate) fn to_bytes(bytes: impl Into<Vec<u8>>) -> Uint8Array {
+    Uint8Array::new(bytes.into())
+}
+
+pub(crate) fn to_millis(duration: Duration) -> f64 {
+    duration.as_nanos() as f64 / 1e6
+}
 
 #[napi(object, object_from_js = false, use_nullable = true)]
 #[derive(Default)]

@@ -1,11 +1,12 @@
 //! A client operation that Python can either block on or submit to a completion queue.
 
 use crate::blocking::{self, SIGNAL_INTERVAL, ShouldContinue};
-use crate::convert::{self, Outcome, Value};
+use crate::convert::{self, Value};
 use crate::error;
-use crate::queue::{Completer, CompletionQueue};
+use crate::queue::{Completer, CompletionQueue, Outcome};
 use fairlock::__internal::Block;
 use fairlock::{CancelHandle, ErrorKind};
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -112,7 +113,7 @@ impl<T: Send + 'static, V: Value> Operation for Mapped<T, V> {
             Err(error) if matches!(error.kind(), ErrorKind::Cancelled) => {
                 Box::new(|py| Ok(py.None()))
             }
-            result => convert::outcome(result.or_else(recover).map(map)),
+            result => defer(result.or_else(recover).map(map)),
         }
     }
 
@@ -123,7 +124,14 @@ impl<T: Send + 'static, V: Value> Operation for Mapped<T, V> {
     fn submit(self: Box<Self>, completer: Completer) -> CancelHandle {
         let Self { call, map, recover } = *self;
         call.submit_inline(move |result| {
-            completer.complete(convert::outcome(result.or_else(recover).map(map)))
+            completer.complete(defer(result.or_else(recover).map(map)))
         })
     }
+}
+
+fn defer(result: Result<impl Value, fairlock::Error>) -> Outcome {
+    Box::new(|py| match result {
+        Ok(value) => value.into_py_any(py),
+        Err(error) => Err(error::from_client(py, &error)),
+    })
 }

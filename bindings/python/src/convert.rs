@@ -1,8 +1,6 @@
 //! Converts values between Rust and Python. `fairlock._types` names the fields of the tuples.
 
-use crate::error;
 use fairlock::{HeldLock, Holders, KeyState, Leader, LockPage, Status, Token, Waiters};
-use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use std::time::Duration;
@@ -11,16 +9,6 @@ use std::time::Duration;
 pub(crate) trait Value: for<'py> IntoPyObject<'py> + Send + 'static {}
 
 impl<T: for<'py> IntoPyObject<'py> + Send + 'static> Value for T {}
-
-/// A result whose conversion is deferred to a thread that holds the GIL.
-pub(crate) type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
-
-pub(crate) fn outcome(result: Result<impl Value, fairlock::Error>) -> Outcome {
-    Box::new(|py| match result {
-        Ok(value) => value.into_py_any(py),
-        Err(error) => Err(error::from_client(py, &error)),
-    })
-}
 
 pub(crate) fn duration(seconds: f64) -> PyResult<Duration> {
     Duration::try_from_secs_f64(seconds).map_err(|error| PyValueError::new_err(error.to_string()))

@@ -1,12 +1,14 @@
 //! Carries results from the background thread to Python without taking the GIL.
 
-use crate::convert::Outcome;
 use crate::wakeup::{self, RawSocket, Socket};
 use fairlock::__internal::fork_generation;
 use pyo3::prelude::*;
 use std::io::{self, Write};
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+/// A result whose conversion is deferred to a thread that holds the GIL.
+pub(crate) type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
 /// Holds at most one result per submitted call or loss listener until Python drains it.
 ///

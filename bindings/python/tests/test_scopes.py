@@ -290,7 +290,7 @@ def test_blocking_entry_fails_if_grant_was_lost(
         until(lambda: not lock.held)
         return lock
 
-    monkeypatch.setattr("fairlock._blocking.run", delayed)
+    monkeypatch.setattr("fairlock._lock.run", delayed)
     with pytest.raises(fairlock.LockLost), client.lock("key", lease=0.2, raise_on_lost=False):
         pytest.fail("ran without the lock")
     monkeypatch.undo()

@@ -2,9 +2,9 @@
 
 use super::acquire::{Acquire, Attach, Keys, TryAcquire};
 use super::call::Call;
-use super::config::{Config, IntoServers, Options};
+use super::config::{IntoServers, Options};
 use super::election::Election;
-use super::handle::Handle;
+use super::handle::{ClientInner, Handle};
 use super::log::LogRecord;
 use super::session::{Command, Outcome};
 use super::types::{FollowRedirects, Holders, KeyState, LockPage, Member, Status, Waiters};
@@ -16,7 +16,6 @@ use crate::net::Address;
 use crate::net::Dialer;
 use crate::protocol::MemberChange;
 use crate::protocol::{Key, Token};
-use crate::sys::fork::PerProcess;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -38,16 +37,8 @@ use std::time::Duration;
 /// - [`ConnectionFailed`](ErrorKind::ConnectionFailed) if no active node is reachable,
 /// - [`Refused`](ErrorKind::Refused) if authentication, a permission or a server limit prevents it,
 /// - [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Client(Arc<ClientInner>);
-
-struct ClientInner {
-    config: Config,
-    handle: PerProcess<Arc<Handle>>,
-}
-
-// rustls hides trait objects in the configuration, but it is immutable.
-impl std::panic::RefUnwindSafe for ClientInner {}
 
 impl Client {
     /// Returns a builder for configuring a client.
@@ -197,7 +188,7 @@ impl Client {
 
     /// Returns a handle to the leader election on `key`, without contacting a server.
     pub fn election(&self, key: impl AsRef<[u8]>) -> Election {
-        Election::new(self.clone(), key.as_ref().to_vec())
+        Election::new(self.0.clone(), key.as_ref().to_vec())
     }
 
     /// Takes over a lock that was [detached](crate::Lock::detach), usually by another process.
@@ -642,22 +633,12 @@ impl Client {
         self.0.config.name()
     }
 
-    pub(super) fn key(&self, key: impl AsRef<[u8]>) -> Result<Key, Error> {
+    fn key(&self, key: impl AsRef<[u8]>) -> Result<Key, Error> {
         self.0.config.namespace.key(key.as_ref())
     }
 
-    /// Returns this process's session, starting one if necessary.
-    pub(super) fn handle(&self) -> Result<Arc<Handle>, Error> {
-        let ClientInner { config, handle } = &*self.0;
-        handle.get_or_try_init(|| Handle::start(config)).cloned()
-    }
-}
-
-impl fmt::Debug for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client")
-            .field("servers", &self.0.config.servers)
-            .finish_non_exhaustive()
+    fn handle(&self) -> Result<Arc<Handle>, Error> {
+        self.0.handle()
     }
 }
 
@@ -790,10 +771,7 @@ impl ClientBuilder {
     /// # Ok(()) }
     /// ```
     pub fn build(self) -> Result<Client, Error> {
-        let client = Client(Arc::new(ClientInner {
-            config: self.0.resolve()?,
-            handle: PerProcess::new(),
-        }));
+        let client = Client(Arc::new(ClientInner::new(self.0.resolve()?)));
         client.handle()?;
         Ok(client)
     }

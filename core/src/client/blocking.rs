@@ -18,8 +18,9 @@
 //! ```
 
 use super::acquire::{Acquire, Attach, TryAcquire};
-use super::call::{Block, block, block_timeout};
+use super::call::Block;
 use super::config::IntoServers;
+use super::runtime::{block, block_timeout};
 use super::types::{Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
 use crate::error::{Error, LockEnd};
 use crate::protocol::Token;

@@ -1,10 +1,9 @@
 //! A single operation, which can be awaited, blocked on or given a callback.
 
-use super::handle::Handle;
-use super::lock::Lock;
-use super::runtime;
+use super::handle::{Handle, LockHandle};
+use super::runtime::{block, block_on};
 use super::session::{CallId, Command, Outcome};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::protocol::Key;
 use crate::sys::fork;
 use crate::worker::COMPLETIONS;
@@ -12,8 +11,8 @@ use futures_channel::oneshot;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker, ready};
-use std::time::{Duration, Instant};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 /// An operation that has not started yet. Await it, or [`submit`](Self::submit) it with a callback.
 ///
@@ -26,7 +25,7 @@ pub struct Call<T> {
     /// The key to report in errors that have none.
     key: Option<Key>,
     /// The lock that the call applies to. Dropping it would release it.
-    lock: Option<Lock>,
+    lock: Option<Arc<LockHandle>>,
     convert: Convert<T>,
     /// Disposes of a result that arrives too late for a cancelled future.
     discard: fn(T),
@@ -59,7 +58,7 @@ impl<T: Send + 'static> Call<T> {
         }
     }
 
-    pub(super) fn with_lock(mut self, lock: Lock) -> Self {
+    pub(super) fn with_lock(mut self, lock: Arc<LockHandle>) -> Self {
         self.lock = Some(lock);
         self
     }
@@ -104,11 +103,13 @@ impl<T: Send + 'static> Call<T> {
                         if let Some(holder) = error.holder_mut() {
                             owner.namespace.strip(&mut holder.key_bytes);
                         }
-                        if let Some(lock) = self.lock.filter(|_| error.key_bytes().is_none()) {
-                            return error.with_key(lock.key_bytes());
-                        }
+                        let own = self
+                            .lock
+                            .as_ref()
+                            .map(|lock| &lock.key)
+                            .or(self.key.as_ref());
                         let key = error.key_bytes().map(<[u8]>::to_vec);
-                        let Some(mut key) = key.or(self.key.map(|key| key.decode())) else {
+                        let Some(mut key) = key.or(own.map(Key::decode)) else {
                             return error;
                         };
                         owner.namespace.strip(&mut key);
@@ -241,50 +242,3 @@ pub trait Block<T: Send + 'static>: IntoFuture<IntoFuture = CallFuture<T>> + Siz
 }
 
 impl<T: Send + 'static, F: IntoFuture<IntoFuture = CallFuture<T>>> Block<T> for F {}
-
-/// Blocks until `future` completes.
-pub(crate) fn block<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    block_on(future, |parker| {
-        parker.park();
-        true
-    })
-}
-
-/// Blocks until `future` completes, or cancels it after `timeout` and returns `None`.
-pub(super) fn block_timeout<T>(
-    future: impl Future<Output = Result<T, Error>>,
-    timeout: Duration,
-) -> Result<Option<T>, Error> {
-    let started = Instant::now();
-    let result = block_on(future, |parker| {
-        parker.park_timeout(timeout.saturating_sub(started.elapsed()))
-    });
-    match result {
-        Err(error) if *error.kind() == ErrorKind::Cancelled => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-/// Polls `future` until it completes or `park` returns false.
-fn block_on<T>(
-    future: impl Future<Output = Result<T, Error>>,
-    mut park: impl FnMut(&parking::Parker) -> bool,
-) -> Result<T, Error> {
-    // Not cached in a thread-local, which would be unavailable in `atexit` handlers.
-    let (parker, unparker) = parking::pair();
-    let waker = Waker::from(unparker);
-    let mut future = std::pin::pin!(future);
-    loop {
-        if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            return result;
-        }
-        if runtime::on_runtime_thread() {
-            return Err(Error::invalid_argument(
-                "a blocking call on the client's I/O thread would deadlock",
-            ));
-        }
-        if !park(&parker) {
-            return Err(Error::cancelled());
-        }
-    }
-}

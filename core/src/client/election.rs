@@ -1,12 +1,15 @@
 //! Leader election.
 
-use super::acquire::Acquire;
-use super::api::Client;
+use super::acquire::{Acquire, Keys};
 use super::call::Call;
+use super::handle::ClientInner;
 use super::session::{Command, Outcome};
 use super::types::Leader;
+#[cfg(doc)]
+use crate::Client;
 use crate::error::Error;
 use crate::protocol::{Key, Token};
+use std::sync::Arc;
 
 /// A leader election, created by [`Client::election`].
 ///
@@ -27,12 +30,12 @@ use crate::protocol::{Key, Token};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Election {
-    client: Client,
+    client: Arc<ClientInner>,
     key: Vec<u8>,
 }
 
 impl Election {
-    pub(super) fn new(client: Client, key: Vec<u8>) -> Self {
+    pub(super) fn new(client: Arc<ClientInner>, key: Vec<u8>) -> Self {
         Self { client, key }
     }
 
@@ -47,7 +50,8 @@ impl Election {
     ///
     /// The errors of [`Client::acquire`]. [`Acquire::shared`] and [`Acquire::limit`] are invalid.
     pub fn campaign(&self, value: impl AsRef<[u8]>) -> Acquire {
-        self.client.acquire(&self.key).value(value).campaign()
+        let acquire = Acquire::waiting(self.client.handle(), self.key().map(Keys::One));
+        acquire.value(value).campaign()
     }
 
     /// Returns the current leader, if any. This needs the `inspect` permission.
@@ -87,8 +91,12 @@ impl Election {
         }
     }
 
+    fn key(&self) -> Result<Key, Error> {
+        self.client.config.namespace.key(&self.key)
+    }
+
     fn call(&self, command: impl FnOnce(Key) -> Command) -> Call<Option<Leader>> {
-        let command = self.client.key(&self.key).map(command);
+        let command = self.key().map(command);
         Call::new(self.client.handle(), command, |outcome, _| match outcome {
             Outcome::Leader(leader) => leader,
             other => unreachable!("observe returned {other:?}"),

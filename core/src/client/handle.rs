@@ -8,14 +8,44 @@ use super::session::{self, CallId, Command, LockId, LockStatus, Session};
 use super::state::{Completion, Shared};
 use super::{cork, driver, runtime};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::ClientId;
+use crate::protocol::{ClientId, Key, Token};
 use crate::sys::clock;
-use std::io;
+use crate::sys::fork::PerProcess;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::{fmt, io};
 
 /// With at most this many operations in flight, a caller writes its own request, which saves a
 /// thread switch. With more, the driver writes, which batches the requests.
 const MAX_IN_FLIGHT_FOR_DIRECT_WRITE: usize = 4;
+
+/// A client's configuration, and its session in each process that uses it.
+pub(super) struct ClientInner {
+    pub(super) config: Config,
+    handle: PerProcess<Arc<Handle>>,
+}
+
+// rustls hides trait objects in the configuration, but it is immutable.
+impl std::panic::RefUnwindSafe for ClientInner {}
+
+impl ClientInner {
+    pub(super) fn new(config: Config) -> Self {
+        let handle = PerProcess::new();
+        Self { config, handle }
+    }
+
+    /// Returns this process's session, starting one if necessary.
+    pub(super) fn handle(&self) -> Result<Arc<Handle>, Error> {
+        let start = || Handle::start(&self.config);
+        self.handle.get_or_try_init(start).cloned()
+    }
+}
+
+impl fmt::Debug for ClientInner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.config.servers.fmt(f)
+    }
+}
 
 /// Keeps a session open. A client, its locks and its calls share one handle.
 ///
@@ -28,7 +58,7 @@ pub(super) struct Handle {
 
 impl Handle {
     /// Starts a session with a new client ID.
-    pub(super) fn start(config: &Config) -> Result<Arc<Self>, Error> {
+    fn start(config: &Config) -> Result<Arc<Self>, Error> {
         let shared = spawn_session(config).map_err(|error| {
             let message = format!("cannot start the client: {error}");
             Error::new(ErrorKind::ConnectionFailed, message).with_source(error)
@@ -135,6 +165,28 @@ impl Drop for Handle {
             state.session.drain(now);
             state.flush(now);
         });
+    }
+}
+
+/// Keeps a lock in its session. A `Lock` shares it with its calls, which may outlive the `Lock`.
+pub(super) struct LockHandle {
+    pub(super) handle: Arc<Handle>,
+    pub(super) id: LockId,
+    /// The key, including the namespace.
+    pub(super) key: Key,
+    pub(super) token: Token,
+    /// The remaining keys of a set.
+    pub(super) others: Vec<(Key, Token)>,
+    pub(super) release_on_drop: AtomicBool,
+}
+
+impl Drop for LockHandle {
+    fn drop(&mut self) {
+        if *self.release_on_drop.get_mut() {
+            self.handle.drop_lock(self.id);
+        } else {
+            self.handle.detach_lock(self.id);
+        }
     }
 }
 

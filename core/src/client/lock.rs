@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::callback;
-use super::handle::Handle;
+use super::handle::{Handle, LockHandle};
 use super::session::{Command, LockId, LockStatus, Outcome};
 use super::validate;
 use crate::error::{Error, LockEnd, LostReason};
@@ -26,29 +26,7 @@ use std::time::Duration;
 /// the resource with the fencing [`token`](Self::token). See "Leases" and "Failures" in
 /// `docs/semantics.md`.
 #[must_use = "the lock is released when this is dropped"]
-pub struct Lock(Arc<LockInner>);
-
-/// Shared by a [`Lock`] and its calls, which may outlive it.
-struct LockInner {
-    handle: Arc<Handle>,
-    id: LockId,
-    /// The key, including the namespace.
-    key: Key,
-    token: Token,
-    /// The remaining keys of a set.
-    others: Vec<(Key, Token)>,
-    release_on_drop: AtomicBool,
-}
-
-impl Drop for LockInner {
-    fn drop(&mut self) {
-        if *self.release_on_drop.get_mut() {
-            self.handle.drop_lock(self.id);
-        } else {
-            self.handle.detach_lock(self.id);
-        }
-    }
-}
+pub struct Lock(Arc<LockHandle>);
 
 impl Lock {
     pub(super) fn new(
@@ -58,7 +36,7 @@ impl Lock {
         token: Token,
         others: Vec<(Key, Token)>,
     ) -> Self {
-        Self(Arc::new(LockInner {
+        Self(Arc::new(LockHandle {
             handle,
             id,
             key,
@@ -100,7 +78,7 @@ impl Lock {
 
     /// Returns each key of a set with its fencing token, in key order. A single lock has one.
     pub fn tokens(&self) -> impl Iterator<Item = (&[u8], Token)> {
-        let LockInner { handle, others, .. } = &*self.0;
+        let LockHandle { handle, others, .. } = &*self.0;
         let others = others.iter();
         let others = others.map(|(key, token)| (handle.namespace.relative(key), *token));
         std::iter::once((self.key_bytes(), self.token())).chain(others)
@@ -369,7 +347,7 @@ impl Lock {
         convert: impl FnOnce(Outcome) -> T + Send + 'static,
     ) -> Call<T> {
         let handle = Ok(self.0.handle.clone());
-        Call::new(handle, command, |outcome, _| convert(outcome)).with_lock(self.share())
+        Call::new(handle, command, |outcome, _| convert(outcome)).with_lock(self.0.clone())
     }
 }
 

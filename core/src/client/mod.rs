@@ -34,8 +34,9 @@ mod lock;
 mod acquire;
 pub(crate) mod registry;
 
-mod api;
 mod election;
+
+mod api;
 
 pub mod blocking;
 

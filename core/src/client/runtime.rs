@@ -1,9 +1,9 @@
 //! The per-process background runtime. A forked child starts its own.
 //!
 //! One thread serves all clients. It starts with the first client and stops after the last one,
-//! and it never delays process exit.
+//! and it never delays process exit. Other threads wait for it with [`block`].
 
-use super::call::block;
+use crate::error::{Error, ErrorKind};
 use crate::sys::fork::{self, PerProcess};
 use crate::sys::thread;
 use crate::worker;
@@ -11,8 +11,9 @@ use futures_channel::oneshot;
 use std::cell::Cell;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, Waker};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long a stopping runtime waits for name lookups and file reads.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -106,5 +107,52 @@ pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {
             return;
         }
         std::thread::sleep(Duration::from_micros(100));
+    }
+}
+
+/// Blocks until `future` completes.
+pub(crate) fn block<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    block_on(future, |parker| {
+        parker.park();
+        true
+    })
+}
+
+/// Blocks until `future` completes, or cancels it after `timeout` and returns `None`.
+pub(super) fn block_timeout<T>(
+    future: impl Future<Output = Result<T, Error>>,
+    timeout: Duration,
+) -> Result<Option<T>, Error> {
+    let started = Instant::now();
+    let result = block_on(future, |parker| {
+        parker.park_timeout(timeout.saturating_sub(started.elapsed()))
+    });
+    match result {
+        Err(error) if *error.kind() == ErrorKind::Cancelled => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Polls `future` until it completes or `park` returns false.
+pub(super) fn block_on<T>(
+    future: impl Future<Output = Result<T, Error>>,
+    mut park: impl FnMut(&parking::Parker) -> bool,
+) -> Result<T, Error> {
+    // Not cached in a thread-local, which would be unavailable in `atexit` handlers.
+    let (parker, unparker) = parking::pair();
+    let waker = Waker::from(unparker);
+    let mut future = std::pin::pin!(future);
+    loop {
+        if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return result;
+        }
+        if on_runtime_thread() {
+            return Err(Error::invalid_argument(
+                "a blocking call on the client's I/O thread would deadlock",
+            ));
+        }
+        if !park(&parker) {
+            return Err(Error::cancelled());
+        }
     }
 }

@@ -8,7 +8,7 @@ use super::listener;
 use super::settings::{ClientAuth, Settings};
 use super::startup::{self, ServerChannels};
 use super::view::ServerView;
-use crate::client::call::block;
+use crate::client::runtime::block;
 use crate::sys::fork;
 use fairlock_state::secret::Secret;
 use std::io;

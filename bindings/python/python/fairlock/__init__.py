@@ -10,7 +10,7 @@ are seconds or `timedelta` objects.
 
 from typing import TYPE_CHECKING
 
-from ._blocking import Client, Election, Lock, LockScope
+from ._blocking import Client, Election, LockScope
 from ._errors import (
     ClientClosed,
     ConnectionFailed,
@@ -26,6 +26,7 @@ from ._errors import (
     WouldDeadlock,
 )
 from ._fence import Fence
+from ._lock import Lock
 from ._native import VERSION as __version__
 from ._scope import current_lock
 from ._server import Server
@@ -45,7 +46,8 @@ from ._types import (
 )
 
 if TYPE_CHECKING:
-    from ._asyncio import AsyncClient, AsyncElection, AsyncLock, AsyncLockScope
+    from ._async_lock import AsyncLock
+    from ._asyncio import AsyncClient, AsyncElection, AsyncLockScope
 
 __all__ = [
     "AsyncClient",

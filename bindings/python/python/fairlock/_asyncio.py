@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from asyncio import get_running_loop
 from collections.abc import AsyncGenerator, Iterable
-from types import TracebackType
 from typing import TYPE_CHECKING
 
-from . import _convert, _native, _owner
-from ._base import BaseClient, BaseElection, BaseLock
-from ._dispatcher import Dispatcher
-from ._event_loop import get_dispatcher, run
+from . import _convert, _native
+from ._async_lock import AsyncLock, AsyncScope
+from ._base import BaseClient, BaseElection
+from ._decorator import Decorator
+from ._event_loop import run
 from ._options import (
     AcquireOptions,
     AttachOptions,
@@ -23,8 +22,6 @@ from ._options import (
     logs_locks,
     parse,
 )
-from ._owner import Owner
-from ._scope import BaseLockScope, Scope
 from ._types import (
     Duration,
     Holders,
@@ -33,95 +30,16 @@ from ._types import (
     KeysFunction,
     KeyState,
     Leader,
-    LockEnd,
     LockPage,
-    OnLost,
     Status,
     Waiters,
 )
 
 
-class _AsyncScope(Scope):
-    __slots__ = ()
-
-    _is_async = True
-
-    def _begin(
-        self, lock: AsyncLock, raise_on_lost: bool, on_lost: OnLost | None, owner: Owner, task: int
-    ) -> AsyncLock:
-        handle = lock._handle
-        block = _native.ScopeEntry(lock, handle, raise_on_lost, None, owner.blocks, task)
-        try:
-            self._enter(block, owner.id)
-            if on_lost is not None:
-                lock._listen(on_lost)
-            handle.check()  # The loop may have been blocked since the grant.
-            return lock
-        except BaseException:
-            self._abort(block)
-            raise
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        if release := self._leave(exc_type is not None):
-            try:
-                await run(release)
-            except BaseException:
-                release.spawn()  # There may be no running loop if the coroutine is being closed.
-                raise
-
-
-class AsyncLock(BaseLock, _AsyncScope):
-    """A lock granted by `AsyncClient.acquire`. Any task on any event loop may use it.
-
-    Call `release()` or use `async with lock:`, which calls `check()` on entry and raises `LockLost`
-    on exit after a loss. Garbage collection never releases the lock; it issues a `RuntimeWarning`.
-    """
-
-    async def renew(self, lease: Duration | None = None) -> None:
-        """Extend the lease, or raise `LockLost`. See `Lock.renew`."""
-        await run(self._handle.renew(_convert.optional_seconds(lease, "lease")))
-
-    async def release(self) -> bool:
-        """Release the lock. Return `False` if it had already been lost. See `Lock.release`.
-
-        If the task is cancelled, the release continues in the background.
-        """
-        return await run(self._handle.release())
-
-    async def resign(self) -> bool:
-        """End a leadership from `AsyncElection.campaign`. The same as `release`."""
-        return await self.release()
-
-    async def wait_lost(self) -> LockEnd:
-        """Wait until the lock is no longer held, and return why. See `Lock.wait_lost`.
-
-        Cancelling the wait, for example with `asyncio.wait_for`, does not affect the lock.
-        """
-        return await run(self._handle.wait_lost())
-
-    async def __aenter__(self) -> AsyncLock:
-        return self._begin(self, True, None, _owner.current(), _native.current_task())
-
-    def _get_dispatcher(self) -> Dispatcher:
-        return get_dispatcher(get_running_loop())
-
-
-class AsyncLockScope(BaseLockScope, _AsyncScope):
+class AsyncLockScope(AsyncScope, Decorator):
     """The context manager and decorator from `AsyncClient.lock`. Tasks can reuse and share it."""
 
     _usage = "`async with client.lock(...) as lock:` or `await client.acquire(...)`"
-
-    async def __aenter__(self) -> AsyncLock:
-        owner, task, options = _owner.current(), _native.current_task(), self._options
-        if (outer := self._outer_lock(owner, task)) is not None:
-            return self._begin(outer, options.raise_on_lost, None, owner, task)
-        lock = AsyncLock(self._client, await run(self._acquire()), options)
-        return self._begin(lock, options.raise_on_lost, options.on_lost, owner, task)
 
     if not TYPE_CHECKING:  # Type checkers would otherwise accept `with`.
 

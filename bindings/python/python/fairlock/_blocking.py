@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable
 
-from . import _callbacks, _convert, _green, _native, _owner
-from ._base import BaseClient, BaseElection, BaseLock
-from ._dispatcher import Dispatcher
+from . import _convert, _native
+from ._base import BaseClient, BaseElection
+from ._decorator import Decorator
 from ._green import run
+from ._lock import BlockingScope, Lock, start_callbacks
 from ._options import (
     AcquireOptions,
     AttachOptions,
@@ -20,7 +21,6 @@ from ._options import (
     logs_locks,
     parse,
 )
-from ._scope import BaseLockScope
 from ._types import (
     Duration,
     Holders,
@@ -29,108 +29,16 @@ from ._types import (
     KeysFunction,
     KeyState,
     Leader,
-    LockEnd,
     LockPage,
     Status,
     Waiters,
 )
 
 
-class Lock(BaseLock):
-    """A lock granted by `Client.acquire`. Any thread may use it.
-
-    Call `release()` or use `with lock:`, which calls `check()` on entry and raises `LockLost` on
-    exit after a loss. Garbage collection never releases the lock; it issues a `RuntimeWarning`.
-    """
-
-    def renew(self, lease: Duration | None = None) -> None:
-        """Extend the lease to at least `lease` seconds from now (default: `self.lease`).
-
-        See "Leases" in docs/semantics.md.
-
-        Raises:
-            LockLost: The lock is no longer held.
-            ForkedClient: The lock belongs to the parent process.
-        """
-        run(self._handle.renew(_convert.optional_seconds(lease, "lease")))
-
-    def release(self) -> bool:
-        """Release the lock. Return `False` if it had already been lost.
-
-        Idempotent. If the call is interrupted, the release continues in the background.
-
-        Raises:
-            ReleaseUnconfirmed: No server confirmed the release within 5 seconds.
-            ForkedClient: The lock belongs to the parent process.
-        """
-        return run(self._handle.release())
-
-    def resign(self) -> bool:
-        """End a leadership from `Election.campaign`. The same as `release`."""
-        return self.release()
-
-    def wait_lost(self, timeout: Duration | None = None) -> LockEnd | None:
-        """Wait until the lock is no longer held, and return why.
-
-        Return `lost_reason`, or `"released"` after `release`, `resign` or `detach`. Return `None`
-        only if the lock is still held after `timeout` seconds. A timeout of `None` means no limit,
-        and 0 returns immediately.
-
-        Raises:
-            ForkedClient: The lock belongs to the parent process.
-        """
-        end: LockEnd | None = run(self._handle.wait_lost(), _convert.time_limit(timeout, "timeout"))
-        if end is None and not self.held:  # The timeout overtook the result.
-            return run(self._handle.wait_lost())
-        return end
-
-    def __enter__(self) -> Lock:
-        owner = _owner.current()
-        block = self._new_block(True, owner, _native.current_task())
-        try:
-            self._enter(block, owner.id)
-            self.check()
-            return self
-        except BaseException:  # A signal handler can raise after any step.
-            self._abort(block)
-            raise
-
-    def _new_block(self, raise_on_lost: bool, owner: _owner.Owner, task: int) -> _native.ScopeEntry:
-        run_release = run if _green.current_dispatcher() else None
-        return _native.ScopeEntry(
-            self, self._handle, raise_on_lost, run_release, owner.blocks, task
-        )
-
-    def _get_dispatcher(self) -> Dispatcher:
-        return _callbacks.get_dispatcher()
-
-
-class LockScope(BaseLockScope):
+class LockScope(BlockingScope, Decorator):
     """The context manager and decorator from `Client.lock`. Threads can reuse and share it."""
 
     _usage = "`with client.lock(...) as lock:` or `client.acquire(...)`"
-
-    def __enter__(self) -> Lock:
-        owner, task, options = _owner.current(), _native.current_task(), self._options
-        lock: Lock | None = self._outer_lock(owner, task)
-        handle = block = None
-        try:
-            if lock is None:
-                _start_callbacks(options)
-                handle = run(self._acquire())
-                lock = Lock(self._client, handle, options)
-            block = lock._new_block(options.raise_on_lost, owner, task)
-            self._enter(block, owner.id)
-            if handle is not None and options.on_lost is not None:
-                lock._listen(options.on_lost)
-            lock._handle.check()  # This thread may have been delayed since the grant.
-            return lock
-        except BaseException:  # A signal handler can raise after any step.
-            if block is not None:
-                self._abort(block)
-            if handle is not None:
-                handle.abandon()
-            raise
 
 
 class CampaignScope(LockScope):
@@ -342,19 +250,19 @@ class Client(BaseClient):
             LockLost: The token no longer holds the key, for example after an earlier attach.
         """
         parsed = parse(options, AttachOptions)
-        _start_callbacks(parsed)
+        start_callbacks(parsed)
         call = self._handle.attach(
             _convert.encode(key), _convert.token(token), parsed, logs_locks()
         )
         return Lock(self, run(call), parsed)._retain(parsed.on_lost)
 
     def _acquire(self, keys: _convert.Keys, options: Options) -> Lock:
-        _start_callbacks(options)
+        start_callbacks(options)
         handle = run(self._handle.acquire(keys, options, options.time_left(), logs_locks()))
         return Lock(self, handle, options)._retain(options.on_lost)
 
     def _try_acquire(self, keys: _convert.Keys, options: Options) -> Lock | None:
-        _start_callbacks(options)
+        start_callbacks(options)
         handle = run(self._handle.try_acquire(keys, options, logs_locks()))
         return None if handle is None else Lock(self, handle, options)._retain(options.on_lost)
 
@@ -431,9 +339,3 @@ class Client(BaseClient):
 
     def __exit__(self, *exc_info: object) -> None:
         self.close()
-
-
-def _start_callbacks(options: Options) -> None:
-    # If the callback thread cannot start, fail before the lock is requested.
-    if options.on_lost is not None:
-        _callbacks.get_dispatcher()

@@ -1,25 +1,19 @@
-"""Scope nesting and decorators. `src/scope.rs` tracks the open blocks and implements exit."""
+"""Scope nesting. `src/scope.rs` tracks the open blocks and implements exit."""
 
 from __future__ import annotations
 
-import functools
-import inspect
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
+from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from . import _convert, _native, _owner
 from ._errors import WouldDeadlock
 from ._options import Options, logs_locks
 
 if TYPE_CHECKING:
-    from ._asyncio import AsyncLock
+    from ._async_lock import AsyncLock
     from ._base import BaseClient, BaseLock
-    from ._blocking import Lock
-
-F = TypeVar("F", bound=Callable[..., Any])
-
-_LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
+    from ._lock import Lock
 
 # The blocks that enclose the caller, outermost first. Tasks and threads can inherit them.
 _enclosing: ContextVar[tuple[_native.ScopeEntry, ...]] = ContextVar(
@@ -129,50 +123,6 @@ class BaseLockScope(Scope):
         another = ", or take all permits in the outer scope with weight=" if limit else ""
         return f"pass reentrant=True to share it{another}"
 
-    def __call__(self, function: F) -> F:
-        """Decorate a regular or `async` function, so that each call holds the lock."""
-        if not callable(function):
-            raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"cannot decorate generator {function!r}; use `with` in its body")
-        inner = inspect.unwrap(function)
-        wraps_generator = inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)
-
-        def keys(*args: Any, **kwargs: Any) -> _convert.Keys:
-            return self._keys(*args, **kwargs) if callable(self._keys) else self._keys
-
-        def checked(result: Any, awaitable: Any) -> Any:
-            # A wrapper may consume its generator or turn it into a context manager.
-            if isinstance(result, (Generator, AsyncGenerator, awaitable)) or (
-                wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
-            ):
-                _cancel(result)
-                raise TypeError(
-                    f"{function!r} returned {result!r}, which would run without the lock; "
-                    "use `with` inside the generator or coroutine"
-                )
-            return result
-
-        if inspect.iscoroutinefunction(function):
-            from ._asyncio import AsyncLockScope
-
-            @functools.wraps(function)
-            async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
-                async with AsyncLockScope(self._client, keys(*args, **kwargs), self._options):
-                    # Other awaitables, such as connection pools, are ordinary results here.
-                    return checked(await function(*args, **kwargs), Coroutine)
-
-            return cast(F, async_wrapper)
-
-        from ._blocking import LockScope
-
-        @functools.wraps(function)
-        def wrapper(*args: Any, **kwargs: Any) -> Any:
-            with LockScope(self._client, keys(*args, **kwargs), self._options):
-                return checked(function(*args, **kwargs), Awaitable)
-
-        return cast(F, wrapper)
-
     def __reduce__(self) -> tuple[Any, ...]:
         # cloudpickle sends a decorated function by value, with its scope.
         return type(self), (self._client, self._keys, self._options)
@@ -180,13 +130,3 @@ class BaseLockScope(Scope):
     def __repr__(self) -> str:
         keys = repr(self._keys) if callable(self._keys) else _convert.describe(self._keys)
         return f"<fairlock.{type(self).__name__} {keys}>"
-
-
-def _cancel(result: object) -> None:
-    """Prevent a task from running, and a coroutine from warning that it was never awaited."""
-    import asyncio
-
-    if isinstance(result, asyncio.Task):
-        result.cancel()
-    elif isinstance(result, Coroutine):
-        result.close()

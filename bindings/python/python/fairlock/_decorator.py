@@ -1,0 +1,68 @@
+"""Scopes as decorators. The function, not the client, decides between `with` and `async with`."""
+
+import functools
+import inspect
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
+from typing import Any, TypeVar, cast
+
+from . import _convert
+from ._lock import BlockingScope
+from ._scope import BaseLockScope
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
+
+
+class Decorator(BaseLockScope):
+    def __call__(self, function: F) -> F:
+        """Decorate a regular or `async` function, so that each call holds the lock."""
+        if not callable(function):
+            raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"cannot decorate generator {function!r}; use `with` in its body")
+        inner = inspect.unwrap(function)
+        wraps_generator = inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)
+
+        def keys(*args: Any, **kwargs: Any) -> _convert.Keys:
+            return self._keys(*args, **kwargs) if callable(self._keys) else self._keys
+
+        def checked(result: Any, awaitable: Any) -> Any:
+            # A wrapper may consume its generator or turn it into a context manager.
+            if isinstance(result, (Generator, AsyncGenerator, awaitable)) or (
+                wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
+            ):
+                _cancel(result)
+                raise TypeError(
+                    f"{function!r} returned {result!r}, which would run without the lock; "
+                    "use `with` inside the generator or coroutine"
+                )
+            return result
+
+        if inspect.iscoroutinefunction(function):
+            from ._async_lock import AsyncScope  # asyncio is slow to import.
+
+            @functools.wraps(function)
+            async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
+                async with AsyncScope(self._client, keys(*args, **kwargs), self._options):
+                    # Other awaitables, such as connection pools, are ordinary results here.
+                    return checked(await function(*args, **kwargs), Coroutine)
+
+            return cast(F, async_wrapper)
+
+        @functools.wraps(function)
+        def wrapper(*args: Any, **kwargs: Any) -> Any:
+            with BlockingScope(self._client, keys(*args, **kwargs), self._options):
+                return checked(function(*args, **kwargs), Awaitable)
+
+        return cast(F, wrapper)
+
+
+def _cancel(result: object) -> None:
+    """Prevent a task from running, and a coroutine from warning that it was never awaited."""
+    import asyncio
+
+    if isinstance(result, asyncio.Task):
+        result.cancel()
+    elif isinstance(result, Coroutine):
+        result.close()
