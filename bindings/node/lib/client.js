@@ -51,6 +51,25 @@ const ACQUIRE_OPTIONS = {
 const LISTING_OPTIONS = { ...CALL_OPTIONS, limit: validate.number }
 const LOCKS_OPTIONS = { ...LISTING_OPTIONS, prefix: validate.bytes, after: validate.bytes }
 
+const FREE_KEY = {
+  held: false,
+  waiters: 0,
+  token: null,
+  state: null,
+  ageMs: null,
+  remainingMs: null,
+  user: null,
+  name: null,
+  address: null,
+  mode: null,
+  limit: null,
+  weight: null,
+  holders: 0,
+  heldWeight: 0,
+  value: null,
+  valueBytes: null,
+}
+
 /** Documented in index.d.ts. */
 class Client {
   #native
@@ -172,7 +191,10 @@ class Client {
   async inspect(key, options) {
     validate.bytes(key, 'key')
     const { signal } = validate.options(options, CALL_OPTIONS)
-    return serializable(await call((id) => this.#native.inspect(id, key), signal))
+    const result = await call((id) => this.#native.inspect(id, key), signal)
+    if (typeof result === 'number') return serializable({ ...FREE_KEY, waiters: result })
+    const { key: _key, keyBytes: _keyBytes, ...holder } = result
+    return serializable({ held: true, ...holder })
   }
 
   async locked(key, options) {

@@ -5,8 +5,8 @@ use crate::convert::{
 };
 use crate::error::{ErrorInfo, Result};
 use crate::queue::{CallId, CompletionQueue, Value};
-use crate::types::{Holders, KeyState, Leader, LockPage, Status, Waiters};
-use fairlock::{Acquire, FollowRedirects};
+use crate::types::{HeldLock, Holders, Leader, LockPage, Status, Waiters};
+use fairlock::{Acquire, FollowRedirects, KeyState};
 use napi::bindgen_prelude::{BigInt, Either, Null, Uint8Array};
 use napi_derive::napi;
 use std::convert::identity;
@@ -191,10 +191,15 @@ impl Client {
         Ok(())
     }
 
+    /// Completes with the holder, or with the number of waiters if the key is free.
     #[napi(catch_unwind)]
     pub fn inspect(&self, id: CallId, key: Key<'_>) {
         let call = self.inner.inspect(key_bytes(&key));
-        self.queue.submit(id, call, KeyState::from);
+        self.queue.submit(id, call, |state| match state {
+            KeyState::Held(lock) => Either::A(HeldLock::from(lock)),
+            KeyState::Free { waiters } => Either::B(waiters as f64),
+            _ => Either::B(0.0),
+        });
     }
 
     #[napi(catch_unwind)]

@@ -19,27 +19,6 @@ pub(crate) fn to_millis(duration: Duration) -> f64 {
 }
 
 #[napi(object, object_from_js = false, use_nullable = true)]
-#[derive(Default)]
-pub(crate) struct KeyState {
-    pub held: bool,
-    pub waiters: f64,
-    pub token: Option<BigInt>,
-    pub state: Option<&'static str>,
-    pub age_ms: Option<f64>,
-    pub remaining_ms: Option<f64>,
-    pub user: Option<String>,
-    pub name: Option<String>,
-    pub address: Option<String>,
-    pub mode: Option<&'static str>,
-    pub limit: Option<u32>,
-    pub weight: Option<u32>,
-    pub holders: f64,
-    pub held_weight: f64,
-    pub value: Option<String>,
-    pub value_bytes: Option<Uint8Array>,
-}
-
-#[napi(object, object_from_js = false, use_nullable = true)]
 pub(crate) struct HeldLock {
     pub key: String,
     pub key_bytes: Uint8Array,
@@ -126,36 +105,6 @@ pub(crate) struct LogRecord {
     pub token: Option<BigInt>,
     pub duration_ms: Option<f64>,
     pub outcome: Option<&'static str>,
-}
-
-impl From<fairlock::KeyState> for KeyState {
-    fn from(state: fairlock::KeyState) -> Self {
-        match state {
-            fairlock::KeyState::Free { waiters, .. } => Self {
-                waiters: waiters as f64,
-                ..Self::default()
-            },
-            fairlock::KeyState::Held(lock) => Self {
-                held: true,
-                mode: Some(lock.mode.as_str()),
-                limit: lock.mode.limit().map(u32::from),
-                weight: Some(lock.mode.weight()),
-                holders: lock.holders as f64,
-                held_weight: lock.held_weight as f64,
-                value: lock.value_bytes.as_ref().map(to_text),
-                value_bytes: lock.value_bytes.map(to_bytes),
-                waiters: lock.waiters as f64,
-                token: Some(BigInt::from(lock.token.get())),
-                state: Some(lock.state.as_str()),
-                age_ms: Some(to_millis(lock.age)),
-                remaining_ms: Some(to_millis(lock.remaining)),
-                user: lock.user,
-                name: lock.name.map(to_text),
-                address: Some(lock.address),
-            },
-            _ => Self::default(),
-        }
-    }
 }
 
 impl From<fairlock::HeldLock> for HeldLock {

@@ -780,7 +780,10 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn into_dialer_and_secret(self) -> Result<(Dialer, Option<Vec<u8>>), Error> {
         let config = self.0.resolve()?;
-        Ok((config.dialer(), config.secret))
+        Ok((
+            config.dialer(),
+            config.secret.map(|secret| secret.initial()),
+        ))
     }
 }
 

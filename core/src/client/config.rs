@@ -49,6 +49,28 @@ impl_into_servers! {
     [] Vec<S>, [] &Vec<S>, [] &[S], [const N: usize] [S; N], [const N: usize] &[S; N]
 }
 
+pub(super) enum SecretSource {
+    Fixed(Vec<u8>),
+    /// The file is read again for each new connection.
+    File(PathBuf, Loaded<Vec<u8>>),
+}
+
+impl SecretSource {
+    fn load(path: PathBuf) -> Result<Self, Error> {
+        let path = absolute(path);
+        let loaded = Loaded::read([&path], || read_secret(&path))?;
+        Ok(Self::File(path, loaded))
+    }
+
+    /// Returns the secret as it was when the client was built.
+    pub(super) fn initial(&self) -> Vec<u8> {
+        match self {
+            Self::Fixed(secret) => secret.clone(),
+            Self::File(_, loaded) => loaded.value.clone(),
+        }
+    }
+}
+
 /// A validated configuration.
 pub(super) struct Config {
     pub(super) servers: Vec<Address>,
@@ -57,9 +79,7 @@ pub(super) struct Config {
     pub(super) on_log: Option<OnLog>,
     /// `None` follows the level of `tracing`.
     pub(super) log_locks: Option<bool>,
-    pub(super) secret: Option<Vec<u8>>,
-    /// The file that `secret` came from.
-    pub(super) secret_file: Option<(PathBuf, Loaded<Vec<u8>>)>,
+    pub(super) secret: Option<SecretSource>,
     pub(super) connect_timeout: Duration,
     pub(super) retry_for: Duration,
     pub(super) follow_redirects: FollowRedirects,
@@ -136,13 +156,9 @@ impl Options {
                 "at most 1 year",
             ));
         }
-        let (secret, secret_file) = resolve_secret(self.secret, self.secret_file, env)?;
-        let secret_file = match secret_file.map(absolute) {
-            Some(path) => Some((path.clone(), Loaded::read([&path], || read_secret(&path))?)),
-            None => None,
-        };
-        let secret = secret.or(secret_file.as_ref().map(|(_, file)| file.value.clone()));
-        validate::length("secret", secret.as_deref(), limits::SECRET_BYTES)?;
+        let secret = resolve_secret(self.secret, self.secret_file, env)?;
+        let initial = secret.as_ref().map(SecretSource::initial);
+        validate::length("secret", initial.as_deref(), limits::SECRET_BYTES)?;
         validate::length("name", self.name.as_deref(), limits::NAME_BYTES)?;
 
         if servers.tls == Some(true) {
@@ -177,7 +193,6 @@ impl Options {
             on_log: self.on_log,
             name: self.name,
             secret,
-            secret_file,
             connect_timeout,
             retry_for,
             follow_redirects: self.follow_redirects,
@@ -198,21 +213,25 @@ fn default_servers(env: Env<'_>) -> Result<String, Error> {
     }
 }
 
-/// Returns the secret or the file to read it from, but not both.
 fn resolve_secret(
     secret: Option<Vec<u8>>,
     file: Option<PathBuf>,
     env: Env<'_>,
-) -> Result<(Option<Vec<u8>>, Option<PathBuf>), Error> {
-    match (secret, file) {
-        (Some(_), Some(_)) => Err(Error::invalid_argument(
-            "secret and secret_file are mutually exclusive",
-        )),
-        (None, None) => Ok(match env.string("FAIRLOCK_SECRET")? {
-            Some(secret) => (Some(secret.into_bytes()), None),
-            None => (None, env.path("FAIRLOCK_SECRET_FILE")),
-        }),
-        explicit => Ok(explicit),
+) -> Result<Option<SecretSource>, Error> {
+    let (secret, file) = match (secret, file) {
+        (Some(_), Some(_)) => {
+            let message = "secret and secret_file are mutually exclusive";
+            return Err(Error::invalid_argument(message));
+        }
+        (None, None) => (
+            env.string("FAIRLOCK_SECRET")?.map(String::into_bytes),
+            env.path("FAIRLOCK_SECRET_FILE"),
+        ),
+        explicit => explicit,
+    };
+    match secret {
+        Some(secret) => Ok(Some(SecretSource::Fixed(secret))),
+        None => file.map(SecretSource::load).transpose(),
     }
 }
 
@@ -389,7 +408,7 @@ mod tests {
     #[test]
     fn reads_url_and_namespace_from_environment() {
         let config = with_variable("FAIRLOCK_SERVERS", "fairlock://u:p@a").unwrap();
-        assert_eq!(config.secret.unwrap(), b"u:p");
+        assert_eq!(config.secret.unwrap().initial(), b"u:p");
         let config = with_variable("FAIRLOCK_NAMESPACE", "app:").unwrap();
         assert_eq!(config.namespace.as_bytes(), b"app:");
     }

@@ -1,7 +1,7 @@
 //! The callers' side of a running session.
 
 use super::callback::OnLost;
-use super::config::Config;
+use super::config::{Config, SecretSource};
 use super::log::LogRecord;
 use super::namespace::Namespace;
 use super::session::{self, CallId, Command, LockId, LockStatus, Session};
@@ -196,7 +196,7 @@ fn spawn_session(config: &Config) -> io::Result<Arc<Shared>> {
     let session_config = session::Config {
         id: ClientId(id),
         name: config.name(),
-        secret: config.secret.clone(),
+        secret: config.secret.as_ref().map(SecretSource::initial),
         servers: config.servers.clone(),
         connect_timeout: config.connect_timeout,
         retry_for: config.retry_for,

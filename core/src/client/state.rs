@@ -4,7 +4,7 @@
 //! access. Only the driver reads from sockets, but callers may write.
 
 use super::callback::{self, OnLost};
-use super::config::{Config, read_secret};
+use super::config::{Config, SecretSource, read_secret};
 use super::log::{LogLevel, LogRecord, OnLog};
 use super::namespace::Namespace;
 use super::session::{CallId, Command, ConnectionId, Event, LockId, Micros, Outcome, Session};
@@ -121,8 +121,12 @@ impl State {
         Self {
             session,
             dialer: Arc::new(config.dialer()),
-            secret_file: (config.secret_file.clone())
-                .map(|(path, loaded)| (path, Arc::new(Reloader::new(loaded)))),
+            secret_file: match &config.secret {
+                Some(SecretSource::File(path, loaded)) => {
+                    Some((path.clone(), Arc::new(Reloader::new(loaded.clone()))))
+                }
+                _ => None,
+            },
             reload_timeout: (config.connect_timeout / 4).min(Duration::from_secs(1)),
             namespace: config.namespace.clone(),
             on_log: on_log.unwrap_or_else(|| callback::on_log(LogRecord::trace)),

@@ -6,7 +6,7 @@ use super::exchange::{Exchange, Trigger};
 use super::identity::Identity;
 use super::operation::{Context, Input};
 use super::ops::release::Release;
-use super::ops::verify::Verify;
+use super::ops::renew::Renew;
 use super::pool::Pool;
 use super::recovery;
 use super::time::Micros;
@@ -42,7 +42,7 @@ pub(super) fn receive(
         } else if let Reply::GrantEnded { key, token } = inbound.reply {
             // Only the active node's reply is final. This node may have been replaced.
             if let Some(lock) = cx.locks.find(key, token) {
-                Verify::restart(lock, true, cx);
+                Renew::verify(lock, true, cx);
             }
         } else if inbound.reply == Reply::UnknownNotification {
             continue;

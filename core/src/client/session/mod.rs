@@ -19,7 +19,7 @@
 //! | `retry`, `retransmit` | The two delivery policies |
 //! | `lease`, `locks`, `join`, `replay` | Held locks, calls on sets, and recently released ones |
 //! | `scheduler`, `operation` | Storing and running operations |
-//! | `ops` | The state machines: cancel, release, renew, verify, acquire, attach, query |
+//! | `ops` | The state machines: cancel, release, renew, acquire, attach, query |
 //! | `recovery`, `inbound` | Delivery of connection changes and replies to operations |
 
 mod connection;

@@ -4,7 +4,7 @@ use super::exchange::Exchange;
 use super::operation::{Context, Input};
 use super::ops::cancel::Cancel;
 use super::ops::release::Release;
-use super::ops::verify::Verify;
+use super::ops::renew::Renew;
 use super::pool::{Reachability, Transition};
 use super::replay::Replay;
 use super::types::OperationId;
@@ -82,8 +82,12 @@ pub(super) fn handle_failover(address: &str, cx: &mut Context) {
 /// Verifies the held locks if the client has reconnected or the active node has changed.
 pub(super) fn verify_locks(cx: &mut Context) {
     if cx.router.pool.take_needs_verification() {
-        for lock in cx.locks.ids() {
-            Verify::start(lock, cx);
+        for id in cx.locks.ids() {
+            // A renewal in flight is no substitute, because its caller may cancel it.
+            let lock = cx.locks.get(id);
+            if lock.is_some_and(|lock| lock.verification.is_none()) {
+                Renew::verify(id, false, cx);
+            }
         }
     }
 }
@@ -99,7 +103,7 @@ fn verify_after_disconnect(cx: &mut Context) {
         if lock.is_some_and(|lock| lock.release_after_disconnect.is_some() && lock.is_held(now)) {
             cx.locks
                 .update(id, |lock| _ = lock.disconnected_at.get_or_insert(now));
-            Verify::restart(id, false, cx);
+            Renew::verify(id, false, cx);
         }
     }
 }

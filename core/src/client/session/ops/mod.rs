@@ -6,4 +6,3 @@ pub(super) mod cancel;
 pub(super) mod query;
 pub(super) mod release;
 pub(super) mod renew;
-pub(super) mod verify;

@@ -15,19 +15,39 @@ use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Opcode, Reply, Request, Tag, Token};
 use std::mem;
 
+/// Why a grant is released, which decides how the result is reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReleaseCause {
+    /// The grant need not belong to a held lock of this session.
+    Token,
+    /// A confirmed release is repeated on a new active node.
+    Replay,
+    /// The client has closed with the lock held, and has reported it as lost for that reason.
+    Close,
+    /// The application has released or dropped the lock.
+    Lock(LockId),
+    /// The lock's scope has ended. The call fails if the lock was lost, not if the release fails.
+    Scope(LockId),
+}
+
+impl ReleaseCause {
+    /// Returns the lock whose state follows the release.
+    fn lock(self) -> Option<LockId> {
+        match self {
+            Self::Lock(id) | Self::Scope(id) => Some(id),
+            Self::Token | Self::Replay | Self::Close => None,
+        }
+    }
+}
+
 pub(crate) struct Release {
     key: Key,
     token: Token,
-    lock: Option<LockId>,
+    cause: ReleaseCause,
     /// The tag that cancels the acquire, if the grant is too recent to be surely replicated.
     cancel_tag: Option<Tag>,
-    is_replay: bool,
     /// Whether to end the grant's minimum hold as well.
     force: bool,
-    /// Whether the call fails if the lock was lost, rather than if the release failed.
-    ends_scope: bool,
-    /// Whether a `stale` reply reveals a loss that has not been logged.
-    logs_loss: bool,
     retransmit: Retransmit,
     /// Set by a `stale` reply whose request a later transmission may have overtaken. The release
     /// waits until then for the remaining replies.
@@ -65,7 +85,7 @@ impl Release {
     ) {
         Release {
             cancel_tag,
-            is_replay: true,
+            cause: ReleaseCause::Replay,
             force,
             ..Release::new(key, token, cx.now)
         }
@@ -84,7 +104,7 @@ impl Release {
                 Release::implicit(id, cx);
                 cx.complete(call, Ok(Outcome::Stale));
             }
-            Some(_) => Release::for_lock(id, Some(call), false, cx),
+            Some(_) => Release::for_lock(id, ReleaseCause::Lock, Some(call), cx),
         }
     }
 
@@ -95,7 +115,9 @@ impl Release {
             (mem::replace(&mut lock.release_called, true), lock.state)
         });
         match lock {
-            Some((false, LockState::Held)) => Release::for_lock(id, Some(call), true, cx),
+            Some((false, LockState::Held)) => {
+                Release::for_lock(id, ReleaseCause::Scope, Some(call), cx)
+            }
             Some((false, LockState::Lost { reason, .. })) => {
                 let cause = cx.locks.get(id).and_then(|lock| lock.lost_with);
                 let error = match cause.and_then(|cause| cx.locks.get(cause)) {
@@ -116,7 +138,7 @@ impl Release {
         };
         match lock.state {
             LockState::Held | LockState::ReleaseUnconfirmed => {
-                Release::for_lock(id, None, false, cx)
+                Release::for_lock(id, ReleaseCause::Lock, None, cx)
             }
             LockState::Lost {
                 reason,
@@ -124,7 +146,10 @@ impl Release {
             } => {
                 Release {
                     retransmit: Retransmit::new(cx.now).fail_if_rejected(),
-                    logs_loss: reason == LostReason::Closed,
+                    cause: match reason {
+                        LostReason::Closed => ReleaseCause::Close,
+                        _ => ReleaseCause::Token,
+                    },
                     ..Release::new(lock.key.clone(), lock.token, cx.now)
                 }
                 .spawn(None, cx);
@@ -138,14 +163,17 @@ impl Release {
         }
     }
 
-    fn for_lock(id: LockId, call: Option<CallId>, ends_scope: bool, cx: &mut Context) {
+    fn for_lock(
+        id: LockId,
+        cause: fn(LockId) -> ReleaseCause,
+        call: Option<CallId>,
+        cx: &mut Context,
+    ) {
         cx.log_release(id, "released");
         let release = cx.locks.update(id, |lock| {
             lock.state = LockState::Releasing;
             Release {
-                lock: Some(id),
-                ends_scope,
-                logs_loss: true,
+                cause: cause(id),
                 cancel_tag: lock
                     .cancel_tag
                     .filter(|_| cx.now < lock.acquired_at + REPLAY_WINDOW),
@@ -164,12 +192,9 @@ impl Release {
         Release {
             key,
             token,
-            lock: None,
+            cause: ReleaseCause::Token,
             cancel_tag: None,
-            is_replay: false,
             force: false,
-            ends_scope: false,
-            logs_loss: false,
             retransmit: Retransmit::new(now),
             stale_deadline: None,
         }
@@ -222,18 +247,18 @@ impl Release {
         // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
         // redirect or an error was not executed.
         let confirmed = ok || exchange.is_in_doubt();
-        let was_held = self
-            .lock
-            .and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
+        let lock = self.cause.lock();
+        let was_held = lock.and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
         let was_held = was_held.unwrap_or(confirmed);
         let lost = || Error::lost(LostReason::Taken);
-        if !was_held && self.logs_loss {
+        // Only these holders still believed that they had the lock.
+        if !was_held && (lock.is_some() || self.cause == ReleaseCause::Close) {
             cx.log(LogLevel::Warn, "lock_lost", &self.key, lost());
         }
-        let result = match (self.ends_scope, was_held) {
-            (false, _) => Ok(Outcome::confirmed_if(was_held)),
-            (true, true) => Ok(Outcome::Done),
-            (true, false) => Err(lost()),
+        let result = match self.cause {
+            ReleaseCause::Scope(_) if was_held => Ok(Outcome::Done),
+            ReleaseCause::Scope(_) => Err(lost()),
+            _ => Ok(Outcome::confirmed_if(was_held)),
         };
         cx.finish(exchange, result);
     }
@@ -243,7 +268,8 @@ impl Release {
         if !cx.router.pool.can_fail_over() {
             return;
         }
-        if !self.is_replay {
+        let is_replay = self.cause == ReleaseCause::Replay;
+        if !is_replay {
             let replay = Replay::Release {
                 key: self.key.clone(),
                 token: self.token,
@@ -254,7 +280,7 @@ impl Release {
         }
         // A new active node that never received the grant may still have the acquire in its queue.
         if !ok
-            && (self.is_replay || self.retransmit.send_count() > 1)
+            && (is_replay || self.retransmit.send_count() > 1)
             && let Some(tag) = self.cancel_tag
         {
             Cancel::replay(self.key.clone(), tag, cx);
@@ -263,7 +289,7 @@ impl Release {
 
     fn time_out(&self, exchange: &mut Exchange, cx: &mut Context) {
         let pool = &cx.router.pool;
-        let error = if self.lock.is_none() && self.retransmit.send_count() == 0 {
+        let error = if self.cause.lock().is_none() && self.retransmit.send_count() == 0 {
             self.retransmit.connection_failed(pool)
         } else {
             let since = self.retransmit.started_at();
@@ -273,19 +299,18 @@ impl Release {
     }
 
     fn fail(&self, error: Error, state: LockState, exchange: &mut Exchange, cx: &mut Context) {
-        if exchange.call.is_none() || self.lock.is_some() {
+        if exchange.call.is_none() || self.cause.lock().is_some() {
             cx.log(LogLevel::Warn, "release_failed", &self.key, &error);
         }
-        if let Some(id) = self.lock {
+        if let Some(id) = self.cause.lock() {
             // Only an unanswered transmission can have released the lock.
             cx.locks.update(id, |lock| {
                 lock.on_release_failed(state, exchange.is_in_doubt())
             });
         }
-        let result = if self.ends_scope {
-            Ok(Outcome::Done)
-        } else {
-            Err(error)
+        let result = match self.cause {
+            ReleaseCause::Scope(_) => Ok(Outcome::Done),
+            _ => Err(error),
         };
         cx.finish(exchange, result);
     }

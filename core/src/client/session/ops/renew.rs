@@ -1,19 +1,25 @@
 //! Renews a lease: on request, for keep-alive, or to confirm a delayed grant. A renewal also
 //! turns `release_after_disconnect` off when a lock is detached.
+//!
+//! A *verification* checks that the active node still has a grant, by renewing it for the shortest
+//! lease. A renewal never shortens a lease, so this one changes nothing, and unlike an inspection it
+//! needs no further permission. It also enables `release_after_disconnect` on a new active node, and
+//! shows that its timer is not running.
 
 use crate::client::log::LogLevel;
 use crate::client::session::exchange::{Action, Exchange, Trigger};
 use crate::client::session::lease::Lease;
-use crate::client::session::locks::LockState;
+use crate::client::session::locks::{Lock, LockState};
 use crate::client::session::operation::{Context, Input, Operation};
 use crate::client::session::retransmit::Retransmit;
-use crate::client::session::time::{MILLISECOND, Micros, micros};
+use crate::client::session::time::{MILLISECOND, Micros, SECOND, micros};
 use crate::client::session::types::{AcquireOptions, CallId, LockId, OperationId, Outcome};
-use crate::error::{Error, LostReason};
-use crate::protocol::{Key, Millis, Opcode, Reply, Request, Token};
+use crate::error::{Error, ErrorKind, LostReason};
+use crate::protocol::{ErrorCode, Key, Millis, Opcode, Reply, Request, Token};
 
 /// Keeps a very short lease from flooding an unresponsive server with retransmissions.
 const MIN_INTERVAL: Micros = 25 * MILLISECOND;
+const VERIFY_INTERVAL: Micros = SECOND;
 
 #[derive(Clone, Copy)]
 enum Target {
@@ -25,6 +31,8 @@ enum Target {
     Acquire(OperationId),
     /// A detached grant. Like a release, the request continues while the client closes.
     Detached,
+    /// A lock to verify. `notified` is whether a node has reported that its grant ended.
+    Verification { lock: LockId, notified: bool },
 }
 
 pub(crate) struct Renew {
@@ -89,16 +97,9 @@ impl Renew {
             return;
         };
         let lease = lease.unwrap_or(lock.lease.length);
-        let renew = Renew {
-            key: lock.key.clone(),
-            token: lock.token,
-            lease,
-            release_after_disconnect: lock.release_after_disconnect,
-            target: Target::Lock(id),
-            refusal_logged: false,
-            // Even a longer lease must be confirmed before the current one expires.
-            retransmit: Retransmit::every(interval(lease.min(lock.lease.length)), cx.now),
-        };
+        // Even a longer lease must be confirmed before the current one expires.
+        let retransmit = Retransmit::every(interval(lease.min(lock.lease.length)), cx.now);
+        let renew = Renew::new(lock, lease, Target::Lock(id), retransmit);
         let renewal = renew.spawn(call, cx);
         cx.locks.update(id, |lock| lock.renewals.insert(renewal));
     }
@@ -109,16 +110,40 @@ impl Renew {
             && lock.is_held(cx.now)
             && lock.release_after_disconnect.is_some()
         {
-            let renew = Renew {
-                key: lock.key.clone(),
-                token: lock.token,
-                lease: Millis(1),
-                release_after_disconnect: Some(Millis(0)),
-                target: Target::Detached,
-                refusal_logged: false,
-                retransmit: Retransmit::new(cx.now),
-            };
+            let mut renew = Renew::new(lock, Millis(1), Target::Detached, Retransmit::new(cx.now));
+            renew.release_after_disconnect = Some(Millis(0));
             renew.spawn(None, cx);
+        }
+    }
+
+    /// Verifies a held lock with a new request, because replies to earlier ones may be outdated.
+    pub(crate) fn verify(id: LockId, notified: bool, cx: &mut Context) {
+        let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
+            return;
+        };
+        // Retransmissions also make the pool reconnect early.
+        let period = match lock.disconnected_at.and(lock.release_after_disconnect) {
+            Some(delay) => interval(delay).min(VERIFY_INTERVAL),
+            None => VERIFY_INTERVAL,
+        };
+        let target = Target::Verification { lock: id, notified };
+        let renew = Renew::new(lock, Millis(1), target, Retransmit::every(period, cx.now));
+        if let Some(previous) = lock.verification {
+            cx.terminate(previous, Error::cancelled());
+        }
+        let verification = Some(renew.spawn(None, cx));
+        cx.locks.update(id, |lock| lock.verification = verification);
+    }
+
+    fn new(lock: &Lock, lease: Millis, target: Target, retransmit: Retransmit) -> Renew {
+        Renew {
+            key: lock.key.clone(),
+            token: lock.token,
+            lease,
+            release_after_disconnect: lock.release_after_disconnect,
+            target,
+            refusal_logged: false,
+            retransmit,
         }
     }
 
@@ -163,6 +188,16 @@ impl Renew {
                 self.finish(Err(Error::lost(LostReason::Taken)), exchange, cx);
                 cx.lose_lock(id, LostReason::Taken);
             }
+            (Target::Verification { lock, .. }, _) => {
+                self.finish(Ok(Outcome::Done), exchange, cx);
+                cx.check_expiry(lock);
+                if renewed.is_some() {
+                    // Every disconnect restarts the verification, so this request followed the last.
+                    cx.locks.update(lock, |lock| lock.disconnected_at = None);
+                } else {
+                    cx.lose_lock(lock, LostReason::Taken);
+                }
+            }
             // The reply took so long that the caller would get a lock that is already lost.
             (Target::Acquire(_), Some(lease)) if cx.now >= lease.lost_at() => {
                 self.deliver(Trigger::Ready, exchange, cx)
@@ -174,10 +209,39 @@ impl Renew {
         }
     }
 
+    fn handle_refusal(&mut self, error: Error, exchange: &mut Exchange, cx: &mut Context) {
+        let code = ErrorCode::Denied;
+        let denied = *error.kind() == ErrorKind::Refused { code };
+        let is_disconnected = |lock: &Lock| lock.disconnected_at.is_some();
+        match self.target {
+            // The user has lost its permission, so the notification is all there will be.
+            Target::Verification { lock, notified } if denied && notified => {
+                self.finish(Err(error), exchange, cx);
+                cx.lose_lock(lock, LostReason::Taken);
+            }
+            Target::Verification { lock, .. } => {
+                // The next transmission may succeed, and only that can save a disconnected lock.
+                if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
+                    self.finish(Err(error), exchange, cx);
+                }
+            }
+            _ if exchange.call.is_some() => self.finish(Err(error), exchange, cx),
+            // A background renewal continues, since the next transmission may succeed.
+            _ => {
+                if !std::mem::replace(&mut self.refusal_logged, true) {
+                    let message = format!("renewal failed, retrying: {error}");
+                    cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
+                }
+            }
+        }
+    }
+
     fn finish(&self, result: Result<Outcome, Error>, exchange: &mut Exchange, cx: &mut Context) {
-        if let Target::Lock(id) = self.target {
-            cx.locks
-                .update(id, |lock| lock.renewals.remove(&exchange.id));
+        if let Target::Lock(id) | Target::Verification { lock: id, .. } = self.target {
+            cx.locks.update(id, |lock| {
+                lock.renewals.remove(&exchange.id);
+                lock.verification.take_if(|id| *id == exchange.id);
+            });
         }
         cx.finish(exchange, result);
     }
@@ -211,15 +275,9 @@ impl Operation for Renew {
                 };
                 self.handle_reply(ok.then_some(lease), exchange, cx);
             }
-            // A background renewal continues, since the next transmission may succeed.
-            Input::Refused(error) if exchange.call.is_none() => {
-                if !std::mem::replace(&mut self.refusal_logged, true) {
-                    let message = format!("renewal failed, retrying: {error}");
-                    cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
-                }
-            }
+            Input::Refused(error) => self.handle_refusal(error, exchange, cx),
             Input::Abort(_) if matches!(self.target, Target::Detached) => {}
-            Input::Refused(error) | Input::Abort(error) => self.finish(Err(error), exchange, cx),
+            Input::Abort(error) => self.finish(Err(error), exchange, cx),
             Input::Row(_) | Input::Confirmation(_) => {}
         }
     }
@@ -230,7 +288,7 @@ impl Operation for Renew {
 }
 
 /// Returns the retransmission interval for renewing `lease`.
-pub(super) fn interval(lease: Millis) -> Micros {
+fn interval(lease: Millis) -> Micros {
     (micros(lease) / 12).max(MIN_INTERVAL)
 }
 
