@@ -251,6 +251,8 @@ impl Connection {
     }
 
     pub(super) fn start_attempt(&mut self, generation: u64, now: Micros) {
+        // The driver would never close the previous socket.
+        debug_assert!(self.is_down());
         self.id.generation = generation;
         self.state = State::Connecting;
         self.attempt_started_at = now;
@@ -262,6 +264,8 @@ impl Connection {
     }
 
     pub(super) fn finish_handshake(&mut self, hello: &Greeting, now: Micros) {
+        // Requests may use only a connection whose cluster the selector has judged.
+        debug_assert_eq!(self.state, State::Answered);
         self.node.clone_from(&hello.node);
         self.role = Some(hello.role);
         self.state = State::Established;

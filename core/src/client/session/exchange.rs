@@ -169,6 +169,8 @@ impl Exchange {
         router: &mut Router,
         now: Micros,
     ) {
+        // Nothing would remove the tag and the pin of a finished operation.
+        debug_assert_ne!(self.state, RouteState::Finished);
         self.urgent = match request {
             Request::Acquire { wait, .. } => *wait == Wait::No,
             Request::Observe { known, .. } => known.is_none(),

@@ -320,7 +320,10 @@ impl Locks {
         modify: impl FnOnce(&mut Lock) -> T,
     ) -> Option<T> {
         let lock = self.locks.get_mut(&id)?;
+        let was_held = lock.state == LockState::Held;
         let result = modify(lock);
+        // The application may already have acted on the end of the lock.
+        debug_assert!(was_held || lock.state != LockState::Held, "a lock revived");
         let keep = lock.has_handle || lock.state == LockState::Releasing;
         self.timers.set(id, lock.deadline());
         if let Some(end) = lock.end() {

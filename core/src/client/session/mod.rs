@@ -480,6 +480,7 @@ impl Session {
             }
             cx.terminate(id, Error::closed());
         }
+        debug_assert!(cx.router.is_empty(), "a tag or pin outlived its operation");
         cx.router.pool.shut_down();
         for call in calls {
             cx.complete(call, Ok(Outcome::Done));

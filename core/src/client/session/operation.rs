@@ -183,6 +183,7 @@ impl Context {
 
     /// Ends the running operation and completes its call, if it has one.
     pub(super) fn finish(&mut self, exchange: &mut Exchange, result: Result<Outcome, Error>) {
+        debug_assert_ne!(exchange.state, RouteState::Finished);
         exchange.reset(&mut self.router);
         exchange.state = RouteState::Finished;
         if let Some(call) = exchange.call.take() {

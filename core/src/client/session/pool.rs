@@ -755,6 +755,7 @@ impl Pool {
 
     /// Closes the socket in `slot` and discards its buffers.
     fn close(&mut self, slot: Slot, reset: bool) -> Transition {
+        debug_assert!(!self[slot].is_down(), "each `Connect` has one `Close`");
         let connection = self[slot].id;
         self.events.push_back(Event::Close { connection, reset });
         self[slot].greeting = None;

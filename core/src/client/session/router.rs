@@ -139,7 +139,6 @@ impl Router {
         self.tags.remove(&tag.number);
     }
 
-    #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.tags.is_empty() && self.pins.is_empty()
     }

@@ -59,6 +59,7 @@ impl<T: ?Sized> Scheduler<T> {
     /// Stores a task until its next input or `deadline`, or drops it if it has finished.
     pub(super) fn schedule(&mut self, task: Box<Task<T>>, deadline: Option<Micros>) {
         let Exchange { id, state, .. } = task.exchange;
+        debug_assert!(!self.tasks.contains_key(&id), "operation IDs are unique");
         let waiting = matches!(
             state,
             RouteState::AwaitingAny | RouteState::AwaitingActive(_)
