@@ -8,6 +8,7 @@
 //! to sockets, timers and callers. Each group below imports only from the groups above it.
 
 mod log;
+mod maps;
 mod namespace;
 mod types;
 pub(crate) mod url;

@@ -6,6 +6,7 @@
 use super::callback::{self, OnLost};
 use super::config::{Config, SecretSource, read_secret};
 use super::log::{LogLevel, LogRecord, OnLog};
+use super::maps;
 use super::namespace::Namespace;
 use super::session::{CallId, Command, ConnectionId, Event, LockId, Micros, Outcome, Session};
 use crate::error::Error;
@@ -175,7 +176,7 @@ impl State {
 
     /// Removes a lock's listeners without reporting a loss.
     pub(super) fn unwatch(&mut self, lock: LockId) {
-        if let Some(watchers) = self.watchers.remove(&lock)
+        if let Some(watchers) = maps::remove(&mut self.watchers, &lock)
             && !watchers.is_empty()
         {
             self.defer(move || drop(watchers));
@@ -332,12 +333,12 @@ impl State {
                 if let Ok(Outcome::Acquired { lock, .. }) = result {
                     self.watchers.insert(lock, Vec::new());
                 }
-                if let Some(complete) = self.completions.remove(&call) {
+                if let Some(complete) = maps::remove(&mut self.completions, &call) {
                     self.deferred.push(Deferred::Completion(complete, result));
                 }
             }
             Event::Lost { lock, reason } => {
-                for on_lost in self.watchers.remove(&lock).unwrap_or_default() {
+                for on_lost in maps::remove(&mut self.watchers, &lock).unwrap_or_default() {
                     self.defer(move || on_lost(reason));
                 }
             }

@@ -5,6 +5,7 @@ use super::time::{Micros, Timers, micros};
 use super::types::{
     AcquireOptions, CallId, Event, KeyHash, LockId, LockStatus, OperationId, Outcome,
 };
+use crate::client::maps;
 use crate::error::{Error, LockEnd, LostReason};
 use crate::protocol::{Key, KeyRef, Millis, Mode, Tag, Token};
 use rustc_hash::FxHashMap;
@@ -13,8 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MAX_DETACHED: usize = 100_000;
-/// The table of locks shrinks as it empties, but keeps room for this many.
-const MIN_CAPACITY: usize = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LockState {
@@ -349,12 +348,11 @@ impl Locks {
     }
 
     pub(super) fn remove(&mut self, id: LockId) {
-        if let Some(lock) = self.locks.remove(&id) {
+        if let Some(lock) = maps::remove(&mut self.locks, &id) {
             self.tokens.remove(&(lock.token, id));
             self.keys.remove(&(KeyHash::of(&lock.key), id));
             self.timers.set(id, None);
             self.end_waits(lock.waits, LockEnd::Released);
-            self.locks.shrink_to(MIN_CAPACITY.max(4 * self.locks.len()));
         }
     }
 

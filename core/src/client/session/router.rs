@@ -3,6 +3,7 @@
 use super::connection::Connection;
 use super::pool::Pool;
 use super::types::{KeyHash, OperationId, Slot};
+use crate::client::maps;
 use crate::protocol::{Role, Tag};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
@@ -136,7 +137,7 @@ impl Router {
     }
 
     pub(super) fn unregister_tag(&mut self, tag: Tag) {
-        self.tags.remove(&tag.number);
+        maps::remove(&mut self.tags, &tag.number);
     }
 
     pub(super) fn is_empty(&self) -> bool {

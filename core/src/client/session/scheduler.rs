@@ -3,6 +3,7 @@
 use super::exchange::{Exchange, RouteState};
 use super::time::{Micros, Timers};
 use super::types::{ConnectionId, OperationId};
+use crate::client::maps;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
@@ -53,7 +54,7 @@ impl<T: ?Sized> Scheduler<T> {
 
     /// Takes a task out to run it. It must be passed to [`schedule`](Self::schedule) afterwards.
     pub(super) fn take(&mut self, id: OperationId) -> Option<Box<Task<T>>> {
-        self.tasks.remove(&id)
+        maps::remove(&mut self.tasks, &id)
     }
 
     /// Stores a task until its next input or `deadline`, or drops it if it has finished.

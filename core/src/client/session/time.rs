@@ -1,5 +1,6 @@
 //! Time units and a queue of deadlines.
 
+use crate::client::maps;
 use crate::protocol::Millis;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
@@ -56,7 +57,7 @@ impl<K: Copy + Ord + Hash> Timers<K> {
     pub(super) fn set(&mut self, key: K, deadline: Option<Micros>) {
         let previous = match deadline {
             Some(deadline) => self.deadlines.insert(key, deadline),
-            None => self.deadlines.remove(&key),
+            None => maps::remove(&mut self.deadlines, &key),
         };
         if previous == deadline {
             return;
